@@ -10,11 +10,11 @@ SETTING = "flotilla.disabled_rewrites"
 
 def variants(session: Session) -> list[str]:
     """The values of the setting. The server lists its rewrites when it refuses an unknown one."""
-    message = session.attempt(f"SET {SETTING} = 'unknown'").message
+    message = session.attempt(f"SET {SETTING} = 'unknown'; SELECT 1").message
     names = message.partition("Available values: ")[2].rstrip(".").split(", ")
     if len(names) < 2:
         raise Failed(f"{session.server.name} does not list its rewrites: {message}")
-    return [*names, ",".join(names)]
+    return names
 
 
 def each(session: Session, values: list[str]) -> Iterator[str]:

@@ -46,8 +46,9 @@ pub(super) async fn run(
     options: &Options<'_>,
     client: &mut dyn Client,
 ) -> Result<u64> {
+    crate::query::load_samples(cx, query, &[]).await?;
     let query = {
-        let mut binder = Binder::new(cx.catalog(), &cx.types, Vec::new());
+        let mut binder = Binder::for_session(cx, Vec::new(), false);
         let query = binder.query(query, &[])?;
         if binder.has_parameters() {
             return Err(Error::new(

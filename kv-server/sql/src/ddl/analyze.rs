@@ -1,68 +1,153 @@
-//! `ANALYZE`: counts the rows of a table, and estimates the distinct values of its columns from a sample.
+//! `ANALYZE`: counts the rows of a table, estimates the distinct values of its columns, and stores a sample of its rows.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use flotilla_sql_store::{Mode, Wait};
-use flotilla_sql_types::Result;
+use bytes::Bytes;
+use flotilla_sql_store::{COMMIT_BYTES_MAX, Mode, Wait};
 use flotilla_sql_types::row::Row;
+use flotilla_sql_types::{Jsonb, Result, Type, Value};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::storages::Pages;
-use crate::schema::{Kind, Statistics, Table};
+use crate::schema::{Kind, SAMPLE_ROWS_MAX, Sample, Statistics, Table, estimate_distinct, keys};
 use crate::txn::{Context, LockName};
 
-/// The most values of a sample, and its most rows.
-const SAMPLE_VALUES: usize = 1 << 19;
-const SAMPLE_ROWS: usize = 1 << 14;
-/// A table is analyzed automatically after this many written rows, plus a fifth of its size.
+/// The most values from which distinct values are estimated.
+const HASHED_VALUES_MAX: usize = 1 << 19;
+/// The most bytes of a stored sample, and of a value in it.
+const SAMPLE_BYTES_MAX: usize = 1 << 20;
+const VALUE_BYTES_MAX: usize = 128;
+
+/// A member looks for tables to analyze after this many written keys.
 pub(crate) const CHANGED_ROWS_MIN: u64 = 1_000;
+/// A table is then due if it has no sample, or after this many written rows plus a fifth of its size.
+const DUE_ROWS_MIN: u64 = 50;
+/// A smaller table keeps its sample while its counts stay about the same.
+const RESAMPLED_ROWS_MIN: i64 = 2_000;
 
 pub(super) fn has_rows(table: &Table) -> bool {
     !table.is_system() && matches!(table.kind, Kind::Table | Kind::MaterializedView)
 }
 
-async fn measure(cx: &mut Context, table: &Table) -> Result<Statistics> {
-    let (columns, mut pages) = (table.columns.len(), Pages::new(table.storage));
-    // The sample has the rows whose key's hash is below a bound, and a hash of each of their values.
-    let (mut rows, mut bound, mut sample) = (0, u64::MAX, Vec::<(u64, Vec<_>)>::new());
-    while let Some(pairs) = pages.next(cx).await? {
-        rows += pairs.len() as i64;
-        for (key, value) in pairs {
-            let hash = xxh3_64(&key);
-            if hash <= bound {
-                let row = Row::new(&value)?;
-                sample.push((
-                    hash,
-                    (0..columns).map(|at| row.bytes(at).map(xxh3_64)).collect(),
-                ));
-            }
-            if sample.len() > SAMPLE_ROWS || sample.len() * columns > SAMPLE_VALUES {
-                bound /= 2;
-                sample.retain(|(hash, _)| *hash <= bound);
-            }
-        }
-    }
-    let share = sample.len() as f64 / rows.max(1) as f64;
-    let distinct = |at: usize| estimate(sample.iter().filter_map(|row| row.1[at]).collect(), share);
-    Ok(Statistics {
-        rows,
-        distinct: (0..columns).map(distinct).collect(),
-    })
+/// Keeps the items with the least hashes, within a number of bytes. They are a random sample, in random order.
+struct Reservoir {
+    items: BTreeMap<u64, Vec<u8>>,
+    bound: u64,
+    bytes: usize,
+    bytes_max: usize,
 }
 
-/// The number of distinct values in a population, given a share of it. This is the estimator of Haas and Stokes.
-fn estimate(mut sample: Vec<u64>, share: f64) -> i64 {
-    sample.sort_unstable();
-    let groups = || sample.chunk_by(u64::eq);
-    let (size, singles) = (
-        sample.len() as f64,
-        groups().filter(|group| group.len() == 1).count() as f64,
+impl Reservoir {
+    fn new(bytes_max: usize) -> Self {
+        Self {
+            items: BTreeMap::new(),
+            bound: u64::MAX,
+            bytes: 0,
+            bytes_max,
+        }
+    }
+
+    fn offer(&mut self, hash: u64, item: &dyn Fn() -> Result<Vec<u8>>) -> Result<()> {
+        if hash >= self.bound {
+            return Ok(());
+        }
+        let item = item()?;
+        self.bytes += item.len();
+        self.items.insert(hash, item);
+        while (self.bytes > self.bytes_max || self.items.len() > SAMPLE_ROWS_MAX)
+            && let Some((hash, item)) = self.items.pop_last()
+        {
+            (self.bound, self.bytes) = (hash, self.bytes - item.len());
+        }
+        Ok(())
+    }
+}
+
+/// A short value of the same type that stands for a long one.
+fn shortened(ty: Type, value: Value) -> Value {
+    match value {
+        Value::Text(text) if matches!(ty, Type::TEXT | Type::VARCHAR | Type::BPCHAR) => {
+            Value::text(&text[..text.floor_char_boundary(VALUE_BYTES_MAX)])
+        }
+        Value::Text(_) if ty == Type::JSON => Value::text("false"),
+        Value::Bytes(bytes) => Value::bytes(&bytes[..bytes.len().min(VALUE_BYTES_MAX)]),
+        Value::Jsonb(_) => Value::Jsonb(Jsonb::Bool(false)),
+        Value::Array(_) => Value::Array([].into()),
+        _ => Value::Null,
+    }
+}
+
+fn sampled_row(table: &Table, stored: &Bytes) -> Result<Vec<u8>> {
+    let (row, mut out) = (Row::new(stored)?, Vec::new());
+    let is_long = |at: usize| {
+        row.bytes(at)
+            .is_some_and(|value| value.len() > VALUE_BYTES_MAX)
+    };
+    if !(0..row.len()).any(is_long) {
+        Sample::encode_row(stored, &mut out);
+        return Ok(out);
+    }
+    let mut values = table.read_row(stored)?;
+    for (at, value) in values.iter_mut().enumerate().filter(|it| is_long(it.0)) {
+        *value = shortened(table.columns[at].ty, std::mem::take(value));
+    }
+    Sample::encode_row(&table.write_row(&values)?, &mut out);
+    Ok(out)
+}
+
+/// The statistics of a table, and its sample.
+async fn measure(cx: &mut Context, table: &Table) -> Result<(Statistics, Bytes)> {
+    let (columns, mut pages) = (table.columns.len(), Pages::new(table.storage));
+    // For a row, `hashes` has eight bytes for each whole value, which are 0 for null.
+    let (mut sample, mut hashes) = (
+        Reservoir::new(SAMPLE_BYTES_MAX),
+        Reservoir::new(8 * HASHED_VALUES_MAX),
     );
-    (size * groups().count() as f64 / (size - singles + singles * share)).round() as i64
+    let (mut rows, mut bytes) = (0, 0);
+    while let Some(pairs) = pages.next(cx).await? {
+        for (key, value) in pairs {
+            let hash = xxh3_64(&key);
+            (rows, bytes) = (rows + 1, bytes + value.len() as i64);
+            sample.offer(hash, &|| sampled_row(table, &value))?;
+            hashes.offer(hash, &|| {
+                let row = Row::new(&value)?;
+                Ok((0..columns)
+                    .flat_map(|at| row.bytes(at).map_or(0, xxh3_64).to_be_bytes())
+                    .collect())
+            })?;
+        }
+    }
+    let (share, mut distinct) = (hashes.items.len() as f64 / rows.max(1) as f64, Vec::new());
+    for at in 0..columns {
+        cx.checkpoint().await?;
+        let values = hashes
+            .items
+            .values()
+            .map(|row| u64::from_be_bytes(row.as_chunks().0[at]));
+        let mut values: Vec<u64> = values.filter(|hash| *hash != 0).collect();
+        values.sort_unstable();
+        let counts: Vec<usize> = values.chunk_by(u64::eq).map(<[u64]>::len).collect();
+        distinct.push(estimate_distinct(&counts, share).round() as i64);
+    }
+    let sample = Vec::from_iter(sample.items.into_values()).concat();
+    let statistics = Statistics {
+        rows,
+        distinct,
+        storage: table.storage,
+        row_bytes: (bytes / rows.max(1)) as u32,
+        sample: xxh3_64(&sample),
+    };
+    Ok((statistics, sample.into()))
 }
 
 /// The lock keeps the table from being dropped before the commit.
-async fn save(cx: &mut Context, oid: u32, statistics: &Statistics, wait: Wait) -> Result<()> {
+async fn save(
+    cx: &mut Context,
+    oid: u32,
+    (mut statistics, sample): (Statistics, Bytes),
+    wait: Wait,
+) -> Result<()> {
     if cx
         .lock(
             &[(LockName::Relation(oid), Mode::ShareUpdateExclusive)],
@@ -72,18 +157,24 @@ async fn save(cx: &mut Context, oid: u32, statistics: &Statistics, wait: Wait) -
     {
         cx.advance().await?;
         if cx.catalog().table_by_oid(oid).is_some() {
-            cx.write_statistics(oid, statistics)?;
+            // Samples must not fill the transaction. The automatic `ANALYZE` adds a missing one when a plan needs it.
+            let has_room = cx.room().1 >= COMMIT_BYTES_MAX / 4 + sample.len();
+            if !has_room {
+                statistics.sample = 0;
+            }
+            cx.write(keys::sample(oid), has_room.then_some(sample))?;
+            cx.write_statistics(oid, &statistics)?;
         }
     }
     Ok(())
 }
 
 pub(super) async fn run(cx: &mut Context, table: &Table) -> Result<()> {
-    let statistics = measure(cx, table).await?;
-    if table.statistics.as_ref() == Some(&statistics) {
+    let measured = measure(cx, table).await?;
+    if table.statistics.as_ref() == Some(&measured.0) {
         return Ok(());
     }
-    save(cx, table.oid, &statistics, Wait::Queue).await
+    save(cx, table.oid, measured, Wait::Queue).await
 }
 
 /// Analyzes the tables to which this member has written enough. The context must have no open transaction.
@@ -110,19 +201,20 @@ fn take_due(cx: &Context) -> Vec<Arc<Table>> {
         .database
         .and_then(|database| caches.changes.get_mut(&database))
     {
-        let counts = std::mem::take(&mut changes.keys);
-        for table in cx.catalog().tables().filter(|table| has_rows(table)) {
+        changes.keys.retain(|storage, count| {
+            let table = cx.catalog().table_by_storage(*storage);
+            let Some(table) = table.filter(|table| table.storage == *storage && has_rows(table))
+            else {
+                return false;
+            };
             let rows = table
                 .statistics
                 .as_ref()
                 .map_or(0, |it| it.rows.unsigned_abs());
-            match counts.get(&table.storage) {
-                Some(count) if *count >= CHANGED_ROWS_MIN + rows / 5 => due.push(table.clone()),
-                count => changes
-                    .keys
-                    .extend(count.map(|count| (table.storage, *count))),
-            }
-        }
+            let is_due = table.sample_hash().is_none() || *count >= DUE_ROWS_MIN + rows / 5;
+            due.extend(is_due.then(|| table.clone()));
+            !is_due
+        });
     }
     due
 }
@@ -130,20 +222,22 @@ fn take_due(cx: &Context) -> Vec<Arc<Table>> {
 /// New statistics make all sessions plan again, so small changes are not saved.
 async fn refresh(cx: &mut Context, table: &Table) -> Result<()> {
     cx.open_view().await?;
-    let new = measure(cx, table).await?;
-    let is_near = |a: i64, b: i64, parts: u64| a.abs_diff(b) <= 10 + a.unsigned_abs() / parts;
+    let (new, sample) = measure(cx, table).await?;
+
     match &table.statistics {
         Some(old)
-            if is_near(old.rows, new.rows, 10)
+            if table.sample_hash().is_some()
+                && new.rows < RESAMPLED_ROWS_MIN
+                && old.rows.abs_diff(new.rows) <= 10 + old.rows.unsigned_abs() / 10
                 && old.distinct.len() == new.distinct.len()
                 && old
                     .distinct
                     .iter()
                     .zip(&new.distinct)
-                    .all(|(a, b)| is_near(*a, *b, 2)) =>
+                    .all(|(a, b)| *a.max(b) <= 2 * a.min(b)) =>
         {
             Ok(())
         }
-        _ => save(cx, table.oid, &new, Wait::Never).await,
+        _ => save(cx, table.oid, (new, sample), Wait::Never).await,
     }
 }

@@ -166,6 +166,7 @@ pub(super) async fn table_as(
         kind,
         ..Table::default()
     };
+    crate::query::load_samples(cx, &create.query, parameters).await?;
     let plan = views::define(
         cx,
         &mut defined,

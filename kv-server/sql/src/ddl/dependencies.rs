@@ -334,6 +334,7 @@ async fn apply(cx: &mut Context, oid: u32, all: &BTreeSet<Item>) -> Result<()> {
                 .try_for_each(|storage| storages::retire(cx, storage))?;
             cx.delete(table.moved_key())?;
             cx.delete(crate::schema::keys::statistics(oid))?;
+            cx.delete(crate::schema::keys::sample(oid))?;
         }
         Some(Object::Sequence(sequence)) => cx.delete(sequence.state_key())?,
         Some(Object::Named(_)) if oid == PUBLIC || oid == PLPGSQL => {

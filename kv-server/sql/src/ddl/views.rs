@@ -5,7 +5,7 @@ use flotilla_sql_syntax::ast::{self, CreateView, ObjectKind, QualifiedName};
 use flotilla_sql_types::{Error, Result, Type, code};
 
 use super::{columns, create, names, storages};
-use crate::query::{Binder, Plan};
+use crate::query::{Binder, Plan, load_samples};
 use crate::schema::keys::TEMPORARY;
 use crate::schema::{Column, Kind, Object, Space, Table, is_temporary};
 use crate::txn::{Context, Severity};
@@ -19,11 +19,7 @@ pub(super) fn define(
     parameters: &[Type],
     with_data: bool,
 ) -> Result<Plan> {
-    let mut binder = Binder::new(
-        cx.catalog(),
-        &cx.types,
-        parameters.iter().copied().map(Some).collect(),
-    );
+    let mut binder = Binder::for_session(cx, parameters.iter().copied().map(Some).collect(), false);
     binder.is_dry_run = !with_data;
     if table.kind != Kind::Table {
         binder = binder.with_notes();
@@ -63,7 +59,7 @@ pub(super) fn define(
     }
     table.view = Some(binder.stored_view(query)?);
     // The stored form must be a valid query too.
-    let mut binder = Binder::new(cx.catalog(), &cx.types, Vec::new());
+    let mut binder = Binder::for_session(cx, Vec::new(), false);
     if table.kind == Kind::View {
         binder = binder.with_notes();
     }
@@ -172,8 +168,9 @@ pub(super) async fn refresh(cx: &mut Context, name: &QualifiedName, with_data: b
     };
     storages::renew(cx, &mut view).await?;
     if with_data {
-        let query =
-            Binder::new(cx.catalog(), &cx.types, Vec::new()).view_query(&view, &*view.query()?);
+        let query = view.query()?;
+        load_samples(cx, &query, &[]).await?;
+        let query = Binder::for_session(cx, Vec::new(), false).view_query(&view, &query);
         create::fill(cx, &view, &query.map_err(Error::without_position)?.plan).await?;
     }
     storages::save(cx, &view).await.map(drop)

@@ -1,25 +1,25 @@
 //! Queries: the binder, the planner and the executor.
 //!
-//! The [`Binder`] resolves the names and types of a syntax tree, and has the planner choose indexes
-//! and joins for each `SELECT`. The result is a [`Plan`], which does not depend on the values of
-//! parameters, so sessions can share it. A [`Cursor`] runs a plan.
+//! The [`Binder`] resolves the names and types of a syntax tree, and builds a `logical` plan. The `planner` applies each `rewrite` to it,
+//! and chooses indexes and joins by what it can `estimate`. The result is a physical [`Plan`], which a [`Cursor`] runs. A plan serves all
+//! values of its parameters for which its [`Premises`] hold.
 //!
-//! All tables of one `SELECT` share one row layout, in which each column has a *slot*. An operator
-//! starts from a *seed* row, and returns copies of it with its own slots filled. So the planner can
-//! reorder joins without rewriting expressions, and the inner side of a nested loop finds the outer
-//! row in its seed.
-//!
-//! The planner uses a table's statistics, and fixed estimates if it has none.
+//! Each column of the tables of one `SELECT` has a *slot*, so the planner can reorder joins without changing expressions.
 
 mod bind;
 mod describe;
+mod estimate;
 mod exec;
+pub(crate) mod explain;
+mod logical;
 mod plan;
 mod planner;
+mod rewrite;
 pub(crate) mod stored;
 
-pub(crate) use bind::{Binder, Point, Scope, TargetRows, Typed};
+pub(crate) use bind::{Binder, Point, Scope, TargetRows, Typed, load_samples};
 
+pub(crate) use estimate::Premises;
 pub(crate) use exec::{Cursor, provide_rows};
 pub(crate) use plan::{Expr, Plan};
 

@@ -79,7 +79,7 @@ macro_rules! fields {
     };
 }
 
-numbers!(u8, u32, i32, i64);
+numbers!(u8, u32, i32, i64, u64);
 choices!(bool: false, true);
 choices!(Identity: Self::Always, Self::ByDefault);
 choices!(Kind: Self::Table, Self::View, Self::MaterializedView, Self::Unpopulated);
@@ -97,7 +97,7 @@ fields!(ForeignKey: oid, name, columns, parent, index, referenced, is_match_full
 fields!(View: text, uses; has_legacy_rules);
 fields!(Table: oid, schema, name, kind, storage, columns, primary_key, indexes, checks, foreign_keys,
     references, view, comments, options, on_commit; version, statistics);
-fields!(Statistics: rows, distinct);
+fields!(Statistics: rows, distinct, storage, row_bytes, sample);
 fields!(Sequence: oid, schema, name, comment, ty, start, step, min, max, cycles, cache, owner,
     is_identity, generation);
 fields!(Named: oid, schema, name, comment, definition);
@@ -261,9 +261,10 @@ impl Statistics {
         out.into()
     }
 
-    /// It ignores further bytes, which later versions may add.
-    pub(super) fn decode(mut bytes: &[u8]) -> Result<Self> {
-        Self::read(&mut bytes).map_err(|_| Error::corrupt("cannot read the statistics of a table"))
+    /// It ignores further bytes, which later versions may add. Earlier versions omit the last three fields.
+    pub(super) fn decode(bytes: &[u8]) -> Result<Self> {
+        Self::read(&mut &[bytes, &[0; 16]].concat()[..])
+            .map_err(|_| Error::corrupt("cannot read the statistics of a table"))
     }
 }
 

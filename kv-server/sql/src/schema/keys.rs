@@ -14,9 +14,11 @@ pub(super) const SEQUENCE_STATES: u32 = 2;
 pub(crate) const GARBAGE: u32 = flotilla_sql_store::GARBAGE_STORAGE;
 /// The *moved* keys of tables, by oid.
 pub(super) const MOVED: u32 = 4;
+/// The samples of tables, by oid.
+const SAMPLES: u32 = 5;
 
 /// The reserved storages that a copy of a database needs.
-pub(crate) const SCHEMA_STORAGES: [u32; 3] = [STATISTICS, DESCRIPTORS, SEQUENCE_STATES];
+pub(crate) const SCHEMA_STORAGES: [u32; 4] = [SAMPLES, STATISTICS, DESCRIPTORS, SEQUENCE_STATES];
 /// The length of a storage number at the start of a key.
 pub(crate) const PREFIX_BYTES: usize = 4;
 
@@ -40,6 +42,10 @@ pub(crate) fn descriptor(oid: u32) -> Bytes {
 
 pub(crate) fn statistics(oid: u32) -> Bytes {
     numbers(&[STATISTICS, oid])
+}
+
+pub(crate) fn sample(oid: u32) -> Bytes {
+    numbers(&[SAMPLES, oid])
 }
 
 /// The key that lists a storage for the janitor. Its value is empty, or a timestamp since which the storage is unused.
@@ -77,16 +83,21 @@ pub(crate) fn is_temporary_key(key: &[u8]) -> bool {
             .map_or(0, |bytes| u32::from_be_bytes(*bytes))
     };
     is_temporary(match number(0) {
-        ..=MOVED => number(PREFIX_BYTES),
+        ..=SAMPLES => number(PREFIX_BYTES),
         storage => storage,
     })
 }
 
 /// The least key above all that start with a prefix.
 pub(crate) fn after(mut prefix: Vec<u8>) -> Bytes {
+    advance(&mut prefix);
+    prefix.into()
+}
+
+/// [`after`], in place.
+pub(crate) fn advance(prefix: &mut Vec<u8>) {
     while prefix.pop_if(|byte| *byte == u8::MAX).is_some() {}
     if let Some(last) = prefix.last_mut() {
         *last += 1;
     }
-    prefix.into()
 }

@@ -14,6 +14,7 @@ mod locale;
 mod named;
 mod objects;
 pub(crate) mod properties;
+mod sample;
 mod sequence;
 pub(crate) mod system;
 mod table;
@@ -26,6 +27,7 @@ pub(crate) use keys::{is_temporary, storage_span};
 pub(crate) use locale::Locale;
 pub(crate) use named::{Definition, Named};
 pub(crate) use objects::{Object, Objects, Space};
+pub(crate) use sample::{Distribution, SAMPLE_ROWS_MAX, Sample, estimate_distinct};
 pub(crate) use sequence::{Sequence, SequenceState};
 pub(crate) use table::{
     CONSTRAINT, Column, Expression, Identity, Index, Kind, Part, SYSTEM_COLUMNS, Source,

@@ -341,6 +341,12 @@ pub(crate) struct Statistics {
     pub(crate) rows: i64,
     /// The estimated number of different values in each column, without null.
     pub(crate) distinct: Vec<i64>,
+    /// The storage that was read. This field and the following ones are 0 if they are unknown.
+    pub(crate) storage: u32,
+    /// The average length of a stored row.
+    pub(crate) row_bytes: u32,
+    /// The hash of the stored sample.
+    pub(crate) sample: u64,
 }
 
 /// A table or a view.
@@ -431,6 +437,12 @@ impl Table {
         }
     }
 
+    /// Identifies its sample, unless the table has been truncated or rewritten since that was taken.
+    pub(crate) fn sample_hash(&self) -> Option<u64> {
+        let known = self.statistics.as_ref()?;
+        (known.storage == self.storage && known.sample != 0).then_some(known.sample)
+    }
+
     pub(crate) fn is_system(&self) -> bool {
         self.oid < keys::FIRST_OID
     }
@@ -517,6 +529,17 @@ impl Table {
 
     /// The key of the row to which an entry of one of the table's indexes refers.
     pub(crate) fn row_key_of_entry(&self, key: &[u8], value: &[u8]) -> Result<Bytes> {
+        Ok([
+            &self.storage.to_be_bytes(),
+            self.row_key_in_entry(key, value)?,
+        ]
+        .concat()
+        .into())
+    }
+
+    /// Like [`Self::row_key_of_entry`], without the storage.
+    #[inline]
+    pub(crate) fn row_key_in_entry<'a>(&self, key: &'a [u8], value: &'a [u8]) -> Result<&'a [u8]> {
         let row_key = match *value {
             [KEY_IN_VALUE, ..] => Some(&value[1..]),
             [KEY_IN_KEY, high, low] => {
@@ -525,11 +548,10 @@ impl Table {
             }
             _ => None,
         };
-        let row_key = row_key.ok_or_else(|| {
+        row_key.ok_or_else(|| {
             let message = format!("an index of table \"{}\" has a malformed entry", self.name);
             Error::new(code::INDEX_CORRUPTED, message)
-        })?;
-        Ok([&self.storage.to_be_bytes(), row_key].concat().into())
+        })
     }
 
     /// One column of a stored row.

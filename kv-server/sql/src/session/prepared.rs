@@ -1,4 +1,4 @@
-//! Prepared statements and their plans. A plan is valid for one catalog and one time zone.
+//! Prepared statements and their plans. A plan is valid for one catalog and one time zone, while its premises hold.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
@@ -9,9 +9,10 @@ use flotilla_sql_types::{Error, NO_MODIFIER, Result, Type, budget, code};
 
 use super::explain::Explain;
 use crate::client::Column;
-use crate::query::{Binder, Plan};
+use crate::ddl::analyze::CHANGED_ROWS_MIN;
+use crate::query::{Binder, Plan, Premises};
 use crate::schema::Catalog;
-use crate::txn::settings::spelling;
+use crate::txn::settings::{PlannerSettings, spelling};
 use crate::txn::{Access, Charge, Context};
 use crate::write::Write;
 
@@ -24,6 +25,10 @@ const SHORT_TEXT_BYTES_MAX: usize = 4 << 10;
 const TREE_FACTOR: usize = 32;
 /// A text up to this length is always parsed, because `DEALLOCATE`, `CLOSE` and `ROLLBACK` free memory.
 const COMMAND_BYTES_MAX: usize = 100;
+
+/// The most plans that a statement keeps for different values of its parameters. It keeps only one that is large.
+const PLANS_MAX: usize = 4;
+const SMALL_PLAN_BYTES_MAX: usize = 64 << 10;
 
 /// The interface of a prepared statement.
 #[derive(Debug, Default)]
@@ -43,7 +48,8 @@ pub(super) struct Prepared {
     /// Whether the client may know the description, so that a new plan must match it.
     is_described: bool,
     described_for: Weak<Catalog>,
-    plan: Mutex<Option<Arc<Planned>>>,
+    /// The newest is last. All are for the same catalog and settings.
+    plans: Mutex<Vec<Arc<Planned>>>,
     /// Counts the syntax trees of all statements of its text.
     memory: Arc<Source>,
 }
@@ -52,13 +58,15 @@ pub(super) struct Planned {
     catalog: Arc<Catalog>,
     time_zone: String,
     bounded_parameters: Vec<usize>,
+    settings: PlannerSettings,
+    pub(super) premises: Premises,
     pub(super) columns: Option<Arc<[Column]>>,
     /// The statements in its `WITH` that write, each with the id of its rows.
     pub(super) steps: Vec<(usize, Write)>,
     pub(super) action: Action,
     /// Whether it is a query that can run outside a transaction.
     pub(super) is_lookup: bool,
-    _memory: Charge,
+    memory: Charge,
 }
 
 pub(super) enum Action {
@@ -155,7 +163,7 @@ impl Prepared {
             description: Arc::default(),
             is_described: false,
             described_for: Weak::new(),
-            plan: Mutex::default(),
+            plans: Mutex::default(),
             memory,
         }
     }
@@ -175,7 +183,7 @@ impl Prepared {
                 cx.catalog_for_parse().await?;
                 let (planned, parameters) = cx
                     .cancel
-                    .compute(|| Planned::new(kind, types.clone(), cx))
+                    .compute(|| Planned::new(kind, types.clone(), false, cx))
                     .await?;
                 let columns = planned
                     .columns
@@ -213,7 +221,7 @@ impl Prepared {
             description,
             is_described: true,
             described_for: Arc::downgrade(cx.catalog()),
-            plan: Mutex::new(plan),
+            plans: Mutex::new(Vec::from_iter(plan)),
             memory,
         })
     }
@@ -256,13 +264,13 @@ impl Prepared {
             .map_or(0, |statement| statement.span.len())
     }
 
-    fn cached(&self) -> MutexGuard<'_, Option<Arc<Planned>>> {
-        self.plan.lock().unwrap_or_else(PoisonError::into_inner)
+    fn cached(&self) -> MutexGuard<'_, Vec<Arc<Planned>>> {
+        self.plans.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn ignores_bounds(&self, parameter: usize) -> bool {
         self.cached()
-            .as_ref()
+            .last()
             .is_some_and(|plan| !plan.bounded_parameters.contains(&parameter))
     }
 
@@ -275,17 +283,19 @@ impl Prepared {
         Ok(self.described_for.as_ptr() == Arc::as_ptr(cx.catalog()))
     }
 
-    /// The plan for the session's catalog.
+    /// A plan for the session's catalog. If it has premises, only the result of [`Self::plan_for_values`] may run.
     pub(super) fn plan(&self, kind: &StatementKind, cx: &Context) -> Result<Arc<Planned>> {
         let mut cached = self.cached();
-        if let Some(plan) = &*cached
+        if let Some(plan) = cached.last()
+            && plan.settings == cx.settings().planner
             && Arc::ptr_eq(&plan.catalog, cx.catalog())
             && plan.time_zone == cx.types.time_zone.name()
         {
             return Ok(plan.clone());
         }
         let given = &self.description.parameters;
-        let (plan, parameters) = Planned::new(kind, given.iter().copied().map(Some).collect(), cx)?;
+        let (plan, parameters) =
+            Planned::new(kind, given.iter().copied().map(Some).collect(), false, cx)?;
         if parameters.len() > given.len() {
             let text = format!("there is no parameter ${}", parameters.len());
             return Err(Error::new(code::UNDEFINED_PARAMETER, text));
@@ -293,7 +303,47 @@ impl Prepared {
         if !matches!(kind, StatementKind::Declare(_)) {
             self.check_columns(plan.columns.as_deref())?;
         }
-        Ok(cached.insert(plan).clone())
+        *cached = vec![plan.clone()];
+        Ok(plan)
+    }
+
+    /// A plan whose premises hold for the session's parameters. [`Self::plan`] comes first.
+    pub(super) async fn plan_for_values(
+        &self,
+        kind: &StatementKind,
+        cx: &mut Context,
+    ) -> Result<Arc<Planned>> {
+        let find = || {
+            if let Some(plan) = self.cached().iter().rfind(|plan| plan.premises.hold(cx)) {
+                return Ok(plan.clone());
+            }
+            self.cached().retain(|plan| {
+                !plan.premises.is_provisional() && plan.memory.bytes() <= SMALL_PLAN_BYTES_MAX
+            });
+            let types = self
+                .description
+                .parameters
+                .iter()
+                .copied()
+                .map(Some)
+                .collect();
+            let (plan, mut cached) = (Planned::new(kind, types, true, cx)?.0, self.cached());
+            if cached.len() == PLANS_MAX {
+                cached.remove(0);
+            }
+            cached.push(plan.clone());
+            Ok(plan)
+        };
+        let mut plan = cx.cancel.compute(find).await?;
+        if !plan.premises.unloaded.is_empty() {
+            Box::pin(cx.load_samples(&plan.premises.unloaded)).await?;
+            drop(plan);
+            plan = cx.cancel.compute(find).await?;
+        }
+        for storage in plan.premises.take_unsampled() {
+            cx.written.push((*storage, CHANGED_ROWS_MIN));
+        }
+        Ok(plan)
     }
 
     /// Fails if the client expects other columns. Drivers know this error, and prepare the statement again.
@@ -316,10 +366,11 @@ impl Planned {
     fn new(
         kind: &StatementKind,
         types: Vec<Option<Type>>,
+        has_values: bool,
         cx: &Context,
     ) -> Result<(Arc<Self>, Vec<Type>)> {
         let frame = budget::frame();
-        let mut binder = Binder::new(cx.catalog(), &cx.types, types);
+        let mut binder = Binder::for_session(cx, types, has_values);
         let (steps, rest) = bind_steps(kind, &mut binder, cx)?;
         let (action, columns) = bind(rest.as_ref().unwrap_or(kind), &mut binder, cx)?;
         let (catalog, time_zone) = (cx.catalog().clone(), cx.types.time_zone.name().to_owned());
@@ -329,12 +380,16 @@ impl Planned {
         let bytes = frame.bytes();
         drop(frame);
         budget::release();
-        let is_lookup =
-            steps.is_empty() && matches!(&action, Action::Query(plan) if plan.is_lookup());
+        let premises = binder.take_premises();
+        let is_lookup = premises.is_empty()
+            && steps.is_empty()
+            && matches!(&action, Action::Query(plan) if plan.is_lookup());
         Ok((
             Arc::new(Self {
                 is_lookup,
-                _memory: cx.cancel.charge(bytes)?,
+                premises,
+                settings: cx.settings().planner.clone(),
+                memory: cx.cancel.charge(bytes)?,
                 catalog,
                 time_zone,
                 bounded_parameters: std::mem::take(&mut binder.bounded_parameters),
@@ -400,7 +455,9 @@ fn bind(
         StatementKind::Query(query) => query,
         StatementKind::Declare(declare) => &declare.query,
         StatementKind::Explain { options, statement } => {
-            let explain = Explain::new(options, bind(&statement.kind, binder, cx)?.0)?;
+            let start_us = cx.store().clock_us();
+            let action = bind(&statement.kind, binder, cx)?.0;
+            let explain = Explain::new(options, action, cx.store().clock_us() - start_us)?;
             let columns = explain.columns();
             return Ok((Action::Explain(Box::new(explain)), Some(columns)));
         }

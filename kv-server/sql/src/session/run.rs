@@ -370,7 +370,8 @@ impl Session {
             Some(Action::Write(write)) => write.open_view(cx).await?,
             _ => cx.open_view().await?,
         }
-        let planned = cx.cancel.compute(|| prepared.plan(kind, cx)).await?;
+        drop(guess);
+        let mut planned = cx.cancel.compute(|| prepared.plan(kind, cx)).await?;
         let columns = planned.columns.clone();
         for (ty, value) in prepared
             .description
@@ -379,6 +380,10 @@ impl Session {
             .zip(&mut cx.parameters)
         {
             names_to_numbers(*ty, value, &cx.types)?;
+        }
+        if !planned.premises.is_empty() {
+            drop(planned);
+            planned = Box::pin(prepared.plan_for_values(kind, cx)).await?;
         }
         let main = match &planned.action {
             Action::Write(write) => Some(&**write),

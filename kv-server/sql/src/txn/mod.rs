@@ -19,6 +19,7 @@ mod locks;
 mod memory;
 mod privileges;
 mod reads;
+mod samples;
 mod sequences;
 pub(crate) mod settings;
 mod shared;

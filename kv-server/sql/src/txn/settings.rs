@@ -52,7 +52,7 @@ const SYNC: &[&str] = &[
     "false",
 ];
 
-/// Name, default and kind. Those of the planner and of PostgreSQL's memory have no effect; nor has `synchronous_commit`, since every commit
+/// Name, default and kind. Most of the planner's and those of PostgreSQL's memory have no effect; nor has `synchronous_commit`, since every commit
 /// is durable.
 #[rustfmt::skip]
 const KNOWN: &[(&str, &str, Kind)] = &[
@@ -87,6 +87,7 @@ const KNOWN: &[(&str, &str, Kind)] = &[
     ("escape_string_warning", "on", Flag),
     ("extra_float_digits", "1", Integer(-15, 3)),
     ("flotilla.copy_in_parts", "off", Flag),
+    ("flotilla.disabled_rewrites", "", Text),
     ("flotilla.trace", "off", Flag),
     ("idle_in_transaction_session_timeout", "0", Milliseconds),
     ("idle_session_timeout", "0", Milliseconds),
@@ -159,6 +160,24 @@ pub(crate) const REPORTED: &[&str] = &[
     "TimeZone",
 ];
 
+/// The settings on which plans depend.
+#[derive(Clone, PartialEq)]
+pub(crate) struct PlannerSettings {
+    pub(crate) disabled_rewrites: Option<Arc<str>>,
+    pub(crate) avoids_scans: bool,
+    pub(crate) avoids_hashing: bool,
+    pub(crate) avoids_loops: bool,
+}
+
+impl PlannerSettings {
+    pub(crate) const DEFAULT: Self = Self {
+        disabled_rewrites: None,
+        avoids_scans: false,
+        avoids_hashing: false,
+        avoids_loops: false,
+    };
+}
+
 /// The values that differ from their defaults, and the parsed form of those that have an effect. A timeout of 0 is none.
 #[derive(Clone)]
 pub(crate) struct Settings {
@@ -173,6 +192,7 @@ pub(crate) struct Settings {
     pub(crate) idle_in_transaction_timeout_ms: u32,
     pub(crate) idle_session_timeout_ms: u32,
     pub(crate) copy_in_parts: bool,
+    pub(crate) planner: PlannerSettings,
     pub(crate) shows_notices: bool,
     pub(crate) shows_warnings: bool,
     pub(super) search_path: Arc<[String]>,
@@ -197,6 +217,7 @@ impl Default for Settings {
             idle_in_transaction_timeout_ms: 0,
             idle_session_timeout_ms: 0,
             copy_in_parts: false,
+            planner: PlannerSettings::DEFAULT,
             shows_notices: true,
             shows_warnings: true,
             search_path: ["$user".to_owned(), "public".to_owned()].into(),
@@ -234,6 +255,12 @@ impl Settings {
             "idle_session_timeout" => self.idle_session_timeout_ms = milliseconds(),
             "bytea_output" => self.escapes_bytes = value == "escape",
             "session_replication_role" => self.is_replica = value == "replica",
+            "flotilla.disabled_rewrites" => {
+                self.planner.disabled_rewrites = (!value.is_empty()).then(|| value.into())
+            }
+            "enable_seqscan" => self.planner.avoids_scans = value == "off",
+            "enable_hashjoin" => self.planner.avoids_hashing = value == "off",
+            "enable_nestloop" => self.planner.avoids_loops = value == "off",
             "flotilla.trace" => self.is_tracing = value == "on",
             "flotilla.copy_in_parts" => self.copy_in_parts = value == "on",
             "client_min_messages" => {

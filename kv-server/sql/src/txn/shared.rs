@@ -10,6 +10,7 @@ use flotilla_sql_types::{Error, code};
 
 use super::activity::Activity;
 use super::catalog::Schema;
+use super::samples::Samples;
 
 /// Bounds on the memory of sorts, hash tables and buffered results. Sorts and hash tables spill to a file before that, if the engine has
 /// any. A statement that still exceeds one fails with 53200.
@@ -88,6 +89,7 @@ pub(crate) struct Caches {
     pub(crate) postponed: BTreeSet<DatabaseId>,
     /// The writes of this member that no statistics reflect yet.
     pub(crate) changes: BTreeMap<DatabaseId, Changes>,
+    pub(super) samples: Samples,
     pub(super) sessions: Vec<Weak<Activity>>,
 }
 

@@ -19,7 +19,7 @@ type Template = Vec<Option<Expr>>;
 pub(super) struct Insert {
     /// One for each row of `VALUES`, or one over the rows of `query`.
     templates: Vec<Template>,
-    query: Option<Plan>,
+    pub(super) query: Option<Plan>,
     upsert: Option<Upsert>,
 }
 
@@ -201,12 +201,6 @@ impl Insert {
             query,
             upsert: upsert.transpose()?,
         })
-    }
-
-    pub(super) fn explain(&self) -> Vec<String> {
-        self.query
-            .as_ref()
-            .map_or_else(|| vec!["Result".to_owned()], Plan::explain)
     }
 
     pub(super) async fn run(

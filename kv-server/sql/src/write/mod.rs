@@ -20,6 +20,7 @@ pub(crate) use constraints::enforce;
 pub(crate) use edit::insert_rows;
 
 use crate::client::Column;
+use crate::query::explain::Subject;
 use crate::query::stored::TableRules;
 use crate::query::{Binder, Expr, Scope};
 use crate::schema::{self, Catalog, Identity, Kind, Relation, Table};
@@ -96,13 +97,18 @@ impl Write {
                     binder.target_rows(table, text_of(&s.alias), &s.from, s.filter.as_ref())?;
                 bind_returning(binder, &rows.scope)?;
                 let assignments = Assignments::bind(&s.assignments, table, &rows.scope, binder)?;
-                Action::Modify(modify::Modify::new(rows, Some(assignments)))
+                Action::Modify(modify::Modify::new(
+                    rows,
+                    Some(assignments),
+                    &outputs.0,
+                    binder,
+                )?)
             }
             StatementKind::Delete(s) => {
                 let rows =
                     binder.target_rows(table, text_of(&s.alias), &s.using, s.filter.as_ref())?;
                 bind_returning(binder, &rows.scope)?;
-                Action::Modify(modify::Modify::new(rows, None))
+                Action::Modify(modify::Modify::new(rows, None, &outputs.0, binder)?)
             }
             _ => return Ok(None),
         };
@@ -123,21 +129,12 @@ impl Write {
         }
     }
 
-    pub(crate) fn explain(&self) -> Vec<String> {
-        let (first, rest) = self.command().split_at(1);
-        let name = &self.rules.table.name;
-        let mut lines = vec![format!("{first}{} on {name}", rest.to_ascii_lowercase())];
-        let input = match &self.action {
-            Action::Insert(insert) => insert.explain(),
-            Action::Modify(modify) => modify.explain(),
+    pub(crate) fn explain(&self) -> Subject<'_> {
+        let plan = match &self.action {
+            Action::Insert(insert) => insert.query.as_ref(),
+            Action::Modify(modify) => Some(&modify.plan),
         };
-        let indents = ["  ->  "].into_iter().chain(std::iter::repeat("      "));
-        lines.extend(
-            indents
-                .zip(input)
-                .map(|(indent, line)| format!("{indent}{line}")),
-        );
-        lines
+        Subject::Write(self.command(), &self.rules.table, plan)
     }
 
     /// Opens the statement's view. The timestamp comes with the locks that are known in advance, if they are free.

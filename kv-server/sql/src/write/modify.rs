@@ -7,13 +7,13 @@ use flotilla_sql_types::{Result, Value};
 use super::edit::{self, Edit};
 use super::{Assignments, Output, Row};
 use crate::query::stored::TableRules;
-use crate::query::{Plan, Point, TargetRows};
+use crate::query::{Binder, Expr, Plan, Point, TargetRows};
 use crate::schema::Table;
 use crate::txn::{Context, LockName, Locked};
 
 pub(super) struct Modify {
     /// Returns the rows, locked.
-    plan: Plan,
+    pub(super) plan: Plan,
     /// Replaces the plan if the condition fixes the primary key.
     point: Option<Point>,
     mode: Mode,
@@ -22,18 +22,27 @@ pub(super) struct Modify {
 }
 
 impl Modify {
-    pub(super) fn new(rows: TargetRows, assignments: Option<Assignments>) -> Self {
+    pub(super) fn new(
+        rows: TargetRows,
+        assignments: Option<Assignments>,
+        returning: &[Expr],
+        binder: &mut Binder<'_>,
+    ) -> Result<Self> {
         let mode = match assignments {
             Some(_) => Mode::Exclusive,
             None => Mode::AccessExclusive,
         };
-        let point = rows.point();
-        Self {
-            plan: rows.finish(mode),
-            point,
+        let values = assignments
+            .iter()
+            .flat_map(|list| &list.0)
+            .flat_map(|it| &it.1);
+        let plan = binder.plan_target(rows, mode, &Vec::from_iter(values.chain(returning)))?;
+        Ok(Self {
+            point: Point::of(&plan),
+            plan,
             mode,
             assignments,
-        }
+        })
     }
 
     pub(super) fn command(&self) -> &'static str {
@@ -41,10 +50,6 @@ impl Modify {
             Some(_) => "UPDATE",
             None => "DELETE",
         }
-    }
-
-    pub(super) fn explain(&self) -> Vec<String> {
-        self.plan.explain()
     }
 
     /// The lock of the only row that can match. An error in its key is left for [`Self::run`].

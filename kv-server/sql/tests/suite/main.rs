@@ -2,6 +2,8 @@
 
 #![cfg(test)]
 
+mod batches;
+mod catalog;
 mod compatibility;
 mod concurrency;
 mod copy;
@@ -12,9 +14,11 @@ mod legacy;
 mod manual;
 mod memory;
 mod planning;
+mod plans;
 mod privileges;
 mod protocol;
 mod queries;
+mod reading;
 mod scripts;
 mod spilling;
 mod unsupported;

@@ -19,7 +19,7 @@ fn statistics_choose_indexes_and_joins() {
     let one = "select count(*) from big join small s on s.id = small where name = 'n7'";
     let mut results = Vec::new();
     for plans in [
-        ["by_kind", "Nested Loop", "Nested Loop"],
+        ["by_kind", "Hash Join", "Nested Loop"],
         ["by_small", "Hash Join", "by_small"],
     ] {
         for (query, wanted) in [selective, whole, one].iter().zip(plans) {
@@ -41,7 +41,7 @@ fn tables_are_analyzed_after_enough_writes() {
     assert_eq!(member.query(session, ROWS), "-1");
     for (write, rows) in [
         ("select", "4000"),
-        ("delete from big where id <= 1200", "4000"),
+        ("delete from big where id <= 800", "4000"),
         ("delete from big where id <= 2400", "1600"),
     ] {
         member.run(session, write);

@@ -41,18 +41,20 @@ fn planner_uses_indexes() {
         ("select * from t join u using (id) where k = 1", "Nested Loop; Index Scan using by_k on t; Index Scan using u_pkey on u"),
         ("select * from t left join u on n = k", "Hash Left Join; Seq Scan on t; Seq Scan on u"),
         (next_job, job_plan),
-        (&format!("select * from t where id = ({next_job})"), &format!("Index Scan using t_pkey on t; InitPlan; {job_plan}")),
-        (&format!("select * from t where id in ({next_job})"), &format!("Index Scan using t_pkey on t; InitPlan; {job_plan}")),
+        (&format!("select * from t where id = ({next_job})"), &format!("Index Scan using t_pkey on t; {job_plan}")),
+        (&format!("select * from t where id in ({next_job})"), &format!("Index Scan using t_pkey on t; {job_plan}")),
         (
             &format!("with j as ({next_job}) select * from t, j where t.id = j.id"),
-            &format!("Nested Loop; CTE Scan on j; CTE j; {job_plan}; Index Scan using t_pkey on t"),
+            &format!("Nested Loop; CTE Scan on j; {job_plan}; Index Scan using t_pkey on t"),
         ),
     ];
     for (text, expected) in cases {
-        let plan = member.query(&mut session, &format!("explain {text}"));
+        let plan = member.query(&mut session, &format!("explain (costs off) {text}"));
         let steps = plan
             .split(", ")
-            .map(|line| line.trim_start_matches([' ', '-', '>']));
+            .enumerate()
+            .filter(|(at, line)| *at == 0 || line.contains("->  "))
+            .map(|(_, line)| line.trim_start_matches([' ', '-', '>']));
         assert_eq!(steps.collect::<Vec<_>>().join("; "), expected, "{text}");
     }
 }

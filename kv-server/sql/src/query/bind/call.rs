@@ -335,7 +335,9 @@ impl Binder<'_> {
             .filter(|_| !stays)
             .unwrap_or(current);
         if depth < current {
-            self.levels[depth].captures.truncate(before[depth].1);
+            for (level, before) in self.levels.iter_mut().zip(&before).skip(depth) {
+                level.captures.truncate(before.1);
+            }
             bound = self.outer_aggregate_call(call, depth, offset)?;
         }
         Ok(self

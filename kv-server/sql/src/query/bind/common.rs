@@ -1,21 +1,19 @@
 //! Common table expressions: `WITH` and `WITH RECURSIVE`.
 
-use std::sync::Arc;
-
 use flotilla_sql_syntax::ast::{self, CommonQuery, QueryBody, SetOperator};
 use flotilla_sql_types::{Error, Result, Type, code};
 
 use super::query::{Rows, computed_column};
 use super::{Binder, Collation, OutputColumn, Scope, fail};
 use crate::client;
-use crate::query::plan::{Common, Node, Recursive};
+use crate::query::logical::{self, Query};
 
 /// A name that `WITH` defines.
 pub(super) struct CommonTable {
     name: String,
     columns: Vec<OutputColumn>,
     /// What a reference reads, or why there must be none here.
-    node: Result<Node, (&'static str, String)>,
+    query: Result<Query, (&'static str, String)>,
     /// The outermost level on which its rows depend.
     reach: Option<usize>,
     /// The number of levels around its `WITH`.
@@ -42,7 +40,7 @@ impl Binder<'_> {
         let mut rows = bind(self)?;
         self.commons.truncate(visible);
         if !correlated.is_empty() {
-            rows.node = Node::With(Arc::new((correlated, rows.node)));
+            rows.query = Query::With(correlated, Box::new(rows.query));
         }
         Ok(rows)
     }
@@ -73,7 +71,16 @@ impl Binder<'_> {
             true => binder.recursive(table, query),
             false => binder.resolved_rows(query),
         })?;
-        let id = self.add_common(table, rows.node, &rows.columns, dependencies.reach)?;
+        let must_materialize = dependencies.is_volatile
+            || dependencies.reach.is_some()
+            || matches!(rows.query, Query::Recursive { .. } | Query::With(..));
+        let id = self.add_common(
+            table,
+            rows.query,
+            &rows.columns,
+            dependencies.reach,
+            must_materialize,
+        )?;
         Ok(dependencies.reach.map(|_| id))
     }
 
@@ -90,9 +97,9 @@ impl Binder<'_> {
             ..computed_column(&column.name, column.ty, column.modifier)
         };
         let columns = &columns.iter().enumerate().map(column).collect::<Vec<_>>()[..];
-        let id = self.add_common(table, Node::Append([].into()), columns, None)?;
+        let id = self.add_common(table, Query::EMPTY, columns, None, true)?;
         if let ([], Some(common)) = (columns, self.commons.last_mut()) {
-            common.node = Err((
+            common.query = Err((
                 code::FEATURE_NOT_SUPPORTED,
                 format!(
                     "WITH query \"{}\" does not have a RETURNING clause",
@@ -106,24 +113,29 @@ impl Binder<'_> {
     fn add_common(
         &mut self,
         table: &ast::CommonTable,
-        node: Node,
+        query: Query,
         columns: &[OutputColumn],
         reach: Option<usize>,
+        must_materialize: bool,
     ) -> Result<usize> {
         let (id, name, columns) = (
-            self.new_id(),
+            self.statement.new_id(),
             table.name.text.clone(),
             named_columns(table, columns)?,
         );
-        let node = Ok(Node::Common(Arc::new(Common {
-            id,
+        let is_materialized = must_materialize.then_some(true).or(table.is_materialized);
+        let common = logical::CommonQuery {
             name: name.clone(),
-            node,
-        })));
+            query,
+            references: 0,
+            is_materialized,
+        };
+        self.statement.commons.insert(id, common);
+        let query = Ok(Query::Common(id));
         self.commons.push(CommonTable {
             name,
             columns,
-            node,
+            query,
             reach,
             depth: self.levels.len(),
         });
@@ -135,11 +147,11 @@ impl Binder<'_> {
     fn recursive(&mut self, table: &ast::CommonTable, query: &ast::Query) -> Result<Rows> {
         let (name, own) = (&table.name.text, self.commons.len());
         let mut refuse = |code, message| {
-            let (name, node) = (name.clone(), Err((code, message)));
+            let (name, query) = (name.clone(), Err((code, message)));
             self.commons.push(CommonTable {
                 name,
                 columns: Vec::new(),
-                node,
+                query,
                 reach: None,
                 depth: self.levels.len(),
             });
@@ -195,23 +207,24 @@ impl Binder<'_> {
     ) -> Result<Rows> {
         let first = self.resolved_rows(left)?;
         // The work table changes with each step, like the row of an enclosing level.
-        let (id, reach) = (self.new_id(), Some(self.levels.len()));
+        let (id, reach) = (self.statement.new_id(), Some(self.levels.len()));
         let mut columns = named_columns(table, &first.columns)?;
         columns
             .iter_mut()
             .for_each(|column| (column.table, column.number) = (0, 0));
-        let (name, node) = (table.name.text.clone(), Ok(Node::WorkTable(id)));
+        let (name, query) = (table.name.text.clone(), Ok(Query::WorkTable(id)));
         self.commons[own] = CommonTable {
             name,
             columns,
-            node,
+            query,
             reach,
             depth: self.levels.len(),
         };
         self.enter(Scope::empty(), "UNION");
+        self.level().is_recursion = true;
         let step = self.rows(right)?;
         self.leave();
-        if self.commons[own].node.is_ok() {
+        if self.commons[own].query.is_ok() {
             return self.set_operation(SetOperator::Union, is_all, first, step);
         }
         let declared = first.outputs.clone();
@@ -233,14 +246,13 @@ impl Binder<'_> {
             }
         }
         let distinct = (!is_all).then(|| first.columns.iter().map(|column| column.ty).collect());
-        let plan = Recursive {
-            id,
-            first: first.node,
-            step: step.node,
-            distinct,
-        };
+        let terms = Box::new([first.query, step.query]);
         Ok(Rows {
-            node: Node::Recursive(Arc::new(plan)),
+            query: Query::Recursive {
+                id,
+                terms,
+                distinct,
+            },
             ..first
         })
     }
@@ -249,7 +261,7 @@ impl Binder<'_> {
     pub(super) fn common_table(
         &mut self,
         name: &ast::QualifiedName,
-    ) -> Result<Option<(Node, Vec<OutputColumn>)>> {
+    ) -> Result<Option<(Query, Vec<OutputColumn>)>> {
         let is_meant = |common: &CommonTable| name.schema.is_none() && common.name == name.name;
         let Some(at) = self.commons.iter().rposition(is_meant) else {
             return Ok(None);
@@ -263,18 +275,27 @@ impl Binder<'_> {
             return fail(code::FEATURE_NOT_SUPPORTED, message, name.offset);
         }
         let common = &mut self.commons[at];
-        let node = common
-            .node
+        let query = common
+            .query
             .clone()
             .or_else(|(code, text)| fail(code, text, name.offset))?;
-        if let Node::WorkTable(_) = node {
-            common.node = Err((
+        if let Query::WorkTable(_) = query {
+            common.query = Err((
                 code::INVALID_RECURSION,
                 misplaced(&name.name, "more than once"),
             ));
         }
+        if let Query::Common(id) = query {
+            self.statement
+                .commons
+                .entry(id)
+                .and_modify(|it| it.references += 1);
+            // The captures of the subqueries in between do not show that these rows change.
+            self.volatile_calls +=
+                usize::from(common.reach.is_some() && self.levels.len() > common.depth + 1);
+        }
         self.reach = self.reach.min(common.reach.unwrap_or(usize::MAX));
-        Ok(Some((node, common.columns.clone())))
+        Ok(Some((query, common.columns.clone())))
     }
 }
 

@@ -12,7 +12,8 @@ use super::coerce::array_of;
 use super::query::Rows;
 use super::size::{count_copy, count_node};
 use super::{Binder, Dependencies, Typed, fail, node_id, unsupported};
-use crate::query::plan::{Expr, Op, Subquery, SubqueryKind};
+use crate::query::logical::Query;
+use crate::query::plan::{Expr, Op, Step, Subquery, SubqueryKind};
 
 /// The most nodes of an expression that is copied, rather than evaluated once and held.
 const COPIED_NODES_MAX: usize = 32;
@@ -499,10 +500,12 @@ impl Binder<'_> {
     ) -> Expr {
         let (captures, values): (Vec<_>, Vec<_>) = dependencies.captures.into_iter().unzip();
         operands.extend(values);
+        let id = self.statement.new_id();
+        self.statement.subqueries.insert(id, rows.query);
         let query = Subquery {
-            id: self.new_id(),
+            id,
             kind,
-            node: rows.node,
+            node: Step::Seed.into(),
             captures,
             is_correlated: dependencies.reach.is_some(),
             is_volatile: dependencies.is_volatile,
@@ -514,7 +517,9 @@ impl Binder<'_> {
         let mut bound = self.subquery(query)?;
         let (ty, modifier) = match (&kind, &bound.0.columns[..]) {
             (SubqueryKind::Exists, _) => {
-                bound.0.node.outputs_mut().into_iter().for_each(Vec::clear);
+                if let Query::Select(select) = &mut bound.0.query {
+                    select.outputs.clear();
+                }
                 (Type::BOOL, NO_MODIFIER)
             }
             (SubqueryKind::Array, [column]) => (array_of(column.ty, at)?, column.modifier),

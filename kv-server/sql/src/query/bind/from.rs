@@ -12,9 +12,10 @@ use super::names::column_name;
 use super::query::computed_column;
 use super::scope::{Entry, Field, Kind, Relation, open_fields};
 use super::size::{FIELD_BYTES, count_copy};
-use super::{Binder, OutputColumn, Scope, Typed, fail, unsupported};
-use crate::query::plan::{Expr, Node, Op, Source};
-use crate::query::planner::{BoundIndex, Group, Item, OuterJoin, TableItem};
+use super::{Binder, Dependencies, OutputColumn, Scope, Typed, fail, unsupported};
+use crate::query::logical::{BoundIndex, Derived, Group, Item, Query, TableItem};
+use crate::query::plan::{Expr, Op};
+use crate::query::rewrite::normalize;
 use crate::schema::{self, BY_OID, Table};
 
 /// The most slots of one `FROM`.
@@ -25,6 +26,16 @@ const SLOTS_MAX: usize = 32_767;
 pub(super) struct Sources {
     pub(super) group: Group,
     pub(super) entries: Vec<Entry>,
+}
+
+impl Dependencies {
+    fn derived(self, query: Query, alias: &str) -> Derived {
+        Derived {
+            captures: self.captures,
+            is_volatile: self.is_volatile,
+            ..Derived::new(query, alias, 0..0)
+        }
+    }
 }
 
 impl Binder<'_> {
@@ -72,13 +83,13 @@ impl Binder<'_> {
     ) -> Result<Sources> {
         let own_name = alias.map(|alias| &*alias.name.text);
         let renamed = alias.map_or(&[][..], |alias| &alias.columns);
-        if let Some((node, columns)) = self.common_table(name)? {
-            let kind = if let Node::WorkTable(_) = node {
+        if let Some((query, columns)) = self.common_table(name)? {
+            let kind = if let Query::WorkTable(_) = query {
                 Kind::WorkTable
             } else {
                 Kind::Common
             };
-            let source = Source::new(node, own_name.unwrap_or(&name.name), 0);
+            let source = Derived::new(query, own_name.unwrap_or(&name.name), 0..0);
             return self.add_source(source, kind, columns, renamed);
         }
         self.catalog.check_database(name)?;
@@ -169,14 +180,12 @@ impl Binder<'_> {
                 schema::Source::Expression(stored) => Ok(self.stored(stored, &scope)?.expr),
             });
             let parts = parts.collect::<Result<_>>()?;
-            let predicate = index
-                .predicate
-                .as_ref()
-                .map(|stored| self.stored_condition(stored, &scope));
-            indexes.push(BoundIndex {
-                parts,
-                predicate: predicate.transpose()?,
-            });
+            let mut predicate = Vec::new();
+            if let Some(stored) = &index.predicate {
+                normalize(self.stored_condition(stored, &scope)?, false, &|_| None)
+                    .split_into(&mut predicate);
+            }
+            indexes.push(BoundIndex { parts, predicate });
         }
         self.notes = notes;
         Ok(indexes)
@@ -189,20 +198,11 @@ impl Binder<'_> {
         visible: &[Entry],
     ) -> Result<Sources> {
         self.has_subqueries = true;
-        if visible.is_empty()
-            && let Some((group, mut relation)) = self.flatten(query, &alias.name.text)?
-        {
-            relation.rename(&alias.columns)?;
-            return self.add_group(group, relation);
-        }
+
         self.level().scope.entries = visible.to_vec();
         let table_references = self.table_references;
         let (rows, dependencies) = self.capturing(|binder| binder.resolved_rows(query))?;
-        let captures = dependencies.captures;
-        let source = Source {
-            captures,
-            ..Source::new(rows.node, &alias.name.text, 0)
-        };
+        let source = dependencies.derived(rows.query, &alias.name.text);
         let has_tables = self.table_references > table_references;
         let kind = if has_tables {
             Kind::Subquery
@@ -220,7 +220,7 @@ impl Binder<'_> {
         visible: &[Entry],
     ) -> Result<Sources> {
         self.level().scope.entries = visible.to_vec();
-        let ((node, (columns, collation)), dependencies) =
+        let ((query, (columns, collation)), dependencies) =
             self.capturing(|binder| binder.function_rows(call))?;
         if !self.has_legacy_rules && columns.iter().any(|column| column.1 == Type::RECORD) {
             return unsupported("a function in FROM that returns records", call.offset);
@@ -233,12 +233,9 @@ impl Binder<'_> {
             ..computed_column(own.unwrap_or(name), ty, NO_MODIFIER)
         };
         let mut columns: Vec<_> = columns.into_iter().map(column).collect();
-        let mut source = Source {
-            captures: dependencies.captures,
-            ..Source::new(node, name, 0)
-        };
+        let mut source = dependencies.derived(query, name);
         if with_ordinality {
-            source.ordinality = Some(self.level().scope.width + columns.len());
+            source.is_numbered = true;
             columns.push(computed_column("ordinality", Type::INT8, NO_MODIFIER));
         }
         self.add_source(
@@ -249,17 +246,17 @@ impl Binder<'_> {
         )
     }
 
-    fn function_rows(&mut self, expr: &ast::Expr) -> Result<(Node, SetColumns)> {
+    fn function_rows(&mut self, expr: &ast::Expr) -> Result<(Query, SetColumns)> {
         self.enter(Scope::empty(), "functions in FROM");
         let rows = match &expr.kind {
             ExprKind::Call(call) if returns_set(call) => {
                 let (call, columns) = self.set_call(call, expr.offset)?;
-                (Node::Function(Arc::new(call)), columns)
+                (Query::Function(Box::new(call)), columns)
             }
             _ => {
                 let value = self.bind(expr)?;
                 (
-                    Node::Values([vec![value.expr]].into()),
+                    Query::Values([vec![value.expr]].into()),
                     (vec![(None, value.ty)], value.collation),
                 )
             }
@@ -271,17 +268,15 @@ impl Binder<'_> {
     /// Gives slots to the columns of a source.
     pub(super) fn add_source(
         &mut self,
-        mut source: Source,
+        mut source: Derived,
         kind: Kind,
         columns: Vec<OutputColumn>,
         renamed: &[ast::Name],
     ) -> Result<Sources> {
-        let needs_witness = self.level().is_in_outer_join && source.ordinality.is_none();
+        let needs_witness = self.level().is_in_outer_join && !source.is_numbered;
         let count = (columns.len() + usize::from(needs_witness)).max(1);
         let base = self.level().allocate(count);
-        if needs_witness {
-            source.ordinality = Some(base + count - 1);
-        }
+        source.is_numbered |= needs_witness;
         let field = |(column, slot)| Field {
             column,
             expr: Expr::column(slot),
@@ -297,7 +292,7 @@ impl Binder<'_> {
             slots: slots.clone(),
         };
         self.add_item(
-            Item::Source(Arc::new(Source { base, ..source }), slots),
+            Item::Derived(Box::new(Derived { slots, ..source })),
             relation,
             renamed,
         )
@@ -315,16 +310,7 @@ impl Binder<'_> {
             self.level().witnesses.push(relation.slots.end - 1);
         }
         self.height.add(1)?;
-        self.add_group(
-            Group {
-                items: vec![item],
-                conditions: Vec::new(),
-            },
-            relation,
-        )
-    }
 
-    pub(super) fn add_group(&mut self, group: Group, relation: Relation) -> Result<Sources> {
         if relation.slots.end > SLOTS_MAX {
             let message = format!("joins can have at most {SLOTS_MAX} columns");
             return Err(Error::new(code::PROGRAM_LIMIT_EXCEEDED, message));
@@ -333,7 +319,10 @@ impl Binder<'_> {
         let relation = Arc::new(relation);
         self.level().relations.push(relation.clone());
         Ok(Sources {
-            group,
+            group: Group {
+                items: vec![item],
+                conditions: Vec::new(),
+            },
             entries: vec![Entry::new(relation)],
         })
     }
@@ -508,24 +497,18 @@ impl Binder<'_> {
 }
 
 fn join_groups(kind: JoinKind, mut left: Group, right: Group, mut conditions: Vec<Expr>) -> Group {
-    let (preserved, nullable) = match kind {
+    match kind {
         JoinKind::Inner => {
             left.append(right);
             left.conditions.append(&mut conditions);
-            return left;
+            left
         }
-        JoinKind::Left | JoinKind::Full => (left, right),
-        JoinKind::Right => (right, left),
-    };
-    let join = OuterJoin {
-        preserved,
-        nullable,
-        conditions,
-        is_full: kind == JoinKind::Full,
-    };
-    Group {
-        items: vec![Item::Outer(Box::new(join))],
-        conditions: Vec::new(),
+        JoinKind::Left => left.left_join(right, conditions),
+        JoinKind::Right => right.left_join(left, conditions),
+        JoinKind::Full => Group {
+            items: vec![Item::Full(Box::new([left, right]), conditions)],
+            conditions: Vec::new(),
+        },
     }
 }
 

@@ -1,9 +1,10 @@
 //! The binder: resolves the names and types of a syntax tree by PostgreSQL's rules.
 //!
 //! Each `SELECT` that is being bound has a [`Level`]. A reference to a column of an enclosing level
-//! becomes an [`Expr::Outer`], whose value that level supplies before it runs the subquery.
+//! becomes an [`Expr::Outer`], whose value each level in between passes on to its subquery.
 
 mod call;
+mod clauses;
 mod coerce;
 mod collation;
 mod common;
@@ -31,9 +32,13 @@ use std::sync::Arc;
 use flotilla_sql_syntax::ast;
 use flotilla_sql_types::{self as types, Error, Modifier, NO_MODIFIER, Result, Type, code};
 
-use super::plan::{AggregateCall, Expr, Plan, SetCall, Window};
+use super::estimate::{Facts, Premises};
+use super::logical::Statement;
+use super::plan::{AggregateCall, Expr, Plan, SetCall, Step, Window};
+use super::planner::{Memo, Planner};
 use crate::client;
 use crate::schema::Catalog;
+use crate::txn::Context;
 pub(super) use call::labels_of;
 use collation::Collation;
 use common::CommonTable;
@@ -108,6 +113,8 @@ struct Level {
     witnesses: Vec<usize>,
     /// Whether the item of `FROM` that is being bound is a part of an outer join.
     is_in_outer_join: bool,
+    /// Whether it stands for the steps of a recursive query, which receive no captured values of their own.
+    is_recursion: bool,
     /// The clause that is being bound, as errors name it.
     clause: &'static str,
     /// The number of slots that calls fill.
@@ -178,7 +185,7 @@ pub(crate) struct Binder<'a> {
     /// See [`rules`].
     has_legacy_rules: bool,
     pub(super) needs_current_rules: bool,
-    /// Whether the plan will never run.
+    /// Whether the plan will never run, so that it stays empty.
     pub(crate) is_dry_run: bool,
     /// The height of the syntax tree down to the current node, through all views.
     depth: usize,
@@ -191,10 +198,13 @@ pub(crate) struct Binder<'a> {
 
     /// The outermost level that the subquery being bound has read.
     reach: usize,
-    last_id: usize,
+    statement: Statement,
+    memo: Memo,
+    facts: Facts<'a>,
     height: size::Height,
     folded_bytes: Cell<usize>,
     table_references: usize,
+    /// Counts volatile calls, and whatever else makes it matter how often a query runs.
     volatile_calls: usize,
     has_parameters: bool,
     /// The parameters, from 0, in places where the bounds of an array could matter.
@@ -231,7 +241,9 @@ impl<'a> Binder<'a> {
             commons: Vec::new(),
 
             reach: usize::MAX,
-            last_id: 0,
+            statement: Statement::default(),
+            memo: Memo::default(),
+            facts: Facts::default(),
             height: size::Height::default(),
             folded_bytes: Cell::new(0),
             table_references: 0,
@@ -241,6 +253,31 @@ impl<'a> Binder<'a> {
             has_side_effects: false,
             has_subqueries: false,
             locks_rows: false,
+        }
+    }
+
+    /// Like [`Self::new`], and it plans with the session's samples and settings. With `has_values` it also looks at its parameters.
+    pub(crate) fn for_session(
+        cx: &'a Context,
+        parameters: Vec<Option<Type>>,
+        has_values: bool,
+    ) -> Self {
+        Self {
+            facts: Facts::new(cx, has_values),
+            ..Self::new(cx.catalog(), &cx.types, parameters)
+        }
+    }
+
+    /// The premises of all plans so far.
+    pub(crate) fn take_premises(&self) -> Premises {
+        self.facts.take_premises()
+    }
+
+    fn planner(&mut self) -> Planner<'_> {
+        Planner {
+            statement: &mut self.statement,
+            memo: &mut self.memo,
+            facts: &self.facts,
         }
     }
 
@@ -269,7 +306,10 @@ impl<'a> Binder<'a> {
         let rows = self.resolve_outputs(rows, targets)?;
         let (locks_rows, has_side_effects) = (self.locks_rows, self.has_side_effects);
         let plan = Plan {
-            root: rows.node,
+            root: match self.is_dry_run {
+                true => Step::Append([].into()).into(),
+                false => self.planner().plan(rows.query)?,
+            },
             locks_rows,
             has_side_effects,
         };
@@ -313,8 +353,9 @@ impl<'a> Binder<'a> {
         clause: &'static str,
     ) -> Result<Typed> {
         self.enter(scope.clone(), clause);
-        let typed = self.bind(expr)?;
+        let mut typed = self.bind(expr)?;
         self.leave();
+        self.planner().plan_subqueries(&mut typed.expr)?;
         Ok(typed)
     }
 
@@ -340,7 +381,8 @@ impl<'a> Binder<'a> {
         self.leave();
         let mut exprs = Vec::with_capacity(outputs.len());
         for (output, column) in outputs.into_iter().zip(&mut columns) {
-            let output = self.resolved(output)?;
+            let mut output = self.resolved(output)?;
+            self.planner().plan_subqueries(&mut output.expr)?;
             column.ty = output.ty;
             exprs.push(output.expr);
         }
@@ -361,11 +403,6 @@ impl<'a> Binder<'a> {
 
     fn level(&mut self) -> &mut Level {
         self.levels.last_mut().expect("a level was entered")
-    }
-
-    fn new_id(&mut self) -> usize {
-        self.last_id += 1;
-        self.last_id
     }
 
     /// Binds something that runs apart from the current level, and may read its row.
@@ -396,20 +433,43 @@ impl<'a> Binder<'a> {
     }
 
     /// An expression over the row of the level at `depth`, as the current level reads it.
-    fn capture(&mut self, depth: usize, expr: Expr) -> Expr {
+    fn capture(&mut self, depth: usize, mut expr: Expr) -> Expr {
         self.levels[depth].reads += 1;
         if depth + 1 == self.levels.len() {
             return expr;
         }
         self.reach = self.reach.min(depth);
-        let captures = &self.levels[depth].captures;
-        if let Some((id, _)) = captures.iter().find(|capture| capture.1 == expr) {
-            return Expr::Outer(*id);
+        let current = self.levels.len() - 1;
+        for level in self.levels[depth..current]
+            .iter_mut()
+            .filter(|level| !level.is_recursion)
+        {
+            let known = level.captures.iter().find(|it| it.1 == expr).map(|it| it.0);
+            expr = Expr::Outer(known.unwrap_or_else(|| {
+                let id = self.statement.new_id();
+                level.captures.push((id, expr));
+                id
+            }));
         }
-        let id = self.new_id();
-        self.levels[depth].captures.push((id, expr));
-        Expr::Outer(id)
+        expr
     }
+}
+
+/// Loads the samples on which the plan of a query depends. An error in the query is left for the caller, which plans it next.
+pub(crate) async fn load_samples(
+    cx: &Context,
+    query: &ast::Query,
+    parameters: &[Type],
+) -> Result<()> {
+    let tables = {
+        let _frame = types::budget::frame();
+        let mut binder =
+            Binder::for_session(cx, parameters.iter().copied().map(Some).collect(), false);
+        binder
+            .query(query, &[])
+            .map_or(Vec::new(), |_| binder.take_premises().unloaded)
+    };
+    cx.load_samples(&tables).await
 }
 
 fn fail<T>(code: &'static str, message: impl Into<String>, offset: usize) -> Result<T> {

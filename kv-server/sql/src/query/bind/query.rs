@@ -1,30 +1,29 @@
 //! Queries as a whole: `VALUES`, set operations, and the types of their columns.
 
-use std::sync::Arc;
-
 use flotilla_sql_syntax::ast::{self, QueryBody, SetOperator};
 use flotilla_sql_types::{Error, Modifier, Result, Type, code};
 
 use super::call::check_equality;
 use super::coerce::common_type;
 use super::{Binder, Collation, OutputColumn, Scope, Typed, fail};
-use crate::query::plan::{Expr, Node, SetOperation, Source};
+use crate::query::logical::Query;
+use crate::query::plan::Expr;
 
 /// The most columns of a result, as in PostgreSQL.
 const COLUMNS_MAX: usize = 1664;
 
-/// A planned query whose columns can still be converted.
+/// A bound query whose columns can still be converted.
 pub(super) struct Rows {
-    pub(super) node: Node,
+    pub(super) query: Query,
     pub(super) columns: Vec<OutputColumn>,
-    /// For each column, an expression over the columns that the node returns: at first the column
+    /// For each column, an expression over the columns that the query returns: at first the column
     /// itself, or the literal or parameter if its type is unknown.
     pub(super) outputs: Vec<Typed>,
 }
 
 impl Rows {
-    /// The rows of a node that returns these values.
-    pub(super) fn new(node: Node, columns: Vec<OutputColumn>, values: Vec<Typed>) -> Self {
+    /// The rows of a query that returns these values.
+    pub(super) fn new(query: Query, columns: Vec<OutputColumn>, values: Vec<Typed>) -> Self {
         let output = |(at, value): (usize, Typed)| match value.ty {
             Type::UNKNOWN => value,
             _ => Typed {
@@ -33,13 +32,13 @@ impl Rows {
             },
         };
         Self {
-            node,
+            query,
             columns,
             outputs: values.into_iter().enumerate().map(output).collect(),
         }
     }
 
-    /// Makes the node return `outputs`.
+    /// Makes the query return `outputs`.
     pub(super) fn converted(mut self) -> Self {
         for (column, output) in self.columns.iter_mut().zip(&self.outputs) {
             (column.ty, column.modifier) = (output.ty, output.modifier);
@@ -57,15 +56,11 @@ impl Rows {
         let exprs =
             outputs.map(|(at, output)| std::mem::replace(&mut output.expr, Expr::column(at)));
         let mut exprs: Vec<Expr> = exprs.collect();
-        if let Some(inner) = self.node.outputs_mut() {
-            for expr in &mut exprs {
-                expr.replace(&mut |expr| expr.as_column().map(|at| inner[at].clone()));
-            }
-            *inner = exprs;
-        } else {
-            let source = Source::new(self.node, "", 0);
-            self.node = Node::Source(Arc::new(source)).project(exprs.len(), exprs);
+        let inner = &mut self.query.as_select(exprs.len(), &|_| true).outputs;
+        for expr in &mut exprs {
+            expr.replace(&mut |expr| expr.as_column().map(|at| inner[at].clone()));
         }
+        *inner = exprs;
         self
     }
 }
@@ -176,7 +171,7 @@ impl Binder<'_> {
             });
         }
         Ok(Rows {
-            node: Node::Values(by_row.into()),
+            query: Query::Values(by_row.into()),
             columns,
             outputs,
         })
@@ -204,7 +199,7 @@ impl Binder<'_> {
         let mut parts = vec![self.rows(first)?];
         // It has no rows, only the common types so far.
         let mut all = Rows {
-            node: Node::Append([].into()),
+            query: Query::EMPTY,
             columns: parts[0].columns.clone(),
             outputs: parts[0].outputs.clone(),
         };
@@ -218,30 +213,29 @@ impl Binder<'_> {
             let part = self.rows(query)?;
             let (widened, part) = self.match_columns("UNION", !is_all, all, part)?;
             all = Rows {
-                node: Node::Append([].into()),
+                query: Query::EMPTY,
                 ..widened
             };
             parts.push(part);
         }
-        let mut nodes = Vec::new();
+        let mut queries = Vec::new();
         for mut part in parts {
             for (output, common) in part.outputs.iter_mut().zip(&all.outputs) {
                 (output.expr, output.ty) = (self.implicit(output.clone(), common.ty)?, common.ty);
             }
-            nodes.push(part.converted().node);
+            queries.push(part.converted().query);
         }
         // The last `UNION` without `ALL` removes the duplicates of everything before it.
         if let Some(last) = rest.iter().rposition(|(is_all, _)| !is_all) {
-            let left = Node::Append(nodes.drain(..=last).collect());
-            nodes[0] = Node::SetOperation(Arc::new(SetOperation {
+            let left = Query::Append(queries.drain(..=last).collect());
+            queries[0] = Query::SetOperation {
                 operator: SetOperator::Union,
                 is_all: false,
-                left,
-                right: nodes[0].clone(),
+                sides: Box::new([left, std::mem::replace(&mut queries[0], Query::EMPTY)]),
                 types: all.columns.iter().map(|column| column.ty).collect(),
-            }));
+            };
         }
-        all.node = Node::Append(nodes.into());
+        all.query = Query::Append(queries);
         Ok(all)
     }
 
@@ -260,26 +254,25 @@ impl Binder<'_> {
         let compares = !is_all || operator != SetOperator::Union;
         let (
             Rows {
-                node: left,
+                query: left,
                 columns,
                 outputs,
             },
-            Rows { node: right, .. },
+            Rows { query: right, .. },
         ) = self.match_columns(name, compares, left, right)?;
-        let node = if compares {
+        let query = if compares {
             let types = columns.iter().map(|column| column.ty).collect();
-            Node::SetOperation(Arc::new(SetOperation {
+            Query::SetOperation {
                 operator,
                 is_all,
-                left,
-                right,
+                sides: Box::new([left, right]),
                 types,
-            }))
+            }
         } else {
-            Node::Append([left, right].into())
+            Query::Append([left, right].into())
         };
         Ok(Rows {
-            node,
+            query,
             columns,
             outputs,
         })

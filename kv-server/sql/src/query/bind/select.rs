@@ -7,14 +7,15 @@ use flotilla_sql_syntax::ast::{self, ExprKind, LockStrength, QueryBody, SelectIt
 use flotilla_sql_types::{Error, Result, Type, budget, code};
 
 use super::call::check_equality;
+use super::clauses::{Clauses, Ordinal};
 use super::from::Sources;
 use super::names::column_name;
 use super::query::{Rows, check_column_count, computed_column};
 use super::scope::{Kind, Relation};
 use super::size::count_copy;
 use super::{Binder, Level, OutputColumn, Scope, Typed, fail};
-use crate::query::plan::{Expr, LockTarget, Op, Source, Window};
-use crate::query::planner::{Ordinal, Select};
+use crate::query::logical::{Derived, Query};
+use crate::query::plan::{Expr, LockTarget, Op, Window};
 use crate::schema::{CONSTRAINT, system};
 
 /// The values that a `SELECT` computes: its columns, then those that only its clauses need.
@@ -41,15 +42,15 @@ impl Binder<'_> {
     /// Binds the clauses in PostgreSQL's order, which decides the types of parameters.
     pub(super) fn select(&mut self, select: &ast::Select, query: &ast::Query) -> Result<Rows> {
         self.enter(Scope::empty(), "FROM");
-        let mut plan = Box::<Select>::default();
-        plan.group = self.sources(Sources::default(), &select.from)?;
+        let mut plan = Clauses::default();
+        plan.select.group = self.sources(Sources::default(), &select.from)?;
         self.name_windows(&select.windows)?;
         self.level().clause = "SELECT";
         let (values, columns) = self.outputs(&select.items)?;
         let mut targets = Targets { values, columns };
         if let Some(filter) = &select.filter {
             self.clause(filter, "WHERE")?
-                .split_into(&mut plan.group.conditions);
+                .split_into(&mut plan.select.group.conditions);
         }
         if let Some(having) = &select.having {
             plan.having = Some(self.clause(having, "HAVING")?);
@@ -80,10 +81,14 @@ impl Binder<'_> {
             return Ok(rows);
         }
         self.enter(Scope::empty(), "SELECT");
-        let source = Source::new(rows.node, "", 0);
+        let source = Derived {
+            is_wrapped: true,
+            is_volatile: self.volatile_calls > 0,
+            ..Derived::new(rows.query, "", 0..0)
+        };
         let sources = self.add_source(source, Kind::Other, rows.columns.clone(), &[])?;
-        let mut plan = Box::<Select>::default();
-        plan.group = self.sources(sources, &[])?;
+        let mut plan = Clauses::default();
+        plan.select.group = self.sources(sources, &[])?;
         let mut targets = Targets {
             values: rows.outputs,
             columns: rows.columns,
@@ -225,7 +230,7 @@ impl Binder<'_> {
         &mut self,
         items: &[ast::OrderItem],
         targets: &mut Targets,
-        plan: &mut Select,
+        plan: &mut Clauses,
     ) -> Result<()> {
         for item in items {
             let (at, value) = self.target(&item.expr, "ORDER BY", targets)?;
@@ -241,7 +246,7 @@ impl Binder<'_> {
         &mut self,
         items: &[ast::Expr],
         targets: &mut Targets,
-        plan: &mut Select,
+        plan: &mut Clauses,
     ) -> Result<()> {
         for item in items {
             if let ExprKind::Row(fields) = &item.kind
@@ -277,7 +282,7 @@ impl Binder<'_> {
         &mut self,
         on: &[ast::Expr],
         targets: &mut Targets,
-        plan: &mut Select,
+        plan: &mut Clauses,
     ) -> Result<()> {
         if on.is_empty() {
             let count = targets.columns.len();
@@ -323,17 +328,17 @@ impl Binder<'_> {
         Ok(())
     }
 
-    fn limits(&mut self, query: &ast::Query, plan: &mut Select) -> Result<()> {
+    fn limits(&mut self, query: &ast::Query, plan: &mut Clauses) -> Result<()> {
         if query.has_ties && !self.has_legacy_rules {
             check_ties(query)?;
         }
-        plan.offset = query
+        plan.select.offset = query
             .offset
             .as_ref()
             .map(|e| self.row_count(e, "OFFSET"))
             .transpose()?;
-        plan.has_ties = query.has_ties;
-        plan.count = query
+        plan.select.has_ties = query.has_ties;
+        plan.select.count = query
             .limit
             .as_ref()
             .map(|e| self.row_count(e, "LIMIT"))
@@ -354,12 +359,12 @@ impl Binder<'_> {
         Ok(count)
     }
 
-    /// Leaves the level, checks what depends on all clauses, and plans the query.
+    /// Leaves the level, and checks what depends on all clauses.
     fn finish_select(
         &mut self,
         query: &ast::Query,
         targets: Targets,
-        mut plan: Box<Select>,
+        mut plan: Clauses,
     ) -> Result<Rows> {
         let level = self.leave();
         self.height.add(2 * level.windows.len())?;
@@ -382,13 +387,16 @@ impl Binder<'_> {
             if let Some((_, obstacle)) = obstacles.iter().find(|obstacle| obstacle.0) {
                 return Err(cannot_lock(locking, obstacle));
             }
-            plan.locks = lock_targets(&level, &query.locking, self.has_legacy_rules)?;
-            self.locks_rows |= !plan.locks.is_empty();
+            let locks = lock_targets(&level, &query.locking, self.has_legacy_rules)?;
+            self.locks_rows |= !locks.is_empty();
+            self.volatile_calls += locks.len();
+            plan.select.lock(locks);
         }
         if !plan.grouping.is_empty() || plan.having.is_some() || !level.aggregates.is_empty() {
+            plan.select.is_grouped = true;
             if plan.grouping.is_empty() && level.aggregates.is_empty() {
                 // The one group does not depend on any row.
-                plan.group.conditions = vec![Expr::bool(false)];
+                plan.select.group.conditions = vec![Expr::bool(false)];
             }
             let keys = plan.grouping.iter().map(|at| &values[*at].expr).collect();
             let grouping = Grouping {
@@ -413,12 +421,12 @@ impl Binder<'_> {
             Type::UNKNOWN => (value.expr.clone(), value.ty),
             _ => (std::mem::replace(&mut value.expr, Expr::Held), value.ty),
         };
-        plan.targets = values.iter_mut().map(take).collect();
-        (plan.width, plan.aggregates, plan.sets) =
-            (level.scope.width, level.aggregates, level.sets);
-        plan.windows = level.windows;
+        let targets = values.iter_mut().map(take).collect();
+        (plan.select.width, plan.select.aggregates) = (level.scope.width, level.aggregates);
+        plan.select.windows = level.windows;
         values.truncate(columns.len());
-        Ok(Rows::new(plan.plan(columns.len()), columns, values))
+        let select = plan.finish(targets, columns.len(), level.sets);
+        Ok(Rows::new(Query::Select(select), columns, values))
     }
 }
 

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use flotilla_sql_store::{KEY_BYTES_MAX, Mode};
 use flotilla_sql_syntax::ast::{self, LockWait};
-use flotilla_sql_types::{Error, Result, Type, Value, code};
+use flotilla_sql_types::{Error, Result, Value, code};
 
 use super::{Binder, Scope};
-use crate::query::plan::{Expr, LockTarget, Plan, Probe};
-use crate::query::planner::{Group, Item, Select, Wanted};
+use crate::query::logical::{Group, Query, Select};
+use crate::query::plan::{Expr, LockTarget, Plan, Probe, Step};
 use crate::schema::Table;
 use crate::txn::Context;
 
@@ -58,62 +58,72 @@ impl Binder<'_> {
             has_side_effects,
         })
     }
-}
-
-impl TargetRows {
-    /// The one row that can match, if the condition names it without subqueries or other tables.
-    pub(crate) fn point(&self) -> Option<Point> {
-        let ([Item::Table(item)], conditions) = (&self.group.items[..], &self.group.conditions)
-        else {
-            return None;
-        };
-        let path = item.path(conditions, Wanted::default());
-        if !path.access.is_point() || conditions.iter().any(Expr::may_wait) {
-            return None;
+    /// The plan that locks the rows, and returns each once: the table's slots, and those others of the scope that `readers` read.
+    pub(crate) fn plan_target(
+        &mut self,
+        rows: TargetRows,
+        mode: Mode,
+        readers: &[&Expr],
+    ) -> Result<Plan> {
+        let TargetRows {
+            scope: Scope { width, .. },
+            table,
+            group,
+            has_side_effects,
+        } = rows;
+        let mut outputs: Vec<_> = (0..=table.columns.len()).map(Expr::column).collect();
+        outputs.resize(width, Expr::Constant(Value::Null));
+        for expr in readers {
+            expr.visit_columns(&mut |slot| outputs[slot] = Expr::column(slot));
         }
-        let filter = path.remaining(conditions.clone());
-        let parts = path
-            .access
-            .equal
-            .into_iter()
-            .filter_map(|probe| match probe {
-                Probe::Value(expr) => Some(expr),
-                Probe::Null | Probe::AnyOf(_) => None,
-            });
-        Some(Point {
-            table: self.table.clone(),
-            parts: parts.collect(),
-            filter,
-        })
-    }
-
-    /// The plan that locks the rows, and returns each once with all slots of the scope.
-    pub(crate) fn finish(self, mode: Mode) -> Plan {
-        let width = self.scope.width;
-        let select = Select {
+        let mut select = Box::new(Select {
             width,
-            targets: (0..width)
-                .map(|slot| (Expr::column(slot), Type::UNKNOWN))
-                .collect(),
-            locks: vec![LockTarget {
-                table: self.table,
-                base: 0,
-                mode,
-                wait: LockWait::Wait,
-            }],
-            locks_once: self.group.items.len() > 1,
-            group: self.group,
+            outputs,
+            locks_once: group.items.len() > 1,
+            group,
             ..Select::default()
-        };
-        Plan {
-            root: select.plan(width),
+        });
+        select.lock(vec![LockTarget {
+            table,
+            base: 0,
+            mode,
+            wait: LockWait::Wait,
+        }]);
+        Ok(Plan {
+            root: self.planner().plan(Query::Select(select))?,
             locks_rows: true,
-            has_side_effects: self.has_side_effects,
-        }
+            has_side_effects,
+        })
     }
 }
 
 impl Point {
+    /// The one row that a plan can lock, if its condition names it without subqueries or other tables.
+    pub(crate) fn of(plan: &Plan) -> Option<Self> {
+        let Step::Project(project) = &plan.root.step else {
+            return None;
+        };
+        let Step::Lock(lock) = &project.input.step else {
+            return None;
+        };
+        let Step::Scan(scan) = &lock.input.step else {
+            return None;
+        };
+        if !scan.is_point() || lock.is_distinct || lock.recheck.as_ref()?.iter().any(Expr::may_wait)
+        {
+            return None;
+        }
+        let parts = scan.access.equal.iter().filter_map(|probe| match probe {
+            Probe::Value(expr) => Some(expr.clone()),
+            Probe::Null | Probe::AnyOf(_) => None,
+        });
+        Some(Self {
+            table: scan.table.clone(),
+            parts: parts.collect(),
+            filter: scan.filter.clone(),
+        })
+    }
+
     /// The key of the row; `None` if no row can match.
     pub(crate) fn key(&self, cx: &Context) -> Result<Option<Bytes>> {
         let values = self.parts.iter().map(|part| part.eval_now(&[], cx));

@@ -13,7 +13,7 @@ use super::count_removed;
 use super::input::{Input, Next, Operator, Setup, key_columns};
 use super::loops::{Outer, needs_one_match};
 use super::project::{conjuncts, filter};
-use crate::query::plan::JoinKind::{Anti, Full, Left, NullAwareAnti, Right, RightAnti, RightSemi};
+use crate::query::plan::JoinKind::{Anti, Full, Left, Right, RightAnti, RightSemi};
 use crate::query::plan::{self, JoinKind};
 use crate::txn::{Context, Reservation};
 
@@ -254,8 +254,6 @@ pub(super) struct HashJoin {
     inner: Input,
     table: Option<Table>,
     probe: Probe,
-    /// Whether outer rows with a null key are dropped, as `NOT IN` does unless its list is empty.
-    drops_nulls: bool,
     /// The whole result, if the inner rows did not fit in memory.
     spilled: Option<Box<Sorter>>,
 }
@@ -277,24 +275,9 @@ impl HashJoin {
             inner,
             table: None,
             probe: Probe::default(),
-            drops_nulls: false,
+
             spilled: None,
         })
-    }
-
-    async fn next_outer(&mut self, want: usize, cx: &mut Context) -> Result<Option<Batch>> {
-        let ahead = self.outer.ahead(want);
-        Ok(self
-            .outer
-            .next(cx, ahead)
-            .await?
-            .map(|batch| match self.drops_nulls {
-                true => without_nulls(
-                    &batch,
-                    &null_keys(&key_columns(&self.plan.outer_keys, 0, &batch)),
-                ),
-                false => batch,
-            }))
     }
 
     /// Sets `table` or `spilled`, unless the result is empty.
@@ -308,12 +291,8 @@ impl HashJoin {
         }
         let (mut table, mut sorter) = (Table::new(cx), None::<Sorter>);
         while let Some(mut batch) = self.inner.next(cx, BATCH_ROWS).await? {
-            self.drops_nulls = plan.kind == NullAwareAnti;
             let nulls = null_keys(&key_columns(&plan.inner_keys, 0, &batch));
             if nulls.contains(&true) && !keeps_inner(plan.kind) {
-                if self.drops_nulls {
-                    return Ok(());
-                }
                 batch = without_nulls(&batch, &nulls);
             }
             if sorter.is_none() {
@@ -333,7 +312,7 @@ impl HashJoin {
         }
         if let Some(inner) = sorter {
             self.spilled = Some(Box::new(Box::pin(self.join_sorted(inner, cx)).await?));
-        } else if table.rows.len > 0 || matches!(plan.kind, Left | Full | Anti | NullAwareAnti) {
+        } else if table.rows.len > 0 || matches!(plan.kind, Left | Full | Anti) {
             self.table.insert(table).link(plan.kind);
         }
         Ok(())
@@ -342,7 +321,7 @@ impl HashJoin {
     async fn join_sorted(&mut self, mut inner: Sorter, cx: &mut Context) -> Result<Sorter> {
         let (mut outer, mut joined, mut count) = (Sorter::new(cx), Sorter::new(cx), 0);
         inner.spill(cx)?;
-        while let Some(mut batch) = self.next_outer(BATCH_ROWS, cx).await? {
+        while let Some(mut batch) = self.outer.next(cx, BATCH_ROWS).await? {
             batch.set(
                 POSITION_SLOT,
                 Column::counting(&mut count, batch.len).into(),
@@ -395,7 +374,10 @@ impl Operator for HashJoin {
                 return rows.next(cx, want).await;
             }
             let batch = match self.table.is_some() && self.probe.is_done() {
-                true => self.next_outer(want, cx).await?,
+                true => {
+                    let ahead = self.outer.ahead(want);
+                    self.outer.next(cx, ahead).await?
+                }
                 false => None,
             };
             let (plan, Some(table)) = (&*self.plan, &mut self.table) else {

@@ -14,10 +14,7 @@ use crate::txn::Context;
 
 /// Whether the first match of an outer row decides about it.
 pub(super) fn needs_one_match(kind: JoinKind) -> bool {
-    matches!(
-        kind,
-        JoinKind::Semi | JoinKind::Anti | JoinKind::NullAwareAnti
-    )
+    matches!(kind, JoinKind::Semi | JoinKind::Anti)
 }
 
 /// A batch of outer rows that receives its matches in order.

@@ -262,7 +262,6 @@ impl Operator for With {
     fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Next<'a> {
         for id in self.plan.take().iter().flat_map(|plan| &plan.0) {
             scratch_mut(cx).tables.remove(id);
-            scratch_mut(cx).answers = None;
         }
         Box::pin(self.input.next(cx, want))
     }

@@ -164,8 +164,9 @@ pub(super) struct Source {
     plan: Arc<plan::Source>,
     setup: Setup,
     input: Input,
-    /// The number of rows returned; `None` before the captured values are set.
-    count: Option<i64>,
+    captured: Vec<(usize, Value)>,
+    /// The number of rows returned.
+    count: i64,
 }
 
 impl Source {
@@ -174,7 +175,8 @@ impl Source {
             plan: plan.clone(),
             setup,
             input: Input::query(&plan.input),
-            count: None,
+            captured: Vec::new(),
+            count: 0,
         })
     }
 }
@@ -182,14 +184,14 @@ impl Source {
 impl Operator for Source {
     fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Next<'a> {
         Box::pin(async move {
-            if self.count.is_none() {
-                for (id, expr) in &self.plan.captures {
-                    let value = scalar(expr, &self.setup.seed, cx).await?;
-                    scratch_mut(cx).outer.insert(*id, value);
-                    scratch_mut(cx).answers = None;
-                }
+            for (id, expr) in &self.plan.captures[self.captured.len()..] {
+                self.captured
+                    .push((*id, scalar(expr, &self.setup.seed, cx).await?));
             }
-            let count = self.count.get_or_insert(0);
+            // Another source may have used the same ids meanwhile.
+            for (id, value) in &self.captured {
+                scratch_mut(cx).outer.insert(*id, value.clone());
+            }
             let Some(mut batch) = self.input.next(cx, want).await? else {
                 return Ok(None);
             };
@@ -198,7 +200,7 @@ impl Operator for Source {
                 .iter_mut()
                 .for_each(|column| column.0 += self.plan.base);
             if let Some(slot) = self.plan.ordinality {
-                batch.set(slot, Column::counting(count, batch.len).into());
+                batch.set(slot, Column::counting(&mut self.count, batch.len).into());
             }
             Ok(Some(batch.only(&self.setup.needed)))
         })

@@ -16,7 +16,7 @@ use crate::txn::{Charge, Context, Reservation};
 /// Larger arguments and answers are not kept.
 const ANSWER_BYTES_MAX: usize = 1 << 10;
 
-/// The answers of correlated subqueries, by their ids and operands. They hold until a value of an enclosing query changes.
+/// The answers of correlated subqueries, by their ids and operands.
 #[derive(Default)]
 pub(super) struct Answers {
     values: HashMap<Vec<u8>, Value>,
@@ -173,8 +173,6 @@ pub(super) async fn run(
     scratch
         .outer
         .extend(query.captures.iter().copied().zip(captured));
-    // The subqueries within this one may read the captured values, so they keep their answers for this run only.
-    let mut answers = scratch.answers.take();
     let outcome = match &query.kind {
         SubqueryKind::Quantified { tests, is_all } => {
             Box::pin(collect_rows(query, tests, *is_all, cx)).await?
@@ -185,15 +183,17 @@ pub(super) async fn run(
     if !query.is_correlated {
         scratch_mut(cx).outcomes.insert(query.id, outcome);
     } else if is_kept && answer.memory_size() <= ANSWER_BYTES_MAX {
-        answers.take_if(|answers| answers.bytes > 8 * cx.batch_bytes());
-        let answers = answers.get_or_insert_default();
+        let answers = scratch_mut(cx).answers.take();
+        let mut answers = answers
+            .filter(|it| it.bytes < 8 * cx.batch_bytes())
+            .unwrap_or_default();
         answers.bytes += key.capacity() + answer.memory_size() + size_of::<(Vec<u8>, Value)>();
         answers.values.insert(key, answer.clone());
         if answers.bytes > answers.memory.as_ref().map_or(0, Charge::bytes) {
             answers.memory = cx.hold(answers.bytes + answers.bytes / 4)?;
         }
+        scratch_mut(cx).answers = Some(answers);
     }
-    scratch_mut(cx).answers = answers;
     Ok(answer)
 }
 

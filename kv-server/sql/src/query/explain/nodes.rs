@@ -70,7 +70,7 @@ impl Item {
             JoinKind::Right => "Right",
             JoinKind::Full => "Full",
             JoinKind::Semi => "Semi",
-            JoinKind::Anti | JoinKind::NullAwareAnti => "Anti",
+            JoinKind::Anti => "Anti",
             JoinKind::RightSemi => "Right Semi",
             JoinKind::RightAnti => "Right Anti",
         };
@@ -401,10 +401,7 @@ impl Builder<'_> {
                 self.expr(&a.expr, Some(a.ty))?,
                 self.expr(&b.expr, Some(b.ty))?
             );
-            tests.push(match join.kind {
-                JoinKind::NullAwareAnti => format!("({test} IS NOT FALSE)"),
-                _ => test,
-            });
+            tests.push(test);
         }
         item.detail("Hash Cond", joined(tests, "AND"));
         item.detail("Join Filter", self.list(join.condition.as_slice(), &[])?);

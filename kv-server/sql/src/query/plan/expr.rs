@@ -133,6 +133,17 @@ impl Comparison {
         }
     }
 
+    pub(crate) fn negated(self) -> Self {
+        match self {
+            Self::Equal => Self::NotEqual,
+            Self::NotEqual => Self::Equal,
+            Self::Less => Self::GreaterOrEqual,
+            Self::LessOrEqual => Self::Greater,
+            Self::Greater => Self::LessOrEqual,
+            Self::GreaterOrEqual => Self::Less,
+        }
+    }
+
     /// The comparison with its operands exchanged.
     pub(crate) fn mirrored(self) -> Self {
         match self {
@@ -156,10 +167,12 @@ pub(crate) fn key_family(ty: Type) -> Type {
 }
 
 /// A query within an expression.
+#[derive(Clone)]
 pub(crate) struct Subquery {
     /// Unique within the statement.
     pub(crate) id: usize,
     pub(crate) kind: SubqueryKind,
+    /// The planner sets it. Until then the logical plan has the query under this id.
     pub(crate) node: Node,
     /// The ids of the [`Expr::Outer`] values that the last operands supply.
     pub(crate) captures: Vec<usize>,
@@ -174,6 +187,7 @@ impl PartialEq for Subquery {
     }
 }
 
+#[derive(Clone)]
 pub(crate) enum SubqueryKind {
     /// Its value, or the values of several columns as an array.
     Scalar,

@@ -278,19 +278,8 @@ pub(crate) struct Source {
     pub(super) ordinality: Option<usize>,
 }
 
-impl Source {
-    pub(super) fn new(input: Node, alias: &str, base: usize) -> Self {
-        Self {
-            input,
-            alias: alias.to_owned(),
-            base,
-            captures: Vec::new(),
-            ordinality: None,
-        }
-    }
-}
-
 /// A call of a set-returning function.
+#[derive(Clone)]
 pub(crate) struct SetCall {
     pub(super) function: SetFunction,
     pub(super) arguments: Vec<Expr>,
@@ -298,6 +287,7 @@ pub(crate) struct SetCall {
     pub(super) shape: Option<Shape>,
 }
 
+#[derive(Clone)]
 pub(crate) enum SetFunction {
     Builtin(TableFunction),
     /// `flotilla_ranges`.
@@ -350,8 +340,6 @@ pub(crate) enum JoinKind {
     Semi,
     /// The outer rows without a match.
     Anti,
-    /// `NOT IN`: like `Anti`, but a null matches everything. It has one key and no condition.
-    NullAwareAnti,
     Right,
     Full,
     /// The inner rows with a match.
@@ -370,7 +358,7 @@ pub(crate) struct NestedLoop {
     pub(super) fallback: Option<(usize, Arc<HashJoin>)>,
 }
 
-/// Hashes the rows of `inner`. Without keys it compares all pairs. The kinds up to `NullAwareAnti` keep the order of `outer`.
+/// Hashes the rows of `inner`. Without keys it compares all pairs. The kinds up to `Anti` keep the order of `outer`.
 pub(crate) struct HashJoin {
     pub(super) outer: Node,
     pub(super) inner: Node,
@@ -390,6 +378,7 @@ pub(crate) struct Aggregate {
     pub(super) is_sorted: bool,
 }
 
+#[derive(Clone)]
 pub(crate) struct AggregateCall {
     pub(super) slot: usize,
     pub(super) function: functions::Aggregate,
@@ -434,6 +423,7 @@ pub(crate) struct Lock {
     pub(super) is_distinct: bool,
 }
 
+#[derive(Clone)]
 pub(crate) struct LockTarget {
     pub(super) table: Arc<Table>,
     pub(super) base: usize,

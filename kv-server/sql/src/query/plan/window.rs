@@ -6,6 +6,7 @@ use flotilla_sql_types::functions::Aggregate;
 use super::{Expr, Key};
 
 /// The calls that share one order of the rows.
+#[derive(Clone)]
 pub(crate) struct Window {
     pub(crate) partition: Vec<Key>,
     pub(crate) order: Vec<Key>,
@@ -27,6 +28,7 @@ impl Window {
     }
 }
 
+#[derive(Clone)]
 pub(crate) struct WindowCall {
     pub(crate) slot: usize,
     pub(crate) function: WindowFunction,
@@ -49,6 +51,7 @@ impl WindowCall {
     }
 }
 
+#[derive(Clone)]
 pub(crate) enum WindowFunction {
     Builtin(Builtin),
     Aggregate(Aggregate),
@@ -71,7 +74,7 @@ pub(crate) enum Builtin {
 }
 
 /// The rows of its partition that a call sees.
-#[derive(PartialEq)]
+#[derive(Clone, PartialEq)]
 pub(crate) struct Frame {
     pub(crate) unit: FrameUnit,
     /// The start and the end. `None` is unbounded. A distance has the sign by which it counts.

@@ -1,446 +1,431 @@
-//! Chooses how to read one table: an index, equal values for its first parts, and a range.
+//! Chooses how to read one table: all of it, intervals of one index, or a union of several indexes.
 
-use std::ops::Range;
 use std::sync::Arc;
 
 use flotilla_sql_store::Direction;
-use flotilla_sql_types::{Type, Value};
 
-use crate::query::plan::{
-    Access, Comparison, Expr, Key, Node, Op, Probe, Scan, SubqueryKind, key_family,
-};
-use crate::schema::{Index, Part, Table};
+use super::group::{Candidate, Goal, conjunction};
+use super::index::{Intervals, has_fixed_size};
+use super::{ALL, append, cost};
+use crate::query::estimate::{Estimator, Restriction, restrictions, statistics, table_rows};
+use crate::query::logical::TableItem;
+use crate::query::plan::{Access, Estimate, Expr, Node, Op, Scan, Step, is_covered};
+use crate::query::rewrite::normalize;
 
-/// The number of rows that a table without statistics is assumed to have.
-const TABLE_ROWS: f64 = 10_000.0;
-/// A small table may have grown since it was analyzed, so it keeps using its indexes.
-const TABLE_ROWS_MIN: f64 = 100.0;
+/// A small table may have grown since it was analyzed, so reading all of it costs at least this many rows.
+const SCANNED_ROWS_MIN: f64 = 100.0;
+/// A smaller table is not read through a whole index just because that is narrower.
+const COVERED_ROWS_MIN: i64 = 1000;
+const DEFAULT_ROW_BYTES: f64 = 100.0;
+/// The rows that pass a filter may all come late. So this share of the rejected rows is assumed to precede them.
+const LATE_SHARE: f64 = 0.002;
+const UNION_PARTS_MAX: usize = 256;
+/// A comparison of rows gets two scans if this many rows share a value of its first column.
+const SPLIT_ROWS_MIN: f64 = 50.0;
 
-/// A table in `FROM`.
-pub(crate) struct TableItem {
-    pub(crate) table: Arc<Table>,
-    pub(crate) alias: Option<String>,
-    /// The slot of its first column.
-    pub(crate) base: usize,
-    /// One entry for each of `table.indexes`, or none if they have no expressions and predicates.
-    pub(crate) indexes: Vec<BoundIndex>,
+/// A table, and the conditions on it. These may also read the seed.
+pub(super) struct Reader<'r> {
+    estimator: &'r Estimator<'r>,
+    /// For each slot, the number of references to it.
+    uses: &'r [usize],
+    item: &'r TableItem,
+    conditions: &'r [&'r Expr],
+    restrictions: Vec<Restriction<'r>>,
+    pub(super) rows: f64,
 }
 
-/// The expressions of an index, over the slots of its [`TableItem`].
-pub(crate) struct BoundIndex {
-    pub(crate) parts: Vec<Expr>,
-    pub(crate) predicate: Option<Expr>,
-}
-
-/// The order in which a query needs its rows.
-#[derive(Clone, Copy, Default)]
-pub(crate) struct Wanted<'a> {
-    pub(crate) keys: &'a [Key],
-    /// Whether it reads only the first ones.
-    pub(crate) is_limited: bool,
-}
-
-/// One way to read a table.
-pub(crate) struct Path {
-    pub(crate) access: Access,
-    /// The positions of the conditions that hold for all rows that it reads.
-    exact: Vec<usize>,
-    pub(crate) rows: f64,
-    pub(crate) is_ordered: bool,
-}
-
-impl Path {
-    fn cost(&self, wanted: Wanted<'_>) -> f64 {
-        let reads = if self.access.index.is_some() {
-            2.0
-        } else {
-            1.0
-        };
-        // A sort is expensive, because it can run out of memory.
-        let order = match (self.is_ordered, wanted.is_limited) {
-            _ if wanted.keys.is_empty() => 1.0,
-            (true, true) => 0.1,
-            (true, false) => 1.0,
-            (false, _) => 2.1,
-        };
-        self.rows * reads * order
-    }
-
+/// One way to read the table.
+struct Way<'r> {
+    intervals: Intervals<'r>,
     /// The conditions that the scan must still test.
-    pub(crate) fn remaining(&self, mut conditions: Vec<Expr>) -> Option<Expr> {
-        let mut positions = 0..;
-        conditions.retain(|_| positions.next().is_some_and(|at| !self.exact.contains(&at)));
-        Expr::all(conditions)
-    }
+    filter: Vec<&'r Expr>,
+    columns: Vec<usize>,
+    is_index_only: bool,
+    estimate: Estimate,
 }
 
-/// One part of an index, for which conditions are searched.
-struct Subject<'a> {
-    expr: Expr,
-    part: &'a Part,
-    /// The slots of the table.
-    slots: Range<usize>,
-}
-
-impl Subject<'_> {
-    /// Whether a value can be computed before the scan.
-    fn is_known(&self, expr: &Expr) -> bool {
-        !expr.reads(&|slot| self.slots.contains(&slot)) && !expr.is_volatile()
-    }
-
-    fn is_equality(&self, op: &Op) -> bool {
-        *op == Op::Compare(Comparison::Equal, key_family(self.part.ty))
-    }
-
-    /// The condition as a comparison of this part with a known value.
-    fn comparison<'e>(&self, condition: &'e Expr) -> Option<(Comparison, &'e Expr)> {
-        let Expr::Apply(Op::Compare(comparison, ty), sides) = condition else {
-            return None;
-        };
-        let found = match &sides[..] {
-            _ if *ty != key_family(self.part.ty) => return None,
-            [a, b] if *a == self.expr => (*comparison, b),
-            [a, b] if *b == self.expr => (comparison.mirrored(), a),
-            _ => return None,
-        };
-        self.is_known(found.1).then_some(found)
-    }
-
-    /// The value that the condition, or one of its conjuncts, requires this part to have.
-    fn required<'e>(&self, condition: &'e Expr) -> Option<&'e Expr> {
-        match (condition, self.comparison(condition)) {
-            (_, Some((Comparison::Equal, value))) => Some(value),
-            (Expr::Apply(Op::And, all), _) => all.iter().find_map(|e| self.required(e)),
-            _ => None,
+impl<'r> Reader<'r> {
+    /// It estimates the rows that satisfy the conditions, unless the caller knows them.
+    pub(super) fn new(
+        estimator: &'r Estimator<'r>,
+        uses: &'r [usize],
+        item: &'r TableItem,
+        conditions: &'r [&'r Expr],
+        rows: Option<f64>,
+    ) -> Self {
+        let restrictions = restrictions(item, conditions, estimator.facts);
+        let rows = rows.unwrap_or_else(|| estimator.filtered_rows(item, conditions, &restrictions));
+        Self {
+            estimator,
+            uses,
+            item,
+            conditions,
+            restrictions,
+            rows,
         }
     }
 
-    /// The one value that the condition allows.
-    fn value(&self, condition: &Expr) -> Option<Probe> {
-        match condition {
-            _ if *condition == self.expr => Some(Probe::Value(Expr::bool(true))),
-            Expr::Apply(Op::Not, value) if value[0] == self.expr => {
-                Some(Probe::Value(Expr::bool(false)))
-            }
-            Expr::Apply(Op::IsNull, value) if value[0] == self.expr => {
-                self.part.order.is_nullable.then_some(Probe::Null)
-            }
-            _ => self.required(condition).cloned().map(Probe::Value),
+    /// The cheapest scan for all rows, and the best one for the goal if there is any.
+    pub(super) fn plan(&self, goal: Goal<'_>) -> (Candidate, Option<Candidate>) {
+        let primary = Intervals::new(
+            self.item,
+            None,
+            &self.restrictions,
+            usize::MAX,
+            self.estimator.facts,
+        );
+        if primary.is_one_row() {
+            return (self.candidate(self.way(primary), goal), None);
         }
+        let mut all = self.intervals(&self.restrictions, self.conditions);
+        if let Some(at) = all.iter().position(Intervals::is_one_row) {
+            return (self.candidate(self.way(all.swap_remove(at)), goal), None);
+        }
+        all.retain(|it| self.may_help(it) || it.order(goal.keys).0 > 0);
+        let ways: Vec<Way<'_>> = all.into_iter().map(|it| self.way(it)).collect();
+        let cheapest =
+            least(&ways, &|way| Some(way.estimate.total)).expect("a table can be scanned");
+        let best = least(&ways, &|way| {
+            let sorted = way.intervals.order(goal.keys).0;
+            goal.accepts(sorted)
+                .then(|| goal.cost(self.in_order(way, goal), sorted, self.estimator))
+        });
+        let mut ways: Vec<_> = ways.into_iter().map(Some).collect();
+        let mut take = |at: usize| ways[at].take().map(|way| self.candidate(way, goal));
+        let (mut cheapest, mut best) = (
+            take(cheapest).expect("it is taken first"),
+            best.and_then(take),
+        );
+        for condition in self.conditions {
+            if let Some(node) = self.union(condition, cheapest.node.estimate.total) {
+                best = best.or(Some(std::mem::replace(
+                    &mut cheapest,
+                    Candidate { node, sorted: 0 },
+                )));
+            }
+        }
+        (cheapest, best)
     }
 
-    /// An array of the values that the condition allows, and whether they all satisfy it.
-    fn list(&self, condition: &Expr) -> Option<(Expr, bool)> {
-        let Expr::Apply(op, operands) = condition else {
-            return None;
-        };
-        match (op, &operands[..]) {
-            (Op::Quantified(test, false), [value, array])
-                if self.is_equality(test) && *value == self.expr && self.is_known(array) =>
-            {
-                Some((array.clone(), true))
-            }
-            (Op::Subquery(query), [value]) if *value == self.expr && !query.is_correlated => {
-                let SubqueryKind::Quantified {
-                    tests,
-                    is_all: false,
-                } = &query.kind
-                else {
-                    return None;
-                };
-                let array = Expr::Apply(Op::SubqueryValues(query.clone()), Vec::new());
-                self.is_equality(&tests[0]).then_some((array, true))
-            }
-            (Op::Or, branches) => {
-                let values = branches.iter().map(|branch| self.required(branch).cloned());
-                Some((
-                    Expr::Apply(Op::Array, values.collect::<Option<_>>()?),
-                    false,
-                ))
-            }
-            _ => None,
-        }
+    fn predicate(&self, position: Option<usize>) -> &'r [Expr] {
+        position
+            .and_then(|at| self.item.indexes.get(at))
+            .map_or(&[], |index| &index.predicate)
     }
 
-    /// The bounds that the conditions give, if they exclude nulls.
-    fn range(&self, conditions: &[Expr]) -> Option<[Option<(Expr, bool)>; 2]> {
-        let mut range: Option<[Option<(Expr, bool)>; 2]> = None;
-        for condition in conditions {
-            let bound = |value: &Expr, is_inclusive| Some((value.clone(), is_inclusive));
-            let found = match self.comparison(condition) {
-                Some((Comparison::Greater, value)) => [bound(value, false), None],
-                Some((Comparison::GreaterOrEqual, value)) => [bound(value, true), None],
-                Some((Comparison::Less, value)) => [None, bound(value, false)],
-                Some((Comparison::LessOrEqual, value)) => [None, bound(value, true)],
-                _ if self.is_not_null(condition) => [None, None],
-                _ => match self.like_range(condition) {
-                    Some(found) => found,
-                    None => continue,
-                },
+    /// The intervals in each index that has all rows which satisfy the conditions. A long list can cost more than it saves.
+    fn intervals<'s>(
+        &'s self,
+        found: &'s [Restriction<'s>],
+        conditions: &[&Expr],
+    ) -> Vec<Intervals<'s>> {
+        let (indexes, mut all) = (&self.item.table.indexes, Vec::new());
+        for position in [None].into_iter().chain((0..indexes.len()).map(Some)) {
+            let is_implied = |part: &Expr| {
+                conditions.iter().any(|it| it.implies(part))
+                    || conditions.iter().any(|it| self.implies_now(it, part))
             };
-            for (known, found) in range.get_or_insert_default().iter_mut().zip(found) {
-                *known = known.take().or(found);
+            if position.is_some_and(|at| indexes[at].is_filling)
+                || !self.predicate(position).iter().all(is_implied)
+            {
+                continue;
+            }
+            let mut lists_max = Some(usize::MAX);
+            while let Some(lists) = lists_max {
+                let intervals =
+                    Intervals::new(self.item, position, found, lists, self.estimator.facts);
+                lists_max = intervals.lists().count().checked_sub(1);
+                all.push(intervals);
             }
         }
-        range
+        all
     }
 
-    fn is_not_null(&self, condition: &Expr) -> bool {
-        matches!(condition, Expr::Apply(Op::Not, negated)
-            if matches!(&negated[0], Expr::Apply(Op::IsNull, value) if value[0] == self.expr))
-    }
-
-    /// The range of the strings that start as a constant pattern of `LIKE` does.
-    fn like_range(&self, condition: &Expr) -> Option<[Option<(Expr, bool)>; 2]> {
-        let Expr::Apply(Op::Call(callee), operands) = condition else {
-            return None;
+    /// Whether a condition implies a predicate in normal form, given the values of its parameters.
+    fn implies_now(&self, condition: &Expr, predicate: &Expr) -> bool {
+        let (Expr::Apply(op @ (Op::Compare(..) | Op::Quantified(..)), _), [subject, value]) =
+            (condition, condition.operands())
+        else {
+            return false;
         };
-        let [value, Expr::Constant(Value::Text(pattern))] = &operands[..] else {
-            return None;
-        };
-        if callee.0.name != "~~" || *value != self.expr || key_family(self.part.ty) != Type::TEXT {
-            return None;
-        }
-        let prefix = pattern.split(['%', '_', '\\']).next()?;
-        let mut after = prefix.to_owned();
-        let next = char::from_u32(u32::from(after.pop()?) + 1)?;
-        after.push(next);
-        let text = |text: &str| Expr::Constant(Value::text(text));
-        Some([Some((text(prefix), true)), Some((text(&after), false))])
-    }
-}
-
-impl TableItem {
-    pub(crate) fn slots(&self) -> Range<usize> {
-        self.base..self.base + self.table.columns.len() + 1
+        predicate.any(&mut |part| part == subject)
+            && self.estimator.facts.pin(value).is_some_and(|value| {
+                let known = Expr::Apply(op.clone(), vec![subject.clone(), Expr::Constant(value)]);
+                normalize(known, false, &|_| None).implies(predicate)
+            })
     }
 
-    /// The number of distinct values, if the expression is one of its columns and has statistics.
-    fn distinct(&self, expr: &Expr) -> Option<f64> {
-        let position = expr.as_column()?.checked_sub(self.base)?;
-        let statistics = self.table.statistics.as_ref().filter(|it| it.rows > 0)?;
-        statistics.distinct.get(position).map(|count| *count as f64)
+    /// Whether intervals are worth an estimate, apart from their order.
+    fn may_help(&self, intervals: &Intervals<'_>) -> bool {
+        let is_large = statistics(&self.item.table).is_some_and(|it| it.rows >= COVERED_ROWS_MIN);
+        intervals.position.is_none()
+            || !intervals.used.is_empty()
+            || !self.predicate(intervals.position).is_empty()
+            || (is_large && self.covers(intervals, &self.columns(&[])))
     }
 
-    /// The estimated rows that satisfy the conditions; `None` without statistics.
-    pub(super) fn matches(&self, conditions: &[Expr]) -> Option<f64> {
-        let rows = self.table.statistics.as_ref()?.rows as f64;
-        let divisor = |condition: &Expr| match condition {
-            Expr::Apply(Op::Compare(Comparison::Equal, _), sides) => sides
+    fn needs_key(&self) -> bool {
+        self.uses[self.item.slots().end - 1] > 0
+    }
+
+    fn covers(&self, intervals: &Intervals<'_>, columns: &[usize]) -> bool {
+        let index = intervals.index().filter(|_| {
+            intervals.position.is_some() && !self.needs_key() && !self.item.table.is_system()
+        });
+        index.is_some_and(|index| {
+            columns
                 .iter()
-                .find_map(|side| self.distinct(side))
-                .unwrap_or(200.0)
-                .max(1.0),
-            _ => 3.0,
+                .all(|at| is_covered(&self.item.table, index, *at))
+        })
+    }
+
+    /// The columns that something other than these conditions reads.
+    fn columns(&self, ensured: &[&Expr]) -> Vec<usize> {
+        let is_read = |at: &usize| {
+            let (slot, mut saved) = (self.item.base + at, 0);
+            for condition in ensured {
+                condition.visit_columns(&mut |read| saved += usize::from(read == slot));
+            }
+            self.uses[slot] > saved
         };
-        let by_index = self.path(conditions, Wanted::default()).rows;
-        Some(
-            (rows / conditions.iter().map(divisor).product::<f64>())
-                .min(by_index)
-                .max(1.0),
+        (0..self.item.table.columns.len()).filter(is_read).collect()
+    }
+
+    /// The numbers of spans and of keys.
+    fn size(&self, intervals: &Intervals<'_>) -> (f64, f64) {
+        let spans = intervals
+            .lists()
+            .map(|it| self.estimator.length(it))
+            .product::<f64>()
+            .max(1.0);
+        if intervals.is_unique() {
+            return (spans, spans);
+        }
+        let (rows, predicate) = (
+            table_rows(&self.item.table),
+            self.predicate(intervals.position),
+        );
+        if intervals.used.is_empty() && predicate.is_empty() {
+            return (spans, rows.max(SCANNED_ROWS_MIN));
+        }
+        let share = self.estimator.joint_share(self.item, &intervals.used, &[]);
+        let partial = self.estimator.share_of_all(self.item, predicate);
+        let overlaps = predicate
+            .iter()
+            .any(|it| it.any(&mut |part| intervals.used.iter().any(|it| it.subject == part)));
+        (
+            spans,
+            rows * if overlaps {
+                share.min(partial)
+            } else {
+                share * partial
+            },
         )
     }
 
-    /// The parts of an index; `position` is that in `table.indexes`.
-    fn subjects<'a>(
-        &'a self,
-        index: &'a Index,
-        position: Option<usize>,
-    ) -> impl Iterator<Item = Subject<'a>> {
-        let bound = position.and_then(|position| self.indexes.get(position));
-        index.parts.iter().enumerate().map_while(move |(at, part)| {
-            let expr = match part.column() {
-                Some(column) => Expr::column(self.base + column),
-                None => bound?.parts[at].clone(),
-            };
-            Some(Subject {
-                expr,
-                part,
-                slots: self.slots(),
-            })
-        })
+    /// The cost of a key with its row.
+    fn key_cost(&self, intervals: &Intervals<'_>, is_index_only: bool) -> f64 {
+        let known = statistics(&self.item.table)
+            .map(|it| f64::from(it.row_bytes))
+            .filter(|bytes| *bytes > 0.0);
+        let row = known.unwrap_or(DEFAULT_ROW_BYTES) * cost::ROW_BYTE;
+        cost::NEXT_KEY
+            + match intervals.position {
+                None => row,
+                Some(_) if is_index_only => 0.0,
+                Some(_) => cost::SEEK + row,
+            }
     }
 
-    /// The cheapest path. The conditions may read the table's slots and those of the seed.
-    pub(crate) fn path(&self, conditions: &[Expr], wanted: Wanted<'_>) -> Path {
-        let mut best = self.index_path(None, conditions, wanted);
-        for position in 0..self.table.indexes.len() {
-            if best.rows <= 1.0 {
-                break;
-            }
-            let predicate = self
-                .indexes
-                .get(position)
-                .and_then(|i| i.predicate.as_ref());
-            if self.table.indexes[position].is_filling
-                || predicate.is_some_and(|predicate| !is_implied(predicate, conditions))
-            {
-                continue;
-            }
-            let mut path = self.index_path(Some(position), conditions, wanted);
-            if predicate.is_some() {
-                path.rows = (path.rows / 10.0).max(1.0);
-            }
-            if path.cost(wanted) < best.cost(wanted) {
-                best = path;
-            }
-        }
-        best
-    }
-
-    fn index_path(&self, position: Option<usize>, conditions: &[Expr], wanted: Wanted<'_>) -> Path {
-        let access = Access {
-            index: position,
-            equal: Vec::new(),
-            is_unique: false,
-            range: None,
-            direction: Direction::Forward,
-        };
-        let is_ordered = wanted.keys.is_empty();
-        let mut path = Path {
-            access,
-            exact: Vec::new(),
-            rows: self
-                .table
-                .statistics
-                .as_ref()
-                .map_or(TABLE_ROWS, |it| TABLE_ROWS_MIN.max(it.rows as f64)),
-            is_ordered,
-        };
-        let index = position.map(|at| &self.table.indexes[at]);
-        let Some(index) = index.or(self.table.primary_key.as_ref()) else {
-            return path;
-        };
-        let (mut has_list, mut has_null) = (false, false);
-        for subject in self.subjects(index, position) {
-            let numbered = || conditions.iter().enumerate();
-            if let Some((at, probe)) = numbered().find_map(|(at, c)| Some((at, subject.value(c)?)))
-            {
-                has_null |= matches!(probe, Probe::Null);
-                path.access.equal.push(probe);
-                path.exact.push(at);
-            } else if !has_list
-                && let Some((at, (array, is_exact))) =
-                    numbered().find_map(|(at, c)| Some((at, subject.list(c)?)))
-            {
-                // A second list would multiply the number of spans.
-                has_list = true;
-                path.access.equal.push(Probe::AnyOf(array));
-                path.exact.extend(is_exact.then_some(at));
+    fn estimate(&self, reading: f64, keys: f64, filter: &[&Expr], columns: &[usize]) -> Estimate {
+        let mut total = reading + self.rows * cost::COLUMN * columns.len() as f64;
+        for condition in filter {
+            // Subqueries run last, on the rows that have passed the rest.
+            let rows = if condition.has_correlated_subquery() {
+                keys.min(3.0 * self.rows)
             } else {
-                path.access.range = subject.range(conditions);
-                let bounds = path.access.range.iter().flatten().flatten().count();
-                path.rows /= [1.0, 3.0, 10.0][bounds];
-                break;
-            }
-            let is_first = path.access.equal.len() == 1;
-            path.rows /= match self.distinct(&subject.expr) {
-                // Of few values, a query tends to ask for the rare one.
-                Some(distinct) => distinct.max(3.0),
-                None if is_first && subject.part.ty != Type::BOOL => 200.0,
-                None => 3.0,
+                keys
             };
+            total += rows * cost::evaluation(condition);
         }
-        path.access.is_unique = index.is_unique
-            && path.access.equal.len() == index.parts.len()
-            && (!has_null || index.nulls_are_equal);
-        path.rows = if path.access.is_unique {
-            1.0
-        } else {
-            path.rows.max(2.0)
+        let width = |at: &usize| {
+            if has_fixed_size(self.item.table.columns[*at].ty) {
+                8.0
+            } else {
+                32.0
+            }
         };
-        if has_list {
-            path.rows *= 5.0;
-        }
-        if path.access.is_unique && !has_list {
-            path.is_ordered = true;
-        } else if !path.is_ordered
-            && let Some(direction) = self.direction(index, &path.access, wanted.keys)
-        {
-            (path.access.direction, path.is_ordered) = (direction, true);
-        }
-        path
-    }
-
-    /// The direction in which a scan returns rows in the order of `keys`, if there is one.
-    fn direction(&self, index: &Index, access: &Access, keys: &[Key]) -> Option<Direction> {
-        let mut subjects: Vec<_> = self.subjects(index, access.index).collect();
-        // Entries with equal values are in the order of their rows.
-        let primary = self
-            .table
-            .primary_key
-            .as_ref()
-            .filter(|primary| access.index.is_some() && primary.buckets().is_none());
-        subjects.extend(
-            primary
-                .into_iter()
-                .flat_map(|primary| self.subjects(primary, None)),
-        );
-        let is_fixed =
-            |at: usize| matches!(access.equal.get(at), Some(Probe::Value(_) | Probe::Null));
-        let (mut next, mut is_backward) = (0, None);
-        for key in keys {
-            let is_key = |subject: &Subject<'_>| {
-                subject.expr == key.expr && key_family(subject.part.ty) == key_family(key.ty)
-            };
-            let mut numbered = subjects.iter().enumerate();
-            if numbered.any(|(at, subject)| (at < next || is_fixed(at)) && is_key(subject)) {
-                continue;
-            }
-            while is_fixed(next) {
-                next += 1;
-            }
-            let Some(subject) = subjects.get(next) else {
-                // After the whole primary key no two rows are equal.
-                if access.index.is_some() {
-                    primary?;
-                }
-                break;
-            };
-            let order = subject.part.order;
-            let is_reversed = order.is_descending != key.order.is_descending;
-            let has_no_nulls = !order.is_nullable
-                || next < access.equal.len() + usize::from(access.range.is_some())
-                || subject
-                    .part
-                    .column()
-                    .is_some_and(|at| self.table.columns[at].is_not_null);
-            let nulls_fit = (order.nulls_first != is_reversed) == key.order.nulls_first;
-            if !is_key(subject)
-                || *is_backward.get_or_insert(is_reversed) != is_reversed
-                || !(has_no_nulls || nulls_fit)
-            {
-                return None;
-            }
-            next += 1;
-        }
-        Some(if is_backward == Some(true) {
-            Direction::Backward
+        let estimate = Estimate {
+            rows: self.rows,
+            width: columns.iter().map(width).fold(0.0, |a, b| a + b),
+            startup: cost::SEEK,
+            total,
+        };
+        estimate.blocked(if filter.is_empty() {
+            0.0
         } else {
-            Direction::Forward
+            LATE_SHARE * (1.0 - self.rows / keys).max(0.0)
         })
     }
 
-    /// The scan of a path. `needed` tells for each slot whether the query reads it.
-    pub(crate) fn scan(&self, path: Path, conditions: Vec<Expr>, needed: &[bool]) -> Node {
-        let count = self.table.columns.len();
-        Node::Scan(Arc::new(Scan {
-            table: self.table.clone(),
-            alias: self.alias.clone(),
-            base: self.base,
-            columns: (0..count).filter(|at| needed[self.base + at]).collect(),
-            needs_key: needed[self.base + count],
-            filter: path.remaining(conditions),
-            access: path.access,
-        }))
+    fn way<'s>(&'s self, intervals: Intervals<'s>) -> Way<'s> {
+        let predicate = self.predicate(intervals.position);
+        let (ensured, filter): (Vec<&Expr>, Vec<&Expr>) = self
+            .conditions
+            .iter()
+            .partition(|it| intervals.ensures(it) || predicate.contains(it));
+        let columns = self.columns(&ensured);
+        let is_index_only = self.covers(&intervals, &columns);
+        let (spans, keys) = self.size(&intervals);
+        let keys = if filter.is_empty() && !intervals.used.is_empty() {
+            self.rows
+        } else {
+            keys.max(self.rows)
+        };
+        let reading = spans * cost::SEEK + keys * self.key_cost(&intervals, is_index_only);
+        let mut estimate = self.estimate(reading, keys, &filter, &columns);
+        if intervals.position.is_none()
+            && intervals.used.is_empty()
+            && self.estimator.facts.settings().avoids_scans
+        {
+            estimate = estimate.delayed(cost::DISABLED);
+        }
+        Way {
+            intervals,
+            filter,
+            columns,
+            is_index_only,
+            estimate,
+        }
+    }
+
+    /// The estimate, corrected by where in the scan's order the sample has its first passing row.
+    fn in_order(&self, way: &Way<'_>, goal: Goal<'_>) -> Estimate {
+        let (intervals, mut barren) = (&way.intervals, None);
+        if goal.rows != ALL
+            && intervals.used.iter().all(|it| it.test.operand().is_none())
+            && self.predicate(intervals.position).is_empty()
+            && !way.filter.is_empty()
+            && let Some(column) = intervals
+                .index()
+                .and_then(|index| index.parts[0].column().zip(Some(index.parts[0].order)))
+        {
+            let is_descending =
+                column.1.is_descending != (intervals.order(goal.keys).1 == Direction::Backward);
+            let subject = Expr::column(self.item.base + column.0);
+            barren =
+                self.estimator
+                    .barren_share(self.item, &self.restrictions, &subject, is_descending);
+        }
+        way.estimate.blocked(barren.unwrap_or(0.0))
+    }
+
+    fn scan(&self, access: Access, filter: &[&Expr], columns: Vec<usize>) -> Scan {
+        Scan {
+            table: self.item.table.clone(),
+            alias: self.item.alias.clone(),
+            base: self.item.base,
+            columns,
+            needs_key: self.needs_key(),
+            access,
+            union: Vec::new(),
+            is_index_only: false,
+            filter: conjunction(filter),
+        }
+    }
+
+    fn candidate(&self, way: Way<'_>, goal: Goal<'_>) -> Candidate {
+        let (sorted, direction) = way.intervals.order(goal.keys);
+        let estimate = if goal.accepts(sorted) {
+            self.in_order(&way, goal)
+        } else {
+            way.estimate
+        };
+        let node = |access, filter, columns, is_index_only| {
+            Step::Scan(Arc::new(Scan {
+                is_index_only,
+                ..self.scan(access, filter, columns)
+            }))
+            .costing(estimate)
+        };
+        let split = way
+            .filter
+            .iter()
+            .find_map(|it| way.intervals.split(it, direction));
+        let node = match split.filter(|it| {
+            table_rows(&self.item.table) >= SPLIT_ROWS_MIN * self.estimator.distinct(it.0)
+        }) {
+            Some((_, parts)) => {
+                let columns = self.columns(&[]);
+                let is_index_only = self.covers(&way.intervals, &columns);
+                let parts = parts
+                    .map(|access| node(access, self.conditions, columns.clone(), is_index_only));
+                append(parts.into()).step.costing(estimate)
+            }
+            None => node(
+                way.intervals.access(direction),
+                &way.filter,
+                way.columns,
+                way.is_index_only,
+            ),
+        };
+        Candidate { node, sorted }
+    }
+
+    /// Reads each branch of an `OR` through an index, if that costs less than `cost_max`.
+    fn union(&self, condition: &'r Expr, cost_max: f64) -> Option<Node> {
+        let Expr::Apply(Op::Or, branches) = condition else {
+            return None;
+        };
+        if branches.len() > UNION_PARTS_MAX || self.conditions.len() > UNION_PARTS_MAX {
+            return None;
+        }
+        let (mut parts, mut reading, mut keys) = (Vec::new(), 0.0, 0.0);
+        for branch in branches {
+            let mut conditions = Vec::from_iter(branch.conjuncts());
+            let mut found = restrictions(self.item, &conditions, self.estimator.facts);
+            found.extend(
+                self.restrictions
+                    .iter()
+                    .filter(|it| !std::ptr::eq(it.condition, condition))
+                    .cloned(),
+            );
+            conditions.extend(self.conditions);
+            let all = self.intervals(&found, &conditions);
+            let costs = all.iter().map(|intervals| {
+                let (spans, keys) = self.size(intervals);
+                (
+                    intervals,
+                    keys,
+                    (spans + 1.0) * cost::SEEK + keys * (cost::SEEK + cost::NEXT_KEY),
+                )
+            });
+            let best = costs
+                .min_by(|a, b| a.2.total_cmp(&b.2))
+                .filter(|best| reading + best.2 < cost_max)?;
+            parts.push(best.0.access(Direction::Forward));
+            (keys, reading) = (keys + best.1, reading + best.2);
+        }
+        let columns = self.columns(&[]);
+        let estimate = self
+            .estimate(reading, keys, self.conditions, &columns)
+            .blocked(cost::NEXT_KEY / cost::SEEK);
+        let first = self.scan(parts.remove(0), self.conditions, columns);
+        (estimate.total < cost_max).then(|| {
+            Step::Scan(Arc::new(Scan {
+                union: parts,
+                ..first
+            }))
+            .costing(estimate)
+        })
     }
 }
 
-fn is_implied(predicate: &Expr, conditions: &[Expr]) -> bool {
-    match predicate {
-        Expr::Apply(Op::And, all) => all.iter().all(|part| is_implied(part, conditions)),
-        _ => conditions
-            .iter()
-            .any(|condition| condition.implies(predicate)),
-    }
+/// The position of the first way with the least cost.
+fn least(ways: &[Way<'_>], cost_of: &dyn Fn(&Way<'_>) -> Option<f64>) -> Option<usize> {
+    let costs = ways
+        .iter()
+        .enumerate()
+        .filter_map(|(at, way)| Some((at, cost_of(way)?)));
+    costs.min_by(|a, b| a.1.total_cmp(&b.1)).map(|it| it.0)
 }

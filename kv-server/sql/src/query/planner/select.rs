@@ -1,234 +1,370 @@
-//! Puts the steps of one `SELECT` in order, above the plan of its `FROM` and `WHERE`.
+//! Plans the clauses of one `SELECT` above its `FROM` and `WHERE`, and tells those which order would save work.
 
+use std::mem::take;
 use std::sync::Arc;
 
-use flotilla_sql_types::Type;
 use flotilla_sql_types::key::Order;
+use flotilla_sql_types::{Result, Value};
 
-use super::{Group, Planner, Wanted};
+use super::group::{Block, Goal};
+use super::{ALL, Planned, Planner, UNKNOWN_ROWS, append, cost, graph};
+use crate::query::estimate::Estimator;
+use crate::query::logical::{Computed, Group, Item, Select};
 use crate::query::plan::{
-    Aggregate, AggregateCall, Expr, Key, Limit, Lock, LockTarget, Node, SetCall, Window,
+    Aggregate, AggregateCall, Estimate, Expr, Key, Limit, Lock, Node, Project, Sort, Step, Window,
 };
+use crate::query::rewrite::rewrite;
 
-/// A key of `ORDER BY`, by its position in [`Select::targets`].
-pub(crate) struct Ordinal {
-    pub(crate) target: usize,
-    pub(crate) order: Order,
+/// The assumed value of a `LIMIT` or an `OFFSET` that is not known yet.
+const UNKNOWN_LIMIT: f64 = 100.0;
+
+/// A plan, and the keys by which its rows are sorted.
+struct Stream {
+    node: Node,
+    order: Vec<Key>,
 }
 
-impl Ordinal {
-    pub(crate) fn ascending(target: usize) -> Self {
-        Self {
-            target,
-            order: Order::ASCENDING,
-        }
-    }
+fn window_order(window: &Window) -> Vec<Key> {
+    [&window.partition[..], &window.order].concat()
 }
 
-/// A bound `SELECT`.
-#[derive(Default)]
-pub(crate) struct Select {
-    pub(crate) group: Group,
-    /// The number of slots.
-    pub(crate) width: usize,
-    /// Its columns, then the values that only its clauses need.
-    pub(crate) targets: Vec<(Expr, Type)>,
-    /// The targets of `GROUP BY`.
-    pub(crate) grouping: Vec<usize>,
-    pub(crate) aggregates: Vec<AggregateCall>,
-    pub(crate) having: Option<Expr>,
-    pub(crate) windows: Vec<Window>,
-    /// Set-returning functions with their slots, each after those in its arguments.
-    pub(crate) sets: Vec<(usize, SetCall)>,
-    pub(crate) order: Vec<Ordinal>,
-    /// The targets of `DISTINCT`.
-    pub(crate) distinct: Vec<usize>,
-    pub(crate) locks: Vec<LockTarget>,
-    /// Whether a row of the first locked table is returned only once.
-    pub(crate) locks_once: bool,
-    pub(crate) count: Option<Expr>,
-    pub(crate) has_ties: bool,
-    pub(crate) offset: Option<Expr>,
+fn has_expr(keys: &[Key], key: &Key) -> bool {
+    keys.iter()
+        .any(|other| other.expr == key.expr && other.ty == key.ty)
 }
 
-impl Select {
-    /// The plan that returns the first `columns` targets.
-    pub(crate) fn plan(mut self, columns: usize) -> Node {
-        let planner = Planner {
-            needed: self.needed(),
+impl Planner<'_> {
+    pub(super) fn select(
+        &mut self,
+        mut select: Box<Select>,
+        wanted: f64,
+        is_in_from: bool,
+    ) -> Result<Planned> {
+        rewrite(&mut select, self.statement, self.facts)?;
+        if !self.statement.subqueries.is_empty() {
+            let mut outcome = Ok(());
+            select.for_each_expr(&mut |expr| {
+                if outcome.is_ok() {
+                    outcome = self.plan_subqueries(expr);
+                }
+            });
+            outcome?;
+        }
+        select.group.for_each_group(&mut graph::divide);
+        let (uses, group) = (select.uses(), take(&mut select.group));
+        let mut block = Block {
+            estimator: Estimator::new(self.facts, &group),
+            planner: self,
+            uses,
         };
-        let group = std::mem::take(&mut self.group);
-        let recheck =
-            (!self.locks.is_empty() && group.is_plain()).then(|| group.conditions.clone());
-        let is_grouped =
-            !self.grouping.is_empty() || !self.aggregates.is_empty() || self.having.is_some();
-        let (mut node, is_ordered) = if is_grouped {
-            (self.aggregate(&planner, group), false)
-        } else if self.sets.is_empty() && self.windows.is_empty() {
-            let keys = &self.keys(&self.order);
-            planner.group(
-                group,
-                Wanted {
-                    keys,
-                    is_limited: self.count.is_some(),
-                },
-            )
-        } else {
-            (planner.group(group, Wanted::default()).0, false)
-        };
-        for window in std::mem::take(&mut self.windows) {
-            let keys = [&window.partition[..], &window.order].concat();
-            if !keys.is_empty() {
-                node = Node::Sort(Arc::new((node, keys)));
-            }
-            node = Node::Window(Arc::new((node, window)));
-        }
-        node = project_sets(node, std::mem::take(&mut self.sets));
-        let sorted = self
-            .order
-            .iter()
-            .map(|key| key.target)
-            .filter(|_| !is_ordered || self.has_ties);
-        node = self.compute(node, sorted.chain(self.distinct.iter().copied()).collect());
-        if !is_ordered && !self.order.is_empty() {
-            node = Node::Sort(Arc::new((node, self.keys(&self.order))));
-        }
-        if !self.distinct.is_empty() {
-            node = Node::Unique(Arc::new((node, self.hash_keys(&self.distinct))));
-        }
-        let ties = if self.has_ties {
-            self.keys(&self.order)
-        } else {
-            Vec::new()
-        };
-        if !self.locks.is_empty() {
-            let (targets, is_distinct) = (self.locks, self.locks_once);
-            node = Node::Lock(Arc::new(Lock {
-                input: node,
-                targets,
-                recheck,
-                is_distinct,
-            }));
-        }
-        if self.count.is_some() || self.offset.is_some() {
-            node = Node::Limit(Arc::new(Limit {
-                input: node,
-                count: self.count,
-                ties,
-                offset: self.offset,
-            }));
-        }
-        node.project(
-            self.width,
-            self.targets
-                .into_iter()
-                .take(columns)
-                .map(|t| t.0)
-                .collect(),
-        )
-    }
-
-    /// For each slot, whether something reads it.
-    fn needed(&self) -> Vec<bool> {
-        let mut needed = vec![false; self.width];
-        let mut mark = |slot: usize| needed[slot] = true;
-        self.group.visit_columns(&mut mark);
-        self.locks.iter().for_each(|target| mark(target.key_slot()));
-        let exprs = self
-            .targets
-            .iter()
-            .map(|target| &target.0)
-            .chain(&self.having);
-        let exprs = exprs.chain(self.aggregates.iter().flat_map(AggregateCall::exprs));
-        let exprs = exprs.chain(self.sets.iter().flat_map(|set| &set.1.arguments));
-        let exprs = exprs.chain(self.windows.iter().flat_map(Window::exprs));
-        exprs.for_each(|expr| expr.visit_columns(&mut mark));
-        needed
-    }
-
-    fn keys(&self, order: &[Ordinal]) -> Vec<Key> {
-        let key = |key: &Ordinal| {
-            let (expr, ty) = self.targets[key.target].clone();
-            Key {
-                expr,
-                ty,
-                order: key.order,
-            }
-        };
-        order.iter().map(key).collect()
-    }
-
-    fn hash_keys(&self, targets: &[usize]) -> Vec<Key> {
-        self.keys(
-            &targets
+        let input = block.clauses(&mut select, &group, wanted)?;
+        let (outputs, rows) = (select.outputs, input.estimate.rows);
+        let distinct = match is_in_from {
+            true => outputs
                 .iter()
-                .map(|at| Ordinal::ascending(*at))
-                .collect::<Vec<_>>(),
-        )
+                .map(|it| block.estimator.distinct(it).min(rows))
+                .collect(),
+            false => Vec::new(),
+        };
+        let estimate = input
+            .estimate
+            .streamed(outputs.iter().map(cost::evaluation).sum(), rows);
+        Ok(Planned {
+            node: Step::Project(Arc::new(Project { input, outputs })).costing(estimate),
+            distinct,
+        })
+    }
+}
+
+impl Block<'_, '_> {
+    fn row_count(&self, clause: Option<&Expr>, default: f64) -> f64 {
+        let facts = self.estimator.facts;
+        clause.map_or(default, |expr| match facts.size(expr) {
+            Some(count) => count.max(0.0),
+            None if facts.peek(expr).is_some() => default,
+            None => UNKNOWN_LIMIT,
+        })
     }
 
-    /// Stores those of the targets in slots that must not be evaluated twice for a row.
-    fn compute(&mut self, input: Node, targets: Vec<usize>) -> Node {
-        let mut computed = Vec::new();
-        for at in targets {
-            let expr = &mut self.targets[at].0;
-            if expr.is_volatile() || expr.may_wait() {
-                computed.push((
-                    self.width,
-                    std::mem::replace(expr, Expr::column(self.width)),
-                ));
-                self.width += 1;
+    fn clauses(&mut self, select: &mut Select, group: &Group, wanted: f64) -> Result<Node> {
+        let (offset, count) = (
+            self.row_count(select.offset.as_ref(), 0.0),
+            self.row_count(select.count.as_ref(), ALL),
+        );
+        let wanted = offset + count.min(wanted);
+        let stream = match &select.windows[..] {
+            _ if select.is_grouped => self.aggregate(select, group, wanted)?,
+            [] => self.stream(
+                group,
+                Goal {
+                    counted: &select.distinct,
+                    ..Goal::new(&select.order, wanted)
+                },
+            )?,
+            [first, others @ ..] => {
+                let keys = window_order(first);
+                let streams =
+                    others.is_empty() && !keys.is_empty() && keys.starts_with(&select.order);
+                self.stream(group, Goal::new(&keys, if streams { wanted } else { ALL }))?
             }
+        };
+        let mut node = self.arrange(select, stream, wanted);
+        if !select.locks.is_empty() {
+            let estimate = node.estimate.streamed(cost::SEEK, node.estimate.rows);
+            let lock = Lock {
+                input: node,
+                targets: take(&mut select.locks),
+                recheck: select.recheck.take(),
+                is_distinct: select.locks_once,
+            };
+            node = Step::Lock(Arc::new(lock)).costing(estimate);
         }
-        if computed.is_empty() {
-            input
-        } else {
-            Node::Compute(Arc::new((input, computed)))
+        if select.is_limited() {
+            let ties = if select.has_ties {
+                take(&mut select.order)
+            } else {
+                Vec::new()
+            };
+            node = limit(
+                Limit {
+                    input: node,
+                    count: select.count.take(),
+                    ties,
+                    offset: select.offset.take(),
+                },
+                offset,
+                count,
+            );
+        }
+        Ok(node)
+    }
+
+    fn stream(&mut self, group: &Group, goal: Goal<'_>) -> Result<Stream> {
+        let plan = self.group(group, goal)?;
+        // Keys that are computed later have no order yet.
+        let known = goal.keys[..plan.sorted]
+            .iter()
+            .take_while(|key| !key.expr.reads(&|slot| !group.fills(slot)));
+        Ok(Stream {
+            node: plan.node,
+            order: known.cloned().collect(),
+        })
+    }
+
+    /// Applies windows, set-returning functions, `DISTINCT` and `ORDER BY`.
+    fn arrange(&self, select: &mut Select, mut stream: Stream, wanted: f64) -> Node {
+        for window in take(&mut select.windows) {
+            stream = self.sort(stream, &window_order(&window), ALL);
+            let input = stream.node.estimate;
+            let partitions = self.estimator.groups(&window.partition, input.rows);
+            let estimate = input
+                .streamed(cost::NEXT_KEY * window.calls.len() as f64, input.rows)
+                .blocked(1.0 / partitions);
+            stream.node = Step::Window(Arc::new((stream.node, window))).costing(estimate);
+        }
+        stream.node = compute(stream.node, take(&mut select.before_sorting));
+        if !select.distinct.is_empty() {
+            let keys = take(&mut select.distinct);
+            // With `DISTINCT ON`, the order may decide which row stays.
+            if !select
+                .order
+                .iter()
+                .all(|key| has_expr(&keys, key) || self.is_determined(key, &keys))
+            {
+                stream = self.sort(stream, &select.order, ALL);
+            }
+            let estimate = cost::grouping(
+                stream.node.estimate,
+                self.estimator.groups(&keys, stream.node.estimate.rows),
+            );
+            stream.node = Step::Unique(Arc::new((stream.node, keys))).costing(estimate);
+        }
+        self.sort(stream, &select.order, wanted).node
+    }
+
+    /// Whether a key is a column of a table whose primary key is among `keys`.
+    fn is_determined(&self, key: &Key, keys: &[Key]) -> bool {
+        self.estimator
+            .table_of(&key.expr)
+            .is_some_and(|item| item.column(&key.expr).is_some() && item.is_identified_by(keys))
+    }
+
+    fn sort(&self, stream: Stream, keys: &[Key], wanted: f64) -> Stream {
+        let presorted = keys
+            .iter()
+            .zip(&stream.order)
+            .take_while(|(a, b)| a == b && !a.expr.is_volatile())
+            .count();
+        if presorted == keys.len() {
+            return stream;
+        }
+        let input = stream.node;
+        let estimate = cost::sort(
+            input.estimate,
+            self.estimator
+                .groups(&keys[..presorted], input.estimate.rows),
+            wanted,
+        );
+        let sort = Sort {
+            input,
+            keys: keys.to_vec(),
+            presorted,
+        };
+        Stream {
+            node: Step::Sort(Arc::new(sort)).costing(estimate),
+            order: keys.to_vec(),
         }
     }
 
     /// The plan up to `HAVING`.
-    fn aggregate(&mut self, planner: &Planner, group: Group) -> Node {
-        let calls = std::mem::take(&mut self.aggregates);
-        let extremes = self
-            .grouping
-            .is_empty()
-            .then(|| planner.extremes(&group, &calls))
-            .flatten();
-        let mut input = extremes.unwrap_or_else(|| planner.group(group, Wanted::default()).0);
-        // The set-returning functions within keys run before the rows are grouped.
-        let mut read: Vec<usize> = self
-            .grouping
-            .iter()
-            .flat_map(|at| self.targets[*at].0.columns())
-            .collect();
-        for (slot, set) in self.sets.iter().rev() {
-            if read.contains(slot) {
-                read.extend(set.arguments.iter().flat_map(Expr::columns));
+    fn aggregate(&mut self, select: &mut Select, group: &Group, wanted: f64) -> Result<Stream> {
+        let (keys, calls) = (take(&mut select.grouping), take(&mut select.aggregates));
+        // One order may serve both `GROUP BY` and `ORDER BY`.
+        let is_shared = !keys.is_empty()
+            && select.windows.is_empty()
+            && select
+                .order
+                .iter()
+                .all(|key| has_expr(&keys, key) || self.is_determined(key, &keys));
+        let mut order = if is_shared {
+            select.order.clone()
+        } else {
+            Vec::new()
+        };
+        for key in &keys {
+            if !has_expr(&order, key) {
+                order.push(Key {
+                    order: order.last().map_or(key.order, |last| last.order),
+                    ..key.clone()
+                });
             }
         }
-        input = project_sets(
-            input,
-            self.sets
-                .extract_if(.., |set| read.contains(&set.0))
-                .collect(),
+        let having = Vec::from_iter(&select.having);
+        let wanted = if is_shared {
+            wanted / self.share(&having).max(f64::EPSILON)
+        } else {
+            ALL
+        };
+        let mut stream = self.stream(
+            group,
+            Goal {
+                is_grouping: true,
+                counted: &keys,
+                ..Goal::new(&order, wanted)
+            },
+        )?;
+        if keys.is_empty()
+            && let Some(node) = self.extremes(group, &calls)?
+            && node.estimate.total < stream.node.estimate.total
+        {
+            stream.node = node;
+        }
+        let is_sorted = !keys.is_empty() && stream.order.len() == order.len();
+        let input = compute(stream.node, take(&mut select.before_grouping));
+        let (rows, groups) = (
+            input.estimate.rows,
+            self.estimator.groups(&keys, input.estimate.rows),
         );
-        input = self.compute(input, self.grouping.clone());
-        let keys = self.hash_keys(&self.grouping);
-        let node = Node::Aggregate(Arc::new(Aggregate { input, keys, calls }));
-        node.filter(self.having.take().into_iter().collect())
+        let per_row = calls
+            .iter()
+            .map(|call| cost::ROW + call.exprs().map(cost::evaluation).sum::<f64>())
+            .sum();
+        let mut estimate = match is_sorted || keys.is_empty() {
+            true => input
+                .estimate
+                .streamed(per_row, groups)
+                .blocked(1.0 / groups),
+            false => cost::grouping(input.estimate.streamed(per_row, rows), groups).blocked(1.0),
+        };
+        estimate.width += 8.0 * calls.len() as f64;
+        let node = Step::Aggregate(Arc::new(Aggregate {
+            input,
+            keys,
+            calls,
+            is_sorted,
+        }))
+        .costing(estimate);
+        Ok(Stream {
+            node: self.filter(node, &having),
+            order: if is_sorted { order } else { Vec::new() },
+        })
+    }
+
+    /// If all calls are `min` or `max` and an index has the order of each, a plan that reads only the first row in each of these orders.
+    fn extremes(&mut self, group: &Group, calls: &[AggregateCall]) -> Result<Option<Node>> {
+        let is_extreme = |call: &AggregateCall| {
+            matches!(call.function.name, "min" | "max") && call.filter.is_none()
+        };
+        if calls.is_empty()
+            || !calls.iter().all(is_extreme)
+            || !matches!(group.items[..], [Item::Table(_)])
+            || group.conditions.iter().any(Expr::is_volatile)
+        {
+            return Ok(None);
+        }
+        let mut parts = Vec::new();
+        for call in calls {
+            let order = Order {
+                is_descending: call.function.name == "max",
+                ..Order::ASCENDING
+            };
+            let keys = [Key {
+                expr: call.arguments[0].copy(),
+                ty: call.function.arguments[0],
+                order,
+            }];
+            let is_present = call.arguments[0].copy().not_null();
+            is_present.visit_columns(&mut |slot| self.uses[slot] += 1);
+            let conditions = group.conditions.iter().chain([&is_present]).collect();
+            let plan = self.items(&group.items, conditions, Goal::new(&keys, 1.0))?;
+            if plan.sorted == 0 {
+                return Ok(None);
+            }
+            let count = Some(Expr::Constant(Value::Int(1)));
+            parts.push(limit(
+                Limit {
+                    input: plan.node,
+                    count,
+                    offset: None,
+                    ties: Vec::new(),
+                },
+                0.0,
+                1.0,
+            ));
+        }
+        Ok(Some(append(parts)))
     }
 }
 
-/// Runs set-returning functions: first those whose arguments have none, and so on.
-fn project_sets(mut node: Node, mut sets: Vec<(usize, SetCall)>) -> Node {
+fn limit(limit: Limit, offset: f64, count: f64) -> Node {
+    let input = limit.input.estimate;
+    Step::Limit(Arc::new(limit)).costing(Estimate {
+        rows: count.min(input.rows - offset).max(1.0),
+        startup: input.cost_of(offset / input.rows),
+        total: input.cost_of((offset + count) / input.rows),
+        ..input
+    })
+}
+
+/// Runs the set-returning functions whose arguments have none, then the next ones, and at last computes the values.
+fn compute(mut node: Node, Computed { mut sets, values }: Computed) -> Node {
     while !sets.is_empty() {
         let pending: Vec<usize> = sets.iter().map(|set| set.0).collect();
         let waits = |expr: &Expr| expr.reads(&|slot| pending.contains(&slot));
         let ready = sets
             .extract_if(.., |set| !set.1.arguments.iter().any(waits))
             .collect();
-        node = Node::ProjectSet(Arc::new((node, ready)));
+        let estimate = node
+            .estimate
+            .streamed(UNKNOWN_ROWS * cost::ROW, UNKNOWN_ROWS * node.estimate.rows);
+        node = Step::ProjectSet(Arc::new((node, ready))).costing(estimate);
     }
-    node
+    if values.is_empty() {
+        return node;
+    }
+    let estimate = node.estimate.streamed(
+        values.iter().map(|it| cost::evaluation(&it.1)).sum(),
+        node.estimate.rows,
+    );
+    Step::Compute(Arc::new((node, values))).costing(estimate)
 }

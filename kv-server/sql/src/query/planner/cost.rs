@@ -1,0 +1,159 @@
+//! The cost model. The unit is about a microsecond of processor time, with the data in memory.
+
+use crate::query::plan::{Estimate, Expr, JoinKind, Node, Op, Step, SubqueryKind};
+
+/// Reading the next key of a span, each byte of its row, and decoding a column.
+pub(super) const NEXT_KEY: f64 = 0.05;
+pub(super) const ROW_BYTE: f64 = 0.0001;
+pub(super) const COLUMN: f64 = 0.008;
+/// Finding a key or the start of a span, as one of many in a call.
+pub(super) const SEEK: f64 = 0.5;
+/// Starting a plan for one outer row, with a call to a range of its own.
+const CALL: f64 = 5.0;
+/// Passing a row on.
+pub(super) const ROW: f64 = 0.01;
+const OPERATOR: f64 = 0.004;
+const FUNCTION: f64 = 0.05;
+const HASH_TABLE: f64 = 2.0;
+const HASH_INSERT: f64 = 0.05;
+const HASH_PROBE: f64 = 0.025;
+const COMPARISON: f64 = 0.015;
+/// Keeping a byte in memory; and writing it to a file and reading it again, which sorts and hash tables do from a size on.
+const HELD_BYTE: f64 = 0.0005;
+const SPILLED_BYTE: f64 = 0.005;
+const SPILL_BYTES: f64 = 64e6;
+/// The penalty for a method that a setting has turned off.
+pub(super) const DISABLED: f64 = 1e10;
+/// Keeps products of row counts finite.
+pub(super) const ROWS_MAX: f64 = 1e30;
+
+impl Estimate {
+    /// The cost of reading this share of the rows.
+    pub(super) fn cost_of(&self, share: f64) -> f64 {
+        self.startup + (self.total - self.startup) * share.min(1.0)
+    }
+
+    /// After a step that works on each row as it passes.
+    pub(super) fn streamed(self, cost_per_row: f64, rows: f64) -> Self {
+        let total = self.total + self.rows * cost_per_row;
+        Self {
+            rows: rows.clamp(1.0, ROWS_MAX),
+            total,
+            ..self
+        }
+    }
+
+    /// After a step that reads this share of its input before it returns a row.
+    pub(super) fn blocked(self, share: f64) -> Self {
+        Self {
+            startup: self.cost_of(share),
+            ..self
+        }
+    }
+
+    /// With work that precedes the first row.
+    pub(super) fn delayed(self, cost: f64) -> Self {
+        Self {
+            startup: self.startup + cost,
+            total: self.total + cost,
+            ..self
+        }
+    }
+}
+
+/// One evaluation of an expression.
+pub(super) fn evaluation(expr: &Expr) -> f64 {
+    let Expr::Apply(op, operands) = expr else {
+        return 0.0;
+    };
+    let own = match op {
+        Op::Subquery(query) if query.is_correlated => {
+            let run = query.node.estimate;
+            CALL + match query.kind {
+                SubqueryKind::Exists => run.cost_of(1.0 / run.rows),
+                _ => run.total,
+            }
+        }
+        Op::Compare(..) | Op::And | Op::Or | Op::Not | Op::IsNull => OPERATOR,
+        _ => FUNCTION,
+    };
+    own + operands
+        .iter()
+        .filter(|it| it.has_columns())
+        .map(evaluation)
+        .sum::<f64>()
+}
+
+pub(super) fn evaluations(exprs: &[&Expr]) -> f64 {
+    exprs.iter().copied().map(evaluation).sum()
+}
+
+/// Keeping one of this many rows.
+fn holding(rows: f64, width: f64) -> f64 {
+    width
+        * if rows * width > SPILL_BYTES {
+            SPILLED_BYTE
+        } else {
+            HELD_BYTE
+        }
+}
+
+/// A sort of which `wanted` rows are read. Its input consists of `runs` parts that are in order among each other.
+pub(super) fn sort(input: Estimate, runs: f64, wanted: f64) -> Estimate {
+    let run = input.rows / runs;
+    let kept = run.min(2.0 * wanted).max(1.0);
+    let per_kept = COMPARISON * f64::from((kept as u64).ilog2() + 1) + holding(kept, input.width);
+    input
+        .streamed(
+            2.0 * COMPARISON + per_kept * (kept / run).min(1.0),
+            input.rows,
+        )
+        .blocked(1.0 / runs)
+}
+
+/// Finding the group of each row in a hash table.
+pub(super) fn grouping(input: Estimate, groups: f64) -> Estimate {
+    let per_group = HASH_INSERT + holding(groups, input.width);
+    input.streamed(HASH_PROBE + per_group * groups / input.rows, groups)
+}
+
+pub(super) fn hash_table(input: Estimate) -> f64 {
+    HASH_TABLE + input.total + input.rows * (HASH_INSERT + holding(input.rows, input.width))
+}
+
+/// `tests` is the cost of the conditions for all pairs of rows that the join compares.
+pub(super) fn hash_join(outer: Estimate, inner: Estimate, tests: f64, rows: f64) -> Estimate {
+    let spills = inner.rows * inner.width > SPILL_BYTES;
+    let probe = HASH_PROBE
+        + if spills {
+            outer.width * SPILLED_BYTE
+        } else {
+            0.0
+        };
+    let joined = outer.streamed(probe + (tests + rows * ROW) / outer.rows, rows);
+    Estimate {
+        width: outer.width + inner.width,
+        ..joined.delayed(hash_table(inner))
+    }
+}
+
+/// One run of the inner side of a nested loop. The lookups of a scan share their calls.
+pub(super) fn lookup(inner: &Node, kind: JoinKind) -> f64 {
+    let call = match &inner.step {
+        Step::Scan(scan) if scan.union.is_empty() => 0.0,
+        _ => CALL,
+    };
+    call + match kind {
+        JoinKind::Semi | JoinKind::Anti => inner.estimate.cost_of(2.0 / inner.estimate.rows),
+        _ => inner.estimate.total,
+    }
+}
+
+pub(super) fn nested_loop(outer: Estimate, inner: &Node, kind: JoinKind, rows: f64) -> Estimate {
+    let joined = outer.streamed(lookup(inner, kind) + ROW * rows / outer.rows, rows);
+    Estimate {
+        width: outer.width + inner.estimate.width,
+        startup: outer.startup + inner.estimate.startup,
+        ..joined
+    }
+}

@@ -1,0 +1,216 @@
+//! Rewrites that bring conditions into the forms that indexes and joins can use.
+
+use flotilla_sql_types::{Type, Value, budget};
+
+use super::Rewriter;
+use crate::query::logical::{Item, Select};
+use crate::query::plan::{Comparison, Expr, Op};
+
+/// In a larger set of equal columns, only the first ones get a condition with each other.
+const EQUAL_COLUMNS_MAX: usize = 8;
+
+pub(super) fn is_plain_comparison(condition: &Expr) -> bool {
+    matches!(condition, Expr::Apply(Op::Compare(_, ty), sides)
+        if *ty != Type::BOOL && matches!(sides[..], [Expr::Column(..), Expr::Constant(_) | Expr::Parameter(_)]))
+}
+
+/// Moves `NOT` inwards, flattens `AND` and `OR`, and removes the branches that constants and parameters decide.
+pub(super) fn simplify(select: &mut Select, rewriter: &mut Rewriter<'_>) {
+    select.group.for_each_group(&mut |group| {
+        for condition in std::mem::take(&mut group.conditions) {
+            normalize(condition, false, &|expr| rewriter.facts.pin(expr))
+                .split_into(&mut group.conditions);
+        }
+    });
+}
+
+/// A condition that is true exactly if this one is, or with `is_negated` if this one is false. `decide` evaluates branches of `OR`.
+pub(crate) fn normalize(
+    condition: Expr,
+    is_negated: bool,
+    decide: &dyn Fn(&Expr) -> Option<Value>,
+) -> Expr {
+    let signed = |expr: Expr| if is_negated { expr.negated() } else { expr };
+    let Expr::Apply(op, mut operands) = condition else {
+        return signed(condition);
+    };
+    match (&op, &operands[..]) {
+        (Op::Coalesce, [_, Expr::Constant(Value::Bool(false))])
+            if !is_negated && operands[0].nodes() <= 2 =>
+        {
+            normalize(operands.swap_remove(0), false, decide)
+        }
+        (Op::Not, _) => normalize(operands.swap_remove(0), !is_negated, decide),
+        (
+            Op::Compare(test @ (Comparison::Equal | Comparison::NotEqual), _),
+            [_, Expr::Constant(Value::Bool(value))],
+        ) => {
+            let flips = *value != (*test == Comparison::Equal);
+            normalize(operands.swap_remove(0), is_negated != flips, decide)
+        }
+        (Op::Compare(test, ty), _) if is_negated => {
+            Expr::Apply(Op::Compare(test.negated(), *ty), operands)
+        }
+        (Op::And | Op::Or, _) => {
+            let is_or = (op == Op::Or) != is_negated;
+            let (op, mut kept) = (if is_or { Op::Or } else { Op::And }, Vec::new());
+            for operand in operands {
+                let operand = normalize(operand, is_negated, decide);
+                let value = is_or.then(|| decide(&operand)).flatten();
+                match value.map_or(operand, Expr::Constant) {
+                    Expr::Constant(value) if (value == Value::Bool(true)) == is_or => {
+                        return Expr::bool(is_or);
+                    }
+                    Expr::Constant(_) => {}
+                    Expr::Apply(inner, mut parts) if inner == op => kept.append(&mut parts),
+                    other => kept.push(other),
+                }
+            }
+            match kept.len() {
+                0 | 1 => kept.pop().unwrap_or(Expr::bool(!is_or)),
+                _ => Expr::Apply(op, kept),
+            }
+        }
+        _ => signed(Expr::Apply(op, operands)),
+    }
+}
+
+/// `(a AND b) OR (a AND c)` becomes `a AND (b OR c)`.
+pub(super) fn factor_or(select: &mut Select, _: &mut Rewriter<'_>) {
+    select.group.for_each_group(&mut |group| {
+        for condition in std::mem::take(&mut group.conditions) {
+            factored(&condition)
+                .unwrap_or(condition)
+                .split_into(&mut group.conditions);
+        }
+    });
+}
+
+fn factored(condition: &Expr) -> Option<Expr> {
+    let Expr::Apply(Op::Or, branches) = condition else {
+        return None;
+    };
+    let has = |all: &[Expr], part: &Expr| budget::spend(all.len()).is_ok() && all.contains(part);
+    let is_common =
+        |part: &&Expr| !part.is_volatile() && branches.iter().all(|it| has(it.conjuncts(), part));
+    let mut common: Vec<Expr> = branches
+        .first()?
+        .conjuncts()
+        .iter()
+        .filter(is_common)
+        .cloned()
+        .collect();
+    if common.is_empty() {
+        return None;
+    }
+    let rest = |branch: &Expr| {
+        Expr::all(
+            branch
+                .conjuncts()
+                .iter()
+                .filter(|it| !has(&common, it))
+                .cloned()
+                .collect(),
+        )
+    };
+    // A branch that has nothing else makes the others irrelevant.
+    let rests: Option<Vec<Expr>> = branches.iter().map(rest).collect();
+    common.extend(rests.map(|rests| Expr::Apply(Op::Or, rests)));
+    Expr::all(common)
+}
+
+/// `(a.x = 1 AND b.y = 2) OR (a.x = 3 AND b.y = 4)` also gives `a.x = 1 OR a.x = 3`, which applies before the join.
+pub(super) fn project_or(select: &mut Select, _: &mut Rewriter<'_>) {
+    select.group.for_each_group(&mut |group| {
+        let mut implied = Vec::new();
+        for condition in group
+            .conditions
+            .iter()
+            .filter(|it| matches!(it, Expr::Apply(Op::Or, _)))
+        {
+            for slots in group.items.iter().map(Item::own_slots) {
+                if condition.reads(&|slot| !slots.contains(&slot)) {
+                    implied.extend(condition.projected(&|slot| slots.contains(&slot)));
+                }
+            }
+        }
+        group.conditions.append(&mut implied);
+    });
+}
+
+/// `a = b AND b = c` also gives `a = c`, where `c` is a column or a value.
+pub(super) fn derive_equalities(select: &mut Select, _: &mut Rewriter<'_>) {
+    select.group.for_each_group(&mut |group| {
+        if group.items.len() < 2 {
+            return;
+        }
+        let owner = |slot| {
+            group
+                .items
+                .iter()
+                .position(|item| item.own_slots().contains(&slot))
+        };
+        let mut derived = Vec::new();
+        for (ty, slots) in equal_columns(&group.conditions, &|slot| owner(slot).is_some()) {
+            let value = group.conditions.iter().find_map(|condition| {
+                let (column, value, compared) = condition.equates(&|slot| slots.contains(&slot))?;
+                let is_value = !value.has_columns() && value.is_movable();
+                (compared == ty && column.as_column().is_some() && is_value).then_some(value)
+            });
+            for (at, slot) in slots.iter().enumerate() {
+                let earlier = if at < EQUAL_COLUMNS_MAX {
+                    &slots[..at]
+                } else {
+                    &[]
+                };
+                let others = earlier
+                    .iter()
+                    .filter(|other| owner(**other) != owner(*slot));
+                for other in others
+                    .map(|it| Expr::column(*it))
+                    .chain(value.map(Expr::copy))
+                {
+                    let column = Expr::column(*slot);
+                    let says_it = |known: &Expr| {
+                        known.equates(&|it| it == *slot) == Some((&column, &other, ty))
+                    };
+                    if budget::spend(group.conditions.len()).is_ok()
+                        && !group.conditions.iter().any(says_it)
+                    {
+                        derived.push(Expr::equal(ty, column, other));
+                    }
+                }
+            }
+        }
+        group.conditions.append(&mut derived);
+    });
+}
+
+/// The sets of slots that the conditions make equal, each with the type as which they are compared.
+fn equal_columns(
+    conditions: &[Expr],
+    is_eligible: &dyn Fn(usize) -> bool,
+) -> Vec<(Type, Vec<usize>)> {
+    let mut classes: Vec<(Type, Vec<usize>)> = Vec::new();
+    for condition in conditions {
+        if let Expr::Apply(Op::Compare(Comparison::Equal, ty), sides) = condition
+            && let [Expr::Column(a, _), Expr::Column(b, _)] = sides[..]
+            && is_eligible(a)
+            && is_eligible(b)
+            && budget::spend(budget::STEP * classes.len()).is_ok()
+        {
+            let mut merged = vec![a, b];
+            classes.retain(|(other, slots)| {
+                let is_linked = other == ty && (slots.contains(&a) || slots.contains(&b));
+                if is_linked {
+                    merged.extend(slots);
+                }
+                !is_linked
+            });
+            merged.sort_unstable();
+            merged.dedup();
+            classes.push((*ty, merged));
+        }
+    }
+    classes
+}

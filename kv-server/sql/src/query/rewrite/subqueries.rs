@@ -1,0 +1,242 @@
+//! Rewrites that turn subqueries in expressions into joins. The executor caches the results of the others by their captured values.
+
+use flotilla_sql_types::Value;
+
+use super::{ITEMS_MAX, Rewriter};
+use crate::query::logical::{Derived, Group, Item, Query, Select};
+use crate::query::plan::{Expr, JoinKind, Key, Op, SubqueryKind};
+
+/// `EXISTS` and `IN` become semi joins. `NOT EXISTS`, and `NOT IN` between columns without nulls, become anti joins.
+pub(super) fn unnest(select: &mut Select, rewriter: &mut Rewriter<'_>) {
+    if rewriter.statement.subqueries.is_empty() {
+        return;
+    }
+    let mut items = select.group.leaves().len();
+    select.group.for_each_group(&mut |group| {
+        for condition in std::mem::take(&mut group.conditions) {
+            if items < ITEMS_MAX
+                && let Some(join) = as_join(&condition, group, &mut select.width, rewriter)
+            {
+                group.items.push(join);
+                items += 1;
+                rewriter.has_progressed = true;
+            } else {
+                group.conditions.push(condition);
+            }
+        }
+    });
+}
+
+fn as_join(
+    condition: &Expr,
+    group: &Group,
+    width: &mut usize,
+    rewriter: &Rewriter<'_>,
+) -> Option<Item> {
+    let (kind, test) = match condition {
+        Expr::Apply(Op::Not, negated) => (JoinKind::Anti, &negated[0]),
+        _ => (JoinKind::Semi, condition),
+    };
+    let Expr::Apply(Op::Subquery(subquery), operands) = test else {
+        return None;
+    };
+    let tests = match &subquery.kind {
+        SubqueryKind::Exists => &[][..],
+        SubqueryKind::Quantified {
+            tests,
+            is_all: false,
+        } => tests,
+        _ => return None,
+    };
+    if subquery.is_volatile
+        || !operands.iter().all(Expr::is_movable)
+        || !test.reads_only(&|slot| group.fills(slot))
+    {
+        return None;
+    }
+    let (values, captured) = operands.split_at(tests.len());
+    let mut query = rewriter.statement.subqueries[&subquery.id].copy();
+    let (mut is_simple, mut is_two_valued) = (false, tests.is_empty());
+    if let Query::Select(inner) = &mut query {
+        reduce_to_set(inner, rewriter);
+        is_simple = inner.is_simple() && !inner.group.items.is_empty();
+        is_two_valued = tests.iter().all(|test| matches!(test, Op::Compare(..)))
+            && values.iter().all(|value| group.is_never_null(value))
+            && inner
+                .outputs
+                .iter()
+                .all(|output| inner.group.is_never_null(output));
+    }
+    if (kind == JoinKind::Anti && !is_two_valued)
+        || (!is_simple && captured.iter().any(Expr::has_columns))
+    {
+        return None;
+    }
+    let mut derived = Derived::new(query, "ANY_subquery", *width..*width + tests.len());
+    derived.captures = subquery
+        .captures
+        .iter()
+        .copied()
+        .zip(captured.iter().cloned())
+        .collect();
+    let compare = |at: usize| {
+        Expr::Apply(
+            tests[at].clone(),
+            vec![values[at].clone(), Expr::column(*width + at)],
+        )
+    };
+    let conditions = (0..tests.len()).map(compare).collect();
+    *width = derived.slots.end;
+    Some(Item::Join(kind, Group::of(derived, conditions)))
+}
+
+/// Removes the clauses that affect only the order and the repetitions of rows.
+fn reduce_to_set(select: &mut Select, rewriter: &Rewriter<'_>) {
+    if select.outputs.is_empty() && select.offset.is_none() {
+        let is_positive =
+            |count: &mut Expr| matches!(rewriter.facts.pin(count), Some(Value::Int(1..)));
+        select.count.take_if(is_positive);
+    }
+    let is_key = |output: &Expr| select.distinct.iter().any(|key| key.expr == *output);
+    if !select.is_limited() && (select.distinct.is_empty() || select.outputs.iter().all(is_key)) {
+        (select.order, select.distinct, select.has_ties) = (Vec::new(), Vec::new(), false);
+    }
+}
+
+/// An aggregate or `EXISTS` subquery that is correlated by equalities becomes a left join with its results for all values.
+///
+/// It applies if each run would read a whole table, or if it would run for all rows of one.
+pub(super) fn decorrelate(select: &mut Select, rewriter: &mut Rewriter<'_>) {
+    if rewriter.statement.subqueries.is_empty() {
+        return;
+    }
+    let mut conditions = std::mem::take(&mut select.group.conditions);
+    let reads_all = !select.is_limited() && conditions.iter().all(Expr::has_correlated_subquery);
+    let mut exprs: Vec<&mut Expr> = conditions.iter_mut().collect();
+    // The outputs of a locking query must follow a row that has changed.
+    if !select.is_grouped && select.locks.is_empty() {
+        exprs.extend(&mut select.outputs);
+        exprs.extend(select.before_sorting.values.iter_mut().map(|it| &mut it.1));
+    }
+    for expr in exprs {
+        expr.replace(&mut |part| {
+            join_groups(
+                part,
+                &mut select.group,
+                &mut select.width,
+                reads_all,
+                rewriter,
+            )
+        });
+    }
+    select.group.conditions = conditions;
+}
+
+/// Adds the join for a subquery to the group, and returns the expression that replaces the subquery.
+fn join_groups(
+    expr: &Expr,
+    group: &mut Group,
+    width: &mut usize,
+    reads_all: bool,
+    rewriter: &Rewriter<'_>,
+) -> Option<Expr> {
+    let Expr::Apply(Op::Subquery(subquery), captured) = expr else {
+        return None;
+    };
+    let Query::Select(inner) = &rewriter.statement.subqueries[&subquery.id] else {
+        return None;
+    };
+    if subquery.is_volatile
+        || group.items.len() >= ITEMS_MAX
+        || !expr.reads_only(&|slot| group.fills(slot))
+        || captured.iter().any(Expr::can_fail)
+    {
+        return None;
+    }
+    let (mut inner, base) = (inner.clone(), *width);
+    reduce_to_set(&mut inner, rewriter);
+    let mut result = match subquery.kind {
+        SubqueryKind::Exists if inner.is_simple() => Expr::column(base).not_null(),
+        SubqueryKind::Scalar => lift_result(&mut inner, base)?,
+        _ => return None,
+    };
+    let mut on = Vec::new();
+    for condition in std::mem::take(&mut inner.group.conditions) {
+        match condition.equates(&|_| true) {
+            Some((own, outer @ Expr::Outer(_), ty)) => {
+                on.push(Expr::equal(
+                    ty,
+                    Expr::column(base + inner.outputs.len()),
+                    outer.clone(),
+                ));
+                inner.outputs.push(own.clone());
+                inner.grouping.push(Key::new(own.clone(), ty));
+            }
+            _ => inner.group.conditions.push(condition),
+        }
+    }
+    // The join also evaluates rows that no run of the subquery would reach.
+    let mut is_safe = !on.is_empty();
+    inner.for_each_expr(&mut |expr| is_safe &= !expr.has_captures() && !expr.can_fail());
+    let is_obstacle = &mut |leaf: &Item| match leaf {
+        Item::Table(table) => {
+            !reads_all && inner.grouping.iter().any(|key| table.is_indexed(&key.expr))
+        }
+        Item::Derived(derived) => !matches!(derived.query, Query::Common(_)),
+        _ => true,
+    };
+    if !is_safe || inner.group.any_leaf(is_obstacle) {
+        return None;
+    }
+    for expr in on.iter_mut().chain([&mut result]) {
+        expr.replace(&mut |part| {
+            let at = subquery
+                .captures
+                .iter()
+                .position(|id| *part == Expr::Outer(*id))?;
+            Some(captured[at].copy())
+        });
+    }
+    inner.is_grouped = true;
+    *width += inner.outputs.len();
+    let derived = Derived::new(Query::Select(inner), "grouped_subquery", base..*width);
+    group
+        .items
+        .push(Item::Join(JoinKind::Left, Group::of(derived, on)));
+    Some(result)
+}
+
+/// Makes a query with one group return its aggregates. Returns its former output, over these values in the slots from `base` on.
+fn lift_result(inner: &mut Select, base: usize) -> Option<Expr> {
+    let has_one_group = std::mem::take(&mut inner.is_grouped)
+        && inner.grouping.is_empty()
+        && inner.having.is_empty();
+    // These have a small state, and all but `count` are null for no rows.
+    let is_known = |name| {
+        matches!(
+            name,
+            "count" | "sum" | "avg" | "min" | "max" | "bool_and" | "bool_or"
+        )
+    };
+    let calls = &inner.aggregates;
+    if !has_one_group
+        || !inner.is_simple()
+        || inner.outputs.len() != 1
+        || !calls.iter().all(|it| is_known(it.function.name))
+    {
+        return None;
+    }
+    let mut result = inner.outputs.pop()?;
+    result.replace(&mut |part| {
+        let at = calls
+            .iter()
+            .position(|call| part.as_column() == Some(call.slot))?;
+        let value = Expr::column(base + at);
+        Some(match calls[at].function.name {
+            "count" => Expr::Apply(Op::Coalesce, vec![value, Expr::Constant(Value::Int(0))]),
+            _ => value,
+        })
+    });
+    inner.outputs = calls.iter().map(|call| Expr::column(call.slot)).collect();
+    Some(result)
+}

@@ -1,0 +1,140 @@
+//! The keys that statements read, and their calls to the store.
+
+use flotilla_sql::Session;
+
+use crate::harness::Member;
+
+/// The 20 open posts are the newest ones.
+const TABLES: &str = "create table users (id int primary key, name text unique, team int);
+    create table posts (id int primary key, author int not null, editor int, state text, created timestamp, day date, slug text, score int);
+    insert into users select i, 'user' || i, i % 10 from generate_series(1, 400) i;
+    insert into posts select i, i % 400 + 1, i * 7 % 400 + 1, case when i > 2980 then 'open' else 'done' end,
+        now() - (3000 - i) * interval '1 hour', date '2020-01-01' + i / 3, 'p' || i, i % 97 from generate_series(1, 3000) i;
+    create index on posts (author); create index on posts (editor); create index on posts (state, score);
+    create index on posts (created); create index on posts (day); create index on posts (slug);
+    create view totals as select author, count(*) n from posts group by author";
+
+/// The result of a statement, its keys and its calls.
+fn measure(member: &Member, session: &mut Session, text: &str) -> (String, usize, usize) {
+    let (keys, calls) = (member.store.counts().keys_read, member.store.read_calls());
+    let result = member.query(session, text);
+    (
+        result,
+        member.store.counts().keys_read - keys,
+        member.store.read_calls() - calls,
+    )
+}
+
+#[test]
+fn statements_read_few_keys_in_few_calls() {
+    let member = Member::new();
+    let session = &mut member.connect();
+    member.run(session, TABLES);
+    member.sweep();
+    member.run(
+        session,
+        "select from users join posts on author = team where team = 0;
+        prepare by_slug as select count(score) from posts where slug like $1;
+        prepare by_state as select id from posts where state = $1 order by created limit $2;
+        prepare optional(int) as select count(*) from posts where $1 is null or author = $1",
+    );
+    #[rustfmt::skip]
+    let cases = [
+        ("select name from users u where exists (select from posts where author = u.id and slug = 'p5' limit 1)", "user6", 3),
+        ("select count(*) from posts where author in (select id from users where name = 'user6')", "8", 10),
+        ("select count(*) from users u where id < 4 and not exists (select from posts where author = u.id)", "0", 30),
+        ("select count(*) from users where id < 4 and id not in (select author from posts)", "0", 30),
+        ("with p as (select * from posts) select score from p where id = 5", "5", 1),
+        ("select count(*) from (select id from posts union all select id from users) s where id = 5", "2", 2),
+        ("select * from (select id from posts union all select id from users) s order by id desc limit 1", "3000", 4),
+        ("select n from totals where author = 6", "8", 8),
+        ("select n from users left join totals on author = id where name = 'user6'", "8", 10),
+        ("select sum((select count(*) from posts where author = x)) from (values (6), (7)) v (x)", "16", 16),
+        ("select (select count(*) from posts where author = x) from (values (6), (7)) v (x)", "8, 8", 16),
+        ("select count(*) from users u where id < 50 and 0 < (select count(*) from posts where score = u.id)", "49", 3050),
+        ("select count(*) from posts where created > now() - interval '150 minutes'", "3", 3),
+        ("select count(*) from posts where day < date '2020-01-01' + interval '36 hours'", "5", 5),
+        ("select count(*) from posts where id between 1.5 and 4.5", "3", 4),
+        ("select count(*) from posts where author = 6 or slug = 'p9'", "9", 18),
+        ("select name from users u left join posts on author = u.id where slug = 'p5'", "user6", 3),
+        ("select count(*) from posts p left join users u on u.id = author where p.id <= 10", "10", 10),
+        ("select count(*) from posts p, users u where (u.id = author and p.id = 5 and team = 6) or (u.id = author and p.id = 6 and team = 0)", "1", 4),
+        ("select count(p.slug) from users u join posts p on author = u.id where u.id between 2 and 11", "80", 170),
+        ("select name from posts join users u on u.id = author order by created desc, slug limit 1", "user201", 200),
+        ("select count(p.id) from users u left join posts p on author = u.id group by u.id, name order by u.id limit 2", "7, 8", 600),
+        ("select score from posts where (state, score) > ('done', 90) order by state, score limit 1", "91", 150),
+        ("select min(id), max(day) from posts", "1 | 2022-09-27", 4),
+        ("select count(day) from posts where state = 'done'", "2980", 3000),
+        ("execute by_slug('p299%')", "11", 22),
+        ("execute by_slug('%999')", "3", 3000),
+        ("execute by_slug('p%')", "3000", 3000),
+        ("execute by_slug(null)", "0", 3000),
+        ("execute by_slug('p123_')", "10", 22),
+        ("execute by_state('done', 1)", "1", 70),
+        ("execute by_state('open', 1)", "2981", 40),
+        ("execute by_state('done', 2)", "1, 2", 70),
+        ("execute optional(6)", "8", 8),
+        ("execute optional(null)", "3000", 3000),
+        ("execute optional(7)", "8", 8),
+        ("update posts set editor = team from users u where u.id = author and name = 'user6'", "UPDATE 8", 40),
+        ("delete from posts where exists (select from users u where u.id = author and name = 'user6')", "DELETE 8", 40),
+    ];
+    let mut failures = String::new();
+    for (text, expected, keys_max) in cases {
+        let (result, keys, calls) = measure(&member, session, text);
+        if result != expected || keys > keys_max || calls > 12 {
+            let plan = member.query(session, &format!("explain {text}"));
+            failures +=
+                &format!("{text}\n  gave {result} from {keys} keys in {calls} calls: {plan}\n");
+        }
+    }
+    assert!(failures.is_empty(), "{failures}");
+}
+
+#[test]
+fn lookups_switch_to_hashing_when_the_estimate_is_wrong() {
+    let member = Member::new();
+    let session = &mut member.connect();
+    member.run(
+        session,
+        "create table t (id int primary key); insert into t select generate_series(1, 2000)",
+    );
+    member.run(session, "analyze");
+    let text = "select count(*) from generate_series(1, (select 20000)) i join t on id = i";
+    assert!(
+        member
+            .query(session, &format!("explain {text}"))
+            .contains("Nested Loop")
+    );
+    let (result, keys, _) = measure(&member, session, text);
+    assert_eq!(result, "2000");
+    assert!(keys < 6000, "{keys}");
+}
+
+#[test]
+fn samples_follow_their_tables() {
+    let member = Member::new();
+    let session = &mut member.connect();
+    member.run(session, "create table first (a int)");
+    let keys = member.store.counts().keys;
+    member.run(
+        session,
+        "create table t (a int, b int, long text);
+        insert into t select i % 10, i % 10, repeat('é', 100) from generate_series(1, 1000) i",
+    );
+    for (change, condition, rows) in [
+        ("select", "a = 1 and b = 1", 100),
+        ("select", "long like 'é%'", 1000),
+        ("alter table t add c int default 7", "c = 7", 1000),
+        ("update t set a = 1", "a = 1", 1000),
+        ("alter table t alter b type text using 'x'", "b = 'x'", 1000),
+    ] {
+        member.run(session, change);
+        member.sweep();
+        let plan = member.query(session, &format!("explain select from t where {condition}"));
+        assert!(plan.contains(&format!("rows={rows} ")), "{change}: {plan}");
+    }
+    member.run(session, "drop table t");
+    member.sweep();
+    assert_eq!(member.store.counts().keys, keys);
+}

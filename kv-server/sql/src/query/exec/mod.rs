@@ -121,9 +121,8 @@ impl Cursor {
         rows: usize,
     ) -> Result<Option<Vec<Row>>> {
         if let State::New(root) = &self.0 {
-            let is_measured = scratch(cx).is_some_and(|scratch| scratch.actuals.is_some());
             let direct = match (&root.step, as_point(root)) {
-                _ if is_measured => None,
+                _ if is_measured(cx) => None,
                 (_, Some((project, scan))) => Some((project, point::read_point(scan, cx).await?)),
                 (Step::Project(project), _)
                     if matches!(project.input.step, Step::Seed)
@@ -183,6 +182,10 @@ pub(crate) fn measure(cx: &mut Context) {
 /// Ends [`measure`], and returns the figures of the nodes that have run, by their ids.
 pub(crate) fn actuals(cx: &mut Context) -> BTreeMap<usize, Actual> {
     scratch_mut(cx).actuals.take().unwrap_or_default()
+}
+
+fn is_measured(cx: &Context) -> bool {
+    scratch(cx).is_some_and(|scratch| scratch.actuals.is_some())
 }
 
 fn actual(cx: &mut Context, id: usize) -> Option<&mut Actual> {

@@ -11,6 +11,7 @@ use flotilla_sql_store::Filter;
 use flotilla_sql_types::row::{self, Row};
 use flotilla_sql_types::{Type, Value, compare};
 
+use super::is_measured;
 use super::project::conjuncts;
 use crate::query::plan::{Comparison, Expr, Op, Scan, key_family};
 use crate::txn::Context;
@@ -124,14 +125,14 @@ fn unnested(filter: &Row<'_>, position: usize, ty: Type) -> Option<Vec<Value>> {
     (0..list.len()).map(|at| list.get(at, ty).ok()).collect()
 }
 
-/// The filter for a scan. It is empty for one of an index.
+/// The filter for a scan. It is empty for one of an index, and if `EXPLAIN ANALYZE` counts the rejected rows.
 pub(super) fn encode(scan: &Scan, cx: &Context) -> Bytes {
     match scan.access.index {
-        None => cx
+        None if !is_measured(cx) => cx
             .cancel
             .attempt(|| encode_tests(scan, cx))
             .unwrap_or_default(),
-        Some(_) => Bytes::new(),
+        _ => Bytes::new(),
     }
 }
 

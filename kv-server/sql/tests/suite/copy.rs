@@ -256,7 +256,8 @@ fn large_copy_into_an_empty_table_is_atomic() {
     copier.load(300..600).unwrap();
     assert_eq!(copier.query("COMMIT; SELECT count(*) FROM t"), "600");
     copier.member.sweep();
-    assert_eq!(copier.member.store.counts().keys, keys + 1200);
+    // The rows, their index entries, the statistics and the sample.
+    assert_eq!(copier.member.store.counts().keys, keys + 1202);
     assert_eq!(
         copier.query("INSERT INTO t VALUES (0, currval('t_b_seq'))"),
         "23505"

@@ -48,9 +48,9 @@ fn janitor_erases_what_was_dropped_truncated_or_rewritten() {
         ("ALTER TABLE t ADD c serial UNIQUE", WIDE_KEYS + 52),
         ("ALTER TABLE t DROP c, DROP pad", WIDE_KEYS),
         ("TRUNCATE t", 2),
-        // So many rows also get statistics.
-        ("INSERT INTO t SELECT generate_series(1, 9000)", 9003),
-        ("DELETE FROM t WHERE a > 9", 12),
+        // So many rows also get statistics and a sample.
+        ("INSERT INTO t SELECT generate_series(1, 9000)", 9004),
+        ("DELETE FROM t WHERE a > 9", 13),
         ("UPDATE t SET a = 0 WHERE a = 1; DROP TABLE t", 1),
     ] {
         member.run(&mut a, statement);

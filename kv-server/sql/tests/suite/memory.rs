@@ -112,8 +112,9 @@ fn trees_that_do_not_fit_fail_the_statement() {
         (&format!("insert into wide values {}", list("('')", 5000)), "53200"),
         (&format!("select coalesce({}) from wide", list("wide", 2000)), "53200"),
         (&format!("select coalesce({})", list("exists (table wide)", 2000)), "53200"),
-        (&format!("select coalesce({}) from {long}", list("v", 2000)), "53200"),
-        (&format!("select {} from {long}", list("*", 1500)), "53200"),
+        (&format!("select coalesce({}) from {long} where v = 7", list("v", 2000)), "7"),
+        (&format!("select {} from {long} where v < 0", list("*", 1500)), ""),
+        (&format!("select from ({}) x where coalesce({}) = 1", ["select k from t"; 300].join(" union all "), list("k", 3000)), "53200"),
         (&format!("select from t where k in ({})", list("k", 100_000)), "53200"),
         (&format!("select from t window w as (order by {}), {}", list("k", 1000), list("w# as (w)", 1000)), "53200"),
     ]);
@@ -175,10 +176,20 @@ fn tallest_plans_fit_in_the_stack_of_a_thread() {
                 "{form}"
             );
         }
+        // Merged subqueries make one long chain of joins.
+        let joins = list(
+            &format!("(select from {}) b#", list("(values (1)) a#", 6)),
+            7,
+        );
+        let form = format!("(select k from @ x, {joins} offset 0)");
+        for (depth, result) in [(4, "1"), (20, "54001")] {
+            let text = format!("select k from {} x", nest(&form, "(select 1 k)", depth));
+            assert_eq!(member.query(&mut session, &text), result);
+        }
         let joins = list(&format!("(select from {}) b#", list("(select) a#", 40)), 40);
         assert_eq!(
-            member.query(&mut session, &format!("select from {joins}")),
-            "54001"
+            member.query(&mut session, &format!("select 1 from {joins}")),
+            "1"
         );
     };
     // Unoptimised code needs several times the stack.

@@ -104,7 +104,10 @@ fn leader_rejects_only_rows_that_the_session_would() {
             format!("select count(*), sum(id), sum(added), max(b) from t where {condition}")
         };
         let before = member.store.counts().keys_filtered;
-        let wanted = member.query(session, &query(&format!("({condition}) is true")));
+        let wanted = member.query(
+            session,
+            &query(&format!("({condition}) is not distinct from true")),
+        );
         assert!(
             wanted.contains(" | ") && !wanted.starts_with("0 "),
             "{condition}: {wanted}"

@@ -35,11 +35,11 @@ fn planner_uses_indexes() {
         ("select * from t where s = 'a'", "Seq Scan on t"),
         ("select * from t where lower(s) in ('a', 'b')", "Index Scan using by_lower on t"),
         ("select * from t where k = 1 order by s limit 1", "Limit; Index Scan Backward using by_k on t"),
-        ("select * from t where k > 1 order by k, s", "Sort; Index Scan using by_k on t"),
+        ("select * from t where k > 1 order by k, s", "Incremental Sort; Index Scan using by_k on t"),
         ("select * from t where (k, s) > (1, 'a')", "Index Scan using by_k on t"),
         ("select max(id) from t", "Aggregate; Append; Limit; Index Scan Backward using t_pkey on t"),
         ("select * from t join u using (id) where k = 1", "Nested Loop; Index Scan using by_k on t; Index Scan using u_pkey on u"),
-        ("select * from t left join u on n = k", "Hash Left Join; Seq Scan on t; Seq Scan on u"),
+        ("select * from t left join u on n = k", "Hash Left Join; Seq Scan on t; Hash; Seq Scan on u"),
         (next_job, job_plan),
         (&format!("select * from t where id = ({next_job})"), &format!("Index Scan using t_pkey on t; {job_plan}")),
         (&format!("select * from t where id in ({next_job})"), &format!("Index Scan using t_pkey on t; {job_plan}")),
@@ -114,7 +114,7 @@ fn operators_that_hold_rows_stop_at_the_memory_limit() {
         format!("select count(*) over () from {many}"),
         format!("select 0 in (select i from {many})"),
         format!("select 0 except select i from {many}"),
-        format!("select 1 from (select 0 as i) s left join {many} using (i)"),
+        format!("select 1 from (select i from {many}) s left join {many} using (i)"),
         "with recursive n as (select 1 union all select * from n) select count(*) from n"
             .to_owned(),
     ] {

@@ -52,6 +52,7 @@ fn statements_read_few_keys_in_few_calls() {
         ("select sum((select count(*) from posts where author = x)) from (values (6), (7)) v (x)", "16", 16),
         ("select (select count(*) from posts where author = x) from (values (6), (7)) v (x)", "8, 8", 16),
         ("select count(*) from users u where id < 50 and 0 < (select count(*) from posts where score = u.id)", "49", 3050),
+        ("select count(*) from users u where team > 0 and (id = 1 or exists (select from posts where author = u.id and state = 'open'))", "19", 440),
         ("select count(*) from posts where created > now() - interval '150 minutes'", "3", 3),
         ("select count(*) from posts where day < date '2020-01-01' + interval '36 hours'", "5", 5),
         ("select count(*) from posts where id between 1.5 and 4.5", "3", 4),

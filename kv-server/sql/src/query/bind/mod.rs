@@ -33,8 +33,8 @@ use flotilla_sql_syntax::ast;
 use flotilla_sql_types::{self as types, Error, Modifier, NO_MODIFIER, Result, Type, code};
 
 use super::estimate::{Facts, Premises};
-use super::logical::Statement;
-use super::plan::{AggregateCall, Expr, Plan, SetCall, Step, Window};
+use super::logical::{self, Statement};
+use super::plan::{AggregateCall, Expr, Node, Plan, SetCall, Step, Window};
 use super::planner::{Memo, Planner};
 use crate::client;
 use crate::schema::Catalog;
@@ -281,6 +281,16 @@ impl<'a> Binder<'a> {
         }
     }
 
+    fn plan(&mut self, query: logical::Query) -> Result<Node> {
+        let node = self.planner().plan(query)?;
+        size::check_height(self.memo.height).map(|()| node)
+    }
+
+    fn plan_subqueries(&mut self, expr: &mut Expr) -> Result<()> {
+        self.planner().plan_subqueries(expr)?;
+        size::check_height(self.memo.height)
+    }
+
     /// The types of all parameters, or 42P18 if one has none.
     pub(crate) fn parameter_types(&self) -> Result<Vec<Type>> {
         let known = |(ty, number): (&Option<Type>, usize)| {
@@ -308,7 +318,7 @@ impl<'a> Binder<'a> {
         let plan = Plan {
             root: match self.is_dry_run {
                 true => Step::Append([].into()).into(),
-                false => self.planner().plan(rows.query)?,
+                false => self.plan(rows.query)?,
             },
             locks_rows,
             has_side_effects,
@@ -355,7 +365,7 @@ impl<'a> Binder<'a> {
         self.enter(scope.clone(), clause);
         let mut typed = self.bind(expr)?;
         self.leave();
-        self.planner().plan_subqueries(&mut typed.expr)?;
+        self.plan_subqueries(&mut typed.expr)?;
         Ok(typed)
     }
 
@@ -382,7 +392,7 @@ impl<'a> Binder<'a> {
         let mut exprs = Vec::with_capacity(outputs.len());
         for (output, column) in outputs.into_iter().zip(&mut columns) {
             let mut output = self.resolved(output)?;
-            self.planner().plan_subqueries(&mut output.expr)?;
+            self.plan_subqueries(&mut output.expr)?;
             column.ty = output.ty;
             exprs.push(output.expr);
         }

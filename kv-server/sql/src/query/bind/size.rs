@@ -1,6 +1,6 @@
 //! Bounds on the memory of a plan, and on the stack that running it takes.
 //!
-//! A short text can have a large plan, because views, `*` and the columns of merged subqueries stand for more than they say.
+//! A short text can have a large plan, because views, `*` and the columns of joins stand for more than they say.
 
 use flotilla_sql_syntax::ast;
 use flotilla_sql_types::{Error, Result, budget, code};
@@ -21,6 +21,15 @@ fn too_deep(detail: String) -> Error {
     Error::new(code::STATEMENT_TOO_COMPLEX, "stack depth limit exceeded")
         .detail(detail)
         .hint("Store a part of the result in a temporary table.")
+}
+
+pub(super) fn check_height(height: usize) -> Result<()> {
+    if height > PLAN_HEIGHT_MAX {
+        return Err(too_deep(format!(
+            "A plan can nest {PLAN_HEIGHT_MAX} joins, windows and subqueries."
+        )));
+    }
+    Ok(())
 }
 
 /// Counts a new expression without its operands.
@@ -73,11 +82,7 @@ pub(super) struct Height {
 impl Height {
     pub(super) fn add(&mut self, operators: usize) -> Result<()> {
         self.own += operators;
-        if self.own + self.tallest > PLAN_HEIGHT_MAX {
-            return Err(too_deep(format!(
-                "A plan can nest {PLAN_HEIGHT_MAX} joins, windows and subqueries."
-            )));
-        }
+        check_height(self.own + self.tallest)?;
         budget::allocate(operators * OPERATOR_BYTES)
     }
 

@@ -90,7 +90,7 @@ impl Binder<'_> {
             wait: LockWait::Wait,
         }]);
         Ok(Plan {
-            root: self.planner().plan(Query::Select(select))?,
+            root: self.plan(Query::Select(select))?,
             locks_rows: true,
             has_side_effects,
         })

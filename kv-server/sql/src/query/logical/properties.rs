@@ -65,7 +65,7 @@ impl Expr {
         !self.is_volatile() && !self.has_correlated_subquery()
     }
 
-    /// Whether some rows might make it fail, and others not.
+    /// Whether some rows might make it fail, and others not. It ignores the limits of sizes and of the calendar.
     pub(crate) fn can_fail(&self) -> bool {
         let Self::Apply(op, operands) = self else {
             return false;
@@ -75,7 +75,15 @@ impl Expr {
                 true
             }
             Op::Quantified(test, _) => matches!(**test, Op::Compare(..)),
-            Op::Cast(cast) => matches!(cast.from, Type::DATE | Type::TIMESTAMP),
+            Op::Cast(cast) => {
+                matches!(cast.from, Type::DATE | Type::TIMESTAMP)
+                    || (cast.from.is_integer() && cast.to == Type::NUMERIC)
+            }
+            Op::Call(callee) => match callee.0.name {
+                "+" | "-" | "*" => callee.0.result == Type::NUMERIC,
+                "~~" | "!~~" | "~~*" | "!~~*" => !operands[1].has_columns(),
+                name => matches!(name, "lower" | "upper"),
+            },
             _ => false,
         };
         match is_safe {

@@ -9,7 +9,9 @@ use super::graph::Graph;
 use super::{ALL, Planner, cost, generated, joins};
 use crate::query::estimate::Estimator;
 use crate::query::logical::{Derived, Group, Item};
-use crate::query::plan::{Estimate, Expr, HashJoin, JoinKind, Key, NestedLoop, Node, Source, Step};
+use crate::query::plan::{
+    Estimate, Expr, HashJoin, JoinKind, Key, NestedLoop, Node, Op, Source, Step,
+};
 use crate::query::rewrite::push_condition;
 
 /// What the steps above a group will do with its rows.
@@ -100,7 +102,9 @@ pub(super) fn conjunction(conditions: &[&Expr]) -> Option<Expr> {
         let rank = if condition.has_correlated_subquery() {
             2
         } else {
-            usize::from(condition.can_fail() || condition.may_wait())
+            let has_call = condition
+                .any(&mut |it| matches!(it, Expr::Apply(Op::Call(_), _)) && it.has_columns());
+            usize::from(has_call || condition.can_fail() || condition.may_wait())
         };
         ranks[rank].push(condition.copy());
     }

@@ -14,7 +14,9 @@ use super::group::{Block, Candidate, Goal, filter, hash_join};
 use super::{cost, generated};
 use crate::query::estimate::statistics;
 use crate::query::logical::{Item, Query};
-use crate::query::plan::{Estimate, Expr, JoinKind, Key, NestedLoop, Node, Step, key_family};
+use crate::query::plan::{
+    Estimate, Expr, JoinKind, Key, NestedLoop, Node, Probe, Step, key_family,
+};
 
 /// Up to this many relations the full search tries all connected sets, and also joins them with each other.
 const EXHAUSTIVE_MAX: usize = 10;
@@ -275,7 +277,7 @@ impl Search<'_, '_, '_> {
                     connected |= Set::from(graph.relations[at].neighbours & set != 0) << at;
                 }
                 // A product with one row costs nothing, and may complete the key of an index.
-                let allows_product = connected == 0 || (size == 1 && self.best[&set].rows <= 1.0);
+                let allows_product = connected == 0 || self.is_one_row(set);
                 for at in members(if allows_product { ready } else { connected }) {
                     self.extend(set, at)?;
                 }
@@ -297,6 +299,24 @@ impl Search<'_, '_, '_> {
         Ok(costs
             .min_by(|a, b| a.1.total_cmp(&b.1))
             .expect("every set has a plan"))
+    }
+
+    /// Whether a unique key proves it. A product that relies on an estimate can be far too large.
+    fn is_one_row(&self, set: Set) -> bool {
+        let Method::Built(Node {
+            step: Step::Scan(scan),
+            ..
+        }) = &self.paths[self.best[&set].cheapest()].method
+        else {
+            return false;
+        };
+        scan.union.is_empty()
+            && scan.access.is_unique
+            && !scan
+                .access
+                .equal
+                .iter()
+                .any(|it| matches!(it, Probe::AnyOf(_)))
     }
 
     fn sets_of_size(&self, size: usize, width: usize) -> Vec<Set> {

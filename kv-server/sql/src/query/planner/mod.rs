@@ -43,8 +43,10 @@ struct Planned {
 #[derive(Default)]
 pub(super) struct Memo {
     subqueries: BTreeMap<usize, Arc<Subquery>>,
-    /// The `WITH` queries and the work tables.
-    commons: BTreeMap<usize, Planned>,
+    /// The `WITH` queries and the work tables, with their heights.
+    commons: BTreeMap<usize, (Planned, usize)>,
+    /// The most joins, windows and subqueries that call each other in the plans so far. Rewrites can raise it.
+    pub(super) height: usize,
     /// How often a subquery or a nested join has been planned once more, as the inner side of a nested loop.
     alternatives: usize,
 }
@@ -205,10 +207,13 @@ impl Planner<'_> {
                 let node = generated(Step::WorkTable(Arc::new(id)), first.estimate.rows);
                 self.memo.commons.insert(
                     id,
-                    Planned {
-                        node,
-                        distinct: Vec::new(),
-                    },
+                    (
+                        Planned {
+                            node,
+                            distinct: Vec::new(),
+                        },
+                        0,
+                    ),
                 );
                 let (step, mut estimate) = (self.plan(step)?, first.estimate);
                 estimate.rows += RECURSION_STEPS * step.estimate.rows;
@@ -230,6 +235,7 @@ impl Planner<'_> {
 
     /// A `WITH` query runs once whatever the plan, so a reference costs only the reading of its rows.
     fn common(&mut self, id: usize) -> Result<Planned> {
+        let tallest = std::mem::take(&mut self.memo.height);
         if !self.memo.commons.contains_key(&id) {
             let common = &self.statement.commons[&id];
             let (name, query) = (common.name.clone(), common.query.copy());
@@ -240,9 +246,13 @@ impl Planner<'_> {
                 ..node.estimate
             };
             let node = Step::Common(Arc::new(Common { id, name, node })).costing(estimate);
-            self.memo.commons.insert(id, Planned { node, distinct });
+            self.memo
+                .commons
+                .insert(id, (Planned { node, distinct }, self.memo.height));
         }
-        Ok(self.memo.commons[&id].clone())
+        let (planned, height) = self.memo.commons[&id].clone();
+        self.memo.height = tallest.max(height);
+        Ok(planned)
     }
 
     fn function_rows(&self, call: &SetCall) -> Option<f64> {

@@ -41,6 +41,10 @@ impl Planner<'_> {
         is_in_from: bool,
     ) -> Result<Planned> {
         rewrite(&mut select, self.statement, self.facts)?;
+        let (tallest, mut height) = (take(&mut self.memo.height), 2 * select.windows.len());
+        select
+            .group
+            .for_each_item(&mut |item| height += usize::from(item.groups().is_empty()));
         if !self.statement.subqueries.is_empty() {
             let mut outcome = Ok(());
             select.for_each_expr(&mut |expr| {
@@ -66,6 +70,7 @@ impl Planner<'_> {
                 .collect(),
             false => Vec::new(),
         };
+        self.memo.height = tallest.max(self.memo.height + height);
         let estimate = input
             .estimate
             .streamed(outputs.iter().map(cost::evaluation).sum(), rows);

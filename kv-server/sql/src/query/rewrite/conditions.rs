@@ -35,9 +35,7 @@ pub(crate) fn normalize(
         return signed(condition);
     };
     match (&op, &operands[..]) {
-        (Op::Coalesce, [_, Expr::Constant(Value::Bool(false))])
-            if !is_negated && operands[0].nodes() <= 2 =>
-        {
+        (Op::Coalesce, [_, Expr::Constant(Value::Bool(false))]) if !is_negated => {
             normalize(operands.swap_remove(0), false, decide)
         }
         (Op::Not, _) => normalize(operands.swap_remove(0), !is_negated, decide),

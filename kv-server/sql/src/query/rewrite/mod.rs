@@ -110,7 +110,7 @@ fn parse_names(list: Option<&str>) -> Result<Vec<&str>> {
         Some(name) => {
             let message =
                 format!("flotilla.disabled_rewrites names the unknown rewrite \"{name}\"");
-            let hint = format!("Available values: {}, all.", known.join(", "));
+            let hint = format!("Available values: {}.", known.join(", "));
             Err(Error::new(code::INVALID_PARAMETER_VALUE, message).hint(hint))
         }
     }

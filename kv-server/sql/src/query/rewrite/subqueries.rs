@@ -3,8 +3,12 @@
 use flotilla_sql_types::Value;
 
 use super::{ITEMS_MAX, Rewriter};
+use crate::query::estimate::{Estimator, Facts, restrictions, table_rows};
 use crate::query::logical::{Derived, Group, Item, Query, Select};
 use crate::query::plan::{Expr, JoinKind, Key, Op, SubqueryKind};
+
+/// Starting a subquery costs about as much as reading and grouping this many rows.
+const ROWS_PER_RUN: f64 = 60.0;
 
 /// `EXISTS` and `IN` become semi joins. `NOT EXISTS`, and `NOT IN` between columns without nulls, become anti joins.
 pub(super) fn unnest(select: &mut Select, rewriter: &mut Rewriter<'_>) {
@@ -105,31 +109,87 @@ fn reduce_to_set(select: &mut Select, rewriter: &Rewriter<'_>) {
 
 /// An aggregate or `EXISTS` subquery that is correlated by equalities becomes a left join with its results for all values.
 ///
-/// It applies if each run would read a whole table, or if it would run for all rows of one.
+/// It applies if each run would read a whole table, or if all runs together would cost more than that.
 pub(super) fn decorrelate(select: &mut Select, rewriter: &mut Rewriter<'_>) {
     if rewriter.statement.subqueries.is_empty() {
         return;
     }
-    let mut conditions = std::mem::take(&mut select.group.conditions);
-    let reads_all = !select.is_limited() && conditions.iter().all(Expr::has_correlated_subquery);
-    let mut exprs: Vec<&mut Expr> = conditions.iter_mut().collect();
-    // The outputs of a locking query must follow a row that has changed.
-    if !select.is_grouped && select.locks.is_empty() {
-        exprs.extend(&mut select.outputs);
-        exprs.extend(select.before_sorting.values.iter_mut().map(|it| &mut it.1));
+    let mut has_subquery = false;
+    select.for_each_expr(&mut |expr| has_subquery |= expr.has_correlated_subquery());
+    if !has_subquery {
+        return;
     }
-    for expr in exprs {
+    let plain: Vec<Expr> = select
+        .group
+        .conditions
+        .iter()
+        .filter(|it| !it.may_wait())
+        .cloned()
+        .collect();
+    let (mut conditions, is_limited) = (
+        std::mem::take(&mut select.group.conditions),
+        select.is_limited(),
+    );
+    let mut replace = |expr: &mut Expr, runs_for_all_rows: bool| {
         expr.replace(&mut |part| {
+            let Expr::Apply(Op::Subquery(_), _) = part else {
+                return None;
+            };
+            let runs = runs_for_all_rows
+                .then(|| estimate_runs(part, &select.group, &plain, rewriter.facts))
+                .flatten();
             join_groups(
                 part,
                 &mut select.group,
                 &mut select.width,
-                reads_all,
+                runs.unwrap_or(0.0),
                 rewriter,
             )
         });
+    };
+    for expr in conditions.iter_mut().chain(
+        select
+            .aggregates
+            .iter_mut()
+            .flat_map(|call| &mut call.arguments),
+    ) {
+        replace(expr, true);
+    }
+    // The outputs of a locking query must follow a row that has changed.
+    if !select.is_grouped && select.locks.is_empty() {
+        for (_, key) in &mut select.before_sorting.values {
+            replace(key, true);
+        }
+        for output in &mut select.outputs {
+            replace(output, !is_limited);
+        }
     }
     select.group.conditions = conditions;
+}
+
+/// The different values for which a subquery runs, if it reads one table of the group.
+fn estimate_runs(
+    subquery: &Expr,
+    group: &Group,
+    conditions: &[Expr],
+    facts: &Facts<'_>,
+) -> Option<f64> {
+    let estimator = Estimator::new(facts, group);
+    let item = estimator.table_of(subquery)?;
+    let own: Vec<_> = conditions
+        .iter()
+        .filter(|it| it.reads_only(&|slot| item.slots().contains(&slot)))
+        .collect();
+    let rows = estimator.filtered_rows(item, &own, &restrictions(item, &own, facts));
+    Some(
+        rows.min(
+            subquery
+                .operands()
+                .iter()
+                .map(|it| estimator.distinct(it))
+                .product(),
+        ),
+    )
 }
 
 /// Adds the join for a subquery to the group, and returns the expression that replaces the subquery.
@@ -137,7 +197,7 @@ fn join_groups(
     expr: &Expr,
     group: &mut Group,
     width: &mut usize,
-    reads_all: bool,
+    runs: f64,
     rewriter: &Rewriter<'_>,
 ) -> Option<Expr> {
     let Expr::Apply(Op::Subquery(subquery), captured) = expr else {
@@ -180,7 +240,8 @@ fn join_groups(
     inner.for_each_expr(&mut |expr| is_safe &= !expr.has_captures() && !expr.can_fail());
     let is_obstacle = &mut |leaf: &Item| match leaf {
         Item::Table(table) => {
-            !reads_all && inner.grouping.iter().any(|key| table.is_indexed(&key.expr))
+            (runs - 1.0) * ROWS_PER_RUN < table_rows(&table.table)
+                && inner.grouping.iter().any(|key| table.is_indexed(&key.expr))
         }
         Item::Derived(derived) => !matches!(derived.query, Query::Common(_)),
         _ => true,

@@ -54,7 +54,10 @@ fn planner_uses_indexes() {
             .split(", ")
             .enumerate()
             .filter(|(at, line)| *at == 0 || line.contains("->  "))
-            .map(|(_, line)| line.trim_start_matches([' ', '-', '>']));
+            .map(|(_, line)| {
+                line.trim_start_matches([' ', '-', '>'])
+                    .trim_end_matches(" t_1")
+            });
         assert_eq!(steps.collect::<Vec<_>>().join("; "), expected, "{text}");
     }
 }

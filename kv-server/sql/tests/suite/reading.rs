@@ -139,3 +139,33 @@ fn samples_follow_their_tables() {
     member.sweep();
     assert_eq!(member.store.counts().keys, keys);
 }
+
+/// The tables have about 9,000 rows. A bad order of joins, or a subquery that runs for each row, exceeds one of the limits.
+#[test]
+fn analytic_queries_do_little_more_than_read_their_tables() {
+    let member = Member::new();
+    let session = &mut member.connect();
+    let tables = include_str!("../../../../benches/sql/analytic-data.sql");
+    member.run(session, &tables.replace(":size", "1500"));
+    member.sweep();
+    let queries = include_str!("../../../../benches/sql/analytic.sql");
+    let mut failures = String::new();
+    for query in queries.split("\n\n").skip(1) {
+        let text = format!("explain (analyze, costs off, timing off, summary off) {query}");
+        let (plan, keys, calls) = measure(&member, session, &text);
+        let rows = plan.split("actual rows=").skip(1).map(|node| {
+            let (rows, loops) = node
+                .split_once(')')
+                .unwrap()
+                .0
+                .split_once(" loops=")
+                .unwrap();
+            rows.parse::<usize>().unwrap() * loops.parse::<usize>().unwrap()
+        });
+        let rows = rows.max().expect(&plan);
+        if keys > 9_000 || calls > 20 || rows > 6_100 {
+            failures += &format!("{query}\n  {keys} keys, {calls} calls, {rows} rows: {plan}\n");
+        }
+    }
+    assert!(failures.is_empty(), "{failures}");
+}

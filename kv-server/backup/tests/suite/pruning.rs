@@ -121,7 +121,7 @@ fn save_keeps_an_expired_base_while_the_newer_ones_are_damaged() {
     let (copy, archive) = memory.copy();
     for (name, content) in copy.objects.lock().unwrap().iter_mut() {
         if name.starts_with(&format!("data/{:020}", 4)) {
-            *content.last_mut().unwrap() ^= 1;
+            *content = content.iter().map(|byte| !byte).collect();
         }
     }
     member.put("a", "5");

@@ -18,6 +18,7 @@ import isolation
 import jobs
 import joins
 import pgbench
+import programs
 import suites
 import tasks
 from servers import Failed, Member, Server, flotilla, postgresql, work_directory
@@ -49,13 +50,14 @@ def main() -> int:
         "faults": (3, lambda members: pgbench.check_cluster(members, size("rounds"), options.seed)),
         "histories": (3, lambda members: histories.check(members, work, size("transactions"), options.seed)),
     }
-    # These run only by name. Those from `libraries` on need `.ci/downloads DIRECTORY applications`.
+    # These run only by name. Those from `libraries` on need `.ci/downloads DIRECTORY applications programs`.
     named: dict[str, tuple[int, Callable[[list[Member]], str]]] = {
         "corpus": (1, lambda members: corpus.check(reference(), members[0])),
         "corpus-rewrites": (1, lambda members: corpus.check(reference(), members[0], varies_rewrites=True)),
         "rewrites": (1, lambda members: joins.check(reference(), members[0], size("queries"), options.seed, varies_rewrites=True)),
         "cliffs": (1, lambda members: cliffs.check(reference(), members[0], size("large-queries"), options.seed)),
         "libraries": (1, lambda members: catalogs.check_libraries(reference(), members[0])),
+        "programs": (1, lambda members: programs.check(reference(), members[0])),
         "gitea": (3, lambda members: gitea.check(members, work, size("issues"))),
         "tasks": (1, lambda members: tasks.check(members[0], size("tasks"))),
         "sqlalchemy": (1, lambda members: suites.check(reference(), members[0], suites.sqlalchemy, 0.95)),

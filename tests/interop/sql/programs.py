@@ -1,0 +1,50 @@
+"""Runs unmodified programs on both servers, and compares their output and the schemas that they leave."""
+
+import shutil
+from pathlib import Path
+
+from catalogs import compare
+from servers import APPLICATIONS, Failed, Server, downloaded, output, program
+
+UTILITIES = """
+psql -Xq -v ON_ERROR_STOP=1 -f "$0" -c '\\dx'
+reindexdb
+reindexdb --concurrently --table=customers
+createdb --maintenance-db=template1 --template=utilities copied
+psql -Xq -c 'ALTER DATABASE copied RENAME TO renamed'
+psql -Xq -c 'TABLE totals ORDER BY 1' renamed
+pg_dumpall --file=all.sql
+grep -c 'CREATE DATABASE renamed' all.sql
+"""
+
+
+def run(server: Server, name: str, command: list[str | Path], modules: Path) -> str:
+    server.psql(f"CREATE DATABASE {name}")
+    work = server.directory / name
+    work.mkdir()
+    (work / "node_modules").symlink_to(modules)
+    shutil.copy(APPLICATIONS / "with_drizzle.cjs", work)
+    env = server.client_environment | {"PGDATABASE": name, "HOME": str(work), "REDGATE_DISABLE_TELEMETRY": "true"}
+    env["PATH"] = f"{program('psql').parent}:{env['PATH']}"
+    printed = output(*command, env=env, cwd=work)
+    return printed + output(program("pg_dump"), "--schema-only", "--restrict-key=k", env=env).partition("-- Dumped by")[2]
+
+
+def check(reference: Server, subject: Server) -> str:
+    home, schema = downloaded("").parent / "programs", APPLICATIONS / "schema.sql"
+    commands: dict[str, list[str | Path]] = {
+        "flyway": ["java", "-XX:TieredStopAtLevel=1", "-cp", home / "flyway/*", APPLICATIONS / "WithFlyway.java", schema],
+        "adbc": [home / "venv/bin/python", APPLICATIONS / "with_adbc.py"],
+        "rails": ["ruby", APPLICATIONS / "with_rails.rb"],
+        "drizzle": ["node", "with_drizzle.cjs"],
+        "utilities": ["sh", "-ec", UTILITIES, schema],
+    }
+    lines, failures = 0, []
+    for name, command in commands.items():
+        try:
+            lines += compare([reference, subject], name, lambda server: run(server, name, command, home / "node_modules"))
+        except Failed as error:
+            failures.append(str(error))
+    if failures:
+        raise Failed("\n".join(failures))
+    return f"{', '.join(commands)} print the same {lines} lines"

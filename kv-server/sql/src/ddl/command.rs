@@ -1,7 +1,7 @@
 //! Runs the statements that the parser gives as a [`Command`].
 
 use flotilla_sql_syntax::command::{Command, OtherObject, Reindexed};
-use flotilla_sql_types::{Error, Result, Type, Value, code, reference};
+use flotilla_sql_types::{Error, Result, Value, code, reference};
 
 use super::{databases, names, objects, properties, reindex};
 use crate::schema::{Space, wrong_kind};
@@ -117,14 +117,7 @@ fn routine_obstacle(
 ) -> Result<Error> {
     let (catalog, name, mut types) = (cx.catalog(), &*object.name.name, Vec::new());
     for given in object.parameters.iter().flatten() {
-        types.push(match catalog.named_type(given) {
-            // A parameter can have a type that no value can have here.
-            Err(error) if error.code == code::FEATURE_NOT_SUPPORTED => reference::TYPES
-                .iter()
-                .find(|known| known.name == given.name)
-                .map_or(Type::RECORD, |known| known.ty),
-            found => found?.0,
-        });
+        types.push(catalog.parameter_type(given)?);
     }
     let list: Vec<_> = types
         .iter()

@@ -7,7 +7,10 @@ class WithFlyway {
     public static void main(String[] arguments) throws Exception {
         java.util.logging.LogManager.getLogManager().reset();
         Path folder = Files.createDirectory(Path.of("migrations"));
-        Files.copy(Path.of(arguments[0]), folder.resolve("V1__schema.sql"));
+        // PostgreSQL cannot use a new value of an enum in the transaction that adds it.
+        String[] parts = Files.readString(Path.of(arguments[0])).split("(?m)^(?=INSERT)", 2);
+        Files.writeString(folder.resolve("V1__schema.sql"), parts[0]);
+        Files.writeString(folder.resolve("V2__rows.sql"), parts[1]);
         Files.writeString(folder.resolve("R__view.sql"), "CREATE OR REPLACE VIEW answer AS SELECT 42;");
         String url = "jdbc:postgresql://127.0.0.1:" + System.getenv("PGPORT") + "/" + System.getenv("PGDATABASE");
         Flyway flyway = Flyway.configure().dataSource(url, "postgres", "").locations("filesystem:" + folder).cleanDisabled(false).load();

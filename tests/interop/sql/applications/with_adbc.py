@@ -14,10 +14,11 @@ with dbapi.connect("postgresql://") as connection:
         print(frame.to_sql("t", connection, if_exists=mode, index=False))
     print(pandas.read_sql_table("t", connection).to_csv())
     with connection.cursor() as cursor:
-        cursor.execute("CREATE TYPE e AS ENUM ('a'); CREATE TABLE u (id int PRIMARY KEY, parent int REFERENCES u, e e, j jsonb)")
+        cursor.execute("CREATE TYPE e AS ENUM ('a')")
+        cursor.execute("CREATE TABLE u (id int PRIMARY KEY, parent int REFERENCES u, e e, j jsonb)")
         cursor.executemany("INSERT INTO u VALUES ($1, $2, 'a', '[]')", [(1, 1), (2, 1)])
         cursor.execute("SELECT *, 1.50 AS d, interval '1 day' AS i FROM u WHERE id > $1", (1,))
-        print(cursor.fetch_arrow_table())
+        print(cursor.fetch_arrow_table().to_pylist())
     print(connection.adbc_get_table_schema("t"))
     print(connection.adbc_get_objects(catalog_filter="adbc", db_schema_filter="public", table_name_filter="u").read_all().to_pylist())
     connection.commit()

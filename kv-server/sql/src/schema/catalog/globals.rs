@@ -1,6 +1,7 @@
 //! The names and oids of roles and of built-in functions, which have no descriptors.
 
-use flotilla_sql_syntax::{parse_name, quote_identifier};
+use flotilla_sql_syntax::ast::TypeName;
+use flotilla_sql_syntax::{parse_name, parse_type, quote_identifier};
 use flotilla_sql_types::{Error, Result, Type, code, reference};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -78,6 +79,18 @@ impl Catalog {
         }
     }
 
+    /// A parameter can have a type that no value can have here, such as `cstring`.
+    pub(crate) fn parameter_type(&self, name: &TypeName) -> Result<Type> {
+        match self.named_type(name) {
+            Err(error) if error.code == code::FEATURE_NOT_SUPPORTED => {
+                let wanted = format!("{}{}", if name.is_array { "_" } else { "" }, name.name);
+                let known = reference::TYPES.iter().find(|known| known.name == wanted);
+                Ok(known.map_or(Type::UNKNOWN, |known| known.ty))
+            }
+            found => Ok(found?.0),
+        }
+    }
+
     fn parameter_types(&self, list: &str) -> Result<Vec<Type>> {
         /// More than any function has.
         const COUNT_MAX: usize = 100;
@@ -89,7 +102,11 @@ impl Catalog {
         });
         names
             .take(COUNT_MAX)
-            .map(|name| self.oid_by_name(Type::REGTYPE, name).map(Type))
+            .map(|name| {
+                let name =
+                    parse_type(name).map_err(|error| Error::new(error.code, error.message))?;
+                self.parameter_type(&name)
+            })
             .collect()
     }
 }

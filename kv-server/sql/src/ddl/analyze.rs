@@ -36,15 +36,17 @@ struct Reservoir {
     bound: u64,
     bytes: usize,
     bytes_max: usize,
+    items_max: usize,
 }
 
 impl Reservoir {
-    fn new(bytes_max: usize) -> Self {
+    fn new(bytes_max: usize, items_max: usize) -> Self {
         Self {
             items: BTreeMap::new(),
             bound: u64::MAX,
             bytes: 0,
             bytes_max,
+            items_max,
         }
     }
 
@@ -55,7 +57,7 @@ impl Reservoir {
         let item = item()?;
         self.bytes += item.len();
         self.items.insert(hash, item);
-        while (self.bytes > self.bytes_max || self.items.len() > SAMPLE_ROWS_MAX)
+        while (self.bytes > self.bytes_max || self.items.len() > self.items_max)
             && let Some((hash, item)) = self.items.pop_last()
         {
             (self.bound, self.bytes) = (hash, self.bytes - item.len());
@@ -96,13 +98,24 @@ fn sampled_row(table: &Table, stored: &Bytes) -> Result<Vec<u8>> {
     Ok(out)
 }
 
+/// The most rows from which distinct values are estimated. As in PostgreSQL, `SET STATISTICS` asks for 300 times its target.
+fn hashed_rows(table: &Table) -> usize {
+    let wanted = table.live_columns().map(|(at, _)| {
+        let target = table
+            .column_property(at, "statistics")
+            .and_then(|text| text.parse::<usize>().ok());
+        target.map_or(SAMPLE_ROWS_MAX, |target| 300 * target.max(1))
+    });
+    wanted.max().unwrap_or(1).min(HASHED_VALUES_MAX / 4)
+}
+
 /// The statistics of a table, and its sample.
 async fn measure(cx: &mut Context, table: &Table) -> Result<(Statistics, Bytes)> {
     let (columns, mut pages) = (table.columns.len(), Pages::new(table.storage));
     // For a row, `hashes` has eight bytes for each whole value, which are 0 for null.
     let (mut sample, mut hashes) = (
-        Reservoir::new(SAMPLE_BYTES_MAX),
-        Reservoir::new(8 * HASHED_VALUES_MAX),
+        Reservoir::new(SAMPLE_BYTES_MAX, SAMPLE_ROWS_MAX),
+        Reservoir::new(8 * HASHED_VALUES_MAX, hashed_rows(table)),
     );
     let (mut rows, mut bytes) = (0, 0);
     while let Some(pairs) = pages.next(cx).await? {
@@ -128,7 +141,15 @@ async fn measure(cx: &mut Context, table: &Table) -> Result<(Statistics, Bytes)>
         let mut values: Vec<u64> = values.filter(|hash| *hash != 0).collect();
         values.sort_unstable();
         let counts: Vec<usize> = values.chunk_by(u64::eq).map(<[u64]>::len).collect();
-        distinct.push(estimate_distinct(&counts, share).round() as i64);
+        let given = table
+            .column_property(at, "n_distinct")
+            .and_then(|text| text.parse::<f64>().ok());
+        let estimate = match given {
+            None | Some(0.0) => estimate_distinct(&counts, share),
+            Some(fraction @ ..0.0) => -fraction * rows as f64,
+            Some(count) => count.min(rows as f64),
+        };
+        distinct.push(estimate.round() as i64);
     }
     let sample = Vec::from_iter(sample.items.into_values()).concat();
     let statistics = Statistics {
@@ -211,7 +232,12 @@ fn take_due(cx: &Context) -> Vec<Arc<Table>> {
                 .statistics
                 .as_ref()
                 .map_or(0, |it| it.rows.unsigned_abs());
-            let is_due = table.sample_hash().is_none() || *count >= DUE_ROWS_MIN + rows / 5;
+            let is_frozen = matches!(
+                table.property("autovacuum_enabled"),
+                Some("off" | "false" | "no" | "0")
+            );
+            let is_due =
+                table.sample_hash().is_none() || (!is_frozen && *count >= DUE_ROWS_MIN + rows / 5);
             due.extend(is_due.then(|| table.clone()));
             !is_due
         });

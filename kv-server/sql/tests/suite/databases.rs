@@ -141,3 +141,21 @@ fn memory_of_statements_follows_the_caches_and_the_process() {
         assert_eq!(Limits::within(cache, process).member_bytes >> 20, mib);
     }
 }
+
+#[test]
+fn declared_distinct_values_reach_the_planner() {
+    let member = Member::new();
+    let session = &mut member.connect();
+    member.run(
+        session,
+        "create table t as select generate_series(1, 1000) n",
+    );
+    for (declared, rows) in [("7", "rows=7 "), ("-0.25", "rows=250 ")] {
+        member.run(
+            session,
+            &format!("alter table t alter n set (n_distinct = {declared}); analyze t"),
+        );
+        let plan = member.query(session, "explain select n from t group by n");
+        assert!(plan.contains(rows), "{plan}");
+    }
+}

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use flotilla_sql_store::{DatabaseId, Mode, Wait};
-use flotilla_sql_types::{Result, code};
+use flotilla_sql_types::Result;
 
 use super::{concurrent, expressions, reindex, storages, templates};
 use crate::schema::Expression;
@@ -15,17 +15,14 @@ use crate::txn::{Context, LockName, Shared, UNFINISHED_PREFIX, store_error};
 /// Other writers of a table queue behind the rebuild while it waits for its lock.
 const LOCK_TIMEOUT: &str = "2s";
 
-pub(crate) fn start(shared: &Arc<Shared>, database: DatabaseId, name: &str) {
-    let (for_task, name) = (shared.clone(), name.to_owned());
-    shared.store.spawn(Box::pin(async move {
-        let result = match name.starts_with(UNFINISHED_PREFIX) {
-            true => templates::drop_if_abandoned(&for_task, database, &name).await,
-            false => rebuild_all(&for_task, database, &name).await,
-        };
-        if let Err(error) = result && ![code::INVALID_CATALOG_NAME, code::ADMIN_SHUTDOWN].contains(&error.code) {
-            tracing::warn!(database = ?name, %error, "cannot check a SQL database for unfinished work");
-        }
-    }));
+/// Returns whether it may have left storages for the janitor.
+pub(crate) async fn run(shared: &Arc<Shared>, database: DatabaseId, name: &str) -> Result<bool> {
+    if name.starts_with(UNFINISHED_PREFIX) {
+        return templates::drop_if_abandoned(shared, database, name)
+            .await
+            .map(|()| false);
+    }
+    rebuild_all(shared, database, name).await
 }
 
 fn is_outdated(cx: &Context, oid: u32) -> bool {
@@ -42,7 +39,7 @@ fn is_outdated(cx: &Context, oid: u32) -> bool {
     })
 }
 
-async fn rebuild_all(shared: &Arc<Shared>, database: DatabaseId, name: &str) -> Result<()> {
+async fn rebuild_all(shared: &Arc<Shared>, database: DatabaseId, name: &str) -> Result<bool> {
     let mut guard = templates::enter(shared, database, name).await?;
     let catalog = guard.catalog().clone();
     let indexes = catalog.tables().flat_map(|table| &table.indexes);
@@ -58,7 +55,7 @@ async fn rebuild_all(shared: &Arc<Shared>, database: DatabaseId, name: &str) -> 
             )
             .await?[0]
     {
-        return Ok(());
+        return Ok(false);
     }
     for index in outdated {
         let mut cx = templates::enter(shared, database, name).await?;
@@ -75,7 +72,7 @@ async fn rebuild_all(shared: &Arc<Shared>, database: DatabaseId, name: &str) -> 
             }
         }
     }
-    Ok(())
+    Ok(true)
 }
 
 fn copy_name(oid: u32) -> String {

@@ -127,7 +127,7 @@ impl Engine {
                     Ok(all) => {
                         return all.iter().for_each(|(name, id)| {
                             request_sweep(&shared, *id, name);
-                            recovery::start(&shared, *id, name);
+                            recover(&shared, *id, name);
                         });
                     }
                     Err(error) if error.kind == StoreErrorKind::Closed => return,
@@ -189,7 +189,7 @@ impl Session {
         self.has_swept = true;
         let is_first = self.cx.shared.caches().swept.insert(database);
         if is_first {
-            recovery::start(&self.cx.shared, database, &self.cx.database_name);
+            recover(&self.cx.shared, database, &self.cx.database_name);
         }
         if is_first || is_requested {
             request_sweep(&self.cx.shared, database, &self.cx.database_name);
@@ -203,6 +203,21 @@ impl Drop for Session {
         self.has_swept = true;
         self.start_janitor();
     }
+}
+
+fn recover(shared: &Arc<Shared>, database: DatabaseId, name: &str) {
+    let (for_task, name) = (shared.clone(), name.to_owned());
+    shared.store.spawn(Box::pin(async move {
+        match recovery::run(&for_task, database, &name).await {
+            Ok(true) => request_sweep(&for_task, database, &name),
+            Err(error)
+                if ![code::INVALID_CATALOG_NAME, code::ADMIN_SHUTDOWN].contains(&error.code) =>
+            {
+                tracing::warn!(database = ?name, %error, "cannot check for unfinished SQL work")
+            }
+            _ => {}
+        }
+    }));
 }
 
 fn request_sweep(shared: &Arc<Shared>, database: DatabaseId, name: &str) {

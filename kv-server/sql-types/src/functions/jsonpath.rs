@@ -57,8 +57,7 @@ fn run(c: &Call<'_>, body: &mut dyn FnMut(&Query<'_>) -> Result<()>) -> Result<(
     if !matches!(variables, Jsonb::Object(_)) {
         return Err(invalid("\"vars\" argument is not an object"));
     }
-    // For an operator, every variable is null.
-    let variables = (!c.name.starts_with('@')).then_some(variables);
+
     match body(&Query::new(
         &path,
         c.jsonb(0)?,

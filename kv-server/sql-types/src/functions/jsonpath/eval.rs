@@ -40,7 +40,7 @@ struct Scope<'a> {
 pub(super) struct Query<'a> {
     path: &'a Path,
     root: Item,
-    variables: Option<&'a Jsonb>,
+    variables: &'a Jsonb,
     uses_zone: bool,
     cx: &'a Context,
     /// The ids of `keyvalue`, by the addresses of their objects, which it keeps alive.
@@ -142,7 +142,7 @@ impl<'a> Query<'a> {
     pub(super) fn new(
         path: &'a Path,
         root: &Jsonb,
-        variables: Option<&'a Jsonb>,
+        variables: &'a Jsonb,
         uses_zone: bool,
         cx: &'a Context,
     ) -> Self {
@@ -186,6 +186,13 @@ impl<'a> Query<'a> {
 
     /// The strict mode looks at all items, to find errors.
     fn exists(&self, node: &Node, scope: Scope<'_>) -> Result<bool> {
+        // Here PostgreSQL skips the items that have no sign.
+        if let (Node::Sign(_, inner), false) = (node, self.path.is_strict) {
+            return Ok(self
+                .list(inner, true, scope)?
+                .iter()
+                .any(|item| matches!(item, Item::Json(Jsonb::Number(_)))));
+        }
         let mut is_found = false;
         self.eval(node, scope, &mut |_| {
             is_found = true;
@@ -221,9 +228,7 @@ impl<'a> Query<'a> {
             Node::Last => number(scope.last.into()),
             Node::Literal(json) => Item::Json(json.clone()),
             Node::Variable(name) => {
-                let found = self
-                    .variables
-                    .map_or(Some(&Jsonb::Null), |all| all.get(name));
+                let found = self.variables.get(name);
                 let missing = || {
                     Error::new(
                         code::UNDEFINED_OBJECT,

@@ -179,6 +179,8 @@ impl TableRules {
         row_key: &[u8],
         cx: &mut Context,
     ) -> Result<Option<Entry>> {
+        // All sessions must compute the same entry, also from the text of a `bytea`.
+        let _hex = cx.cancel.print_hex();
         if let Some(predicate) = &self.indexes[index].predicate
             && !predicate.is_true(row, cx).await?
         {

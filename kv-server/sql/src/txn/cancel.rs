@@ -36,7 +36,7 @@ pub struct Cancel {
     on_end: OnceLock<Box<dyn Fn(Error) + Send + Sync>>,
     on_long_work: OnceLock<fn()>,
     /// The setting `bytea_output`, which values read through `Host`.
-    pub(crate) escapes_bytes: AtomicBool,
+    pub(super) escapes_bytes: AtomicBool,
     account: Arc<Account>,
     /// The memory that [`budget`] has asked for.
     working: Mutex<Charge>,
@@ -83,6 +83,14 @@ impl Cancel {
     /// Sets the function that closes the connection when another session terminates this one.
     pub fn on_end(&self, close: Box<dyn Fn(Error) + Send + Sync>) {
         self.on_end.get_or_init(|| close);
+    }
+
+    /// Suspends `bytea_output = escape` until the result is dropped.
+    pub(crate) fn print_hex(self: &Arc<Self>) -> Option<HexOutput> {
+        self.escapes_bytes.load(Relaxed).then(|| {
+            self.escapes_bytes.store(false, Relaxed);
+            HexOutput(self.clone())
+        })
     }
 
     pub(super) fn end_session(&self) {
@@ -319,6 +327,14 @@ impl budget::Owner for Cancel {
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .resize(bytes)
+    }
+}
+
+pub(crate) struct HexOutput(Arc<Cancel>);
+
+impl Drop for HexOutput {
+    fn drop(&mut self) {
+        self.0.escapes_bytes.store(true, Relaxed);
     }
 }
 

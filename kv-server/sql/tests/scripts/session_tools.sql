@@ -37,3 +37,10 @@ select a from u where c = '12:00:00.3+02' and a = b'101' and '{"a": [1, 2]}' @? 
 insert into u values (b'1');
 insert into u values (b'111', b'11111');
 select current_time = now()::timetz, pg_typeof(current_time(2)), time '12:00' at time zone 'JST', '2024-07-01 1:00 Europe/Berlin'::timetz;
+select 'array_in(cstring,oid,integer)'::regprocedure, 'numerictypmodin(cstring[])'::regprocedure;
+create table b (v bytea); create unique index on b ((v::text)); insert into b values ('a');
+set bytea_output = escape; delete from b; select 'a'::bytea::text;
+reset bytea_output; insert into b values ('a');
+select 'a'::bytea::text;
+set bytea_output = escape;
+select 'a'::bytea::text;

@@ -11,7 +11,7 @@ use crate::text::{self, NAME_BYTES_MAX, utf8};
 use crate::timetz::TimeTz;
 use crate::types::Type;
 use crate::value::Value;
-use crate::{array, bits, code, json, jsonpath};
+use crate::{array, bits, code, json, jsonpath, tid};
 
 const JSONB_VERSION: u8 = 1;
 
@@ -67,6 +67,7 @@ pub fn from_binary(ty: Type, bytes: &[u8]) -> Result<Value> {
                 )));
             }
         },
+        Type::TID => tid::resolve(reader.array()?)?,
         Type::VOID => Value::void(),
         Type::BIT | Type::VARBIT => bits::read_binary(reader)?,
         Type::TIMETZ => TimeTz::read_binary(reader)?,
@@ -130,6 +131,7 @@ pub fn write_binary(ty: Type, value: &Value, out: &mut Vec<u8>) {
             out.extend_from_slice(text.as_bytes());
         }
         Value::Text(text) => out.extend_from_slice(text.as_bytes()),
+        Value::Bytes(key) if ty == Type::TID => out.extend(tid::handle(key)),
         Value::Bytes(bytes) if ty == Type::TIMETZ => TimeTz::of(bytes).write_binary(out),
         Value::Bytes(bytes) if ty != Type::BYTEA => Network::of(bytes).write_binary(ty, out),
         Value::Bytes(bytes) => out.extend_from_slice(bytes),

@@ -43,6 +43,7 @@ mod regex;
 pub mod row;
 mod size;
 mod text;
+mod tid;
 mod timetz;
 mod types;
 mod value;

@@ -60,6 +60,7 @@ fn write_value(ty: Type, value: &Value, out: &mut Vec<u8>) {
                 number.write_binary(out);
             }
         },
+        Value::Bytes(key) if ty == Type::TID => out.extend_from_slice(key),
         Value::Array(values) => write_columns(&|_| ty.element().unwrap_or(ty), values, out),
         _ => binary::write_binary(ty, value, out),
     }
@@ -137,6 +138,7 @@ fn read_value(ty: Type, bytes: &[u8]) -> Option<Value> {
             [ANY_NUMERIC, rest @ ..] => binary::from_binary(ty, rest).ok()?,
             _ => return None,
         },
+        Type::TID => Value::bytes(bytes),
         _ if ty.is_named() => Value::Int(read_int(bytes)?),
         _ => match ty.element() {
             Some(element) => {

@@ -13,7 +13,7 @@ use crate::reader::trim_space;
 use crate::timetz::TimeTz;
 use crate::types::{NO_MODIFIER, Type};
 use crate::value::Value;
-use crate::{array, bits, budget, calendar, code, datetime, fit, float, json, jsonpath};
+use crate::{array, bits, budget, calendar, code, datetime, fit, float, json, jsonpath, tid};
 
 /// The longest `name`.
 pub(crate) const NAME_BYTES_MAX: usize = 63;
@@ -84,6 +84,7 @@ pub fn from_text(ty: Type, text: &str, cx: &Context) -> Result<Value> {
         Type::INTERVAL => Value::Interval(Interval::parse(text, NO_MODIFIER)?),
         Type::JSON => json::validate(text).map(|()| Value::text(text))?,
         Type::JSONB => Value::Jsonb(Jsonb::parse(text)?),
+        Type::TID => tid::parse(text)?,
         Type::VOID => Value::void(),
         Type::BIT | Type::VARBIT => bits::parse(text)?,
         Type::JSONPATH => jsonpath::normalized(text)?,
@@ -113,6 +114,7 @@ pub fn write_text(ty: Type, value: &Value, cx: &Context, out: &mut Vec<u8>) {
         }
         Value::Numeric(number) => write!(out, "{number}"),
         Value::Text(text) => out.write_all(text.as_bytes()),
+        Value::Bytes(key) if ty == Type::TID => out.write_all(tid::format(key).as_bytes()),
         Value::Bytes(bytes) if ty == Type::TIMETZ => write!(out, "{}", TimeTz::of(bytes)),
         Value::Bytes(bytes) if ty != Type::BYTEA => {
             out.write_all(Network::of(bytes).format(ty == Type::CIDR).as_bytes())

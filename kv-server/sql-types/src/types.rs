@@ -97,6 +97,7 @@ static ENTRIES: &[Entry] = &[
     Entry(Type::ACLITEM, 1034, "aclitem", "aclitem", 12, Category::User),
     Entry(Type::NODE_TREE, 0, "pg_node_tree", "pg_node_tree", -1, Category::Internal),
     Entry(Type::TIMETZ, 1270, "timetz", "time with time zone", 12, Category::DateTime),
+    Entry(Type::TID, 1010, "tid", "tid", 6, Category::User),
     Entry(Type::BIT, 1561, "bit", "bit", -1, Category::User),
     Entry(Type::VARBIT, 1563, "varbit", "bit varying", -1, Category::User),
     Entry(Type::JSONPATH, 4073, "jsonpath", "jsonpath", -1, Category::User),
@@ -149,6 +150,7 @@ impl Type {
     pub const ACLITEM: Self = Self(1033);
     pub const NODE_TREE: Self = Self(194);
     pub const TIMETZ: Self = Self(1266);
+    pub const TID: Self = Self(27);
     pub const BIT: Self = Self(1560);
     pub const VARBIT: Self = Self(1562);
     pub const JSONPATH: Self = Self(4072);

@@ -26,7 +26,7 @@ pub enum Value {
     Numeric(Numeric),
     /// The string types, bit strings, `jsonpath`, `json`, `unknown`, and `void` (empty). `character(n)` keeps its padding.
     Text(Arc<str>),
-    /// `bytea`, `inet`, `cidr` and `timetz`.
+    /// `bytea`, `inet`, `cidr`, `timetz` and `tid`.
     Bytes(Arc<[u8]>),
     /// `uuid`.
     Uuid([u8; 16]),

@@ -4,7 +4,7 @@ use super::Parser;
 use super::expression::negate;
 use crate::ast::{
     CommonQuery, CommonTable, Expr, ExprKind, FromItem, LockStrength, LockWait, Locking, Name,
-    OrderItem, Query, QueryBody, Select, SelectItem, SetOperator, Window, With,
+    OrderItem, Query, QueryBody, Select, SelectItem, SetOperator, StatementKind, Window, With,
 };
 use crate::error::{Result, SYNTAX_ERROR, fail};
 use crate::keyword::needs_as;
@@ -76,6 +76,15 @@ impl Parser<'_> {
         let query = match self.word {
             "insert" | "update" | "delete" | "merge" => {
                 CommonQuery::Write(Box::new(self.plannable()?))
+            }
+            "with" => {
+                let outer = self.enter(2)?;
+                let statement = self.plannable()?;
+                self.leave(outer);
+                match statement {
+                    StatementKind::Query(query) => CommonQuery::Query(query),
+                    write => CommonQuery::Write(Box::new(write)),
+                }
             }
             _ => CommonQuery::Query(self.query()?),
         };

@@ -17,7 +17,7 @@ macro_rules! comparison {
                 $name,
                 "(bytea|uuid|date|time|timestamp|timestamptz|interval|jsonb|anyarray, \
                   bytea|uuid|date|time|timestamp|timestamptz|interval|jsonb|anyarray) bool;",
-$name, "(anyenum|inet|record|timetz|bit|varbit, anyenum|inet|record|timetz|bit|varbit) bool"
+$name, "(anyenum|inet|record|timetz|bit|varbit|tid, anyenum|inet|record|timetz|bit|varbit|tid) bool"
             ),
             |c| Ok(Value::Bool(order(c)?.$holds())),
         )

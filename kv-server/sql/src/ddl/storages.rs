@@ -7,7 +7,7 @@ use flotilla_sql_store::{Direction, Mode, Span, Wait};
 use flotilla_sql_types::{Error, Result, Type, code};
 
 use super::names;
-use crate::schema::{CONSTRAINT, Object, Sequence, Table, is_temporary, keys, storage_span};
+use crate::schema::{CONSTRAINT, Kind, Object, Sequence, Table, is_temporary, keys, storage_span};
 use crate::txn::{Context, LockName, store_error};
 
 const PAGE_KEYS: usize = 2048;
@@ -71,7 +71,7 @@ fn needs_upgrade(table: &Table) -> bool {
         && types.any(|ty| {
             matches!(
                 ty.element().unwrap_or(ty),
-                Type::BIT | Type::VARBIT | Type::TIMETZ | Type::JSONPATH
+                Type::BIT | Type::VARBIT | Type::TIMETZ | Type::JSONPATH | Type::TID
             )
         })
 }
@@ -84,6 +84,19 @@ pub(super) async fn save(cx: &mut Context, table: &Table) -> Result<Arc<Table>> 
                 retire(cx, storage)?;
             }
         }
+    }
+    if table.kind != Kind::View
+        && !is_temporary(table.oid)
+        && table
+            .columns
+            .iter()
+            .any(|column| column.ty.element().unwrap_or(column.ty) == Type::TID)
+    {
+        return Err(
+            Error::unsupported("a column of type tid in a permanent table").hint(
+                "A dump could not restore it. Use a temporary table, or store the primary key.",
+            ),
+        );
     }
     let known = cx.catalog().table_by_oid(table.oid);
     if needs_upgrade(table) && !known.is_some_and(|old| needs_upgrade(old)) {

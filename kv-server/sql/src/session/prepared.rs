@@ -429,7 +429,9 @@ fn bind_steps(
         match &table.query {
             CommonQuery::Query(_) => drop(binder.define_query(table, with.is_recursive)?),
             CommonQuery::Write(statement) => {
-                if let Some(write) = Write::plan(statement, binder, cx.catalog(), &cx.types)? {
+                if let Some(write) = binder
+                    .enclosed(|binder| Write::plan(statement, binder, cx.catalog(), &cx.types))?
+                {
                     steps.push((binder.define_write(table, &write.columns)?, write));
                 }
             }

@@ -74,6 +74,10 @@ impl Edit {
                 edit.writes
                     .push((table.moved_key(), Some(cx.new_row_key(table))));
                 changes_key = true;
+                // `RETURNING ctid` reads this slot.
+                if let Some(slot) = edit.row.get_mut(table.columns.len()) {
+                    *slot = Value::bytes(&edit.key);
+                }
             }
         }
         for index in 0..table.indexes.len() {

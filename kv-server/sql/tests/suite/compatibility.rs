@@ -23,7 +23,6 @@ fn valid_statements_without_an_implementation_get_0a000() {
         "select 'é' collate \"C\" ~* 'É'",
         "select regexp_matches('é' collate \"C\", '[[:alpha:]]')",
         "update t set (n) = row(v.*) from (values (1)) v",
-        "with a as (with b as (select) delete from t) select",
         "create view v as select t from t",
         "create view v (a, b) as select * from (select 1 x, 2 x) s",
         "alter table t alter n type bigint using id, drop id",

@@ -91,10 +91,11 @@ fn missing_features_are_refused() {
     let member = Member::new();
     let mut session = with_tables(&member);
     for text in [
-        "select ctid from t",
+        "select xmin from t",
+        "select from t where ctid = '(0,1)'",
         "select array[[1]]",
         "select s collate \"de_DE\" from t",
-        "select * from pg_locks",
+        "select * from pg_stats",
         "select * from (select * from t) s for update",
         "select (random(), 1) < (1, 2)",
     ] {

@@ -211,6 +211,7 @@ fn samples(ty: Type) -> Vec<Value> {
         }
         Type::NAME => words("utf8"),
         Type::INET | Type::CIDR => words("10.0.0.0/8|::/0"),
+        Type::TID => return vec![Value::bytes(&[1; 12])],
         Type::UUID => vec!["f".repeat(32)],
         Type::NODE_TREE | Type::ACLITEM => return vec![Value::text(&fill("1"))],
         _ if ty.is_named() => return vec![Value::Int(1)],

@@ -26,6 +26,14 @@ impl Binder<'_> {
         self.define(with).map(drop)
     }
 
+    /// Binds a statement whose own `WITH` is not visible afterwards.
+    pub(crate) fn enclosed<T>(&mut self, bind: impl FnOnce(&mut Self) -> T) -> T {
+        let visible = self.commons.len();
+        let bound = bind(self);
+        self.commons.truncate(visible);
+        bound
+    }
+
     /// Binds something under a `WITH`, if there is one.
     pub(super) fn under(
         &mut self,

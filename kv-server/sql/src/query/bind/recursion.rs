@@ -89,7 +89,17 @@ impl<'a> References<'a> {
     fn common(&mut self, table: &'a ast::CommonTable, obstacle: Obstacle) {
         match &table.query {
             CommonQuery::Query(query) => self.query(query, obstacle),
-            CommonQuery::Write(statement) => self.write(statement),
+            CommonQuery::Write(statement) => {
+                let defined = self.defined.len();
+                match &**statement {
+                    StatementKind::Insert(s) => self.with(&s.with, None),
+                    StatementKind::Update(s) => self.with(&s.with, None),
+                    StatementKind::Delete(s) => self.with(&s.with, None),
+                    _ => {}
+                }
+                self.write(statement);
+                self.defined.truncate(defined);
+            }
         }
     }
 

@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use flotilla_sql_syntax::ast;
+use flotilla_sql_types::cast::Cast;
 use flotilla_sql_types::{Error, Result, Type, Value, budget, code, functions};
 
 use super::query::computed_column;
@@ -243,7 +244,7 @@ impl Binder<'_> {
         Ok((typed, table, number))
     }
 
-    /// A name that is no column: a whole row, or `tableoid`.
+    /// A name that is no column: a whole row, `ctid` or `tableoid`.
     fn pseudo_column(&mut self, names: &[String], offset: usize) -> Result<Typed> {
         let (name, qualifier) = names.split_last().expect("a column has a name");
         if qualifier.is_empty() && self.relation(names, offset).is_ok() {
@@ -256,6 +257,20 @@ impl Binder<'_> {
             ([], Some([only])) => Some((self.levels.len() - 1, &only.relation)),
             _ => self.relation(qualifier, offset).ok(),
         };
+        if let ("ctid", Some((depth, relation))) = (&**name, relation)
+            && matches!(relation.kind, Kind::Table(_))
+        {
+            let key = Expr::Column(relation.slots.end - 1, Position(offset));
+            let cast = Op::Cast(Cast {
+                from: Type::BYTEA,
+                to: Type::TID,
+            });
+            return Ok(Typed::new(
+                self.capture(depth, Expr::Apply(cast, vec![key])),
+                Type::TID,
+                offset,
+            ));
+        }
         if let ("tableoid", Some((depth, relation))) = (&**name, relation)
             && let Kind::Table(table) = &relation.kind
         {

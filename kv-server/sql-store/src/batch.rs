@@ -45,7 +45,7 @@ pub struct Rows {
 
 impl Rows {
     /// Appends a row that belongs to the span with this number.
-    #[inline]
+    #[inline(always)]
     pub fn push(&mut self, span: usize, key: &[u8], value: &[u8]) {
         let start = self.bytes.len();
         // Even a copy of nothing costs a call.

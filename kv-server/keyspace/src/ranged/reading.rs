@@ -139,12 +139,9 @@ impl<'a> Reading<'a> {
         record: &[u8],
         see: &mut impl FnMut(&[u8], Timestamp, &[u8]) -> bool,
     ) -> Result<bool, EngineError> {
-        match Live::decode(record)? {
-            Live {
-                at,
-                value: Some(value),
-            } if at < self.at => Ok(see(key, at, value)),
-            live => self.show_behind(key, live, see),
+        match Live::inline_version(record) {
+            Some((at, value)) if at < self.at => Ok(see(key, at, value)),
+            _ => self.show_behind(key, record, see),
         }
     }
 
@@ -152,9 +149,10 @@ impl<'a> Reading<'a> {
     fn show_behind(
         &self,
         key: &[u8],
-        live: Live<'_>,
+        record: &[u8],
         see: &mut See<'_>,
     ) -> Result<bool, EngineError> {
+        let live = Live::decode(record)?;
         Ok((self.behind(key, live)?).is_none_or(|(at, value)| see(key, at, &value)))
     }
 
@@ -220,7 +218,8 @@ impl<'a> Reading<'a> {
         let start = self.gaps().skip(&from, self.applied);
         let mut is_in_gap = !is_backward;
         let mut visit = |row: &[u8], record: &[u8]| {
-            if std::mem::take(&mut is_in_gap) {
+            if is_in_gap {
+                is_in_gap = false;
                 self.gaps().found(&from, row, self.applied);
             }
             let goes_on = show(&row[PREFIX..], record);

@@ -45,6 +45,13 @@ impl<'a> Live<'a> {
         Self { at, value }
     }
 
+    /// The timestamp and value of a live row that holds its value. Unlike the result of [`Self::decode`], they stay in registers.
+    #[inline(always)]
+    pub(super) fn inline_version(record: &[u8]) -> Option<(Timestamp, &[u8])> {
+        let ([kind, at @ ..], value) = record.split_first_chunk::<9>()?;
+        (*kind == INLINE).then_some((Timestamp(u64::from_le_bytes(*at)), value))
+    }
+
     #[inline]
     pub(super) fn decode(record: &'a [u8]) -> Result<Self, EngineError> {
         let (value, at) = match record.split_first_chunk::<9>() {

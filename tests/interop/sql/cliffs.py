@@ -1,6 +1,7 @@
 """Random queries on large tables. Reports each one for which Flotilla's scans read over ten times as many rows as PostgreSQL's."""
 
 import json
+import re
 from typing import Any
 
 import joins
@@ -50,6 +51,9 @@ def rows_read(plan: dict[str, Any]) -> int:
     """A lookup that finds nothing counts as one row."""
     rows = plan["Actual Rows"] + plan.get("Rows Removed by Filter", 0)
     own = max(rows, 1) * plan["Actual Loops"] if "Relation Name" in plan else 0
+    # PostgreSQL reads a whole index for a condition on its second column, and does not show the entries that it rejects.
+    if (index := re.fullmatch(r"t(\d)_(\w)_\w+_idx", plan.get("Index Name", ""))) and "Index Cond" in plan:
+        own += 0 if f"({index[2]} " in plan["Index Cond"] else ROWS[int(index[1])] * plan["Actual Loops"]
     return int(own) + sum(map(rows_read, plan.get("Plans", [])))
 
 

@@ -30,6 +30,20 @@ def run(server: Server, name: str, command: list[str | Path], modules: Path) -> 
     return printed + output(program("pg_dump"), "--schema-only", "--restrict-key=k", env=env).partition("-- Dumped by")[2]
 
 
+def through_wrapper(local: Server, remote: Server) -> str:
+    """postgres_fdw changes rows by their `ctid` if the remote server cannot evaluate the condition."""
+    name = f"wrapped_{remote.name}"
+    remote.psql("CREATE TABLE wrapped AS SELECT n % 150 AS n FROM generate_series(1, 300) n")
+    return local.psql(
+        f"""CREATE EXTENSION postgres_fdw;
+        CREATE SERVER s FOREIGN DATA WRAPPER postgres_fdw OPTIONS (host '127.0.0.1', port '{remote.port}', dbname 'postgres');
+        CREATE USER MAPPING FOR postgres SERVER s; CREATE SCHEMA {name}; SET search_path = {name}; SET client_min_messages = error;
+        IMPORT FOREIGN SCHEMA public LIMIT TO (wrapped) FROM SERVER s INTO {name};
+        UPDATE wrapped SET n = n + 1 WHERE n + random() < 70; DELETE FROM wrapped WHERE n + random() < 9;
+        SELECT count(*), sum(n) FROM wrapped; DROP EXTENSION postgres_fdw CASCADE"""
+    )
+
+
 def check(reference: Server, subject: Server) -> str:
     home, schema = downloaded("").parent / "programs", APPLICATIONS / "schema.sql"
     commands: dict[str, list[str | Path]] = {
@@ -47,4 +61,5 @@ def check(reference: Server, subject: Server) -> str:
             failures.append(str(error))
     if failures:
         raise Failed("\n".join(failures))
-    return f"{', '.join(commands)} print the same {lines} lines"
+    lines += compare([reference, subject], "postgres_fdw", lambda server: through_wrapper(reference, server))
+    return f"{', '.join(commands)} and postgres_fdw print the same {lines} lines"

@@ -44,6 +44,13 @@ pub(super) async fn run(
         is_set(options, "concurrently")?,
         is_set(options, "verbose")?,
     );
+    let is_system = matches!(cx.catalog().relation(name.schema.as_deref(), &name.name), Ok(Relation::Table(table)) if table.is_system());
+    if is_concurrent && (target == Reindexed::System || (target == Reindexed::Table && is_system)) {
+        return Err(Error::new(
+            code::FEATURE_NOT_SUPPORTED,
+            "cannot reindex system catalogs concurrently",
+        ));
+    }
     for oid in select(cx, target, name)? {
         let Some((table, position)) = lock(cx, oid).await? else {
             continue;

@@ -45,6 +45,7 @@ insert into t values (5, 'aa', 5); reindex table t; select id from t where upper
 insert into t values (6, 'a', 1);
 select 1; reindex (concurrently) index i;
 select 1; reindex schema public;
+reindex table concurrently pg_class;
 reindex index t;
 reindex table i;
 reindex table missing;

@@ -14,7 +14,7 @@ def variants(session: Session) -> list[str]:
     names = message.partition("Available values: ")[2].rstrip(".").split(", ")
     if len(names) < 2:
         raise Failed(f"{session.server.name} does not list its rewrites: {message}")
-    return names
+    return [*names, "all"]
 
 
 def each(session: Session, values: list[str]) -> Iterator[str]:

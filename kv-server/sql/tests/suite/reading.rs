@@ -53,6 +53,9 @@ fn statements_read_few_keys_in_few_calls() {
         ("select (select count(*) from posts where author = x) from (values (6), (7)) v (x)", "8, 8", 16),
         ("select count(*) from users u where id < 50 and 0 < (select count(*) from posts where score = u.id)", "49", 3050),
         ("select count(*) from users u where team > 0 and (id = 1 or exists (select from posts where author = u.id and state = 'open'))", "19", 440),
+        ("select count(*) from (select u.id from posts left join users u on u.id = author) s where id in (select author from posts where id = 5)", "8", 12),
+        ("select editor, max(id) from posts group by 1 order by 1, 2 limit 1", "1 | 2800", 300),
+        ("select count(*) from posts where day <= date '2020-01-01' + interval '1 day'", "5", 5),
         ("select count(*) from posts where created > now() - interval '150 minutes'", "3", 3),
         ("select count(*) from posts where day < date '2020-01-01' + interval '36 hours'", "5", 5),
         ("select count(*) from posts where id between 1.5 and 4.5", "3", 4),
@@ -168,4 +171,40 @@ fn analytic_queries_do_little_more_than_read_their_tables() {
         }
     }
     assert!(failures.is_empty(), "{failures}");
+}
+
+#[test]
+fn entries_are_rejected_before_their_rows_are_fetched() {
+    let member = Member::new();
+    let session = &mut member.connect();
+    member.run(session, "create table t (id int primary key, a int, b int, c int, d int, e int, pad text);
+        insert into t select i, i % 10, i, i % 97, i % 11, i, repeat('x', 200) from generate_series(1, 3000) i;
+        create index on t (a, b, c); create index on t (d)");
+    member.sweep();
+    for (text, expected, keys_max) in [
+        (
+            "select e from t where a = 1 and c = 1 and e > 1 order by b desc",
+            "2911, 1941, 971",
+            304,
+        ),
+        ("select count(e) from t where a = 1 and d = 1", "28", 601),
+        (
+            "select (select sum(e) from t where a = x and d = x and e < 200) from (values (1), (2)) v (x) limit 2",
+            "112, 114",
+            1202,
+        ),
+        (
+            "update t set e = -e where a = 1 and c = 1 and e > 2000 returning id, e",
+            "2911 | -2911",
+            310,
+        ),
+    ] {
+        let plan = member.query(session, &format!("explain {text}"));
+        let (result, keys, _) = measure(&member, session, text);
+        assert_eq!(result, expected, "{plan}");
+        assert!(
+            keys <= keys_max && plan.contains("Index Only Scan"),
+            "{keys} keys: {plan}"
+        );
+    }
 }

@@ -25,23 +25,28 @@ const SPLIT_ROWS_MIN: f64 = 50.0;
 
 /// A table, and the conditions on it. These may also read the seed.
 pub(super) struct Reader<'r> {
-    estimator: &'r Estimator<'r>,
+    pub(super) estimator: &'r Estimator<'r>,
     /// For each slot, the number of references to it.
-    uses: &'r [usize],
-    item: &'r TableItem,
+    pub(super) uses: &'r [usize],
+    pub(super) item: &'r TableItem,
     conditions: &'r [&'r Expr],
     restrictions: Vec<Restriction<'r>>,
     pub(super) rows: f64,
 }
 
 /// One way to read the table.
-struct Way<'r> {
-    intervals: Intervals<'r>,
+#[derive(Clone)]
+pub(super) struct Way<'r> {
+    pub(super) intervals: Intervals<'r>,
+    pub(super) spans: f64,
+    pub(super) keys: f64,
     /// The conditions that the scan must still test.
-    filter: Vec<&'r Expr>,
-    columns: Vec<usize>,
-    is_index_only: bool,
-    estimate: Estimate,
+    pub(super) filter: Vec<&'r Expr>,
+    pub(super) columns: Vec<usize>,
+    pub(super) is_index_only: bool,
+    pub(super) estimate: Estimate,
+    /// The plan, if it rejects entries before it fetches their rows.
+    pub(super) prefiltered: Option<Step>,
 }
 
 impl<'r> Reader<'r> {
@@ -82,7 +87,12 @@ impl<'r> Reader<'r> {
             return (self.candidate(self.way(all.swap_remove(at)), goal), None);
         }
         all.retain(|it| self.may_help(it) || it.order(goal.keys).0 > 0);
-        let ways: Vec<Way<'_>> = all.into_iter().map(|it| self.way(it)).collect();
+        let mut ways: Vec<Way<'_>> = all.into_iter().map(|it| self.way(it)).collect();
+        for at in 0..ways.len() {
+            let direction = ways[at].intervals.order(goal.keys).1;
+            let variants = self.prefiltered(&ways[at], direction, &ways);
+            ways.extend(variants);
+        }
         let cheapest =
             least(&ways, &|way| Some(way.estimate.total)).expect("a table can be scanned");
         let best = least(&ways, &|way| {
@@ -162,6 +172,10 @@ impl<'r> Reader<'r> {
             || !intervals.used.is_empty()
             || !self.predicate(intervals.position).is_empty()
             || (is_large && self.covers(intervals, &self.columns(&[])))
+            || (is_large
+                && self
+                    .entry_conditions(intervals, self.conditions)
+                    .is_some_and(|all| !all.is_empty()))
     }
 
     fn needs_key(&self) -> bool {
@@ -224,7 +238,7 @@ impl<'r> Reader<'r> {
     }
 
     /// The cost of a key with its row.
-    fn key_cost(&self, intervals: &Intervals<'_>, is_index_only: bool) -> f64 {
+    pub(super) fn key_cost(&self, intervals: &Intervals<'_>, is_index_only: bool) -> f64 {
         let known = statistics(&self.item.table)
             .map(|it| f64::from(it.row_bytes))
             .filter(|bytes| *bytes > 0.0);
@@ -237,7 +251,13 @@ impl<'r> Reader<'r> {
             }
     }
 
-    fn estimate(&self, reading: f64, keys: f64, filter: &[&Expr], columns: &[usize]) -> Estimate {
+    pub(super) fn estimate(
+        &self,
+        reading: f64,
+        keys: f64,
+        filter: &[&Expr],
+        columns: &[usize],
+    ) -> Estimate {
         let mut total = reading + self.rows * cost::COLUMN * columns.len() as f64;
         for condition in filter {
             // Subqueries run last, on the rows that have passed the rest.
@@ -293,6 +313,9 @@ impl<'r> Reader<'r> {
         Way {
             intervals,
             filter,
+            spans,
+            keys,
+            prefiltered: None,
             columns,
             is_index_only,
             estimate,
@@ -320,7 +343,7 @@ impl<'r> Reader<'r> {
         way.estimate.blocked(barren.unwrap_or(0.0))
     }
 
-    fn scan(&self, access: Access, filter: &[&Expr], columns: Vec<usize>) -> Scan {
+    pub(super) fn scan(&self, access: Access, filter: &[&Expr], columns: Vec<usize>) -> Scan {
         Scan {
             table: self.item.table.clone(),
             alias: self.item.alias.clone(),
@@ -341,6 +364,12 @@ impl<'r> Reader<'r> {
         } else {
             way.estimate
         };
+        if let Some(step) = way.prefiltered {
+            return Candidate {
+                node: step.costing(estimate),
+                sorted,
+            };
+        }
         let node = |access, filter, columns, is_index_only| {
             Step::Scan(Arc::new(Scan {
                 is_index_only,

@@ -14,6 +14,7 @@ use crate::schema::{Index, Part};
 const COMBINATIONS_MAX: usize = 1024;
 
 /// The intervals of an index that hold all rows which pass some restrictions.
+#[derive(Clone)]
 pub(super) struct Intervals<'r> {
     item: &'r TableItem,
     /// A position in `Table::indexes`, or `None` for the rows themselves.

@@ -10,6 +10,7 @@ mod graph;
 mod group;
 mod index;
 mod joins;
+mod prefilter;
 mod select;
 
 use std::collections::BTreeMap;

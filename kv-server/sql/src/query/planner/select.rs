@@ -225,17 +225,19 @@ impl Block<'_, '_> {
     fn aggregate(&mut self, select: &mut Select, group: &Group, wanted: f64) -> Result<Stream> {
         let (keys, calls) = (take(&mut select.grouping), take(&mut select.aggregates));
         // One order may serve both `GROUP BY` and `ORDER BY`.
+        let is_grouped_by = |key: &&Key| has_expr(&keys, key) || self.is_determined(key, &keys);
+        let mut order: Vec<Key> = select
+            .order
+            .iter()
+            .take_while(is_grouped_by)
+            .cloned()
+            .collect();
         let is_shared = !keys.is_empty()
             && select.windows.is_empty()
-            && select
-                .order
-                .iter()
-                .all(|key| has_expr(&keys, key) || self.is_determined(key, &keys));
-        let mut order = if is_shared {
-            select.order.clone()
-        } else {
-            Vec::new()
-        };
+            && (order.len() == select.order.len() || keys.iter().all(|key| has_expr(&order, key)));
+        if !is_shared {
+            order.clear();
+        }
         for key in &keys {
             if !has_expr(&order, key) {
                 order.push(Key {

@@ -1,5 +1,6 @@
 //! Rewrites that bring conditions into the forms that indexes and joins can use.
 
+use flotilla_sql_types::calendar::{DAY_US, timestamp_to_date};
 use flotilla_sql_types::{Type, Value, budget};
 
 use super::Rewriter;
@@ -45,6 +46,24 @@ pub(crate) fn normalize(
         ) => {
             let flips = *value != (*test == Comparison::Equal);
             normalize(operands.swap_remove(0), is_negated != flips, decide)
+        }
+        // A date plus an interval is a timestamp, for which each row's date would be converted.
+        (
+            Op::Compare(test, Type::TIMESTAMP),
+            [
+                Expr::Apply(Op::Cast(cast), date),
+                Expr::Constant(Value::Timestamp(time)),
+            ],
+        ) if cast.from == Type::DATE && time % DAY_US == 0 => {
+            let sides = vec![
+                date[0].clone(),
+                Expr::Constant(Value::Date(timestamp_to_date(*time))),
+            ];
+            normalize(
+                Expr::Apply(Op::Compare(*test, Type::DATE), sides),
+                is_negated,
+                decide,
+            )
         }
         (Op::Compare(test, ty), _) if is_negated => {
             Expr::Apply(Op::Compare(test.negated(), *ty), operands)

@@ -15,10 +15,15 @@ pub(super) fn reduce_outer(select: &mut Select, rewriter: &mut Rewriter<'_>) {
                 continue;
             }
             let is_required = |side: &Group| {
-                group
-                    .conditions
+                let semi_joins = group
+                    .items
                     .iter()
-                    .any(|it| it.rejects_nulls(&|slot| side.fills(slot)))
+                    .filter(|it| matches!(it, Item::Join(JoinKind::Semi, _)))
+                    .flat_map(Item::groups);
+                let mut conditions = semi_joins
+                    .flat_map(|it| &it.conditions)
+                    .chain(&group.conditions);
+                conditions.any(|it| it.rejects_nulls(&|slot| side.fills(slot)))
             };
             let Some(side) = item.groups().iter().position(is_required) else {
                 continue;

@@ -94,7 +94,19 @@ impl Session {
                 return self.show(name.as_deref()).map(Some);
             }
             S::Execute { name, arguments } => {
-                return self.execute_prepared(&name.text, arguments).await.map(Some);
+                return self
+                    .execute_prepared(&name.text, arguments, None)
+                    .await
+                    .map(Some);
+            }
+            S::Explain { options, statement } => {
+                let S::Execute { name, arguments } = &statement.kind else {
+                    return Ok(None);
+                };
+                return self
+                    .execute_prepared(&name.text, arguments, Some(options))
+                    .await
+                    .map(Some);
             }
             S::Fetch {
                 cursor,
@@ -268,8 +280,16 @@ impl Session {
         }
     }
 
-    async fn execute_prepared(&mut self, name: &str, arguments: &[ast::Expr]) -> Result<Outcome> {
-        let prepared = self.prepared(name)?.clone();
+    async fn execute_prepared(
+        &mut self,
+        name: &str,
+        arguments: &[ast::Expr],
+        explain: Option<&[ast::NamedOption]>,
+    ) -> Result<Outcome> {
+        let mut prepared = self.prepared(name)?.clone();
+        if let Some(options) = explain {
+            prepared = Arc::new(Box::pin(prepared.explained(options, &mut self.cx)).await?);
+        }
         let Some(kind) = prepared
             .kind()
             .filter(|kind| has_plan(kind) && !matches!(kind, StatementKind::Declare(_)))

@@ -65,8 +65,9 @@ impl Explain {
         })
     }
 
-    pub(super) fn columns(&self) -> Arc<[Column]> {
-        let ty = if self.options.format == Format::Json {
+    pub(super) fn columns(list: &[NamedOption]) -> Arc<[Column]> {
+        let chosen = list.iter().rfind(|option| option.name.text == "format");
+        let ty = if matches!(chosen.map(format), Some(Ok(Format::Json))) {
             Type::JSON
         } else {
             Type::TEXT

@@ -143,11 +143,14 @@ pub(super) fn show_columns(name: Option<&str>) -> Arc<[Column]> {
 }
 
 pub(super) fn has_plan(statement: &StatementKind) -> bool {
-    use StatementKind::{Declare, Delete, Explain, Insert, Query, Update};
-    matches!(
-        statement,
-        Query(_) | Insert(_) | Update(_) | Delete(_) | Declare(_) | Explain { .. }
-    )
+    use StatementKind::{Declare, Delete, Execute, Explain, Insert, Query, Update};
+    match statement {
+        Explain { statement, .. } => !matches!(statement.kind, Execute { .. }),
+        other => matches!(
+            other,
+            Query(_) | Insert(_) | Update(_) | Delete(_) | Declare(_)
+        ),
+    }
 }
 
 fn shortened(text: &str) -> Arc<str> {
@@ -207,6 +210,9 @@ impl Prepared {
                     Some(StatementKind::Show(name)) => {
                         (parameters, Some(show_columns(name.as_deref())))
                     }
+                    Some(StatementKind::Explain { options, .. }) => {
+                        (parameters, Some(Explain::columns(options)))
+                    }
                     _ => (parameters, None),
                 }
             }
@@ -224,6 +230,33 @@ impl Prepared {
             plans: Mutex::new(Vec::from_iter(plan)),
             memory,
         })
+    }
+
+    /// `EXPLAIN` of this statement, with the same parameters.
+    pub(super) async fn explained(
+        &self,
+        options: &[ast::NamedOption],
+        cx: &mut Context,
+    ) -> Result<Self> {
+        cx.cancel.leave_shared_thread().await?;
+        let memory = self.charge_for_copy(cx)?;
+        let statement = self.statement.clone().map(|statement| ast::Statement {
+            span: statement.span.clone(),
+            kind: StatementKind::Explain {
+                options: options.to_vec(),
+                statement: Box::new(statement),
+            },
+        });
+        let types = self
+            .description
+            .parameters
+            .iter()
+            .copied()
+            .map(Some)
+            .collect();
+        Self::new(statement, &self.text, memory, types, cx)
+            .await
+            .map_err(Error::without_position)
     }
 
     /// Sets the columns of `EXECUTE` or `FETCH`, which come from another object of the session.
@@ -460,7 +493,7 @@ fn bind(
             let start_us = cx.store().clock_us();
             let action = bind(&statement.kind, binder, cx)?.0;
             let explain = Explain::new(options, action, cx.store().clock_us() - start_us)?;
-            let columns = explain.columns();
+            let columns = Explain::columns(options);
             return Ok((Action::Explain(Box::new(explain)), Some(columns)));
         }
         _ => {

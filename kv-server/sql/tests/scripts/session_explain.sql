@@ -19,3 +19,6 @@ explain (costs off, format json) select * from t where s = '"' order by a, d;
 explain (costs off, format yaml) select * from t where s = '"' order by a, d;
 explain (format html) select 1;
 explain (colors) select 1;
+prepare p (int) as select * from t where id = $1;
+explain (analyze, costs off, timing off, summary off) execute p (7);
+explain execute missing;

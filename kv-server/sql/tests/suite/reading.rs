@@ -56,6 +56,8 @@ fn statements_read_few_keys_in_few_calls() {
         ("select count(*) from (select u.id from posts left join users u on u.id = author) s where id in (select author from posts where id = 5)", "8", 12),
         ("select editor, max(id) from posts group by 1 order by 1, 2 limit 1", "1 | 2800", 300),
         ("select count(*) from posts where day <= date '2020-01-01' + interval '1 day'", "5", 5),
+        ("select count(*) from posts where id is null", "0", 0),
+        ("select count(*) from posts where slug like 'p1' or author is null", "1", 2),
         ("select count(*) from posts where created > now() - interval '150 minutes'", "3", 3),
         ("select count(*) from posts where day < date '2020-01-01' + interval '36 hours'", "5", 5),
         ("select count(*) from posts where id between 1.5 and 4.5", "3", 4),
@@ -206,5 +208,24 @@ fn entries_are_rejected_before_their_rows_are_fetched() {
             keys <= keys_max && plan.contains("Index Only Scan"),
             "{keys} keys: {plan}"
         );
+    }
+}
+
+#[test]
+fn wide_interval_uses_an_index_only_if_its_rows_are_clustered() {
+    let member = Member::new();
+    let session = &mut member.connect();
+    member.run(
+        session,
+        "create table t (id int primary key, near int unique, far int unique);
+        insert into t select i, i, i * 7919 % 21001 from generate_series(1, 21000) i",
+    );
+    member.sweep();
+    for (column, scan) in [("near", "Index Scan"), ("far", "Seq Scan")] {
+        let plan = member.query(
+            session,
+            &format!("explain select * from t where {column} < 4000"),
+        );
+        assert!(plan.starts_with(scan), "{plan}");
     }
 }

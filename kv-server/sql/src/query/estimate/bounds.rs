@@ -137,6 +137,13 @@ fn nearest_integer(value: &Value) -> Value {
 
 /// The bounds of the texts that match a pattern, if it has a fixed start.
 pub(super) fn of_pattern(op: &Op, pattern: &Expr, facts: &Facts<'_>) -> Vec<Test> {
+    if let (Op::Call(callee), Expr::Constant(Value::Text(text))) = (op, pattern)
+        && callee.0.name == "~~"
+        && callee.0.arguments[0] != Type::BPCHAR
+        && !text.contains(['%', '_', '\\'])
+    {
+        return vec![Test::Compare(Comparison::Equal, pattern.clone())];
+    }
     let start = match op {
         _ if !is_pinnable(pattern) => return Vec::new(),
         Op::Call(callee) if callee.0.name == "~~" => call(&LIKE_PREFIX, pattern.clone()),

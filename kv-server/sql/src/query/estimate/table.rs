@@ -250,6 +250,20 @@ impl Estimator<'_> {
             .ok()
     }
 
+    /// Whether rows with neighbouring values of a column are also stored near each other, as with a time of creation.
+    pub(crate) fn is_clustered(&self, item: &TableItem, position: usize) -> Option<bool> {
+        const PAIRS: usize = 16;
+        let sorted = |at: usize| self.distribution(item, &Expr::column(item.base + at));
+        let column = sorted(position).filter(|it| it.present > PAIRS)?;
+        let stored = sorted(item.table.primary_key.as_ref()?.columns().next()?)?;
+        let place =
+            |rank: usize| usize::from(stored.ranks_by_row[usize::from(column.rows_by_rank[rank])]);
+        let ranks = (0..PAIRS).map(|at| at * (column.present - 1) / PAIRS);
+        let near =
+            ranks.filter(|rank| place(*rank).abs_diff(place(rank + 1)) <= stored.len() / 100);
+        Some(near.count() >= PAIRS * 3 / 4)
+    }
+
     /// The share of the table that a scan in the order of `subject` reads in vain, because the passing rows cluster further on.
     pub(crate) fn barren_share(
         &self,

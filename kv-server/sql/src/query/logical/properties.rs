@@ -124,8 +124,14 @@ impl Expr {
             (Op::And, all) => all.iter().any(|it| it.rejects_nulls(nulls)),
             (Op::Or, any) => any.iter().all(|it| it.rejects_nulls(nulls)),
             (Op::Not, [Self::Apply(Op::IsNull, value)]) => value[0].is_strict(nulls),
-            (Op::Quantified(test, false), [value, _]) => {
-                matches!(**test, Op::Compare(..)) && value.is_strict(nulls)
+            (Op::Quantified(test, is_all), [value, array]) => {
+                let has_elements = match array {
+                    Self::Constant(Value::Array(all)) => !all.is_empty(),
+                    _ => matches!(array, Self::Apply(Op::Array, all) if !all.is_empty()),
+                };
+                (!is_all || has_elements)
+                    && matches!(**test, Op::Compare(..))
+                    && value.is_strict(nulls)
             }
             (Op::Subquery(query), [value, ..]) => {
                 matches!(&query.kind, SubqueryKind::Quantified { tests, is_all: false } if matches!(tests[0], Op::Compare(..)))

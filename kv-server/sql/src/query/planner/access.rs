@@ -237,8 +237,28 @@ impl<'r> Reader<'r> {
         )
     }
 
-    /// The cost of a key with its row.
-    pub(super) fn key_cost(&self, intervals: &Intervals<'_>, is_index_only: bool) -> f64 {
+    /// The cost of finding the row of one of this many entries.
+    fn fetch_cost(&self, intervals: &Intervals<'_>, keys: f64) -> f64 {
+        if statistics(&self.item.table).is_none_or(|it| it.rows <= cost::CACHED_ROWS_MAX) {
+            return cost::SEEK;
+        }
+        let first = intervals
+            .index()
+            .and_then(|index| index.parts[0].column())
+            .filter(|_| keys > 2.0);
+        match first.and_then(|at| self.estimator.is_clustered(self.item, at)) {
+            Some(true) => cost::NEAR_FETCH,
+            _ => cost::FAR_FETCH,
+        }
+    }
+
+    /// The cost of one of this many keys, with its row.
+    pub(super) fn key_cost(
+        &self,
+        intervals: &Intervals<'_>,
+        keys: f64,
+        is_index_only: bool,
+    ) -> f64 {
         let known = statistics(&self.item.table)
             .map(|it| f64::from(it.row_bytes))
             .filter(|bytes| *bytes > 0.0);
@@ -247,7 +267,7 @@ impl<'r> Reader<'r> {
             + match intervals.position {
                 None => row,
                 Some(_) if is_index_only => 0.0,
-                Some(_) => cost::SEEK + row,
+                Some(_) => self.fetch_cost(intervals, keys) + row,
             }
     }
 
@@ -302,7 +322,7 @@ impl<'r> Reader<'r> {
         } else {
             keys.max(self.rows)
         };
-        let reading = spans * cost::SEEK + keys * self.key_cost(&intervals, is_index_only);
+        let reading = spans * cost::SEEK + keys * self.key_cost(&intervals, keys, is_index_only);
         let mut estimate = self.estimate(reading, keys, &filter, &columns);
         if intervals.position.is_none()
             && intervals.used.is_empty()
@@ -426,7 +446,8 @@ impl<'r> Reader<'r> {
                 (
                     intervals,
                     keys,
-                    (spans + 1.0) * cost::SEEK + keys * (cost::SEEK + cost::NEXT_KEY),
+                    (spans + 1.0) * cost::SEEK
+                        + keys * self.key_cost(intervals, keys, false).max(cost::SEEK),
                 )
             });
             let best = costs

@@ -8,6 +8,10 @@ pub(super) const ROW_BYTE: f64 = 0.0001;
 pub(super) const COLUMN: f64 = 0.008;
 /// Finding a key or the start of a span, as one of many in a call.
 pub(super) const SEEK: f64 = 0.5;
+/// Fetching a row that follows the previous one closely; and one at a random place of a table too large for the processor's caches.
+pub(super) const NEAR_FETCH: f64 = 0.13;
+pub(super) const FAR_FETCH: f64 = 0.9;
+pub(super) const CACHED_ROWS_MAX: i64 = 20_000;
 /// Starting a plan for one outer row, with a call to a range of its own.
 const CALL: f64 = 5.0;
 /// Passing a row on.

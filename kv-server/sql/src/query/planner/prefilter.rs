@@ -154,7 +154,7 @@ impl Reader<'_> {
                 range: None,
                 direction: Direction::Forward,
             };
-            let total = self.key_cost(&way.intervals, false) + cost::evaluations(&way.filter);
+            let total = self.key_cost(&way.intervals, 1.0, false) + cost::evaluations(&way.filter);
             let inner = Step::Scan(Arc::new(self.scan(
                 access,
                 &way.filter,

@@ -4,7 +4,7 @@ use flotilla_sql_types::calendar::{DAY_US, timestamp_to_date};
 use flotilla_sql_types::{Type, Value, budget};
 
 use super::Rewriter;
-use crate::query::logical::{Item, Select};
+use crate::query::logical::{Group, Item, Select};
 use crate::query::plan::{Comparison, Expr, Op};
 
 /// In a larger set of equal columns, only the first ones get a condition with each other.
@@ -15,14 +15,28 @@ pub(super) fn is_plain_comparison(condition: &Expr) -> bool {
         if *ty != Type::BOOL && matches!(sides[..], [Expr::Column(..), Expr::Constant(_) | Expr::Parameter(_)]))
 }
 
-/// Moves `NOT` inwards, flattens `AND` and `OR`, and removes the branches that constants and parameters decide.
+/// Moves `NOT` inwards, flattens `AND` and `OR`, and removes the branches that constants, parameters and `NOT NULL` decide.
 pub(super) fn simplify(select: &mut Select, rewriter: &mut Rewriter<'_>) {
     select.group.for_each_group(&mut |group| {
         for condition in std::mem::take(&mut group.conditions) {
-            normalize(condition, false, &|expr| rewriter.facts.pin(expr))
-                .split_into(&mut group.conditions);
+            let decide = |expr: &Expr| match is_impossible(expr, group) {
+                true => Some(Value::Bool(false)),
+                false => rewriter.facts.pin(expr),
+            };
+            normalize(condition, false, &decide).split_into(&mut group.conditions);
+        }
+        if let Some(at) = group
+            .conditions
+            .iter()
+            .position(|it| is_impossible(it, group))
+        {
+            group.conditions[at] = Expr::bool(false);
         }
     });
+}
+
+fn is_impossible(condition: &Expr, group: &Group) -> bool {
+    matches!(condition, Expr::Apply(Op::IsNull, value) if group.is_never_null(&value[0]))
 }
 
 /// A condition that is true exactly if this one is, or with `is_negated` if this one is false. `decide` evaluates branches of `OR`.

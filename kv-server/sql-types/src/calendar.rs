@@ -5,6 +5,7 @@
 use std::ops::Range;
 
 use crate::code;
+use crate::digits;
 use crate::error::{Error, Result};
 
 /// Microseconds in a second.
@@ -143,11 +144,21 @@ pub(crate) fn round_micros(micros: i64, precision: i32) -> i128 {
 
 /// Formats as `HH:MM:SS`, with a fraction if there is one.
 pub(crate) fn format_clock(micros: u64) -> String {
+    digits::collect(&|out| write_clock(micros, out))
+}
+
+pub(crate) fn write_clock(micros: u64, out: &mut Vec<u8>) {
     let (seconds, fraction) = (micros / 1_000_000, micros % 1_000_000);
-    let (hours, minutes, seconds) = (seconds / 3600, seconds / 60 % 60, seconds % 60);
-    let mut text = format!("{hours:02}:{minutes:02}:{seconds:02}.{fraction:06}");
-    text.truncate(text.trim_end_matches('0').trim_end_matches('.').len());
-    text
+    digits::write(seconds / 3600, 2, out);
+    for part in [seconds / 60 % 60, seconds % 60] {
+        out.push(b':');
+        digits::write(part, 2, out);
+    }
+    if fraction > 0 {
+        out.push(b'.');
+        digits::write(fraction, 6, out);
+        while out.pop_if(|digit| *digit == b'0').is_some() {}
+    }
 }
 
 /// Converts the digits after a decimal point, of which there may be none.

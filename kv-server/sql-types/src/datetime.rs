@@ -8,6 +8,7 @@ use crate::calendar::{
 };
 use crate::code;
 use crate::context::Context;
+use crate::digits;
 use crate::error::{Error, Result};
 use crate::reader::is_space;
 use crate::timetz::TimeTz;
@@ -445,32 +446,44 @@ pub(crate) fn parse(ty: Type, text: &str, cx: &Context) -> Result<Value> {
 }
 
 /// Formats a date, with `time` between it and the era.
-fn format_day(days: i64, time: &str) -> String {
+fn write_day(days: i64, write_time: &dyn Fn(&mut Vec<u8>), out: &mut Vec<u8>) {
     let (year, month, day) = calendar::civil_from_days(days);
-    let (year, era) = if year > 0 {
-        (year, "")
-    } else {
-        (1 - year, " BC")
-    };
-    format!("{year:04}-{month:02}-{day:02}{time}{era}")
-}
-
-pub(crate) fn format_date(date: i32) -> String {
-    match date {
-        i32::MIN => "-infinity".to_owned(),
-        i32::MAX => "infinity".to_owned(),
-        _ => format_day(date.into(), ""),
+    digits::write(
+        if year > 0 { year } else { 1 - year }.unsigned_abs(),
+        4,
+        out,
+    );
+    for part in [month, day] {
+        out.push(b'-');
+        digits::write(part.into(), 2, out);
+    }
+    write_time(out);
+    if year <= 0 {
+        out.extend_from_slice(b" BC");
     }
 }
 
-/// Formats a `timestamp`, or with a zone a `timestamptz`.
-pub(crate) fn format_timestamp(timestamp: i64, zone: Option<&TimeZone>) -> String {
+pub(crate) fn write_date(date: i32, out: &mut Vec<u8>) {
+    match date {
+        i32::MIN => out.extend_from_slice(b"-infinity"),
+        i32::MAX => out.extend_from_slice(b"infinity"),
+        _ => write_day(date.into(), &|_| (), out),
+    }
+}
+
+/// Appends a `timestamp`, or with a zone a `timestamptz`.
+pub(crate) fn write_timestamp(timestamp: i64, zone: Option<&TimeZone>, out: &mut Vec<u8>) {
     if calendar::is_infinite(timestamp) {
-        return format_date(calendar::timestamp_to_date(timestamp));
+        return write_date(calendar::timestamp_to_date(timestamp), out);
     }
     let offset = zone.map(|zone| zone.offset_at(timestamp));
     let local = timestamp.saturating_add(i64::from(offset.unwrap_or(0)) * SECOND_US);
-    let clock = calendar::format_clock(local.rem_euclid(DAY_US) as u64);
-    let offset = offset.map(zone::format_offset).unwrap_or_default();
-    format_day(local.div_euclid(DAY_US), &format!(" {clock}{offset}"))
+    let write_time = |out: &mut Vec<u8>| {
+        out.push(b' ');
+        calendar::write_clock(local.rem_euclid(DAY_US) as u64, out);
+        if let Some(offset) = offset {
+            zone::write_offset(offset, out);
+        }
+    };
+    write_day(local.div_euclid(DAY_US), &write_time, out);
 }

@@ -23,6 +23,7 @@ pub mod cast;
 pub mod code;
 mod context;
 mod datetime;
+mod digits;
 mod error;
 mod fit;
 mod float;

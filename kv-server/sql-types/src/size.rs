@@ -11,6 +11,7 @@ use crate::value::Value;
 const HEADER_BYTES: usize = 16;
 /// No value of a fixed size has a longer text.
 const SCALAR_TEXT_BYTES: usize = 80;
+const NUMBER_TEXT_BYTES: usize = 24;
 
 #[doc(hidden)]
 impl Value {
@@ -83,8 +84,13 @@ impl Value {
     }
 
     /// An upper estimate of the length of its text form and its binary form.
+    #[inline]
     pub fn text_size(&self) -> usize {
-        let (bytes, quotes) = self.text_parts();
+        let (bytes, quotes) = match self {
+            Self::Null | Self::Int(_) => (NUMBER_TEXT_BYTES, 0),
+            Self::Text(text) => (text.len(), 0),
+            _ => self.text_parts(),
+        };
         bytes.saturating_add(quotes)
     }
 
@@ -96,7 +102,9 @@ impl Value {
             Self::Jsonb(json) => return json.text_parts(),
             Self::Text(text) => return (text.len(), 0),
             Self::Bytes(_) | Self::Numeric(_) => return (32 + 2 * self.shallow_size(), 1),
-            Self::Null | Self::Bool(_) | Self::Int(_) | Self::Float(_) => return (24, 0),
+            Self::Null | Self::Bool(_) | Self::Int(_) | Self::Float(_) => {
+                return (NUMBER_TEXT_BYTES, 0);
+            }
             _ => return (SCALAR_TEXT_BYTES, 0),
         };
         parts.iter().fold((2, 0), |(bytes, quotes), part| {

@@ -13,7 +13,9 @@ use crate::reader::trim_space;
 use crate::timetz::TimeTz;
 use crate::types::{NO_MODIFIER, Type};
 use crate::value::Value;
-use crate::{array, bits, budget, calendar, code, datetime, fit, float, json, jsonpath, tid};
+use crate::{
+    array, bits, budget, calendar, code, datetime, digits, fit, float, json, jsonpath, tid,
+};
 
 /// The longest `name`.
 pub(crate) const NAME_BYTES_MAX: usize = 63;
@@ -108,11 +110,16 @@ pub fn write_text(ty: Type, value: &Value, cx: &Context, out: &mut Vec<u8>) {
         Value::Null => Ok(()),
         Value::Bool(value) => out.write_all(if *value { b"t" } else { b"f" }),
         Value::Int(value) if ty.is_named() => out.write_all(cx.name(ty, *value).as_bytes()),
-        Value::Int(value) => write!(out, "{value}"),
+        Value::Int(value) => return digits::write_scaled(*value, 0, out),
         Value::Float(value) => {
             out.write_all(float::format(ty, *value, cx.extra_float_digits).as_bytes())
         }
-        Value::Numeric(number) => write!(out, "{number}"),
+        Value::Numeric(number) => match number.as_small() {
+            Some((coefficient, scale @ ..20)) => {
+                return digits::write_scaled(coefficient, scale.into(), out);
+            }
+            _ => write!(out, "{number}"),
+        },
         Value::Text(text) => out.write_all(text.as_bytes()),
         Value::Bytes(key) if ty == Type::TID => out.write_all(tid::format(key).as_bytes()),
         Value::Bytes(bytes) if ty == Type::TIMETZ => write!(out, "{}", TimeTz::of(bytes)),
@@ -143,13 +150,11 @@ pub fn write_text(ty: Type, value: &Value, cx: &Context, out: &mut Vec<u8>) {
             }
             Ok(())
         }
-        Value::Date(date) => out.write_all(datetime::format_date(*date).as_bytes()),
-        Value::Time(micros) => {
-            out.write_all(calendar::format_clock(micros.unsigned_abs()).as_bytes())
-        }
+        Value::Date(date) => return datetime::write_date(*date, out),
+        Value::Time(micros) => return calendar::write_clock(micros.unsigned_abs(), out),
         Value::Timestamp(micros) => {
             let zone = (ty == Type::TIMESTAMPTZ).then_some(&cx.time_zone);
-            out.write_all(datetime::format_timestamp(*micros, zone).as_bytes())
+            return datetime::write_timestamp(*micros, zone, out);
         }
         Value::Interval(interval) if cx.has_iso_intervals => {
             out.write_all(interval.iso_8601().as_bytes())

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use crate::calendar::{self, CYCLE_DAYS, DAY_US, SECOND_US, UNIX_EPOCH_US};
 use crate::code;
+use crate::digits;
 use crate::error::{Error, Result};
 use crate::interval::Interval;
 use crate::types::NO_MODIFIER;
@@ -293,7 +294,13 @@ fn posix_offset(text: &str) -> Option<i32> {
 
 /// Formats as `+HH`, with minutes and seconds only where needed.
 pub(crate) fn format_offset(seconds_east: i32) -> String {
-    let sign = if seconds_east < 0 { '-' } else { '+' };
-    let clock = calendar::format_clock(u64::from(seconds_east.unsigned_abs()) * 1_000_000);
-    format!("{sign}{}", clock.trim_end_matches(":00"))
+    digits::collect(&|out| write_offset(seconds_east, out))
+}
+
+pub(crate) fn write_offset(seconds_east: i32, out: &mut Vec<u8>) {
+    out.push(if seconds_east < 0 { b'-' } else { b'+' });
+    calendar::write_clock(u64::from(seconds_east.unsigned_abs()) * 1_000_000, out);
+    while out.ends_with(b":00") {
+        out.truncate(out.len() - 3);
+    }
 }

@@ -89,12 +89,12 @@ pub fn read_int(bytes: &[u8]) -> Option<i64> {
     })
 }
 
-/// Reads the coefficient and the scale of a stored number, if it has the short form.
+/// The bytes of the coefficient and the scale of a stored number, if it has the short form.
 #[doc(hidden)]
 #[inline]
-pub fn read_small_numeric(bytes: &[u8]) -> Option<(i64, u16)> {
+pub fn split_small_numeric(bytes: &[u8]) -> Option<(&[u8], u16)> {
     match bytes {
-        [SMALL_NUMERIC, scale, rest @ ..] => Some((read_int(rest)?, (*scale).into())),
+        [SMALL_NUMERIC, scale, rest @ ..] => Some((rest, (*scale).into())),
         _ => None,
     }
 }
@@ -168,12 +168,12 @@ pub struct Row<'a> {
 
 impl<'a> Row<'a> {
     /// Checks the header. Damaged bytes and unknown versions are the error XX001.
-    #[inline]
+    #[inline(always)]
     pub fn new(bytes: &'a [u8]) -> Result<Self> {
         Self::parse(bytes).ok_or_else(|| Error::corrupt("a stored row has an invalid header"))
     }
 
-    #[inline]
+    #[inline(always)]
     fn parse(bytes: &'a [u8]) -> Option<Self> {
         let (first, rest) = bytes.split_first()?;
         let (VERSION, width @ 1..=8) = (first >> 4, usize::from(first & 15)) else {

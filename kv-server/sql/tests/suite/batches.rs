@@ -35,7 +35,7 @@ fn whole_columns_give_the_values_and_errors_of_single_rows() {
     let exprs = [
         "i + k", "i * i", "k / i", "b % nullif(i, 0)", "b - 1", "b * 1000", "i::int2", "b::float8", "e + 1", "n + m", "n * (1 - m)", "n * n * n",
         "n - 0.001", "n > m", "n = i", "n / 3", "f * f", "f * 1e-320 * 1e-9", "1 / f", "f - i", "f >= 0", "d + i", "d - date '2000-01-01'",
-        "d < timestamp '2000-01-01 12:00'", "s < 'ab'", "'ab' <> s", "c = 'a'", "c::text = s", "length(c)", "length(s)", "upper(s)",
+        "d < timestamp '2000-01-01 12:00'", "(date '1999-12-31' + i * interval '13 hours')::date", "s < 'ab'", "'ab' <> s", "c = 'a'", "c::text = s", "length(c)", "length(s)", "upper(s)",
         "substr(s, 2, 2)", "substr(s, 0, 2)", "s like 'ab%ab'", "s not like '%b%a%'", "s like 'b\\%%'", "s like 'a_'", "s ilike '%Bc'",
         "s ilike 'é%'", "c like 'a'", "s like 'a\\'", "o and i > 0", "not (o or i > 0)", "i = 0 or 1 / i = 1", "i in (1, 2)",
         "i not in (1, null)", "s like any (array['a%', '%a'])", "i > all ('{}')", "case when i <> 0 then k / i when o then null else 0 end",
@@ -163,6 +163,32 @@ fn joins_and_indexes_give_the_rows_of_plain_loops() {
             .map(|it| member.query(&mut session, &digest(&form.replace('@', it))));
         assert!(plain.contains(" | "), "{form} with {condition}: {plain}");
         assert_eq!(fast, plain, "{form} with {condition}");
+    }
+}
+
+#[test]
+fn offsets_skip_the_rows_of_an_index_in_its_order() {
+    let member = Member::new();
+    let mut session = member.connect();
+    member.run(
+        &mut session,
+        "create table t (k int primary key, v int, s text); create index on t (v);
+         insert into t select g, g % 40, g from generate_series(1, 1200) g",
+    );
+    member.run(
+        &mut session,
+        "begin; set enable_seqscan = off; delete from t where k % 50 = 0",
+    );
+    for (test, offset) in [
+        ("true", 1100),
+        ("true", 1200),
+        ("v in (3, 10, 11)", 35),
+        ("k in (1, 50, 3, 4)", 2),
+    ] {
+        let [indexed, sorted] = ["v", "v + 0"].map(|key| {
+            member.query(&mut session, &format!("select s from t where {test} order by {key} desc, k desc limit 3 offset {offset}"))
+        });
+        assert_eq!(indexed, sorted, "{test} after {offset}");
     }
 }
 

@@ -6,9 +6,15 @@ use flotilla_sql_types::Result;
 use super::columns::{
     BATCH_ROWS, Batch, KEY_SLOT, KeyColumn, Keys, Slots, Sorter, TEMPORARY_SLOTS,
 };
-use super::{actual, aggregate, hash_join, lock, loops, reads, rows, scan, sets, sources, window};
+use super::{
+    actual, aggregate, hash_join, is_measured, lock, loops, reads, rows, scan, sets, sources,
+    window,
+};
 use crate::query::plan::{Key, Node, Step};
 use crate::txn::{Charge, Context};
+
+/// This many rows of a scan cost about as much as one more call to the store.
+const CHEAP_ROWS: usize = 24;
 
 pub(super) type Next<'a> = Pending<'a, Result<Option<Batch>>>;
 
@@ -18,6 +24,9 @@ pub(super) trait Operator: Send + Sync {
 
     /// Promises, before the first call of `next`, that no more than this many rows will be read.
     fn limit(&mut self, _rows: usize) {}
+
+    /// Promises likewise that this many first rows will only be counted, so they need no columns.
+    fn offset(&mut self, _rows: usize) {}
 }
 
 impl Operator for Sorter {
@@ -56,8 +65,9 @@ impl Setup {
         }
     }
 
-    fn start(self, step: &Step) -> Box<dyn Operator> {
-        match step {
+    #[inline(never)]
+    fn start(self) -> Box<dyn Operator> {
+        match &self.node.step.clone() {
             Step::Project(plan) => rows::Compute::start(
                 &plan.input,
                 Self {
@@ -108,12 +118,16 @@ pub(super) fn key_columns(keys: &[Key], first: usize, batch: &Batch) -> Vec<KeyC
 /// A running operator. This cuts its batches to size, counts their memory, and lets other sessions run.
 #[derive(Default)]
 pub(super) struct Input {
+    /// The operator starts at its first use, so that starting a tall plan does not recurse.
+    setup: Option<Box<Setup>>,
     /// `None` after the end, which frees its memory.
     operator: Option<Box<dyn Operator>>,
     batch: Batch,
     /// The number of rows of `batch` that have been read.
     done: usize,
     last_want: usize,
+    /// Whether it is a scan without a filter, whose further rows cost less than further requests.
+    is_cheap: bool,
     /// Counts the small values of the batch, which may wait here for as long as a cursor is open.
     memory: Option<Charge>,
     /// The id of the node, if `EXPLAIN ANALYZE` may ask about it, and whether it has run.
@@ -123,15 +137,15 @@ pub(super) struct Input {
 
 impl Input {
     pub(super) fn new(node: &Node, seed: Batch, needed: Slots) -> Self {
-        let operator = Setup {
-            node: node.clone(),
-            seed,
-            needed,
-        }
-        .start(&node.step);
         Self {
             node: Some(node.id()),
-            ..Self::of(operator)
+            is_cheap: matches!(&node.step, Step::Scan(scan) if scan.filter.is_none()),
+            setup: Some(Box::new(Setup {
+                node: node.clone(),
+                seed,
+                needed,
+            })),
+            ..Self::default()
         }
     }
 
@@ -147,33 +161,61 @@ impl Input {
         }
     }
 
+    fn operator(&mut self) -> Option<&mut Box<dyn Operator>> {
+        if let Some(setup) = self.setup.take() {
+            self.operator = Some(setup.start());
+        }
+        self.operator.as_mut()
+    }
+
     pub(super) fn limit(&mut self, rows: usize) {
-        if let Some(operator) = &mut self.operator {
+        if let Some(operator) = self.operator() {
             operator.limit(rows);
+        }
+    }
+
+    pub(super) fn offset(&mut self, rows: usize) {
+        if let Some(operator) = self.operator() {
+            operator.offset(rows);
         }
     }
 
     /// From 1 to `want` rows, or `None` at the end and ever after.
     pub(super) async fn next(&mut self, cx: &mut Context, want: usize) -> Result<Option<Batch>> {
         let want = want.clamp(1, BATCH_ROWS);
-        let start_us = self
-            .node
-            .and_then(|id| actual(cx, id))
-            .is_some()
-            .then(|| cx.shared.store.clock_us());
-        while self.done == self.batch.len
-            && let Some(operator) = &mut self.operator
-        {
-            (self.batch, self.done, self.memory) = (Batch::default(), 0, None);
-            let Some(batch) = operator.next(cx, want).await? else {
-                self.operator = None;
-                break;
-            };
-            cx.checkpoint().await?;
-            batch.count(cx)?;
-            self.memory = cx.hold(batch.size().min(cx.batch_bytes()))?;
-            self.batch = batch;
+        let start_us = is_measured(cx).then(|| cx.shared.store.clock_us());
+        // This frame is on the stack once for each level of the plan, so the work is in other functions.
+        while let Some(operator) = self.ready_operator() {
+            let result = operator.next(cx, want).await;
+            if self.receive(result, cx)? {
+                cx.checkpoint().await?;
+            }
         }
+        Ok(self.take(want, start_us, cx))
+    }
+
+    /// Frees the batch and returns the operator, unless rows are left or the operator has ended.
+    fn ready_operator(&mut self) -> Option<&mut Box<dyn Operator>> {
+        if self.done < self.batch.len {
+            return None;
+        }
+        (self.batch, self.done, self.memory) = (Batch::default(), 0, None);
+        self.operator()
+    }
+
+    /// Returns whether the operator continues.
+    fn receive(&mut self, result: Result<Option<Batch>>, cx: &mut Context) -> Result<bool> {
+        let Some(batch) = result? else {
+            self.operator = None;
+            return Ok(false);
+        };
+        batch.count(cx)?;
+        self.memory = cx.hold(batch.size().min(cx.batch_bytes()))?;
+        self.batch = batch;
+        Ok(true)
+    }
+
+    fn take(&mut self, want: usize, start_us: Option<i64>, cx: &mut Context) -> Option<Batch> {
         let rows = self.batch.fitting(
             self.done..self.batch.len.min(self.done + want),
             2 * cx.batch_bytes(),
@@ -189,12 +231,17 @@ impl Input {
             actual.rows += rows.len() as u64;
             actual.total_us += spent_us;
         }
-        Ok((!rows.is_empty()).then(|| self.batch.slice(rows)))
+        (!rows.is_empty()).then(|| self.batch.slice(rows))
     }
 
-    /// The number of rows to ask for, if the caller may reject most of them: it doubles with each call.
+    /// The number of rows to ask for, if the caller may reject most of them: it grows with each call.
     pub(super) fn ahead(&mut self, want: usize) -> usize {
-        self.last_want = want.max(self.last_want * 2).min(BATCH_ROWS);
+        let least = if self.is_cheap && self.last_want > 0 {
+            CHEAP_ROWS
+        } else {
+            0
+        };
+        self.last_want = want.max(least).max(self.last_want * 2).min(BATCH_ROWS);
         self.last_want
     }
 

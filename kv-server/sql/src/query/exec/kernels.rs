@@ -7,7 +7,7 @@ use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::sync::Arc;
 
-use flotilla_sql_types::calendar::DAY_US;
+use flotilla_sql_types::calendar::{DAY_US, timestamp_to_date};
 use flotilla_sql_types::cast::Cast;
 use flotilla_sql_types::functions::Function;
 use flotilla_sql_types::{Type, Value, budget};
@@ -224,6 +224,14 @@ fn convert(Cast { from, to }: Cast, column: &Column) -> Option<Column> {
         (Data::Ints(Unit::Date, days), Type::TIMESTAMP) if fits(from, days) => Column::of_ints(
             Unit::Timestamp,
             days.iter().map(|days| days * DAY_US).collect(),
+            nulls,
+        ),
+        (Data::Ints(_, micros), Type::DATE) if from == Type::TIMESTAMP => Column::of_ints(
+            Unit::Date,
+            micros
+                .iter()
+                .map(|it| timestamp_to_date(*it).into())
+                .collect(),
             nulls,
         ),
         _ if !from.is_integer() => return None,

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use flotilla_sql_types::Result;
 
-use super::actual;
 use super::columns::{Batch, NO_ROW, all_rows};
 use super::hash_join::HashJoin;
 use super::input::{Input, Next, Operator, Setup};
 use super::scan::{self, Scan};
+use super::{actual, is_measured};
 use crate::query::plan::{self, JoinKind, Step};
 use crate::txn::Context;
 
@@ -169,9 +169,7 @@ impl NestedLoop {
             (self.work, self.batch, self.position) = (self.work + batch.len, batch, 0);
         }
         let (found, owners) = if let Some(lookup) = &mut self.lookup {
-            let start_us = actual(cx, self.plan.inner.id())
-                .is_some()
-                .then(|| cx.shared.store.clock_us());
+            let start_us = is_measured(cx).then(|| cx.shared.store.clock_us());
             let found = Box::pin(lookup.matches(want, cx)).await?;
             if let Some(last) = found.1.last().filter(|_| needs_one_match(kind)) {
                 lookup.skip_through(*last);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use flotilla_sql_types::{Error, Result, code};
 
-use super::columns::{BATCH_ROWS, FirstRows, KEY_SLOT, Keys, Sorter, TEMPORARY_SLOTS};
+use super::columns::{BATCH_ROWS, Batch, FirstRows, KEY_SLOT, Keys, Sorter, TEMPORARY_SLOTS};
 use super::input::{Adjacent, Input, Next, Operator, Setup, key_columns};
 use super::project::{conjuncts, filter, project, scalar};
 use super::{count_removed, reads};
@@ -30,6 +30,30 @@ impl Compute {
         }
     }
 
+    async fn compute(&mut self, batch: Batch, cx: &mut Context) -> Result<Option<Batch>> {
+        let Setup { node, seed, needed } = &self.setup;
+        let mut results = project(
+            &reads::computed(&node.step, self.is_inner),
+            &batch,
+            seed,
+            cx,
+        )
+        .await?;
+        self.input.unread(batch.len - results.len, cx);
+        self.rows_max = cx.batch_bytes() * results.len / results.size().max(1);
+        for (slot, _) in &mut results.columns {
+            *slot = match &node.step {
+                Step::Project(_) => break,
+                Step::Compute(plan) => plan.1[*slot].0,
+                _ => TEMPORARY_SLOTS + *slot,
+            };
+        }
+        Ok(Some(match node.step {
+            Step::Project(_) => results,
+            _ => batch.only(needed).slice(0..results.len).beside(results),
+        }))
+    }
+
     pub(super) fn start(input: &Node, setup: Setup) -> Box<Self> {
         let input = setup.input(input);
         Box::new(Self::new(setup, input, false))
@@ -42,27 +66,7 @@ impl Operator for Compute {
             let Some(batch) = self.input.next(cx, want.min(self.rows_max)).await? else {
                 return Ok(None);
             };
-            let Setup { node, seed, needed } = &self.setup;
-            let mut results = project(
-                &reads::computed(&node.step, self.is_inner),
-                &batch,
-                seed,
-                cx,
-            )
-            .await?;
-            self.input.unread(batch.len - results.len, cx);
-            self.rows_max = cx.batch_bytes() * results.len / results.size().max(1);
-            for (slot, _) in &mut results.columns {
-                *slot = match &node.step {
-                    Step::Project(_) => break,
-                    Step::Compute(plan) => plan.1[*slot].0,
-                    _ => TEMPORARY_SLOTS + *slot,
-                };
-            }
-            Ok(Some(match node.step {
-                Step::Project(_) => results,
-                _ => batch.only(needed).slice(0..results.len).beside(results),
-            }))
+            self.compute(batch, cx).await
         })
     }
 
@@ -274,6 +278,7 @@ impl Limit {
         if self.plan.ties.is_empty() {
             self.input.limit(count.saturating_add(offset));
         }
+        self.input.offset(offset);
         while offset > 0
             && count > 0
             && let Some(batch) = self.input.next(cx, offset).await?

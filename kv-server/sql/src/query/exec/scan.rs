@@ -16,7 +16,7 @@ use crate::txn::Context;
 const PAGE_KEYS_MAX: usize = 8192;
 /// A smaller page is not worth a filter at the leader.
 const PUSHDOWN_KEYS_MIN: usize = 64;
-/// The first page of a scan that filters its rows has at least this many keys.
+/// The first page of a scan that filters its rows has at least this many keys more than are wanted.
 const FILTERED_PAGE_KEYS_MIN: usize = 8;
 
 /// Whether one [`Scan`] can serve many outer rows.
@@ -40,6 +40,8 @@ pub(super) struct Scan {
     awaited: usize,
     page: Page,
     page_keys: usize,
+    /// The number of next rows that need not be fetched or decoded.
+    counted: usize,
     pub(super) rows_read: usize,
 }
 
@@ -63,6 +65,7 @@ impl Scan {
             awaited: 0,
             page: Page::default(),
             page_keys: 0,
+            counted: 0,
             rows_read: 0,
         })
     }
@@ -190,7 +193,12 @@ impl Scan {
             !plan.union.is_empty() || (plan.access.index.is_some() && !plan.is_index_only);
         let least = match self.reader.needs_few {
             true => FILTERED_PAGE_KEYS_MIN,
-            false => want.max(plan.filter.as_ref().map_or(1, |_| FILTERED_PAGE_KEYS_MIN)),
+            false => {
+                want + plan
+                    .filter
+                    .as_ref()
+                    .map_or(0, |_| FILTERED_PAGE_KEYS_MIN.max(want / 2))
+            }
         };
         self.page_keys =
             least
@@ -316,6 +324,12 @@ impl Scan {
 }
 
 impl Operator for Scan {
+    fn offset(&mut self, rows: usize) {
+        if can_look_up(&self.plan) && self.plan.filter.is_none() && !self.plan.table.is_system() {
+            self.counted = rows;
+        }
+    }
+
     fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Next<'a> {
         Box::pin(async move {
             match self.outer.len {
@@ -326,6 +340,16 @@ impl Operator for Scan {
                 _ => {}
             }
             match self.position() {
+                0 if self.counted > 0 => {
+                    Box::pin(
+                        self.reader
+                            .read(self.counted.min(PAGE_KEYS_MAX), &mut self.page, cx),
+                    )
+                    .await?;
+                    self.page.done = self.page.pairs.len();
+                    self.counted -= self.page.done;
+                    Ok(Some(Batch::new(self.page.done)))
+                }
                 0 => Ok(Some(self.matches(want, cx).await?.0)),
                 _ => Ok(None),
             }

@@ -268,6 +268,7 @@ impl Column {
         nulls
     }
 
+    #[inline]
     pub(crate) fn value(&self, row: usize) -> Value {
         match &self.data {
             _ if self.is_null(row) => Value::Null,
@@ -280,7 +281,7 @@ impl Column {
     }
 
     /// The bytes of a string, in any layout.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn bytes(&self, row: usize) -> &[u8] {
         let value = match &self.data {
             Data::Strings(_, strings) => return strings.get(row),

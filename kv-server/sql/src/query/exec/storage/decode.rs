@@ -126,12 +126,31 @@ impl<'a> Stored<'a> {
         Some(nulls)
     }
 
+    /// The bytes of the page from the start of a field on. Reading a fixed number of them avoids a branch on the field's length.
+    #[inline(always)]
+    fn padded(&self, field: &[u8]) -> Option<&'a [u8; 16]> {
+        let bytes = self.page.rows.bytes();
+        bytes
+            .get(field.as_ptr().addr().wrapping_sub(bytes.as_ptr().addr())..)?
+            .first_chunk()
+    }
+
+    #[inline(always)]
+    fn int(&self, field: &[u8]) -> Option<i64> {
+        match (self.padded(field), field.len()) {
+            (Some(bytes), length @ 1..=8) => {
+                Some(i64::from_be_bytes(*bytes.first_chunk()?) >> (64 - 8 * length))
+            }
+            _ => row::read_int(field),
+        }
+    }
+
     fn ints(&self, position: usize, rows: &[u32], unit: Unit, most: i64) -> Option<Column> {
         let mut numbers = Vec::with_capacity(rows.len());
         let nulls = self.fields(position, rows, |field| {
             numbers.push(
                 field
-                    .map_or(Some(0), row::read_int)
+                    .map_or(Some(0), |field| self.int(field))
                     .filter(|number| is_ordinary(*number, most))?,
             );
             Some(())
@@ -145,7 +164,19 @@ impl<'a> Stored<'a> {
             .map_or(0, <[u8]>::len);
         let mut strings = Strings::with_capacity(rows.len(), rows.len() * (length.min(200) + 8));
         let nulls = self.fields(position, rows, |field| {
-            strings.push(field.unwrap_or_default());
+            let bytes = field.unwrap_or_default();
+            match self
+                .padded(bytes)
+                .filter(|padded| bytes.len() <= padded.len())
+            {
+                Some(padded) => {
+                    let end = strings.buffer.len() + bytes.len();
+                    strings.buffer.extend_from_slice(padded);
+                    strings.buffer.truncate(end);
+                    strings.finish();
+                }
+                None => strings.push(bytes),
+            }
             (kind != Kind::Uuid || field.is_none_or(|bytes| bytes.len() == 16)).then_some(())
         })?;
         (kind != Kind::Text || strings.is_text()).then(|| Column::of_strings(kind, strings, nulls))
@@ -170,11 +201,11 @@ impl<'a> Stored<'a> {
                 let (mut numbers, mut common) = (Vec::with_capacity(rows.len()), None);
                 let nulls = self.fields(position, rows, |field| {
                     numbers.push(match field {
-                        Some(bytes) => {
-                            row::read_small_numeric(bytes)
+                        Some(bytes) => self.int(
+                            row::split_small_numeric(bytes)
                                 .filter(|it| *common.get_or_insert(it.1) == it.1)?
-                                .0
-                        }
+                                .0,
+                        )?,
                         None => 0,
                     });
                     Some(())

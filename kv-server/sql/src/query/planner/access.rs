@@ -5,7 +5,7 @@ use std::sync::Arc;
 use flotilla_sql_store::Direction;
 
 use super::group::{Candidate, Goal, conjunction};
-use super::index::{Intervals, has_fixed_size};
+use super::index::{Intervals, width};
 use super::{ALL, append, cost};
 use crate::query::estimate::{Estimator, Restriction, restrictions, statistics, table_rows};
 use crate::query::logical::TableItem;
@@ -288,16 +288,10 @@ impl<'r> Reader<'r> {
             };
             total += rows * cost::evaluation(condition);
         }
-        let width = |at: &usize| {
-            if has_fixed_size(self.item.table.columns[*at].ty) {
-                8.0
-            } else {
-                32.0
-            }
-        };
+
         let estimate = Estimate {
             rows: self.rows,
-            width: columns.iter().map(width).fold(0.0, |a, b| a + b),
+            width: width(&self.item.table, columns),
             startup: cost::SEEK,
             total,
         };

@@ -8,7 +8,7 @@ use flotilla_sql_types::{Type, Value, compare};
 use crate::query::estimate::{Facts, Restriction, Test};
 use crate::query::logical::TableItem;
 use crate::query::plan::{Access, Comparison, Expr, Key, Op, Probe, key_family};
-use crate::schema::{Index, Part};
+use crate::schema::{Index, Part, Table};
 
 /// The most spans that several lists may give together.
 const COMBINATIONS_MAX: usize = 1024;
@@ -45,7 +45,19 @@ fn length_max(test: &Test) -> Option<usize> {
     }
 }
 
-pub(super) fn has_fixed_size(ty: Type) -> bool {
+/// The assumed bytes of some columns.
+pub(super) fn width(table: &Table, columns: &[usize]) -> f64 {
+    let bytes = |at: &usize| {
+        if has_fixed_size(table.columns[*at].ty) {
+            8
+        } else {
+            32
+        }
+    };
+    columns.iter().map(bytes).sum::<u32>().into()
+}
+
+fn has_fixed_size(ty: Type) -> bool {
     matches!(
         key_family(ty),
         Type::INT8

@@ -10,6 +10,7 @@ mod graph;
 mod group;
 mod index;
 mod joins;
+mod point;
 mod prefilter;
 mod select;
 

@@ -7,7 +7,7 @@ use flotilla_sql_types::key::Order;
 use flotilla_sql_types::{Result, Value};
 
 use super::group::{Block, Goal};
-use super::{ALL, Planned, Planner, UNKNOWN_ROWS, append, cost, graph};
+use super::{ALL, Planned, Planner, UNKNOWN_ROWS, append, cost, graph, point};
 use crate::query::estimate::Estimator;
 use crate::query::logical::{Computed, Group, Item, Select};
 use crate::query::plan::{
@@ -40,6 +40,14 @@ impl Planner<'_> {
         wanted: f64,
         is_in_from: bool,
     ) -> Result<Planned> {
+        if self.statement.subqueries.is_empty()
+            && let Some(node) = point::plan(&mut select)
+        {
+            return Ok(Planned {
+                node,
+                distinct: Vec::new(),
+            });
+        }
         rewrite(&mut select, self.statement, self.facts)?;
         let (tallest, mut height) = (take(&mut self.memo.height), 2 * select.windows.len());
         select
@@ -114,16 +122,7 @@ impl Block<'_, '_> {
             }
         };
         let mut node = self.arrange(select, stream, wanted);
-        if !select.locks.is_empty() {
-            let estimate = node.estimate.streamed(cost::SEEK, node.estimate.rows);
-            let lock = Lock {
-                input: node,
-                targets: take(&mut select.locks),
-                recheck: select.recheck.take(),
-                is_distinct: select.locks_once,
-            };
-            node = Step::Lock(Arc::new(lock)).costing(estimate);
-        }
+        node = lock(node, select);
         if select.is_limited() {
             let ties = if select.has_ties {
                 take(&mut select.order)
@@ -341,6 +340,20 @@ impl Block<'_, '_> {
         }
         Ok(Some(append(parts)))
     }
+}
+
+pub(super) fn lock(input: Node, select: &mut Select) -> Node {
+    if select.locks.is_empty() {
+        return input;
+    }
+    let estimate = input.estimate.streamed(cost::SEEK, input.estimate.rows);
+    let lock = Lock {
+        input,
+        targets: take(&mut select.locks),
+        recheck: select.recheck.take(),
+        is_distinct: select.locks_once,
+    };
+    Step::Lock(Arc::new(lock)).costing(estimate)
 }
 
 fn limit(limit: Limit, offset: f64, count: f64) -> Node {

@@ -59,7 +59,9 @@ pub fn from_binary(ty: Type, bytes: &[u8]) -> Result<Value> {
             json::validate(text).map(|()| Value::text(text))?
         }
         Type::JSONB | Type::JSONPATH => match reader.byte()? {
-            JSONB_VERSION if ty == Type::JSONPATH => jsonpath::normalized(utf8(reader.rest())?)?,
+            JSONB_VERSION if ty == Type::JSONPATH => {
+                Value::Text(jsonpath::normalized(utf8(reader.rest())?)?)
+            }
             JSONB_VERSION => Value::Jsonb(Jsonb::parse(utf8(reader.rest())?)?),
             other => {
                 return Err(Error::internal(format!(

@@ -89,7 +89,7 @@ pub fn from_text(ty: Type, text: &str, cx: &Context) -> Result<Value> {
         Type::TID => tid::parse(text)?,
         Type::VOID => Value::void(),
         Type::BIT | Type::VARBIT => bits::parse(text)?,
-        Type::JSONPATH => jsonpath::normalized(text)?,
+        Type::JSONPATH => Value::Text(jsonpath::normalized(text)?),
         Type::INET | Type::CIDR => network::parse(ty, text)?,
         Type::RECORD | Type::NODE_TREE | Type::ACLITEM => {
             return Err(Error::unsupported(format_args!("input of type {ty}")));

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 pub(crate) use parser::parse;
 
-use crate::{Jsonb, Result, Value, budget};
+use crate::{Jsonb, Result, budget};
 
 /// The level `last` in `.**{…}`.
 pub(crate) const LAST_LEVEL: u32 = u32::MAX;
@@ -58,9 +58,9 @@ const OPERATORS: [&[&str]; 5] = [
 ];
 const COMPARISON: usize = 2;
 
-pub(crate) fn normalized(text: &str) -> Result<Value> {
+pub(crate) fn normalized(text: &str) -> Result<Arc<str>> {
     let _frame = budget::frame();
-    Ok(Value::text(&parse(text)?.to_string()))
+    Ok(parse(text)?.to_string().into())
 }
 
 /// Translates XQuery's flags to those of PostgreSQL's regular expressions.

@@ -299,21 +299,18 @@ fn flags_open_a_port_bound_sessions_and_turn_sql_off() {
 }
 
 #[test]
-fn reading_sessions_leave_the_directory_format_and_the_first_write_raises_it() {
+fn reading_sessions_leave_the_protocol_version_and_the_first_write_raises_it() {
     let running = alone(&[]);
-    let format = || {
-        let identity = fs::read_to_string(running.setup.data_dir.join("IDENTITY")).unwrap();
-        identity.lines().next().unwrap().to_owned()
-    };
-    let before = format();
+    let level = || crate::consul::level_of(&running.setup.data_dir);
+    let before = level();
     let mut client = Client::connect(running.setup.port);
     client.run("BEGIN; SELECT 1; SET lock_timeout = 1000; COMMIT; DISCARD TEMP; UNLISTEN *");
     client.run("SELECT pg_advisory_unlock_all()");
     assert_eq!(client.ask(&query("SELECT * FROM t")).code(), Some("42P01"));
     Client::open(running.setup.port).ask(b"\0\0\0\x10\x04\xd2\x16\x2eno such.");
-    assert_eq!(format(), before);
+    assert_eq!(level(), before);
     client.run("CREATE TABLE t (id int)");
-    assert_ne!(format(), before);
+    assert_ne!(level(), before);
 }
 
 #[test]

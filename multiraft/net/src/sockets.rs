@@ -253,7 +253,9 @@ fn is_below(stream: &StdStream, files_max: u64) -> bool {
 
 /// The descriptor number below which a connection is served, out of a limit of `files`.
 fn bound(files: u64, callers: Callers) -> u64 {
-    let reserve = (files / 4).clamp(RESERVE.0, RESERVE.1);
+    // A server at rest holds about 40 files. Below `FILES_MIN` the whole reserve would leave none to clients.
+    let least = RESERVE.0 - FILES_MIN.saturating_sub(files) / 4;
+    let reserve = (files / 4).clamp(least, RESERVE.1);
     files.saturating_sub(match callers {
         Callers::Clients => reserve,
         Callers::Members => reserve / 2,
@@ -276,7 +278,8 @@ mod tests {
             (FILES_MIN, 80, 104),
             (1_024, 768, 896),
             (1 << 20, (1 << 20) - 1_024, (1 << 20) - 512),
-            (10, 0, 0),
+            (88, 50, 69),
+            (8, 0, 0),
         ] {
             assert_eq!(bound(files, Callers::Clients), clients);
             assert_eq!(bound(files, Callers::Members), members);

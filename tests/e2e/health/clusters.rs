@@ -296,6 +296,8 @@ fn member_that_cannot_catch_up_is_told_of_until_it_does() {
         (member.behind.unwrap_or(0), member.snapshots_failed)
     };
     (0..6).for_each(|_| fill(100, 100_000));
+    // Most of the writes come before the wait, whose deadline they would use up on a busy machine.
+    (0..5).for_each(|_| fill(1_000, 10));
     let mut fills = 0;
     watched.begins("member-behind", |watched| {
         watched.when("member that is behind", |sample| {

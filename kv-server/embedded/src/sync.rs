@@ -25,29 +25,30 @@ impl Db {
 
 /// Holds back what a watch has read until it is synced. Its consumer may record a revision, which a power loss must not reuse.
 pub(crate) struct SyncBarrier {
-    log: Log,
+    /// None without deferred syncs. A watch may outlive its database, and would keep the log's files open.
+    log: Option<Log>,
     ticket: Option<Ticket>,
 }
 
 impl SyncBarrier {
     pub(crate) fn new(log: &Log) -> Self {
         Self {
-            log: log.clone(),
+            log: log.may_defer().then(|| log.clone()),
             ticket: None,
         }
     }
 
     /// Covers all writes that are visible now.
     pub(crate) fn raise(&mut self) {
-        self.ticket = self.log.deferred();
+        self.ticket = self.log.as_ref().and_then(Log::deferred);
     }
 
     /// Can be dropped, and called again.
     pub(crate) async fn pass(&mut self) -> Result<()> {
-        let Some(ticket) = self.ticket else {
+        let (Some(log), Some(ticket)) = (&self.log, self.ticket) else {
             return Ok(());
         };
-        let synced = poll_fn(|context| self.log.poll_sync(ticket, context.waker())).await;
+        let synced = poll_fn(|context| log.poll_sync(ticket, context.waker())).await;
         self.ticket = None;
         Ok(synced.map_err(NodeError::Log)?)
     }

@@ -216,7 +216,7 @@ impl<S: StateMachine> Slots<S> {
             let rests = slot.is_collected
                 && !slot.group.can_apply()
                 // The end of its work wakes only the host.
- && slot.group.pause() != Some(Pause::Working)
+                && slot.group.pause() != Some(Pause::Working)
                 && !slot.group.is_restoring()
                 && !slot.group.waits_for_clock()
                 && !matches!(slot.guard, Guard::Ending(_))

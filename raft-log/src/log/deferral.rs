@@ -129,6 +129,13 @@ impl Log {
         self.0.synced.check()
     }
 
+    /// Whether [`Log::defer_syncs`] was called.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn may_defer(&self) -> bool {
+        self.0.core().deferral.exempt.is_some()
+    }
+
     /// The newest completed ticket, if it lacks its sync.
     #[doc(hidden)]
     #[must_use]

@@ -135,6 +135,7 @@ member.run(session, &format!("create table t (id int, k int, s text, primary key
     insert into t values (9, 0, 'x') on conflict (id) do update set k = 77; alter table t split at values (100)"));
 let ordered = ["select id from t order by id", "select id from t where id > 2900 and k < 5 order by id desc limit 9",
 "select id from t where id in (5, 3, 7, 900) order by id", "select max(id), min(id) from t", "select s from t where k >= 39 order by k desc, s",
+"select id from t where id in (1, 2, 3, 4, 5, 6, 8, 9) order by id offset 2",
 "select s from t where k is null order by s limit 3"];
 for query in ordered { let plan = member.query(session, &format!("explain {query}")); assert!(!plan.contains("Sort"), "{query}: {plan}"); }
 let others = ["select * from t where id = 9", "select * from t where id = 7", "select id from t where s = 's77'", "select count(*) from t where id < null",

@@ -325,7 +325,11 @@ impl Scan {
 
 impl Operator for Scan {
     fn offset(&mut self, rows: usize) {
-        if can_look_up(&self.plan) && self.plan.filter.is_none() && !self.plan.table.is_system() {
+        let plan = &*self.plan;
+        // The intervals of a list are out of order among buckets, so their pages can be longer than asked for.
+        let has_buckets = plan.index().is_some_and(|index| index.buckets().is_some());
+        if plan.union.is_empty() && !has_buckets && plan.filter.is_none() && !plan.table.is_system()
+        {
             self.counted = rows;
         }
     }

@@ -18,6 +18,17 @@ fn digest(query: &str) -> String {
 }
 
 #[test]
+fn copies_of_a_condition_search_their_own_lists() {
+    let member = Member::new();
+    let text = "select count(*), max(g) from (
+        select g, array[1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16] a from generate_series(1, 20) g
+        union all select g, array[20] from generate_series(1, 20) g) s where g = any (a)";
+    let mut session = member.connect();
+    let wanted = member.query(&mut session, "select 17, 20");
+    assert_eq!(member.query(&mut session, text), wanted);
+}
+
+#[test]
 fn whole_columns_give_the_values_and_errors_of_single_rows() {
     let member = Member::new();
     let mut session = member.connect();

@@ -98,7 +98,9 @@ async fn wait_for(expr: &Expr, values: Vec<Value>, cx: &mut Context) -> Result<V
                 .cancel
                 .compute(|| List::new(test, *is_all, &operands[1], elements, cx))
                 .await?;
-            scratch_mut(cx).lists.insert(lists::id(test), list);
+            scratch_mut(cx)
+                .lists
+                .insert(lists::id(test, &operands[1]), list);
             Ok(Value::Null)
         }
         Expr::Apply(Op::Session(function, _), _) => {
@@ -354,7 +356,7 @@ impl<'a> Evaluator<'a> {
         let list = self
             .session
             .and_then(scratch)
-            .and_then(|s| s.lists.get(&lists::id(op)));
+            .and_then(|s| s.lists.get(&lists::id(op, &expr.operands()[1])));
         if let Some(set) = list.and_then(|list| list.set.as_ref()) {
             return Ok(set
                 .search(Column::constant(value, 1).into(), is_all)?

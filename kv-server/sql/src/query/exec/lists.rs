@@ -28,8 +28,9 @@ pub(super) struct Set {
     _memory: Charge,
 }
 
-pub(super) fn id(test: &Arc<Op>) -> usize {
-    Arc::as_ptr(test).addr()
+/// The copies of a condition share their test, but a rewrite can give each another array.
+pub(super) fn id(test: &Arc<Op>, array: &Expr) -> [usize; 2] {
+    [Arc::as_ptr(test).addr(), std::ptr::from_ref(array).addr()]
 }
 
 /// Whether an expression has one value throughout a run of its statement.

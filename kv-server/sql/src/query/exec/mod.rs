@@ -159,7 +159,7 @@ struct Scratch {
     answers: Option<Box<subquery::Answers>>,
     /// By [`Node::id`], under `EXPLAIN ANALYZE`.
     actuals: Option<BTreeMap<usize, Actual>>,
-    lists: BTreeMap<usize, lists::List>,
+    lists: BTreeMap<[usize; 2], lists::List>,
 }
 
 fn scratch(cx: &Context) -> Option<&Scratch> {

@@ -281,7 +281,8 @@ impl Evaluator<'_> {
         rows: &[u32],
     ) -> Option<Column> {
         let values = self.value(&operands[0], rows)?;
-        let list = scratch(self.cx).and_then(|scratch| scratch.lists.get(&lists::id(test)));
+        let list =
+            scratch(self.cx).and_then(|scratch| scratch.lists.get(&lists::id(test, &operands[1])));
         if let Some(set) = list.and_then(|list| list.set.as_ref()) {
             return set.search(values, is_all).ok();
         }

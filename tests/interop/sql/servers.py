@@ -106,7 +106,7 @@ class Server:
         self.directory = work / name if is_kept else Path(tempfile.mkdtemp(prefix=f"{name}.", dir=work))
         self.directory.mkdir(parents=True, exist_ok=True)
         self.log = self.directory / "log"
-        self.log.write_text("")
+        self.log.unlink(missing_ok=True)
         self.process: subprocess.Popen[bytes] | None = None
 
     @cached_property

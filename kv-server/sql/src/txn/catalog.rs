@@ -138,7 +138,9 @@ impl Context {
         else {
             return Ok(None);
         };
-        let between = [at.min(known_at), at.max(known_at)];
+        // The known objects may include an own commit that is later than both reads.
+        let latest = self.txn.latest.timestamp;
+        let between = [at.min(known_at), at.max(known_at).max(latest)];
         let reply = self
             .connection
             .schema_writes(database, Objects::span(), between);

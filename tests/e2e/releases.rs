@@ -15,6 +15,8 @@
 //!
 //! The folder `format-4` holds a single-node server in both states, and its list. It has values inline and stored apart, deletions, a lease
 //! and compacted history. Each value repeats its key. `format-5` has the same, with expired versions, and the ranged keyspace `bank`.
+//! `format-9` is that directory after more overwrites and deletions with `--compression`, so it has runs of history and both kinds of
+//! version headers. Its list and its hash are those of `cafe73a3` after the same writes.
 //!
 //! The folder `format-6` holds the SQL database `app` that `app.sql` wrote: in a single-node server in both states, and in a backup. It has
 //! all types in rows and in indexes. In `app.txt`, each statement is followed by the value or error that PostgreSQL 15 gave for it.
@@ -489,7 +491,7 @@ fn salvage_reads_an_old_engine_and_leaves_source_and_copy_in_the_old_format() {
 }
 
 #[test]
-fn data_of_formats_4_and_5_keeps_short_and_long_values_with_their_history() {
+fn data_of_formats_4_5_and_9_keeps_short_and_long_values_with_their_history() {
     /// The timestamp of the second transaction in `bank`.
     const SECOND: u64 = 471_431_971_402_416_128;
     let archives = |format| {
@@ -498,7 +500,7 @@ fn data_of_formats_4_and_5_keeps_short_and_long_values_with_their_history() {
             (format, "one.stopped.tar.gz"),
         ]
     };
-    for (format, archive) in [4, 5].into_iter().flat_map(archives) {
+    for (format, archive) in [4, 5, 9].into_iter().flat_map(archives) {
         let (dir, folder) = (tempfile::tempdir().unwrap(), format!("format-{format}"));
         unpack(&folder, archive, dir.path());
         let mut setup = Setup::new(binary(), &dir.path().join("one"));
@@ -509,7 +511,10 @@ fn data_of_formats_4_and_5_keeps_short_and_long_values_with_their_history() {
         );
         let server = setup.start();
         let client = Client::new(server.url(), PATIENCE);
-        has_all(&client, &folder, "one.txt.gz");
+        let revision = has_all(&client, &folder, "one.txt.gz");
+        if format == 9 {
+            assert_eq!(client.hash(revision).unwrap(), 2_041_618_355);
+        }
         assert_eq!(range(&client, FLOOR).unwrap().count, 1_979);
         for revision in [0, FLOOR] {
             for kv in range(&client, revision).unwrap().kvs {
@@ -517,7 +522,7 @@ fn data_of_formats_4_and_5_keeps_short_and_long_values_with_their_history() {
                 assert!(repeated.eq(&kv.value), "{kv:?}");
             }
         }
-        if format == 5 {
+        if format >= 5 {
             wait_for_scan(
                 &server,
                 "-k bank",

@@ -38,7 +38,7 @@ def library(peer: str) -> Bars:
         "durable puts, 16 threads": cells("Durable puts", "puts/s", ", 16"),
         "loading in batches": [*cells("Fill in", "keys/s"), of_redb["bulk load, keys/s"], of_redb["batches of 1,000, keys/s"]],
         "overwrites in batches": cells("Overwrites of", "keys/s"),
-        "removals in batches": [of_redb["removals/s"]],
+        "removals in batches": [*cells("Removals of", "keys/s"), of_redb["removals/s"]],
         "gets": [*cells("Gets and ranges", "gets/s"), *cells("Gets in a process", "get, us"), of_redb["random reads/s"]],
         "scans of 100 keys": cells("Gets and ranges", "scans/s"),
         "ranges of 10 keys": [of_redb["random ranges of 10/s"]],

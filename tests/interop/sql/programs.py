@@ -37,7 +37,8 @@ def through_wrapper(local: Server, remote: Server) -> str:
     return local.psql(
         f"""CREATE EXTENSION postgres_fdw;
         CREATE SERVER s FOREIGN DATA WRAPPER postgres_fdw OPTIONS (host '127.0.0.1', port '{remote.port}', dbname 'postgres');
-        CREATE USER MAPPING FOR postgres SERVER s; CREATE SCHEMA {name}; SET search_path = {name}; SET client_min_messages = error;
+        CREATE USER MAPPING FOR postgres SERVER s OPTIONS (user 'postgres');
+        CREATE SCHEMA {name}; SET search_path = {name}; SET client_min_messages = error;
         IMPORT FOREIGN SCHEMA public LIMIT TO (wrapped) FROM SERVER s INTO {name};
         UPDATE wrapped SET n = n + 1 WHERE n + random() < 70; DELETE FROM wrapped WHERE n + random() < 9;
         SELECT count(*), sum(n) FROM wrapped; DROP EXTENSION postgres_fdw CASCADE"""

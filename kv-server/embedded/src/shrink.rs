@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use flotilla_keyspace::mvcc::Retention;
 use flotilla_keyspace::{Cluster as _, reply};
 use flotilla_node::NodeError;
 use multiraft::HostError;
@@ -18,7 +19,7 @@ impl Db {
     ///
     /// It compacts the history of this keyspace that [`Options::history`](crate::Options::history) does not keep, rewrites the tables of
     /// all keyspaces that hold removed data, and drops the log's old entries. Call [`Db::compact`] first to remove more history. An open
-    /// snapshot keeps its tables on disk.
+    /// snapshot keeps its tables on disk, and what the newest write replaced or deleted stays until the next write.
     ///
     /// Afterwards the log cannot rebuild damaged tables, and the next [`Db::backup_all`] may have to save a full copy.
     ///
@@ -45,7 +46,12 @@ impl Db {
             std::thread::park_timeout(PAUSE);
             shared.check()
         };
-        if let Some(floor) = keyspace.compactable(Some(store.history_floor()?))
+        let floor = match store.retention() {
+            // Open watches raise this limit.
+            Retention::Bytes(_) => store.overdue_floor(&*keyspace.hub)?,
+            _ => store.history_floor()?,
+        };
+        if let Some(floor) = keyspace.compactable(Some(floor))
             && let Err(error) = self.compact(floor)
             && error.kind() != ErrorKind::Compacted
         {
@@ -78,6 +84,8 @@ impl Db {
             .unwrap_or(Err(HostError::Stopped))
             .map_err(|error| shared.explain(error))?;
         shared.log.shrink().map_err(NodeError::Log)?;
+        // This measures the free space again, so that the next write finds what the log has freed.
+        engine.room_for_writes();
         if !is_complete {
             let text = "the files were shrunk, but the compaction of history has not finished; check the free disk space and `Db::health`, then try again";
             return Err(Error::new(ErrorKind::Busy, text));

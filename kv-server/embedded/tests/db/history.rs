@@ -100,7 +100,9 @@ fn without_history_snapshots_transactions_and_open_watches_still_work() {
     assert_eq!(txn.commit().unwrap_err().kind(), ErrorKind::Conflict);
 
     let mut watch = db.watch(..).unwrap();
-    for revision in [(); 4].map(|()| db.put("a", &value).unwrap()) {
+    let revisions = [(); 4].map(|()| db.put("a", &value).unwrap());
+    db.shrink().unwrap();
+    for revision in revisions {
         assert_eq!(watch.next().unwrap().unwrap().revision, revision);
     }
     drop(watch);

@@ -111,3 +111,6 @@ SELECT t0.n, t63.n FROM t t0
     JOIN t t49 USING (n) JOIN t t50 USING (n) LEFT JOIN t t51 USING (n) JOIN t t52 USING (n) JOIN t t53 USING (n) LEFT JOIN t t54 USING (n)
     JOIN t t55 USING (n) JOIN t t56 USING (n) LEFT JOIN t t57 USING (n) JOIN t t58 USING (n) JOIN t t59 USING (n) LEFT JOIN t t60 USING (n)
     JOIN t t61 USING (n) JOIN t t62 USING (n) LEFT JOIN t t63 USING (n) ORDER BY 1;
+
+-- The nulls of an outer join do not reach the expressions of its subquery
+SELECT a.id, z FROM a LEFT JOIN (SELECT id, v + 100 / coalesce(id, 0) AS z FROM b) s ON s.id = a.k ORDER BY 1;

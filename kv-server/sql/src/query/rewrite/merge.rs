@@ -107,7 +107,7 @@ impl Parent {
         let can_replace = |(output, slot): (&Expr, usize)| {
             // An outer join turns slots into nulls, but not every expression over them.
             self.uses[slot] == 0
-                || ((!is_nullable || output.is_strict(&|_| true))
+                || ((!is_nullable || passes_nulls(output))
                     && (self.uses[slot] - 1) * (output.nodes() - 1) <= COPIED_NODES_MAX
                     && self.height + output.height() <= HEIGHT_MAX)
         };
@@ -123,6 +123,12 @@ impl Parent {
                 .all(|it| it.1.is_movable() && it.1.nodes() <= HEIGHT_MAX)
             && inner.outputs.iter().zip(derived.columns()).all(can_replace)
     }
+}
+
+/// Whether an expression is null, and raises no error, if all of its columns are null.
+fn passes_nulls(output: &Expr) -> bool {
+    let is_strict = |expr: &Expr| expr.is_strict(&|_| true);
+    is_strict(output) && !output.any(&mut |part| !is_strict(part) && part.can_fail())
 }
 
 /// Moves the slots of a simple `SELECT` up by `offset`, and replaces its captured values by their expressions.

@@ -114,3 +114,8 @@ SELECT t0.n, t63.n FROM t t0
 
 -- The nulls of an outer join do not reach the expressions of its subquery
 SELECT a.id, z FROM a LEFT JOIN (SELECT id, v + 100 / coalesce(id, 0) AS z FROM b) s ON s.id = a.k ORDER BY 1;
+
+-- A condition on the outer row guards the rest of a subquery
+SELECT n FROM t WHERE EXISTS (SELECT FROM b WHERE n <> 0 AND b.id = 10 / n);
+SELECT j FROM (VALUES ('[1]'::jsonb), ('{}')) d (j) WHERE EXISTS (SELECT FROM jsonb_array_elements(j) e WHERE jsonb_typeof(j) = 'array' AND e = '1');
+SELECT j FROM (VALUES ('[1]'::jsonb), ('{}')) d (j) WHERE NOT EXISTS (SELECT FROM jsonb_array_elements(j) e WHERE jsonb_typeof(j) = 'array' AND e = '1');

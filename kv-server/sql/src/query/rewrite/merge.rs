@@ -113,6 +113,7 @@ impl Parent {
         };
         inner.is_simple()
             && !derived.is_volatile
+            && !has_guard(&inner.group)
             && !inner.outputs.iter().any(Expr::is_volatile)
             && (!derived.is_numbered || self.uses[derived.slots.end - 1] == 0)
             && (items > 0 || !is_first)
@@ -123,6 +124,24 @@ impl Parent {
                 .all(|it| it.1.is_movable() && it.1.nodes() <= HEIGHT_MAX)
             && inner.outputs.iter().zip(derived.columns()).all(can_replace)
     }
+}
+
+/// Whether a condition on captured values alone may prevent an error in a join key or a function. A join would compute those first.
+fn has_guard(group: &Group) -> bool {
+    let is_captured = |expr: &Expr| expr.has_captures() && !expr.has_columns();
+    let can_fail = |expr: &Expr| {
+        let mut merged = expr.clone();
+        merged.replace(&mut |part| matches!(part, Expr::Outer(_)).then(|| Expr::column(0)));
+        merged.can_fail()
+    };
+    let needs_guard = |condition: &Expr| {
+        condition.has_columns() && condition.any(&mut |part| is_captured(part) && can_fail(part))
+    };
+    group.conditions.iter().any(is_captured)
+        && (group.conditions.iter().any(needs_guard)
+            || group.any_leaf(&mut |leaf| {
+                matches!(leaf, Item::Derived(it) if matches!(it.query, Query::Function(_)))
+            }))
 }
 
 /// Whether an expression is null, and raises no error, if all of its columns are null.

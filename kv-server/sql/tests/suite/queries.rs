@@ -87,6 +87,21 @@ fn locking_query_after_waiting_tests_the_changed_row_again() {
 }
 
 #[test]
+fn nested_subqueries_with_two_references_do_not_multiply() {
+    let member = Member::new();
+    let mut session = with_tables(&member);
+    let mut allocations = |depth: usize| {
+        let text = (0..depth).fold("select 1".to_owned(), |inner, _| {
+            format!("select id from (select id, id in ({inner}) e from u) s where e and e is true limit 5")
+        });
+        allocation_counter::measure(|| assert_eq!(member.query(&mut session, &text), "1"))
+            .count_total
+    };
+    let (shallow, deep) = (allocations(8), allocations(12));
+    assert!(deep < 4 * shallow, "{shallow}, {deep}");
+}
+
+#[test]
 fn missing_features_are_refused() {
     let member = Member::new();
     let mut session = with_tables(&member);

@@ -26,6 +26,8 @@ pub(crate) struct Statement {
     pub(crate) commons: BTreeMap<usize, CommonQuery>,
     /// How often a `WITH` query with several references has been inlined.
     pub(crate) copies: usize,
+    /// How often each subquery has become a join, by its id.
+    pub(crate) unnested: BTreeMap<usize, usize>,
     last_id: usize,
 }
 

@@ -9,6 +9,8 @@ use crate::query::plan::{Expr, JoinKind, Key, Op, SubqueryKind};
 
 /// Starting a subquery costs about as much as reading and grouping this many rows.
 const ROWS_PER_RUN: f64 = 60.0;
+/// Each join is a copy of its subquery, so nested subqueries with several references would grow exponentially.
+const JOINS_PER_SUBQUERY_MAX: usize = 16;
 
 /// `EXISTS` and `IN` become semi joins. `NOT EXISTS`, and `NOT IN` between columns without nulls, become anti joins.
 pub(super) fn unnest(select: &mut Select, rewriter: &mut Rewriter<'_>) {
@@ -35,7 +37,7 @@ fn as_join(
     condition: &Expr,
     group: &Group,
     width: &mut usize,
-    rewriter: &Rewriter<'_>,
+    rewriter: &mut Rewriter<'_>,
 ) -> Option<Item> {
     let (kind, test) = match condition {
         Expr::Apply(Op::Not, negated) => (JoinKind::Anti, &negated[0]),
@@ -76,6 +78,11 @@ fn as_join(
     {
         return None;
     }
+    let joins = rewriter.statement.unnested.entry(subquery.id).or_default();
+    if *joins == JOINS_PER_SUBQUERY_MAX {
+        return None;
+    }
+    *joins += 1;
     let mut derived = Derived::new(query, "ANY_subquery", *width..*width + tests.len());
     derived.captures = subquery
         .captures

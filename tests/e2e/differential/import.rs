@@ -350,6 +350,8 @@ fn server_restored_from_etcds_snapshot_or_directory_answers_as_etcd_did() {
         let mut clients = Clients::connect(&etcd, 0).await;
         log_in(&mut clients, "root").await;
         ask(&mut clients, put("later", 0)).await;
+        // A single etcd before 3.5.5 can acknowledge a put before it writes its WAL (etcd-io/etcd#14370).
+        ask(&mut clients, put("last", 0)).await;
     });
     etcd.kill_9();
     fs::copy(&bad, &database).unwrap();

@@ -41,7 +41,8 @@ impl<'a> SortedReader<'a> {
         let (from, to) = Rows { home, bounds }.of(RANGE_LIVE);
         self.seeker = Some(self.reading.snapshot.seeker(&from, &to));
         self.deleted = self.reading.recently_deleted(bounds);
-        self.bounds = [from.to_vec(), to.to_vec()];
+        // The end of an unbounded interval has the prefix of the next table.
+        self.bounds = [from.to_vec(), from.to_vec()];
     }
 
     /// Shows a key to `see`, if it exists.
@@ -82,7 +83,11 @@ impl<'a> SortedReader<'a> {
             let next = deleted.get(deleted.partition_point(|key| &key[..] < start));
             next.is_none_or(|key| &key[..] >= end)
         });
-        let Some(seeker) = self.seeker.as_mut().filter(|_| is_all_live) else {
+        let Some(seeker) = self
+            .seeker
+            .as_mut()
+            .filter(|_| is_all_live && !end.is_empty())
+        else {
             let [start, end] = [start, end].map(Bytes::copy_from_slice);
             return self.reading.visit(&Span { start, end }, is_backward, see);
         };

@@ -5,7 +5,6 @@ use std::io;
 use std::net::TcpListener;
 use std::path::PathBuf;
 use std::sync::mpsc;
-use std::thread;
 use std::time::Duration;
 
 use flotilla_keyspace::{Error as Refusal, Keyspace};
@@ -371,7 +370,7 @@ impl Cluster {
             if counts || self.members().iter().any(is_learner) {
                 return;
             }
-            thread::park_timeout(PAUSE);
+            crate::room::sleep(PAUSE);
         }
     }
 
@@ -490,7 +489,7 @@ impl Cluster {
                 return Err(error);
             }
             refusal = Some(error);
-            thread::park_timeout(PAUSE);
+            crate::room::sleep(PAUSE);
         }
         match refusal {
             Some(refusal) if unanswered == 0 => Err(refusal),

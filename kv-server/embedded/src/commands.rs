@@ -67,12 +67,7 @@ impl Db {
     /// It waits while other writes fill the queue, and while a compaction is about to free the disk space that it lacks.
     pub(crate) fn execute(&self, proposal: &Proposal) -> Result<CommandResult> {
         let mut pauses = 0..PAUSES_MAX;
-        let mut pause = || {
-            pauses
-                .next()
-                .map(|_| std::thread::park_timeout(PAUSE))
-                .is_some()
-        };
+        let mut pause = || pauses.next().map(|_| crate::room::sleep(PAUSE)).is_some();
         let mut has_waited_for_space = false;
         loop {
             match self.try_run(proposal) {

@@ -5,7 +5,6 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::thread;
 use std::time::{Duration, Instant};
 
 use flotilla_keyspace::Cluster;
@@ -84,7 +83,7 @@ impl Keyspace {
                 break;
             }
             check()?;
-            thread::park_timeout(PAUSE);
+            sleep(PAUSE);
         }
         Ok(())
     }
@@ -167,4 +166,27 @@ impl Keyspace {
 
 fn nearly_full(quota: u64) -> u64 {
     quota - quota / 10
+}
+
+/// A pause between two tries. `park_timeout` would return at once after a refused proposal, whose reply unparks the proposing thread.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "retries are limited by the number of their pauses"
+)]
+pub(crate) fn sleep(time: Duration) {
+    std::thread::sleep(time);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "no load can break a lower bound")]
+    fn sleep_outlasts_an_earlier_wake_up() {
+        let start = Instant::now();
+        std::thread::current().unpark();
+        sleep(PAUSE);
+        assert!(start.elapsed() >= PAUSE);
+    }
 }

@@ -43,7 +43,7 @@ impl Db {
         self.fresh()?;
         let engine = shared.with_node(|node| Ok(Arc::clone(&node.engine)))?;
         let pause = || {
-            std::thread::park_timeout(PAUSE);
+            crate::room::sleep(PAUSE);
             shared.check()
         };
         let floor = match store.retention() {
@@ -84,8 +84,11 @@ impl Db {
             .unwrap_or(Err(HostError::Stopped))
             .map_err(|error| shared.explain(error))?;
         shared.log.shrink().map_err(NodeError::Log)?;
-        // This measures the free space again, so that the next write finds what the log has freed.
+        // The next write should find what the log has freed: measure again, and give the engine's worker time to notice.
         engine.room_for_writes();
+        for _ in (0..STALLED_PAUSES_MAX).take_while(|_| engine.out_of_space()) {
+            pause()?;
+        }
         if !is_complete {
             let text = "the files were shrunk, but the compaction of history has not finished; check the free disk space and `Db::health`, then try again";
             return Err(Error::new(ErrorKind::Busy, text));

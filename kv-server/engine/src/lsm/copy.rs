@@ -23,7 +23,7 @@ const ROW_BYTES: u64 = 16;
 /// A flushed tombstone pays for so many rows of the extent in which it hides one. The extent is then merged when a third of it is dead.
 const ROWS_PER_TOMBSTONE: u64 = 6;
 
-/// What a copier is for.
+/// The purpose of a copier.
 pub(super) enum Purpose {
     /// It separates history from the other rows, and charges the extents in which its tombstones hide rows.
     Flush,

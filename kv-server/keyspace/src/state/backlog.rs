@@ -1,4 +1,4 @@
-//! What the committed entries behind a paused state machine will do to leases and users.
+//! The effects on leases and users of the committed entries that a paused state machine has not applied.
 //!
 //! Another member may have applied those entries already. The leader may still renew a lease that none of them can end, if the lease has
 //! no checkpoint after them: whoever counts it next starts from its full TTL. A backlog describes one applied state, so the state machine

@@ -72,7 +72,7 @@ pub(crate) fn put_deletion(out: &mut BytesMut, revision: i64, sub: u32) {
     encode_varint(sub.into(), out);
 }
 
-/// What follows a short header.
+/// The fields after a short header.
 enum Short<'a> {
     Deletion(u32),
     Put(codec::Latest, u32, &'a [u8]),

@@ -22,7 +22,7 @@ const WINDOW_KEYS: usize = if cfg!(test) { 9 } else { 2_048 };
 /// So many lookups take longer than waking a thread.
 const KEYS_PER_THREAD: usize = if cfg!(test) { 4 } else { 192 };
 
-/// What the engine has for a key.
+/// The result of a key's lookup in the engine.
 #[derive(Clone)]
 pub(crate) enum Stored<T = Bytes> {
     /// The caller has to read the key. If the lookup has failed, that read reports the error.

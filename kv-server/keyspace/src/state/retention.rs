@@ -30,7 +30,7 @@ const URGENT_BYTES: u64 = 1 << 20;
 const LAZY_TICKS: u64 = 100;
 /// The bytes of revision records that one tick reads: about a millisecond.
 const STEP_BYTES: usize = if cfg!(test) { 100 } else { 1 << 20 };
-/// What a row costs a step beside its record.
+/// The bytes that a step counts for each row, beside its record.
 const STEP_ROW_BYTES: usize = 64;
 
 /// About the bytes that a compaction past one change frees: its part of the revision record, and the version that it supersedes.

@@ -4,7 +4,7 @@
 //! A stored expression without a mark keeps these results, so writers find its entries, and all members compute the same ones. A variant
 //! with other results has another name. So it equals no call of a query, and the planner does not answer that query from the index.
 //!
-//! Whoever changes the result of an immutable function must keep the previous one in this way.
+//! A change to the result of an immutable function must keep the previous one in this way.
 
 use std::borrow::Cow;
 use std::net::Ipv6Addr;

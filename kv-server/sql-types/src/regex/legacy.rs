@@ -44,7 +44,7 @@ pub(crate) fn similar_to_regex(pattern: &str, escape: Option<char>) -> Result<St
                 out.push(letter);
             }
             _ if is_in_class => out.push(letter),
-            // What precedes the first separator matches as little as it can.
+            // The part before the first separator matches as little as it can.
             '%' if has_separator && separators.len() == 2 => out += ".*?",
             '%' => out += ".*",
             '_' => out.push('.'),

@@ -150,7 +150,7 @@ impl<'a> Estimator<'a> {
         column.map_or(1.0, |it| it.present.max(1) as f64 / it.len() as f64)
     }
 
-    /// The share of rows, or of pairs of rows, that satisfies a condition, judged by its form.
+    /// The share of rows, or of pairs of rows, that satisfies a condition, estimated from its form.
     pub(super) fn share(&self, condition: &Expr) -> f64 {
         let Expr::Apply(op, operands) = condition else {
             return match condition {

@@ -62,7 +62,7 @@ impl Unit {
 /// The meaning of a string of bytes.
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Kind {
-    /// Whoever fills the column checks that this is UTF-8.
+    /// The code that fills the column checks that this is UTF-8.
     Text,
     Bytes,
     Uuid,

@@ -84,11 +84,8 @@ impl Db {
             .unwrap_or(Err(HostError::Stopped))
             .map_err(|error| shared.explain(error))?;
         shared.log.shrink().map_err(NodeError::Log)?;
-        // The next write should find what the log has freed: measure again, and give the engine's worker time to notice.
+        // This measures the free space again, with what the log has freed.
         engine.room_for_writes();
-        for _ in (0..STALLED_PAUSES_MAX).take_while(|_| engine.out_of_space()) {
-            pause()?;
-        }
         if !is_complete {
             let text = "the files were shrunk, but the compaction of history has not finished; check the free disk space and `Db::health`, then try again";
             return Err(Error::new(ErrorKind::Busy, text));

@@ -1,8 +1,10 @@
 //! Rows that expire: the engine drops them without a tombstone from the writer.
 //!
-//! An expiring row has a number, in a header of its value or in its key. Once a group's mark has a [`Floor`] at or above that number, the
+//! An expiring row has a number, in a header of its value or in its key. Once a group's mark has a floor at or above that number, the
 //! engine may remove the row at any moment, or never. Readers therefore have to ignore such rows themselves. The engine uses only marks that
 //! are durable or that it commits with the removal, so no crash returns to a mark whose rows are gone.
+
+use std::panic::{RefUnwindSafe, UnwindSafe};
 
 use bytes::{Bytes, BytesMut};
 use raft_log::sort::ColdSort;
@@ -65,13 +67,13 @@ pub fn until(value: &[u8]) -> Option<u64> {
 pub enum NumberIn {
     /// In a header. A row without one does not expire, and its value must not look like a header.
     Value,
-    /// In the eight bytes after [`Floor::from`], big-endian. All keys start with that prefix.
+    /// In the eight bytes after [`Interval::from`], big-endian. All keys start with that prefix.
     Key,
 }
 
 /// Rows in an interval have expired up to a number.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Floor {
+pub struct Interval {
     /// The first key.
     pub from: Bytes,
     /// The exclusive end. Different intervals do not overlap.
@@ -82,7 +84,7 @@ pub struct Floor {
     pub number_in: NumberIn,
 }
 
-impl Floor {
+impl Interval {
     /// The number of a row in the interval; none if the row does not expire.
     #[inline]
     #[must_use]
@@ -97,14 +99,43 @@ impl Floor {
 }
 
 /// Reads the floors out of a group's mark.
-pub type FloorOf = fn(&Mark) -> Vec<Floor>;
+pub type IntervalsOf =
+    Box<dyn Fn(&Mark) -> Vec<Interval> + Send + Sync + UnwindSafe + RefUnwindSafe>;
+
+/// An [`Interval`] whose rows have their numbers in headers.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Floor {
+    /// The first key.
+    pub from: Bytes,
+    /// The exclusive end.
+    pub to: Bytes,
+    /// It never falls.
+    pub floor: u64,
+}
+
+/// Reads the only floor out of a group's mark.
+pub type FloorOf = fn(&Mark) -> Option<Floor>;
+
+impl From<Floor> for Interval {
+    fn from(Floor { from, to, floor }: Floor) -> Self {
+        Self {
+            from,
+            to,
+            floor,
+            number_in: NumberIn::Value,
+        }
+    }
+}
 
 /// Sorted by key.
 #[derive(Default)]
-pub(crate) struct Floors(Vec<Floor>);
+pub(crate) struct Floors(Vec<Interval>);
 
 impl Floors {
-    pub(crate) fn of<'a>(marks: impl Iterator<Item = &'a Mark>, floor_of: Option<FloorOf>) -> Self {
+    pub(crate) fn of<'a>(
+        marks: impl Iterator<Item = &'a Mark>,
+        floor_of: Option<&IntervalsOf>,
+    ) -> Self {
         let mut floors: Vec<_> = marks
             .filter_map(|mark| Some(floor_of?(mark)))
             .flatten()
@@ -113,23 +144,23 @@ impl Floors {
         Self(floors)
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &Floor> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Interval> {
         self.0.iter()
     }
 
     /// Those that end after a key.
-    fn from(&self, key: &[u8]) -> &[Floor] {
+    fn from(&self, key: &[u8]) -> &[Interval] {
         &self.0[self.0.partition_point(|floor| floor.to <= key)..]
     }
 
     /// The floor whose interval has the key.
-    pub(crate) fn find(&self, key: &[u8]) -> Option<&Floor> {
+    pub(crate) fn find(&self, key: &[u8]) -> Option<&Interval> {
         self.from(key).first().filter(|floor| floor.from <= key)
     }
 
     /// As [`Floors::find`], for ascending keys. `passed` counts the floors that end at or before the key.
     #[inline]
-    pub(crate) fn advance(&self, passed: &mut usize, key: &[u8]) -> Option<&Floor> {
+    pub(crate) fn advance(&self, passed: &mut usize, key: &[u8]) -> Option<&Interval> {
         while self.0.get(*passed)?.to <= key {
             *passed += 1;
         }

@@ -253,9 +253,17 @@ pub trait Engine: Send + Sync + 'static {
 
     /// Tells the engine where marks have their floors; see [`expiry`]. Only the first call counts. False if rows never expire here.
     #[doc(hidden)]
-    fn expire_by(&self, floor_of: expiry::FloorOf) -> bool {
+    fn expire_intervals_by(&self, floor_of: expiry::IntervalsOf) -> bool {
         let _ = floor_of;
         false
+    }
+
+    /// The same for marks with one interval each.
+    #[doc(hidden)]
+    fn expire_by(&self, floor_of: expiry::FloorOf) -> bool {
+        self.expire_intervals_by(Box::new(move |mark| {
+            floor_of(mark).into_iter().map(Into::into).collect()
+        }))
     }
 
     /// The value of a key in the newest batch; the same as `snapshot().get(key)`, without its cost.

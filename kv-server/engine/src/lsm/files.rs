@@ -16,7 +16,7 @@ use super::notes::Notes;
 use super::options::LsmOptions;
 use super::table::Table;
 use crate::EngineError;
-use crate::expiry::{FloorOf, Floors};
+use crate::expiry::{Floors, IntervalsOf};
 
 pub(super) const TABLE_SUFFIX: &str = ".tab";
 pub(super) const MANIFEST_SUFFIX: &str = ".edits";
@@ -74,7 +74,7 @@ pub(super) struct Files {
     pub(super) notes: Notes,
     /// The number of the newest view when the last flush began. No table has a row of a later view.
     pub(super) saved_view: AtomicU64,
-    pub(super) floor_of: OnceLock<FloorOf>,
+    pub(super) floor_of: OnceLock<IntervalsOf>,
     /// Those of the durable marks.
     pub(super) floors: ArcSwap<Floors>,
     pub(super) signal: Signal,

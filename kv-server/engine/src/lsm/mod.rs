@@ -99,7 +99,7 @@ use self::shared::{Phase, SEALED_MAX, Shared, State, disk_full};
 use self::tree::{Extent, extents};
 use self::view::LsmSnapshot;
 use self::worker::{Stepped, Worker};
-use super::expiry::FloorOf;
+use super::expiry::IntervalsOf;
 use super::{Encoded, Engine, EngineBatch, EngineError, Mark, Patience, Snapshot, Staged, Trouble};
 
 /// How long a write is held back at most while the active memtable grows beyond its size.
@@ -414,7 +414,7 @@ impl Engine for LsmEngine {
         within.map(|extent| extent.size.tombstones).sum()
     }
 
-    fn expire_by(&self, floor_of: FloorOf) -> bool {
+    fn expire_intervals_by(&self, floor_of: IntervalsOf) -> bool {
         self.shared.files.floor_of.get_or_init(|| floor_of);
         true
     }

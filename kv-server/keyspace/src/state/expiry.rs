@@ -20,7 +20,7 @@ use super::groups::is_range;
 use super::live;
 use crate::mistakes::{Mistake, is_made};
 use flotilla_engine::expiry::{
-    Floor, HEADER_BYTES, NumberIn, put_short_header, split_short_header, until,
+    HEADER_BYTES, Interval, NumberIn, put_short_header, split_short_header, until,
 };
 use flotilla_engine::{EngineError, Mark};
 
@@ -154,7 +154,7 @@ pub(crate) fn is_conclusive(record: &[u8]) -> bool {
 }
 
 /// For the engine.
-pub(crate) fn floor_of(mark: &Mark) -> Vec<Floor> {
+pub(crate) fn floor_of(mark: &Mark) -> Vec<Interval> {
     let meta = (!is_range(mark.group)).then(|| Meta::decode(mark.record.clone()));
     let Some(Ok(Meta {
         generation,
@@ -174,7 +174,7 @@ pub(crate) fn floor_of(mark: &Mark) -> Vec<Floor> {
     } else {
         first_record(floor)
     };
-    let of = |table, floor, number_in| Floor {
+    let of = |table, floor, number_in| Interval {
         from: keys.first(table),
         to: keys.end(table),
         floor,

@@ -134,7 +134,7 @@ impl LinearMachine {
         if meta.bytes.is_none() {
             meta.bytes = Some(size::walk(&snapshot, keys, meta.expired())?);
         }
-        if kind == KeyspaceKind::Etcd && engine.expire_by(expiry::floor_of) {
+        if kind == KeyspaceKind::Etcd && engine.expire_intervals_by(Box::new(expiry::floor_of)) {
             meta.expiry.get_or_insert(Expiry::after(meta.revision));
         }
         let mut tables = Tables::default();

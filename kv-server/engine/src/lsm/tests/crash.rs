@@ -9,7 +9,7 @@ use raft_log::vfs::sim::{BytewiseFs, CrashKind, Fault, Lie, LyingFs, Rng};
 use super::*;
 use crate::Change;
 use crate::conformance::{delete, mark, put};
-use crate::expiry::{Floor, NumberIn};
+use crate::expiry::{Interval, NumberIn};
 use crate::lsm::manifest::{ROOT, Root};
 
 pub(super) const KINDS: [CrashKind; 2] = [CrashKind::Process, CrashKind::Power];
@@ -280,15 +280,15 @@ impl Runner {
     pub(super) fn open(vfs: SharedVfs) -> Result<Self, EngineError> {
         let engine = LsmEngine::open_stepped(vfs, Path::new(DIR), small())?;
         // These keys become history, and never expire.
-        engine.expire_by(|mark| {
-            let floor = Floor {
+        engine.expire_intervals_by(Box::new(|mark| {
+            let floor = Interval {
                 from: "b".into(),
                 to: "c".into(),
                 floor: 0,
                 number_in: NumberIn::Key,
             };
             Vec::from_iter((mark.group == GROUPS[0]).then_some(floor))
-        });
+        }));
         Ok(Self {
             engine,
             done: 0,

@@ -6,20 +6,15 @@ use rand::{RngExt, SeedableRng};
 
 use super::*;
 use crate::Change;
-use crate::expiry::{self, Floor, NumberIn};
+use crate::expiry::{self, Floor};
 
 const LATE: Duration = Duration::from_secs(3600);
 
 /// The keys that start with "p" expire, and a mark's record is their floor.
-fn floor_of(mark: &Mark) -> Vec<Floor> {
+fn floor_of(mark: &Mark) -> Option<Floor> {
     let floor = u64::from_le_bytes(mark.record[..].try_into().unwrap());
     let (from, to) = ("p".into(), "q".into());
-    vec![Floor {
-        from,
-        to,
-        floor,
-        number_in: NumberIn::Value,
-    }]
+    Some(Floor { from, to, floor })
 }
 
 fn opened(fs: &SimFs) -> LsmEngine {

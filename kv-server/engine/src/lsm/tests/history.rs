@@ -8,7 +8,7 @@ use raft_log::vfs::sim::{CrashKind, Rng};
 use super::crash::crashed;
 use super::*;
 use crate::Change;
-use crate::expiry::{Floor, NumberIn, put_short_header};
+use crate::expiry::{Interval, NumberIn, put_short_header};
 use crate::lsm::planner::HISTORY_RUNS_MAX;
 use crate::lsm::tree::tables;
 
@@ -21,10 +21,10 @@ const SPACES: [(u8, NumberIn); 3] = [
     (b'r', NumberIn::Key),
 ];
 
-fn floors_of(mark: &Mark) -> Vec<Floor> {
+fn floors_of(mark: &Mark) -> Vec<Interval> {
     let floors = SPACES.into_iter().zip(mark.record.as_chunks().0);
     floors
-        .map(|((first, number_in), floor)| Floor {
+        .map(|((first, number_in), floor)| Interval {
             from: vec![first].into(),
             to: vec![first + 1].into(),
             floor: u64::from_le_bytes(*floor),
@@ -35,7 +35,7 @@ fn floors_of(mark: &Mark) -> Vec<Floor> {
 
 fn opened(fs: &SimFs) -> LsmEngine {
     let engine = open(fs, small()).unwrap();
-    engine.expire_by(floors_of);
+    engine.expire_intervals_by(Box::new(floors_of));
     engine
 }
 
@@ -250,7 +250,7 @@ fn history_that_was_merged_before_the_floors_were_known_still_expires() {
     let engine = open(&fs, small()).unwrap();
     engine.request_reclaim().unwrap();
     settle(&engine, Duration::ZERO);
-    engine.expire_by(floors_of);
+    engine.expire_intervals_by(Box::new(floors_of));
     overwrite(&engine, 4, 4);
     assert!(history_tables(&engine).is_empty());
 }
@@ -280,7 +280,7 @@ fn fill_and_overwrites_in_a_burst_write_each_live_row_a_few_times() {
         ..LsmOptions::default()
     };
     let (engine, mut rng) = (open(&SimFs::new(1), options).unwrap(), Rng::new(1));
-    engine.expire_by(floors_of);
+    engine.expire_intervals_by(Box::new(floors_of));
     let mut written = BTreeMap::new();
     for (is_fill, copies_max) in [(true, 1.9), (false, 2.7)] {
         let before: u64 = written.values().sum();

@@ -408,7 +408,7 @@ impl Worker {
     }
 
     fn floors_of(&self, marks: &Marks) -> Arc<Floors> {
-        let floor_of = self.files.floor_of.get().copied();
+        let floor_of = self.files.floor_of.get();
         Arc::new(Floors::of(marks.values(), floor_of))
     }
 

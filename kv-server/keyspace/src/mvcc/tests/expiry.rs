@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use flotilla_engine::expiry::{FloorOf, header, until};
+use flotilla_engine::expiry::{IntervalsOf, header, until};
 use flotilla_engine::lsm::{LsmEngine, LsmOptions};
 use raft_log::vfs::SimFs;
 
@@ -37,7 +37,7 @@ impl Snapshot for Skipping {
 struct Expiring(Arc<MapEngine>);
 
 impl Engine for Expiring {
-    fn expire_by(&self, _: FloorOf) -> bool {
+    fn expire_intervals_by(&self, _: IntervalsOf) -> bool {
         true
     }
     fn write(&self, batch: EngineBatch) -> Result<(), EngineError> {

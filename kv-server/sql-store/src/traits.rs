@@ -67,6 +67,12 @@ pub trait Store: Send + Sync {
         Box::pin(async { Ok(()) })
     }
 
+    /// Like [`Self::require_upgrade`], for roles, routines, triggers, domains, composite types and inverted indexes.
+    #[doc(hidden)]
+    fn require_objects_level(&self) -> Reply<'_, ()> {
+        Box::pin(async { Ok(()) })
+    }
+
     /// The ranges of a database, in key order.
     fn ranges(&self, database: DatabaseId) -> Reply<'_, Vec<Range>>;
 

@@ -55,6 +55,8 @@ pub(crate) struct Parser<'a> {
     closers: Vec<usize>,
     /// `None` if the caller accepts no commands.
     commands: Option<Commands>,
+    /// The offset of the outermost statement that is being parsed.
+    statement_start: usize,
     must_stop: fn() -> bool,
 }
 
@@ -98,6 +100,7 @@ impl<'a> Parser<'a> {
             peak: 0,
             closers: Vec::new(),
             commands: None,
+            statement_start: 0,
             must_stop,
         }
     }

@@ -18,10 +18,7 @@ impl Parser<'_> {
 
     /// Records the command whose tokens the parser has just passed, and returns its placeholder.
     pub(super) fn command(&mut self, command: Command) -> StatementKind {
-        let before = self.tokens[..self.at]
-            .iter()
-            .rposition(|token| &self.text[token.start..token.end] == ";");
-        let start = self.tokens[before.map_or(0, |at| at + 1)].start;
+        let start = self.statement_start;
         self.commands.get_or_insert_default().push((start, command));
         StatementKind::Checkpoint
     }

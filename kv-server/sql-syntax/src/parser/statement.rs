@@ -13,6 +13,7 @@ impl Parser<'_> {
         let mut statements = Vec::new();
         while self.kind() != Kind::End {
             if !self.eat(";") {
+                self.statement_start = self.offset();
                 statements.push(self.spanned(Self::statement)?);
                 if !self.at_statement_end() {
                     return self.unexpected();

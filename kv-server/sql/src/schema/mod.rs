@@ -10,6 +10,7 @@ mod codec;
 mod constraint;
 mod format_1;
 pub(crate) mod keys;
+mod level;
 mod locale;
 mod named;
 mod objects;

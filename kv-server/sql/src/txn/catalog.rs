@@ -205,12 +205,24 @@ impl Context {
         Ok(())
     }
 
+    /// Fails unless all members have the protocol level `SQL_OBJECTS`. Afterwards the cluster refuses older members.
+    pub(crate) async fn require_objects_level(&self) -> Result<()> {
+        let reply = self.store().require_objects_level();
+        self.cancel
+            .interruptible(reply, 0)
+            .await?
+            .map_err(store_error)
+    }
+
     /// Writes or deletes a descriptor, and makes the commit a change of schema. It also advances the view.
     pub(crate) async fn write_descriptor(
         &mut self,
         oid: u32,
         object: Option<&Object>,
     ) -> Result<()> {
+        if !keys::is_temporary(oid) && object.is_some_and(Object::needs_objects_level) {
+            self.require_objects_level().await?;
+        }
         self.advance().await?;
         let bytes = object.map(Object::encode);
         let objects = self.catalog.with(oid, bytes.as_deref())?;

@@ -1,0 +1,19 @@
+//! Decides which descriptors need the protocol level `SQL_OBJECTS`. Older members cannot read them, or would write past them.
+
+use super::{Definition, Object};
+
+impl Object {
+    /// Whether all members must have the level before a transaction stores this descriptor.
+    pub(crate) fn needs_objects_level(&self) -> bool {
+        match self {
+            Self::Named(named) => !matches!(
+                named.definition,
+                Definition::Schema
+                    | Definition::Enum(_)
+                    | Definition::Extension
+                    | Definition::Dropped
+            ),
+            Self::Table(_) | Self::Sequence(_) => false,
+        }
+    }
+}

@@ -15,6 +15,8 @@ pub mod service;
 #[doc(hidden)]
 pub mod testing;
 mod traits;
+#[doc(hidden)]
+pub mod upload;
 
 pub use error::{StoreError, StoreErrorKind};
 pub use messages::*;

@@ -13,6 +13,7 @@ use crate::messages::{
     Block, Commit, Committed, DatabaseId, Direction, Event, Found, Grant, LockRequest, Mode,
     Moment, Name, Notification, Page, Range, Scope, Span, Timestamp,
 };
+use crate::upload::Upload;
 
 /// A boxed future.
 pub type Pending<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -210,6 +211,12 @@ pub trait Connection: Send + Sync {
     /// Writes atomically and durably, but only while the connection still holds all locks that it was granted: otherwise it fails with
     /// `LocksLost`. It releases no lock. After silence the store resends the same attempt, which takes effect once.
     fn commit(&self, database: DatabaseId, commit: Commit) -> Reply<'_, Committed>;
+
+    /// Starts a commit of any size. `None` while a member does not know uploads, so that the limits of [`Self::commit`] apply.
+    #[doc(hidden)]
+    fn upload(&self, _database: DatabaseId) -> Reply<'_, Option<Box<dyn Upload + '_>>> {
+        Box::pin(ready(Ok(None)))
+    }
 
     /// Takes locks. If the request fails, or the caller drops the future, the connection keeps none of the request's locks. Fails with
     /// `LocksLost` if the connection has lost earlier locks of its transaction, until `finish`.

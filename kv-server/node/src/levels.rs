@@ -47,8 +47,16 @@ impl Level {
     pub const BACKUPS: Self = Self(9);
     /// The member knows the SQL types `bit`, `timetz` and `jsonpath`, and the current rules of stored expressions.
     pub const SQL_RULES: Self = Self(10);
+    /// The member knows the uploads and interval locks of large transactions.
+    pub const UPLOADS: Self = Self(11);
+    /// The member serves calls that combine locks, timestamps and reads.
+    pub const COMBINED_CALLS: Self = Self(12);
+    /// The member knows stores, which hold only ranges, and merges of ranges.
+    pub const GROWTH: Self = Self(13);
+    /// The member knows SQL's roles, routines, triggers, domains, composite types and inverted indexes.
+    pub const SQL_OBJECTS: Self = Self(14);
     /// That of this version.
-    pub const NEWEST: Self = Self::SQL_RULES;
+    pub const NEWEST: Self = Self::SQL_OBJECTS;
 
     /// The one that a keyspace of a kind needs.
     pub(super) fn of(kind: KeyspaceKind) -> Self {
@@ -62,6 +70,7 @@ impl Level {
     /// The format that a data directory needs once all members have this level, so that older versions do not open it.
     pub(super) fn format(self) -> u32 {
         match self {
+            level if level >= Self::UPLOADS => 10,
             level if level >= Self::PARITY => 7,
             level if level >= Self::SQL => 6,
             level if level >= Self::RESTORES => 3,

@@ -7,6 +7,8 @@
 #[doc(hidden)]
 pub mod batch;
 mod error;
+#[doc(hidden)]
+pub mod extents;
 pub mod locks;
 #[cfg(feature = "memory")]
 pub mod memory;

@@ -3,14 +3,20 @@
 //! A request waits behind the holders and the earlier waiters that conflict with it. An owner that holds the lock already passes the
 //! queue. Every cycle of waits closes when some request starts to wait, so the table searches for one at that instant. If the cycle
 //! consists of holders alone, that request fails. If it leads through a queue, a waiter passes that queue instead, as in PostgreSQL.
+//!
+//! The lock of an interval also conflicts with the holders and waiters of the keys and intervals that it overlaps.
 
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::hash::{BuildHasherDefault, Hasher};
+use std::sync::Arc;
 
 use crate::error::StoreErrorKind;
+use crate::extents::{Extent, PlacedRequest};
 use crate::messages::{LockRequest, Mode, Name, Scope, Wait};
+use overlaps::Overlaps;
 
+mod overlaps;
 #[cfg(test)]
 mod tests;
 
@@ -49,8 +55,11 @@ pub(crate) fn conflicts(one: Mode, other: Mode) -> bool {
 }
 
 /// Names are hashes already, so one multiplication spreads them well enough.
+#[doc(hidden)]
 #[derive(Default)]
-struct NameHasher(u64);
+pub struct NameHasher(u64);
+
+type ByName<T> = HashMap<Name, T, BuildHasherDefault<NameHasher>>;
 
 impl Hasher for NameHasher {
     fn write(&mut self, bytes: &[u8]) {
@@ -73,15 +82,22 @@ impl Hasher for NameHasher {
 /// The grants of one owner, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct Grants {
-    /// Each with its mark.
-    transaction: Vec<(Name, Mode, u32)>,
+    /// Sorted by their marks.
+    transaction: Vec<(Name, Mode, u32, Extent)>,
     session: Vec<(Name, Mode)>,
 }
 
 impl Grants {
-    pub(crate) fn push(&mut self, name: Name, mode: Mode, scope: Scope) {
+    pub(crate) fn push(&mut self, name: Name, mode: Mode, scope: Scope, extent: &Extent) {
         match scope {
-            Scope::Transaction(mark) => self.transaction.push((name, mode, mark)),
+            Scope::Transaction(mark) => {
+                // An interval that replaces others takes their oldest mark.
+                let earlier = self.transaction.iter().rposition(|grant| grant.2 <= mark);
+                self.transaction.insert(
+                    earlier.map_or(0, |at| at + 1),
+                    (name, mode, mark, extent.clone()),
+                );
+            }
             Scope::Session => self.session.push((name, mode)),
         }
     }
@@ -116,10 +132,10 @@ impl Grants {
         self.transaction.shrink_to(self.transaction.len() * 2 + 64);
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (Name, Mode, Scope)> + '_ {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (Name, Mode, Scope, &Extent)> {
         let (transaction, session) = (self.transaction.iter(), self.session.iter());
-        let transaction = transaction.map(|g| (g.0, g.1, Scope::Transaction(g.2)));
-        transaction.chain(session.map(|g| (g.0, g.1, Scope::Session)))
+        let transaction = transaction.map(|g| (g.0, g.1, Scope::Transaction(g.2), &g.3));
+        transaction.chain(session.map(|g| (g.0, g.1, Scope::Session, &Extent::None)))
     }
 }
 
@@ -137,7 +153,7 @@ struct Holders<O> {
 
 /// A request that holds its locks before `next`, and waits for that one.
 struct Waiter {
-    request: LockRequest,
+    request: Arc<PlacedRequest>,
     next: usize,
     /// Its place in the queue.
     ticket: u64,
@@ -150,7 +166,8 @@ pub struct Table<O> {
     capacity: usize,
     /// The number of grants, including those of waiting requests.
     len: usize,
-    holders: HashMap<Name, Holders<O>, BuildHasherDefault<NameHasher>>,
+    holders: ByName<Holders<O>>,
+    overlaps: Overlaps,
     grants: BTreeMap<O, Grants>,
     waiters: BTreeMap<O, Waiter>,
     /// The queues of all locks, by name and ticket.
@@ -168,6 +185,7 @@ impl<O: Ord + Copy> Table<O> {
             capacity,
             len: 0,
             holders: HashMap::default(),
+            overlaps: Overlaps::default(),
             grants: BTreeMap::new(),
             waiters: BTreeMap::new(),
             queues: BTreeMap::new(),
@@ -179,9 +197,14 @@ impl<O: Ord + Copy> Table<O> {
 
     /// Takes locks in their order. Fails with `Invalid` if the owner is waiting already.
     pub fn request(&mut self, owner: O, request: LockRequest) -> Outcome {
+        self.request_placed(owner, Arc::new(request.into()))
+    }
+
+    pub(crate) fn request_placed(&mut self, owner: O, request: Arc<PlacedRequest>) -> Outcome {
         if self.waiters.contains_key(&owner) {
             return Outcome::Failed(StoreErrorKind::Invalid);
         }
+        request.extents.iter().for_each(|extent| self.cover(extent));
         let outcome = match request.wait {
             Wait::Skip(count) => self.take_free(owner, &request, count),
             Wait::Queue | Wait::Never => self.advance(owner, request, 0),
@@ -200,7 +223,7 @@ impl<O: Ord + Copy> Table<O> {
         let Some(waiter) = self.dequeue(owner) else {
             return false;
         };
-        self.changed.push(waiter.request.locks[waiter.next].0);
+        self.leave(waiter.request.locks[waiter.next].0);
         self.undo(owner, &waiter.request.locks[..waiter.next]);
         self.wake();
         true
@@ -234,7 +257,7 @@ impl<O: Ord + Copy> Table<O> {
     pub fn remove(&mut self, owner: O) {
         self.cancel(owner);
         self.resolved.retain(|(resolved, _)| *resolved != owner);
-        for (name, mode, _) in self.grants.remove(&owner).unwrap_or_default().iter() {
+        for (name, mode, ..) in self.grants.remove(&owner).unwrap_or_default().iter() {
             self.release(owner, name, mode);
         }
         self.wake();
@@ -250,39 +273,75 @@ impl<O: Ord + Copy> Table<O> {
     }
 
     /// Records a grant without looking for conflicts.
-    pub(crate) fn restore(&mut self, owner: O, name: Name, mode: Mode, scope: Scope) {
+    pub(crate) fn restore(
+        &mut self,
+        owner: O,
+        name: Name,
+        mode: Mode,
+        scope: Scope,
+        extent: &Extent,
+    ) {
+        self.cover(extent);
+        self.overlaps.insert(name, extent);
         self.hold(owner, name, mode);
         let grants = self.grants.entry(owner).or_default();
-        grants.push(name, mode, scope);
+        grants.push(name, mode, scope, extent);
     }
 
-    fn take_free(&mut self, owner: O, request: &LockRequest, count: usize) -> Outcome {
+    /// For an interval, indexes the locks in its storage.
+    fn cover(&mut self, extent: &Extent) {
+        if !matches!(extent, Extent::Interval(_)) || !self.overlaps.cover(extent) {
+            return;
+        }
+        for (name, _, _, extent) in self.grants.values().flat_map(Grants::iter) {
+            self.overlaps.insert(name, extent);
+        }
+        for Waiter { request, next, .. } in self.waiters.values() {
+            for (lock, extent) in request.locks[..=*next].iter().zip(&request.extents) {
+                self.overlaps.insert(lock.0, extent);
+            }
+        }
+    }
+
+    /// The last quarter of the table is not for single keys of large transactions, which can lock intervals instead.
+    fn is_full(&self, owner: O, extent: &Extent) -> bool {
+        let is_large = |all: &Grants| all.transaction.len() > self.capacity / 1000;
+        self.len >= self.capacity / 4 * 3
+            && (self.len >= self.capacity
+                || matches!(extent, Extent::Key(_))
+                    && self.grants.get(&owner).is_some_and(is_large))
+    }
+
+    fn take_free(&mut self, owner: O, request: &PlacedRequest, count: usize) -> Outcome {
         let mut granted = Vec::new();
         for (position, &(name, mode)) in (0..).zip(&request.locks) {
             if granted.len() == count {
                 break;
             }
-            if !self.is_free(owner, name, mode) {
+            let extent = request.extent(position as usize);
+            if !self.is_free(owner, name, mode, extent) {
                 continue;
             }
-            if self.len >= self.capacity {
+            if self.is_full(owner, extent) {
                 let taken = granted.iter().map(|at| request.locks[*at as usize]);
                 self.unlock(owner, &taken.collect::<Vec<_>>(), request.scope);
                 return Outcome::Failed(StoreErrorKind::TooManyLocks);
             }
-            self.restore(owner, name, mode, request.scope);
+            self.restore(owner, name, mode, request.scope, extent);
             granted.push(position);
         }
         Outcome::Granted(granted)
     }
 
     /// Continues a request that holds its locks before `first`.
-    fn advance(&mut self, owner: O, request: LockRequest, first: usize) -> Outcome {
+    fn advance(&mut self, owner: O, request: Arc<PlacedRequest>, first: usize) -> Outcome {
         for next in first..request.locks.len() {
             let (name, mode) = request.locks[next];
-            let failure = if self.len >= self.capacity {
+            let extent = request.extent(next);
+            let failure = if self.is_full(owner, extent) {
                 StoreErrorKind::TooManyLocks
-            } else if self.is_free(owner, name, mode) {
+            } else if self.is_free(owner, name, mode, extent) {
+                self.overlaps.insert(name, extent);
                 self.hold(owner, name, mode);
                 continue;
             } else if request.wait == Wait::Queue {
@@ -294,17 +353,18 @@ impl<O: Ord + Copy> Table<O> {
             return Outcome::Failed(failure);
         }
         let grants = self.grants.entry(owner).or_default();
-        for (name, mode) in request.locks {
-            grants.push(name, mode, request.scope);
+        for (at, &(name, mode)) in request.locks.iter().enumerate() {
+            grants.push(name, mode, request.scope, request.extent(at));
         }
         Outcome::Granted(Vec::new())
     }
 
-    fn enqueue(&mut self, owner: O, request: LockRequest, next: usize) -> Outcome {
+    fn enqueue(&mut self, owner: O, request: Arc<PlacedRequest>, next: usize) -> Outcome {
         let (name, mode) = request.locks[next];
         let ticket = self.next_ticket;
         self.next_ticket += 1;
-        let passes_queue = self.holders_of(name).any(|holder| holder.owner == owner);
+        self.overlaps.insert(name, request.extent(next));
+        let passes_queue = self.overlapping(name).any(|name| self.holds(owner, name));
         let waiter = Waiter {
             request,
             next,
@@ -315,6 +375,7 @@ impl<O: Ord + Copy> Table<O> {
         self.waiters.insert(owner, waiter);
         if self.find_cycle(owner, false).is_some() {
             let waiter = self.dequeue(owner).expect("it was just queued");
+            self.leave(name);
             self.undo(owner, &waiter.request.locks[..next]);
             return Outcome::Failed(StoreErrorKind::Deadlock);
         }
@@ -345,24 +406,26 @@ impl<O: Ord + Copy> Table<O> {
                 continue;
             };
             let (name, mode) = waiter.request.locks[waiter.next];
-            let mut tickets = (name, 0)..(name, 0);
-            if follows_queues && !waiter.passes_queue {
-                let from = followed.entry((name, mode)).or_insert(0);
-                tickets = (name, *from)..(name, waiter.ticket.max(*from));
-                *from = tickets.end.1;
-            }
-            let holders = self.holders_of(name).map(|h| (h.owner, h.mode, queued));
-            let ahead = self.queues.range(tickets);
-            let ahead = ahead.map(|(_, (other, mode))| (*other, *mode, Some(owner)));
-            for (other, other_mode, queued) in holders.chain(ahead) {
-                if other == owner || !conflicts(mode, other_mode) {
-                    continue;
+            for name in self.overlapping(name) {
+                let mut tickets = (name, 0)..(name, 0);
+                if follows_queues && !waiter.passes_queue {
+                    let from = followed.entry((name, mode)).or_insert(0);
+                    tickets = (name, *from)..(name, waiter.ticket.max(*from));
+                    *from = tickets.end.1;
                 }
-                if other == start {
-                    return Some(queued);
-                }
-                if visited.insert(other) {
-                    stack.push((other, queued));
+                let holders = self.holders_of(name).map(|h| (h.owner, h.mode, queued));
+                let ahead = self.queues.range(tickets);
+                let ahead = ahead.map(|(_, (other, mode))| (*other, *mode, Some(owner)));
+                for (other, other_mode, queued) in holders.chain(ahead) {
+                    if other == owner || !conflicts(mode, other_mode) {
+                        continue;
+                    }
+                    if other == start {
+                        return Some(queued);
+                    }
+                    if visited.insert(other) {
+                        stack.push((other, queued));
+                    }
                 }
             }
         }
@@ -374,10 +437,19 @@ impl<O: Ord + Copy> Table<O> {
         while let Some(name) = self.changed.pop() {
             let mut granted = Vec::new();
             let mut modes_ahead = 0;
+            let others = self.overlaps.find_by_name(name);
             for (owner, mode) in self.queue_of(name).collect::<Vec<_>>() {
+                let is_behind = |other: &Name| {
+                    let mut ahead = self
+                        .queues
+                        .range((*other, 0)..(*other, self.waiters[&owner].ticket));
+                    ahead.any(|(_, waiter)| conflicts(mode, waiter.1))
+                };
                 let is_next = CONFLICTS[mode as usize] & modes_ahead == 0
+                    && !others.iter().any(is_behind)
                     || self.waiters[&owner].passes_queue;
-                if is_next && !self.is_held_against(owner, name, mode) {
+                let mut names = others.iter().chain([&name]);
+                if is_next && !names.any(|name| self.is_held_against(owner, *name, mode)) {
                     self.hold(owner, name, mode);
                     granted.extend(self.dequeue(owner).map(|waiter| (owner, waiter)));
                 } else {
@@ -391,6 +463,37 @@ impl<O: Ord + Copy> Table<O> {
                 }
             }
         }
+        let is_interval = |extent: &Extent| matches!(extent, Extent::Interval(_));
+        let needs_index = |waiter: &Waiter| waiter.request.extents.iter().any(is_interval);
+        if !self.overlaps.is_empty() && !self.waiters.values().any(needs_index) {
+            self.overlaps.shrink();
+        }
+    }
+
+    /// A lock that is held or awaited, and those that overlap it.
+    fn overlapping(&self, name: Name) -> impl Iterator<Item = Name> + use<O> {
+        self.overlaps.find_by_name(name).into_iter().chain([name])
+    }
+
+    /// Notes that a holder or a waiter has left a lock.
+    fn leave(&mut self, name: Name) {
+        if !self.queues.is_empty() {
+            for name in self.overlapping(name) {
+                if self.queue_of(name).next().is_some() {
+                    self.changed.push(name);
+                }
+            }
+        }
+        if !self.overlaps.is_empty()
+            && !self.holders.contains_key(&name)
+            && self.queue_of(name).next().is_none()
+        {
+            self.overlaps.remove(name);
+        }
+    }
+
+    fn holds(&self, owner: O, name: Name) -> bool {
+        self.holders_of(name).any(|holder| holder.owner == owner)
     }
 
     fn holders_of(&self, name: Name) -> impl Iterator<Item = &Holder<O>> {
@@ -408,10 +511,14 @@ impl<O: Ord + Copy> Table<O> {
             .any(|holder| holder.owner != owner && conflicts(mode, holder.mode))
     }
 
-    fn is_free(&self, owner: O, name: Name, mode: Mode) -> bool {
-        !self.is_held_against(owner, name, mode)
-            && (self.queue_of(name).all(|ahead| !conflicts(mode, ahead.1))
-                || self.holders_of(name).any(|holder| holder.owner == owner))
+    fn is_free(&self, owner: O, name: Name, mode: Mode, extent: &Extent) -> bool {
+        let others = self.overlaps.find(extent);
+        let names = || others.iter().copied().chain([name]);
+        let is_awaited = |name| self.queue_of(name).any(|ahead| conflicts(mode, ahead.1));
+        !names().any(|name| self.is_held_against(owner, name, mode))
+            && (self.queues.is_empty()
+                || !names().any(is_awaited)
+                || names().any(|name| self.holds(owner, name)))
     }
 
     fn hold(&mut self, owner: O, name: Name, mode: Mode) {
@@ -456,9 +563,7 @@ impl<O: Ord + Copy> Table<O> {
             Some(other) => *first = other,
             None => drop(self.holders.remove(&name)),
         }
-        if self.queue_of(name).next().is_some() {
-            self.changed.push(name);
-        }
+        self.leave(name);
         if self.len == 0 {
             self.holders.shrink_to(4096);
         }

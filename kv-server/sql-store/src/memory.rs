@@ -11,6 +11,7 @@ use bytes::Bytes;
 
 use crate::batch::{Read, Rows, Spans, read_singly};
 use crate::error::{StoreError, StoreErrorKind};
+use crate::extents::PlacedRequest;
 use crate::locks::{CAPACITY, Outcome, Table};
 use crate::messages::*;
 use crate::traits::{Connection, Pending, Reply, Store};
@@ -392,7 +393,7 @@ impl Store for MemoryStore {
 }
 
 /// Undoes a lock request whose future is dropped while it waits.
-struct Waiting<'a>(&'a MemoryConnection, Option<LockRequest>);
+struct Waiting<'a>(&'a MemoryConnection, Option<Arc<PlacedRequest>>);
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
@@ -537,8 +538,12 @@ impl Connection for MemoryConnection {
     }
 
     fn lock(&self, request: LockRequest) -> Reply<'_, Grant> {
+        self.lock_placed(Arc::new(request.into()))
+    }
+
+    fn lock_placed(&self, request: Arc<PlacedRequest>) -> Reply<'_, Grant> {
         let mut state = self.store.state();
-        match state.locks.request(self.id, request.clone()) {
+        match state.locks.request_placed(self.id, request.clone()) {
             Outcome::Waiting => {}
             outcome => state.owner(self.id).outcome = Some(outcome),
         }

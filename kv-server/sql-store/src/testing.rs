@@ -34,6 +34,12 @@ pub enum Bug {
     NotificationSentAgain,
     /// Listeners are not told that a lost member may have committed.
     SilentCommitOfLostMember,
+    /// An interval lock does not conflict with the keys that were locked before it.
+    IntervalIgnoresEarlierKeys,
+    /// The lock of a key does not conflict with intervals.
+    KeyIgnoresIntervals,
+    /// A member declares its locks to a new oracle without their keys.
+    ExtentsNotDeclared,
     /// A statement does not read a row again after its lock.
     NoSecondRead,
     /// A row that the transaction has written counts as locked in every mode.

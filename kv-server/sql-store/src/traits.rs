@@ -2,6 +2,7 @@
 
 use std::future::ready;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -9,6 +10,7 @@ use bytes::Bytes;
 
 use crate::batch::{Read, Rows, Spans};
 use crate::error::{StoreError, StoreErrorKind};
+use crate::extents::PlacedRequest;
 use crate::messages::{
     Block, Commit, Committed, DatabaseId, Direction, Event, Found, Grant, LockRequest, Mode,
     Moment, Name, Notification, Page, Range, Scope, Span, Timestamp,
@@ -221,6 +223,12 @@ pub trait Connection: Send + Sync {
     /// Takes locks. If the request fails, or the caller drops the future, the connection keeps none of the request's locks. Fails with
     /// `LocksLost` if the connection has lost earlier locks of its transaction, until `finish`.
     fn lock(&self, request: LockRequest) -> Reply<'_, Grant>;
+
+    /// Like [`Self::lock`], with the keys that the locks cover. Only a store that accepts large transactions receives intervals.
+    #[doc(hidden)]
+    fn lock_placed(&self, request: Arc<PlacedRequest>) -> Reply<'_, Grant> {
+        self.lock(request.request.clone())
+    }
 
     /// Undoes the newest grant of each lock in a scope. The mark of a transaction scope is ignored.
     fn unlock(&self, locks: Vec<(Name, Mode)>, scope: Scope);

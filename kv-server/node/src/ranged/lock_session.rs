@@ -6,10 +6,11 @@ use std::task::{Context, Poll};
 
 use super::Inner;
 use super::locks::{Outcome, Started};
+use flotilla_sql_store::extents::PlacedRequest;
 use flotilla_sql_store::service::{self, Client};
 use flotilla_sql_store::{
-    Block, DatabaseId, Event, Grant, LockRequest, Mode, Moment, Name, Notification, Scope,
-    StoreError, StoreErrorKind,
+    Block, DatabaseId, Event, Grant, Mode, Moment, Name, Notification, Scope, StoreError,
+    StoreErrorKind,
 };
 
 /// The owner of some locks. Dropping its last clone releases them.
@@ -83,8 +84,8 @@ impl LockSession {
         Ok(outcome(started).await?.moment)
     }
 
-    pub(super) async fn lock(&self, request: LockRequest) -> Result<Grant, StoreError> {
-        let (call, started) = self.start(|client, id| client.lock(id, request));
+    pub(super) async fn lock(&self, request: Arc<PlacedRequest>) -> Result<Grant, StoreError> {
+        let (call, started) = self.start(|client, id| client.lock_placed(id, request));
         let (owner, call) = (&*self.0, Some(call));
         let mut guard = CancelOnDrop { owner, call };
         let completion = outcome(started).await;

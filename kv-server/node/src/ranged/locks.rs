@@ -49,10 +49,14 @@ pub(crate) enum LockOp {
 pub(super) struct LockCall {
     #[prost(oneof = "LockOp", tags = "33, 34, 35")]
     pub(super) op: Option<LockOp>,
+    /// The extents of the locks in a request.
+    #[prost(bytes = "bytes", tag = "39")]
+    pub(super) extents: Bytes,
 }
 
 fn encode(op: LockOp) -> Bytes {
-    LockCall { op: Some(op) }.encode_to_vec().into()
+    let (op, extents) = (Some(op), Bytes::new());
+    LockCall { op, extents }.encode_to_vec().into()
 }
 
 pub(super) type Outcome = Result<Completion, StoreError>;
@@ -241,12 +245,12 @@ impl Inner {
     }
 
     /// Responds to another member, or to this one by way of the host.
-    pub(super) fn answer_lock_call(self: &Arc<Self>, op: LockOp, reply: CallReply) {
+    pub(super) fn answer_lock_call(self: &Arc<Self>, op: LockOp, extents: Bytes, reply: CallReply) {
         match op {
             LockOp::Request(request) => {
                 let ranges = Arc::clone(self);
                 return self.runtime.spawn(Box::pin(async move {
-                    reply(ranges.serve_member(&request).await);
+                    reply(ranges.serve_member(&request, &extents).await);
                 }));
             }
             LockOp::Prompt(_) => self.change_locks(|state| state.client.prompt()),
@@ -343,7 +347,11 @@ impl Inner {
             });
             ranges.deliver(response);
         };
-        let call = encode(LockOp::Request(encoded.into()));
+        let (op, extents) = (
+            Some(LockOp::Request(encoded.into())),
+            request.encode_extents().into(),
+        );
+        let call = LockCall { op, extents }.encode_to_vec().into();
         self.handle.call_leader(MAP_GROUP, call, Box::new(answered));
     }
 
@@ -408,8 +416,11 @@ impl Inner {
             .then_some(stamp)
     }
 
-    async fn serve_member(self: &Arc<Self>, request: &[u8]) -> Option<Bytes> {
-        let (oracle, request) = (self.draws.oracle.get()?, Request::decode(request)?);
+    async fn serve_member(self: &Arc<Self>, request: &[u8], extents: &[u8]) -> Option<Bytes> {
+        let (oracle, request) = (
+            self.draws.oracle.get()?,
+            Request::decode(request)?.with_extents(extents)?,
+        );
         let term = oracle.prepare().await?;
         self.has_drawn.store(true, Ordering::Relaxed);
         // `prepare` has just reserved ahead, so there is no further effect.

@@ -2,6 +2,7 @@
 
 use super::Outcome::{Failed, Granted, Waiting};
 use super::*;
+use crate::extents::Place;
 use crate::messages::Mode::{AccessExclusive, AccessShare, Exclusive, RowShare, Share};
 
 const GRANTED: Outcome = Granted(Vec::new());
@@ -27,6 +28,27 @@ fn request(locks: &[(Name, Mode)], wait: Wait) -> LockRequest {
 
 fn queue(table: &mut Table<u8>, owner: u8, name: Name, mode: Mode) -> Outcome {
     table.request(owner, request(&[(name, mode)], Wait::Queue))
+}
+
+/// A request for intervals, and for keys where the bounds are equal.
+fn placed(locks: &[([u64; 2], Mode)], wait: Wait) -> Arc<PlacedRequest> {
+    let mut placed = PlacedRequest::from(request(&[], wait));
+    for &([first, last], mode) in locks {
+        let places = [first, last].map(|key| Place([1, 0, key, 0, 0]));
+        placed
+            .request
+            .locks
+            .push((Name::from(first << 8 | last), mode));
+        placed.extents.push(match first == last {
+            true => Extent::Key(places[0]),
+            false => Extent::Interval(places.into()),
+        });
+    }
+    placed.into()
+}
+
+fn queue_keys(table: &mut Table<u8>, owner: u8, bounds: [u64; 2]) -> Outcome {
+    table.request_placed(owner, placed(&[(bounds, Exclusive)], Wait::Queue))
 }
 
 fn resolved(table: &mut Table<u8>) -> Vec<(u8, Outcome)> {
@@ -139,8 +161,40 @@ fn full_table_refuses_and_recovers() {
 }
 
 #[test]
+fn interval_waits_for_earlier_keys_and_later_keys_wait_behind_it() {
+    let mut table = Table::new(1000);
+    assert_eq!(queue_keys(&mut table, 1, [5, 5]), GRANTED);
+    assert_eq!(queue_keys(&mut table, 2, [3, 8]), Waiting);
+    assert_eq!(queue_keys(&mut table, 3, [9, 9]), GRANTED);
+    assert_eq!(queue_keys(&mut table, 3, [8, 8]), Waiting);
+    assert_eq!(queue_keys(&mut table, 1, [6, 6]), GRANTED);
+    table.remove(1);
+    assert_eq!(resolved(&mut table), [(2, GRANTED)]);
+    assert_eq!(
+        queue_keys(&mut table, 2, [9, 20]),
+        Failed(StoreErrorKind::Deadlock)
+    );
+    table.remove(2);
+    assert_eq!(resolved(&mut table), [(3, GRANTED)]);
+}
+
+#[test]
+fn crowded_table_keeps_room_for_intervals_and_small_transactions() {
+    let mut table = Table::new(100);
+    for key in 0..75 {
+        assert_eq!(queue_keys(&mut table, 1, [key; 2]), GRANTED);
+    }
+    assert_eq!(
+        queue_keys(&mut table, 1, [75; 2]),
+        Failed(StoreErrorKind::TooManyLocks)
+    );
+    assert_eq!(queue_keys(&mut table, 1, [75, 90]), GRANTED);
+    assert_eq!(queue_keys(&mut table, 2, [91; 2]), GRANTED);
+}
+
+#[test]
 fn random_requests_never_share_a_conflicting_lock_or_wait_for_ever() {
-    for seed in 1..=300_u64 {
+    for seed in 1..=600_u64 {
         let mut state = seed;
         let mut below = |bound: u64| {
             state = state.wrapping_mul(6_364_136_223_846_793_005) ^ 1_442_695_040_888_963_407;
@@ -154,13 +208,24 @@ fn random_requests_never_share_a_conflicting_lock_or_wait_for_ever() {
                 0 => drop(table.cancel(owner)),
                 1 => table.remove(owner),
                 _ => {
-                    let locks = [(); 2].map(|()| (below(4).into(), MODES[below(8) as usize]));
-                    table.request(owner, request(&locks, Wait::Queue));
+                    let locks = [(); 2].map(|()| {
+                        let first = below(4);
+                        (
+                            [first, first + seed % 2 * below(2) * below(4)],
+                            MODES[below(8) as usize],
+                        )
+                    });
+                    table.request_placed(owner, placed(&locks, Wait::Queue));
                 }
             }
-            for name in 0..4 {
-                let mut holders = table.holders_of(name);
-                let is_shared = holders.any(|h| table.is_held_against(h.owner, name, h.mode));
+            let bounds = (0..4).flat_map(|first| (first..first + 4).map(move |last| (first, last)));
+            let held: Vec<_> = bounds
+                .flat_map(|(a, b)| table.holders_of(a << 8 | b).map(move |h| (a, b, h)))
+                .collect();
+            for (a, b, one) in &held {
+                let mut near = held.iter().filter(|(c, d, _)| a <= d && c <= b);
+                let is_shared =
+                    near.any(|(.., h)| h.owner != one.owner && conflicts(h.mode, one.mode));
                 assert!(!is_shared, "seed {seed}");
             }
         }
@@ -172,5 +237,6 @@ fn random_requests_never_share_a_conflicting_lock_or_wait_for_ever() {
             }
         }
         assert_eq!((table.len, table.queues.len()), (0, 0), "seed {seed}");
+        assert!(table.overlaps.is_empty(), "seed {seed}");
     }
 }

@@ -9,6 +9,7 @@ use std::task::{Poll, Waker};
 
 use super::protocol::{Command, NOTIFICATION_BYTES_MAX, Request, granted_locks};
 use crate::error::{StoreError, StoreErrorKind as Kind};
+use crate::extents::PlacedRequest;
 use crate::messages::{
     Block, DatabaseId, Event, LockRequest, Mode, Moment, Name, Notification, Scope,
 };
@@ -163,11 +164,16 @@ impl Client {
 
     /// As [`Connection::lock`](crate::Connection::lock).
     pub fn lock(&mut self, session: u64, request: LockRequest) -> u64 {
+        self.lock_placed(session, Arc::new(request.into()))
+    }
+
+    /// As [`Connection::lock_placed`](crate::Connection::lock_placed).
+    #[doc(hidden)]
+    pub fn lock_placed(&mut self, session: u64, request: Arc<PlacedRequest>) -> u64 {
         self.interrupt(session);
         if self.session(session).is_lost {
             return self.complete_at_once(Err(error(Kind::LocksLost)));
         }
-        let request = Arc::new(request);
         let call = self.start(session, |call| Command::Lock { call, request });
         let session = self.session(session);
         (session.newest, session.is_known) = (call, true);

@@ -9,6 +9,7 @@ use bytes::Buf;
 
 use super::protocol::{Command, Message, Request, Response};
 use crate::error::StoreErrorKind as Kind;
+use crate::extents::{Extent, Place};
 use crate::messages::{Block, DatabaseId, LockRequest, Mode, Name, Notification, Scope, Wait};
 
 /// By their tags.
@@ -74,6 +75,25 @@ impl Writer<'_> {
         self.name(*name).u8(*mode as u8)
     }
 
+    /// The number of words without the trailing zeros, and those words.
+    fn place(&mut self, Place(words): &Place) -> &mut Self {
+        let count = words
+            .iter()
+            .rposition(|word| *word != 0)
+            .map_or(0, |last| last + 1);
+        words[..count]
+            .iter()
+            .fold(self.u8(count as u8), |out, word| out.u64(*word))
+    }
+
+    fn extent(&mut self, extent: &Extent) -> &mut Self {
+        match extent {
+            Extent::None => self.u8(0),
+            Extent::Key(place) => self.u8(1).place(place),
+            Extent::Interval(bounds) => self.u8(2).place(&bounds[0]).place(&bounds[1]),
+        }
+    }
+
     fn scope(&mut self, scope: Scope) -> &mut Self {
         match scope {
             Scope::Session => self.u8(0),
@@ -89,7 +109,7 @@ impl Writer<'_> {
     fn command(&mut self, (session, command): &(u64, Command)) -> &mut Self {
         self.u64(*session);
         match command {
-            Command::Declare(grants) => self.u8(0).list(grants, |out, (name, mode, scope)| {
+            Command::Declare(grants) => self.u8(0).list(grants, |out, (name, mode, scope, _)| {
                 out.lock(&(*name, *mode)).scope(*scope)
             }),
             Command::Declared => self.u8(1),
@@ -202,6 +222,26 @@ impl Reader<'_> {
         Some((self.name()?, *MODES.get(usize::from(self.u8()?))?))
     }
 
+    fn place(&mut self) -> Option<Place> {
+        let mut words = [0; 5];
+        for word in words.get_mut(..usize::from(self.u8()?))? {
+            *word = self.u64()?;
+        }
+        Some(Place(words))
+    }
+
+    fn extent(&mut self) -> Option<Extent> {
+        match self.u8()? {
+            0 => Some(Extent::None),
+            1 => self.place().map(Extent::Key),
+            2 => {
+                let bounds = [self.place()?, self.place()?];
+                bounds.is_sorted().then(|| Extent::Interval(bounds.into()))
+            }
+            _ => None,
+        }
+    }
+
     fn scope(&mut self) -> Option<Scope> {
         let mark = self.option(Self::u32)?;
         Some(mark.map_or(Scope::Session, Scope::Transaction))
@@ -243,12 +283,12 @@ impl Reader<'_> {
         Some(match self.u8()? {
             0 => Command::Declare(self.list(|input| {
                 let (name, mode) = input.lock()?;
-                Some((name, mode, input.scope()?))
+                Some((name, mode, input.scope()?, Extent::None))
             })?),
             1 => Command::Declared,
             2 => Command::Lock {
                 call: self.u64()?,
-                request: Arc::new(self.lock_request()?),
+                request: Arc::new(self.lock_request()?.into()),
             },
             3 => Command::Cancel,
             4 => Command::Unlock(self.list(Self::lock)?, self.scope()?),
@@ -311,6 +351,43 @@ impl Request {
             schema_timestamps: input.u32()?,
         };
         input.0.is_empty().then_some(request)
+    }
+
+    /// The extents of its locks. They travel beside the encoding, where an older oracle ignores them.
+    #[doc(hidden)]
+    pub fn encode_extents(&self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        let mut out = Writer(&mut bytes);
+        for (_, command) in &self.commands {
+            match command {
+                Command::Declare(grants) => grants
+                    .iter()
+                    .fold(&mut out, |out, grant| out.extent(&grant.3)),
+                Command::Lock { request, .. } => out.list(&request.extents, Writer::extent),
+                _ => continue,
+            };
+        }
+        bytes
+    }
+
+    /// Adds the result of [`Self::encode_extents`] to a decoded request. An older member sends no bytes.
+    #[doc(hidden)]
+    pub fn with_extents(mut self, bytes: &[u8]) -> Option<Self> {
+        let mut input = Reader(bytes);
+        for (_, command) in self.commands.iter_mut().filter(|_| !bytes.is_empty()) {
+            match command {
+                Command::Declare(grants) => {
+                    for grant in grants {
+                        grant.3 = input.extent()?;
+                    }
+                }
+                Command::Lock { request, .. } => {
+                    Arc::make_mut(request).extents = input.list(Reader::extent)?
+                }
+                _ => {}
+            }
+        }
+        input.0.is_empty().then_some(self)
     }
 }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use crate::error::StoreErrorKind;
+use crate::extents::{Extent, PlacedRequest};
 use crate::messages::{Block, LockRequest, Mode, Name, Notification, Scope, Timestamp, Wait};
 
 /// The ticks of [`Client`](super::Client) and [`Server`](super::Server) in an election timeout.
@@ -75,12 +76,12 @@ pub struct Response {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Command {
     /// Grants of an earlier term.
-    Declare(Vec<(Name, Mode, Scope)>),
+    Declare(Vec<(Name, Mode, Scope, Extent)>),
     /// The member has declared all its grants.
     Declared,
     Lock {
         call: u64,
-        request: Arc<LockRequest>,
+        request: Arc<PlacedRequest>,
     },
     /// Undoes the session's newest `Lock`, whether it waits or was granted.
     Cancel,
@@ -114,8 +115,8 @@ impl Command {
     /// Roughly its encoded size.
     pub(super) fn size(&self) -> usize {
         32 + match self {
-            Self::Declare(grants) => 24 * grants.len(),
-            Self::Lock { request, .. } => 17 * request.locks.len(),
+            Self::Declare(grants) => 64 * grants.len(),
+            Self::Lock { request, .. } => 17 * request.locks.len() + 40 * request.extents.len(),
             Self::Unlock(locks, _) => 17 * locks.len(),
             Self::Finish { notifications, .. } => {
                 let notifications = notifications.iter().flatten();

@@ -7,8 +7,9 @@ use super::protocol::{
     Command, EpochRow, LEASE_TICKS, Message, NOTIFICATION_BYTES_MAX, Request, Response,
     TICKS_PER_ELECTION, granted_locks, size_of_notification,
 };
+use crate::extents::PlacedRequest;
 use crate::locks::{CAPACITY, Outcome, Table};
-use crate::messages::{Block, LockRequest, Name, Notification, Timestamp};
+use crate::messages::{Block, Name, Notification, Timestamp};
 use crate::testing::{Bug, bug};
 
 /// A member that sends no request for so long loses its epoch.
@@ -56,7 +57,7 @@ struct Peer {
 #[derive(Default)]
 struct Newest {
     call: u64,
-    request: Option<Arc<LockRequest>>,
+    request: Option<Arc<PlacedRequest>>,
     /// The positions of its grant, which a cancel undoes.
     granted: Option<Vec<u32>>,
 }
@@ -69,7 +70,7 @@ pub struct Server {
     table: Table<Owner>,
     peers: BTreeMap<u64, Peer>,
     /// Requests that wait for declarations, one for each session at most.
-    deferred: Vec<(Owner, Arc<LockRequest>)>,
+    deferred: Vec<(Owner, Arc<PlacedRequest>)>,
     /// Advisory grants that wait for the end of revoked rows, one for each session at most.
     withheld: Vec<(Owner, Message)>,
     counters: BTreeMap<Name, Block>,
@@ -283,8 +284,8 @@ impl Server {
         match command {
             Command::Declare(grants) => {
                 self.newest(owner);
-                for &(name, mode, scope) in grants {
-                    self.table.restore(owner, name, mode, scope);
+                for (name, mode, scope, extent) in grants {
+                    self.table.restore(owner, *name, *mode, *scope, extent);
                 }
             }
             Command::Declared => {
@@ -377,8 +378,8 @@ impl Server {
         }
     }
 
-    fn request(&mut self, owner: Owner, request: &LockRequest) {
-        let outcome = self.table.request(owner, request.clone());
+    fn request(&mut self, owner: Owner, request: &Arc<PlacedRequest>) {
+        let outcome = self.table.request_placed(owner, request.clone());
         self.deliver(owner, outcome);
     }
 

@@ -42,8 +42,12 @@ impl Calls for Ranges {
                     None => self.answer_database_call(group, range, op, reply),
                 };
             }
-            if let Ok(LockCall { op: Some(op) }) = LockCall::decode(payload.clone()) {
-                return self.0.answer_lock_call(op, reply);
+            if let Ok(LockCall {
+                op: Some(op),
+                extents,
+            }) = LockCall::decode(payload.clone())
+            {
+                return self.0.answer_lock_call(op, extents, reply);
             }
             if let Ok(ChangesCall {
                 read: Some(read),

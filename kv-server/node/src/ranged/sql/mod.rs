@@ -28,6 +28,7 @@ use flotilla_keyspace::mvcc::range::MAP_GROUP;
 use flotilla_keyspace::ranged::RangedAdmin as _;
 use flotilla_proto::v1::ConfigureRequest;
 use flotilla_sql_store::batch::{Read, Rows, Spans};
+use flotilla_sql_store::extents::PlacedRequest;
 use flotilla_sql_store::{
     Block, Commit, Committed, Connection, DatabaseId, DecodeFilter, Direction, Event, Found, Grant,
     LockRequest, Mode, Moment, Name, Notification, Page, Pending, Range, Reply, Scope, Span, Store,
@@ -332,6 +333,10 @@ impl Connection for RangedConnection {
     }
 
     fn lock(&self, request: LockRequest) -> Reply<'_, Grant> {
+        self.lock_placed(Arc::new(request.into()))
+    }
+
+    fn lock_placed(&self, request: Arc<PlacedRequest>) -> Reply<'_, Grant> {
         let granted = self.locks.lock(request);
         Box::pin(async {
             let grant = granted.await?;

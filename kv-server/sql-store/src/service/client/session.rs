@@ -4,9 +4,11 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::task::{Poll, Waker};
 
+use crate::extents::{Extent, PlacedRequest};
 use crate::locks::Grants;
-use crate::messages::{DatabaseId, Event, LockRequest, Mode, Name, Notification, Scope};
-use crate::service::protocol::{NOTIFICATION_BYTES_MAX, granted_locks, size_of_notification};
+use crate::messages::{DatabaseId, Event, Mode, Name, Notification, Scope, Wait};
+use crate::service::protocol::{NOTIFICATION_BYTES_MAX, size_of_notification};
+use crate::testing::{Bug, bug};
 
 #[derive(Default)]
 pub(super) struct Session {
@@ -21,7 +23,7 @@ pub(super) struct Session {
     /// The call of its newest lock request, while a cancel can undo that; otherwise 0.
     pub(super) newest: u64,
     /// That request and its positions, once granted.
-    pub(super) newest_grant: Option<(Arc<LockRequest>, Vec<u32>)>,
+    pub(super) newest_grant: Option<(Arc<PlacedRequest>, Vec<u32>)>,
     database: Option<DatabaseId>,
     channels: BTreeSet<String>,
     /// Its channels once the oracle has applied its `Listen`.
@@ -34,13 +36,16 @@ pub(super) struct Session {
 }
 
 impl Session {
-    pub(super) fn grant(&mut self, request: Arc<LockRequest>, positions: Vec<u32>) {
+    pub(super) fn grant(&mut self, request: Arc<PlacedRequest>, positions: Vec<u32>) {
         let grants = match request.is_advisory {
             true => &mut self.advisory,
             false => &mut self.plain,
         };
-        for (name, mode) in granted_locks(&request, &positions) {
-            grants.push(name, mode, request.scope);
+        let mut granted = positions.iter().peekable();
+        for (at, &(name, mode)) in (0..).zip(&request.locks) {
+            if !matches!(request.wait, Wait::Skip(_)) || granted.next_if_eq(&&at).is_some() {
+                grants.push(name, mode, request.scope, request.extent(at as usize));
+            }
         }
         self.newest_grant = Some((request, positions));
     }
@@ -76,9 +81,19 @@ impl Session {
     }
 
     /// Its grants, with ascending marks.
-    pub(super) fn declaration(&self) -> Vec<(Name, Mode, Scope)> {
-        let mut grants: Vec<_> = self.plain.iter().chain(self.advisory.iter()).collect();
-        grants.sort_by_key(|(.., scope)| match scope {
+    pub(super) fn declaration(&self) -> Vec<(Name, Mode, Scope, Extent)> {
+        let declare =
+            |(name, mode, scope, extent): (_, _, _, &Extent)| match bug(Bug::ExtentsNotDeclared) {
+                true => (name, mode, scope, Extent::None),
+                false => (name, mode, scope, extent.clone()),
+            };
+        let mut grants: Vec<_> = self
+            .plain
+            .iter()
+            .chain(self.advisory.iter())
+            .map(declare)
+            .collect();
+        grants.sort_by_key(|(_, _, scope, _)| match scope {
             Scope::Transaction(mark) => Some(*mark),
             Scope::Session => None,
         });

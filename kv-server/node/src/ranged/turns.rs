@@ -97,12 +97,13 @@ impl Inner {
             let mut locks: Vec<_> = keys.iter().map(lock).collect();
             // One order for all transactions avoids deadlocks.
             locks.sort_unstable();
-            let mut granted = pin!(session.lock(LockRequest {
+            let request = LockRequest {
                 locks,
                 scope: Scope::Session,
                 wait: Wait::Queue,
                 is_advisory: false,
-            }));
+            };
+            let mut granted = pin!(session.lock(Arc::new(request.into())));
             let mut timeout = pin!(self.runtime.sleep(wait));
             let is_granted = poll_fn(|context| match granted.as_mut().poll(context) {
                 Poll::Ready(grant) => Poll::Ready(grant.is_ok()),

@@ -12,6 +12,7 @@ use super::prepared::{Prepared, has_plan, show_columns};
 use super::run::Outcome;
 use crate::ddl;
 use crate::query::{Binder, Scope};
+use crate::txn::RowQueue;
 use crate::txn::settings;
 
 impl Session {
@@ -246,8 +247,7 @@ impl Session {
         Ok(Outcome::Rows(Rows::buffered(
             show_columns(name),
             Tag::Plain("SHOW"),
-            rows,
-            None,
+            rows.into(),
         )))
     }
 
@@ -408,7 +408,7 @@ impl Session {
                 ));
             }
         };
-        let (mut fetched, mut count, mut memory) = (Vec::new(), 0, self.cx.reservation());
+        let (mut fetched, mut count) = (RowQueue::default(), 0);
         for left in (1..=skipped + wanted).rev() {
             let Some(row) = rows
                 .next(usize::try_from(left).unwrap_or(usize::MAX), &mut self.cx)
@@ -418,20 +418,14 @@ impl Session {
             };
             count += u64::from(left <= wanted);
             if left <= wanted && !is_move {
-                memory.grow_by_row(&row)?;
-                fetched.push(row);
+                fetched.push(row, &self.cx.spill)?;
             }
         }
         let columns = rows.columns.clone();
         portal.state = PortalState::Rows(rows);
         Ok(match is_move {
             true => Outcome::Done(format!("MOVE {count}")),
-            false => Outcome::Rows(Rows::buffered(
-                columns,
-                Tag::Counted("FETCH"),
-                fetched,
-                Some(memory),
-            )),
+            false => Outcome::Rows(Rows::buffered(columns, Tag::Counted("FETCH"), fetched)),
         })
     }
 }

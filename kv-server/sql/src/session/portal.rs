@@ -1,7 +1,6 @@
 //! Portals and cursors: statements with their parameters, and the rows that the client has not fetched yet.
 
 use std::any::Any;
-use std::collections::VecDeque;
 use std::mem::swap;
 use std::sync::Arc;
 
@@ -11,7 +10,7 @@ use super::Session;
 use super::prepared::Prepared;
 use crate::client::Column;
 use crate::query::{Cursor, Plan};
-use crate::txn::{Context, ListedCursor, Reservation, View};
+use crate::txn::{Context, ListedCursor, Reservation, RowQueue, View};
 
 const PORTALS_MAX: usize = 10_000;
 
@@ -50,8 +49,7 @@ pub(super) struct Rows {
     pub(super) tag: Tag,
     /// The number of rows that were taken.
     pub(super) position: u64,
-    buffered: VecDeque<Row>,
-    memory: Option<Reservation>,
+    buffered: RowQueue,
     running: Option<Running>,
 }
 
@@ -92,25 +90,19 @@ impl Portal {
 }
 
 impl Rows {
-    pub(super) fn buffered(
-        columns: Arc<[Column]>,
-        tag: Tag,
-        rows: Vec<Row>,
-        memory: Option<Reservation>,
-    ) -> Box<Self> {
+    pub(super) fn buffered(columns: Arc<[Column]>, tag: Tag, rows: RowQueue) -> Box<Self> {
         Box::new(Self {
             columns,
             tag,
             position: 0,
-            buffered: rows.into(),
-            memory,
+            buffered: rows,
             running: None,
         })
     }
 
     /// The rows of a query in the statement's view. They are computed as the client asks for them.
     pub(super) fn lazy(columns: Arc<[Column]>, plan: &Plan, cx: &mut Context) -> Box<Self> {
-        let mut rows = Self::buffered(columns, Tag::Counted("SELECT"), Vec::new(), None);
+        let mut rows = Self::buffered(columns, Tag::Counted("SELECT"), RowQueue::default());
         let (view, parameters) = (cx.view.clone(), std::mem::take(&mut cx.parameters));
         rows.running = Some(Running {
             cursor: plan.start(),
@@ -127,12 +119,11 @@ impl Rows {
 
     /// Computes all rows now.
     pub(super) async fn materialize(&mut self, cx: &mut Context) -> Result<()> {
-        let mut memory = cx.reservation();
         while let Some(rows) = self.compute(usize::MAX, cx).await? {
-            rows.iter().try_for_each(|row| memory.grow_by_row(row))?;
-            self.buffered.extend(rows);
+            for row in rows {
+                self.buffered.push(row, &cx.spill)?;
+            }
         }
-        self.memory = Some(memory);
         Ok(())
     }
 
@@ -152,13 +143,12 @@ impl Rows {
     /// The next row. The caller will ask for at most `rows_max` of them.
     pub(super) async fn next(&mut self, rows_max: usize, cx: &mut Context) -> Result<Option<Row>> {
         if self.buffered.is_empty() {
-            self.memory = None;
             if self.position > 1 {
                 cx.checkpoint().await?;
             }
             self.buffered = self.compute(rows_max, cx).await?.unwrap_or_default().into();
         }
-        let row = self.buffered.pop_front();
+        let row = self.buffered.pop()?;
         self.position += u64::from(row.is_some());
         Ok(row)
     }

@@ -394,7 +394,7 @@ impl Session {
         }
         for (id, write) in &planned.steps {
             let written = Box::pin(write.run(cx)).await?;
-            provide_rows(cx, *id, written.rows, written.memory);
+            provide_rows(cx, *id, written.rows);
         }
         Ok(match &planned.action {
             Action::Query(plan) => {
@@ -412,12 +412,9 @@ impl Session {
                     command => command,
                 };
                 match columns {
-                    Some(columns) => Outcome::Rows(Rows::buffered(
-                        columns,
-                        Tag::Counted(command),
-                        written.rows,
-                        Some(written.memory),
-                    )),
+                    Some(columns) => {
+                        Outcome::Rows(Rows::buffered(columns, Tag::Counted(command), written.rows))
+                    }
                     None => Outcome::Done(format!("{command} {}", written.count)),
                 }
             }
@@ -426,8 +423,7 @@ impl Session {
                 Outcome::Rows(Rows::buffered(
                     columns.unwrap_or_default(),
                     Tag::Plain("EXPLAIN"),
-                    rows,
-                    None,
+                    rows.into(),
                 ))
             }
         })

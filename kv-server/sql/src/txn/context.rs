@@ -3,7 +3,7 @@
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use flotilla_sql_store::{
@@ -20,6 +20,7 @@ use super::constraints::Queue;
 use super::memory::Reservation;
 use super::settings::Settings;
 use super::shared::{Shared, store_error};
+use super::spill::Spill;
 use super::writes::Writes;
 use crate::schema::{Catalog, Table, is_temporary};
 
@@ -167,7 +168,7 @@ pub(crate) struct Context {
     pub(super) sequence_values: BTreeMap<u32, i64>,
     pub(super) last_sequence: Option<u32>,
     pub(super) listed_locks: Arc<super::listed_locks::ListedLocks>,
-    pub(super) memory: Arc<AtomicUsize>,
+    pub(crate) spill: Spill,
     pub(crate) ledger: Ledger,
     pub(super) slice_start_us: i64,
     /// The timestamp and the count in the last key that [`Self::new_row_key`] returned.
@@ -237,6 +238,7 @@ impl Context {
             permissions: None,
             cancel,
             connection: shared.store.connect().into(),
+            spill: Spill::new(shared.clone()),
             shared,
             view: View::default(),
             process_id,
@@ -267,7 +269,6 @@ impl Context {
             sequence_values: BTreeMap::new(),
             last_sequence: None,
             listed_locks: Arc::default(),
-            memory: Arc::default(),
             ledger: Ledger::new(Charge::new(account)),
             slice_start_us: 0,
             row_key: (0, 0),

@@ -7,6 +7,7 @@ use flotilla_sql_types::{Error, Result, Value, budget, code};
 
 use super::account::Charge;
 use super::context::Context;
+use super::shared::Shared;
 
 /// The shared counters change in steps of this size, so that small statements never touch them.
 const STEP_BYTES: usize = 64 << 10;
@@ -65,19 +66,26 @@ impl Context {
 
     /// An empty reservation.
     pub(crate) fn reservation(&self) -> Reservation {
-        let limits = self.shared.limits;
-        Reservation {
-            used: 0,
-            counted: 0,
-            counters: [
-                (self.memory.clone(), limits.session_bytes),
-                (self.shared.memory.clone(), limits.member_bytes),
-            ],
-        }
+        self.spill.reservation()
     }
 }
 
 impl Reservation {
+    pub(super) fn new(shared: &Shared, session: &Arc<AtomicUsize>) -> Self {
+        Self {
+            used: 0,
+            counted: 0,
+            counters: [
+                (session.clone(), shared.limits.session_bytes),
+                (shared.memory.clone(), shared.limits.member_bytes),
+            ],
+        }
+    }
+
+    pub(super) fn used(&self) -> usize {
+        self.used
+    }
+
     /// Adds bytes, or fails with 53200.
     pub(crate) fn grow(&mut self, bytes: usize) -> Result<()> {
         self.used = self.used.saturating_add(bytes);

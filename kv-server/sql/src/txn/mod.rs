@@ -23,6 +23,7 @@ mod samples;
 mod sequences;
 pub(crate) mod settings;
 mod shared;
+pub(crate) mod spill;
 mod system;
 #[cfg(test)]
 mod tests;
@@ -43,5 +44,6 @@ pub(crate) use memory::{Reservation, output_size};
 pub(crate) use privileges::Permissions;
 pub use shared::{Limits, SpillFile};
 pub(crate) use shared::{OpenSpill, Shared, store_error};
+pub(crate) use spill::{Records, RowQueue};
 
 pub(crate) use system::ListedCursor;

@@ -21,6 +21,9 @@ pub struct Limits {
     pub session_bytes: usize,
     /// Bytes for all sessions of the member. The default is 1 GiB.
     pub member_bytes: usize,
+    /// For tests: a transaction with more keys than this spills, locks intervals and commits in pieces.
+    #[doc(hidden)]
+    pub large_keys: Option<usize>,
 }
 
 impl Default for Limits {
@@ -28,6 +31,7 @@ impl Default for Limits {
         Self {
             session_bytes: 256 << 20,
             member_bytes: 1 << 30,
+            large_keys: None,
         }
     }
 }
@@ -52,6 +56,7 @@ impl Limits {
         Self {
             session_bytes: member_bytes / 4,
             member_bytes,
+            large_keys: None,
         }
     }
 }

@@ -24,7 +24,7 @@ use crate::query::explain::Subject;
 use crate::query::stored::TableRules;
 use crate::query::{Binder, Expr, Scope};
 use crate::schema::{self, Catalog, Identity, Kind, Relation, Table};
-use crate::txn::{Context, Isolation, LockName, Reservation};
+use crate::txn::{Context, Isolation, LockName, RowQueue};
 
 type Row = Vec<Value>;
 
@@ -49,8 +49,7 @@ enum Action {
 pub(crate) struct Written {
     pub(crate) count: u64,
     /// The rows of `RETURNING`.
-    pub(crate) rows: Vec<Row>,
-    pub(crate) memory: Reservation,
+    pub(crate) rows: RowQueue,
 }
 
 impl Write {
@@ -174,8 +173,7 @@ impl Write {
             returning: &self.returning,
             written: Written {
                 count: 0,
-                rows: Vec::new(),
-                memory: cx.reservation(),
+                rows: RowQueue::default(),
             },
         };
         match &self.action {
@@ -212,8 +210,7 @@ impl Output<'_> {
             for expr in self.returning {
                 values.push(expr.eval(row, cx).await?);
             }
-            self.written.memory.grow_by_row(&values)?;
-            self.written.rows.push(values);
+            self.written.rows.push(values, &cx.spill)?;
         }
         Ok(())
     }

@@ -9,10 +9,10 @@ use super::columns::{
     BATCH_ROWS, Batch, Column, FirstRows, KEY_SLOT, KeyColumn, Seen, Sorter, Spool,
 };
 use super::input::{Input, Next, Operator, Setup};
+use super::scratch_mut;
 use super::sources::Listed;
-use super::{Row, scratch_mut};
 use crate::query::plan::{self, Node};
-use crate::txn::{Context, Reservation};
+use crate::txn::{Context, RowQueue};
 
 fn row_keys(types: &[Type], batch: &Batch) -> Vec<KeyColumn> {
     types
@@ -189,11 +189,8 @@ impl Table {
 }
 
 /// Supplies the rows of a common table expression that writes.
-pub(crate) fn provide_rows(cx: &mut Context, id: usize, rows: Vec<Row>, memory: Reservation) {
-    let rows = rows.into_iter().map(move |row| {
-        let _held = &memory;
-        Ok(row)
-    });
+pub(crate) fn provide_rows(cx: &mut Context, id: usize, mut rows: RowQueue) {
+    let rows = std::iter::from_fn(move || rows.pop().transpose());
     let table = Table::new(Input::of(Box::new(Listed(Box::new(rows)))), cx);
     scratch_mut(cx).tables.insert(id, table);
 }

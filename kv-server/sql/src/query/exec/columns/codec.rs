@@ -1,12 +1,11 @@
 //! Batches in temporary files. No file outlives its statement, so the format has no version.
 
-use std::sync::Arc;
-
-use flotilla_sql_types::{Error, Record, Result, Type, Value, from_binary, write_binary};
+use flotilla_sql_types::Result;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::batch::Batch;
 use super::column::{Column, Data, Kind, Strings, Unit};
+use crate::txn::spill::{damaged, frame, framed, read_values, write_value};
 
 const VALUES: u8 = 0;
 const INTS: u8 = 1;
@@ -94,112 +93,4 @@ fn read_column(mut input: &[u8], nulls: Vec<bool>) -> Result<Column> {
             column
         }
     })
-}
-
-fn damaged() -> Error {
-    Error::corrupt("a temporary file is damaged")
-}
-
-/// Writes something after its length.
-fn framed(out: &mut Vec<u8>, write: &mut dyn FnMut(&mut Vec<u8>)) {
-    let start = out.len();
-    out.extend([0; 4]);
-    write(out);
-    let length = (out.len() - start - 4) as u32;
-    out[start..start + 4].copy_from_slice(&length.to_be_bytes());
-}
-
-fn frame<'a>(input: &mut &'a [u8]) -> Option<&'a [u8]> {
-    let (length, rest) = input.split_first_chunk()?;
-    let (content, rest) = rest.split_at_checked(u32::from_be_bytes(*length) as usize)?;
-    *input = rest;
-    Some(content)
-}
-
-/// For each tag from 3 on, the type whose binary form keeps all of such a value. Null, arrays and records have the tags before.
-const TYPES: [Type; 12] = [
-    Type::BOOL,
-    Type::INT8,
-    Type::FLOAT8,
-    Type::NUMERIC,
-    Type::TEXT,
-    Type::BYTEA,
-    Type::UUID,
-    Type::DATE,
-    Type::TIME,
-    Type::TIMESTAMP,
-    Type::INTERVAL,
-    Type::JSONB,
-];
-
-/// Appends bytes from which exactly this value can be read.
-pub(crate) fn write_value(value: &Value, out: &mut Vec<u8>) {
-    let tag = match value {
-        Value::Null => return out.push(0),
-        Value::Array(_) => 1,
-        Value::Record(_) => 2,
-        Value::Bool(_) => 3,
-        Value::Int(_) => 4,
-        Value::Float(_) => 5,
-        Value::Numeric(_) => 6,
-        Value::Text(_) => 7,
-        Value::Bytes(_) => 8,
-        Value::Uuid(_) => 9,
-        Value::Date(_) => 10,
-        Value::Time(_) => 11,
-        Value::Timestamp(_) => 12,
-        Value::Interval(_) => 13,
-        Value::Jsonb(_) => 14,
-    };
-    out.push(tag);
-    framed(out, &mut |out| match value {
-        Value::Array(elements) => elements
-            .iter()
-            .for_each(|element| write_value(element, out)),
-        Value::Record(record) => {
-            for ((name, ty), value) in record.shape.iter().zip(&record.values) {
-                [&Value::text(name), &Value::Int(ty.0.into()), value]
-                    .into_iter()
-                    .for_each(|part| write_value(part, out));
-            }
-        }
-        _ => write_binary(TYPES[usize::from(tag) - 3], value, out),
-    });
-}
-
-fn read_values(mut input: &[u8]) -> Result<Vec<Value>> {
-    let mut values = Vec::new();
-    while let Some(&tag) = input.split_off_first() {
-        let content = if tag == 0 {
-            &[]
-        } else {
-            frame(&mut input).ok_or_else(damaged)?
-        };
-        values.push(match tag {
-            0 => Value::Null,
-            1 => Value::Array(read_values(content)?.into()),
-            2 => {
-                let parts = read_values(content)?;
-                let field = |field: &[Value]| {
-                    (
-                        field[0].as_str().unwrap_or_default().to_owned(),
-                        Type(field[1].as_int().unwrap_or(0) as u32),
-                    )
-                };
-                let (shape, values) = (
-                    parts.chunks_exact(3).map(field).collect(),
-                    parts
-                        .chunks_exact(3)
-                        .map(|field| field[2].clone())
-                        .collect(),
-                );
-                Value::Record(Arc::new(Record { shape, values }))
-            }
-            _ => from_binary(
-                *TYPES.get(usize::from(tag) - 3).ok_or_else(damaged)?,
-                content,
-            )?,
-        });
-    }
-    Ok(values)
 }

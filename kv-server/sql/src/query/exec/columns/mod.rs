@@ -10,8 +10,8 @@ mod keys;
 mod sorter;
 mod spool;
 
+pub(super) use crate::txn::spill::write_value;
 pub(super) use batch::{BATCH_ROWS, Batch, Columns, Slots, TEMPORARY_SLOTS, all_rows, pick};
-pub(super) use codec::write_value;
 pub(super) use column::{Column, Data, Kind, NO_ROW, ORDINARY_DAYS, SCALE_MAX, Strings, Unit};
 pub(super) use distinct::{FirstRows, KeySet, Seen};
 pub(super) use keys::{KeyColumn, KeyTable, Keys, unpadded};

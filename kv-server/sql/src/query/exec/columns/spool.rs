@@ -1,14 +1,15 @@
 //! A list of batches that moves to a temporary file when it has grown too large.
 
-use std::io::{self, SeekFrom};
+use std::io::SeekFrom;
 use std::ops::Range;
 use std::sync::{Mutex, PoisonError};
 
-use flotilla_sql_types::{Error, Result, budget, code};
+use flotilla_sql_types::{Error, Result, budget};
 
 use super::batch::Batch;
 use super::codec::{read_batch, write_batch};
 use super::column::Column;
+use crate::txn::spill::file_error;
 use crate::txn::{Context, Reservation, SpillFile};
 
 /// A chunk in memory with fewer rows takes the next batch too.
@@ -23,22 +24,6 @@ pub(crate) struct Spool {
     held: Vec<(usize, Batch)>,
     len: usize,
     memory: Reservation,
-}
-
-fn file_error(error: io::Error) -> Error {
-    let is_full = matches!(
-        error.kind(),
-        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
-    );
-    Error::new(
-        if is_full {
-            code::DISK_FULL
-        } else {
-            code::IO_ERROR
-        },
-        format!("could not use a temporary file: {error}"),
-    )
-    .hint("Check the server's free disk space, permissions and open files, or process fewer rows.")
 }
 
 impl Spool {

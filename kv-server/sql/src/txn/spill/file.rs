@@ -1,0 +1,85 @@
+//! Temporary files.
+
+use std::io::{self, Cursor, SeekFrom};
+use std::sync::atomic::AtomicUsize;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use flotilla_sql_types::{Error, Result, budget, code};
+
+use crate::txn::memory::Reservation;
+use crate::txn::shared::{Shared, SpillFile};
+
+pub(crate) fn file_error(error: io::Error) -> Error {
+    let code = match error.kind() {
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => code::DISK_FULL,
+        _ => code::IO_ERROR,
+    };
+    Error::new(code, format!("could not use a temporary file: {error}")).hint(
+        "Check the server's free disk space, permissions and open files, or process fewer rows.",
+    )
+}
+
+pub(crate) fn damaged() -> Error {
+    Error::corrupt("a temporary file is damaged")
+}
+
+/// A session's source of temporary files and of counted memory.
+pub(crate) struct Spill {
+    shared: Arc<Shared>,
+    session_memory: Arc<AtomicUsize>,
+}
+
+impl Spill {
+    pub(in crate::txn) fn new(shared: Arc<Shared>) -> Self {
+        let session_memory = Arc::default();
+        Self {
+            shared,
+            session_memory,
+        }
+    }
+
+    pub(in crate::txn) fn reservation(&self) -> Reservation {
+        Reservation::new(&self.shared, &self.session_memory)
+    }
+
+    /// The bytes that a structure keeps in memory: the usual amount, or less under lower limits.
+    pub(super) fn bytes(&self, usual: usize) -> usize {
+        let limits = self.shared.limits;
+        limits
+            .large_keys
+            .map_or(usual.min(limits.session_bytes / 16), |keys| 32 * keys)
+    }
+
+    pub(super) fn open(&self) -> Result<File> {
+        Ok(File(Mutex::new(match &self.shared.open_spill {
+            Some(open) => (open().map_err(file_error)?, None),
+            None => (Box::new(Cursor::new(Vec::new())), Some(self.reservation())),
+        })))
+    }
+}
+
+/// A temporary file, or its substitute in memory.
+pub(super) struct File(Mutex<(Box<dyn SpillFile>, Option<Reservation>)>);
+
+impl File {
+    pub(super) fn write(&self, offset: u64, bytes: &[u8]) -> Result<()> {
+        budget::spend(bytes.len())?;
+        let (file, memory) = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(memory) = memory {
+            memory.grow_to(offset as usize + bytes.len())?;
+        }
+        file.seek(SeekFrom::Start(offset))
+            .and_then(|_| file.write_all(bytes))
+            .map_err(file_error)
+    }
+
+    /// Replaces the content of `bytes`. After an error it is empty.
+    pub(super) fn read(&self, offset: u64, length: usize, bytes: &mut Vec<u8>) -> Result<()> {
+        bytes.resize(length, 0);
+        let (file, _) = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let read = file
+            .seek(SeekFrom::Start(offset))
+            .and_then(|_| file.read_exact(bytes));
+        read.inspect_err(|_| bytes.clear()).map_err(file_error)
+    }
+}

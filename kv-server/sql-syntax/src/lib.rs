@@ -27,6 +27,8 @@ mod error;
 mod keyword;
 mod lexer;
 mod literal;
+#[doc(hidden)]
+pub mod lowered;
 mod parser;
 mod size;
 mod text;

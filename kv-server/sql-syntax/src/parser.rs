@@ -10,6 +10,7 @@ mod command;
 mod create;
 mod expression;
 mod from;
+mod lowered;
 mod objects;
 mod primary;
 mod query;

@@ -147,9 +147,8 @@ impl Parser<'_> {
         let (offset, name) = (self.offset(), self.word);
         match name {
             "collation" => return self.unsupported("COLLATION FOR"),
-            "treat" | "grouping" => {
-                return self.unsupported(&name.to_ascii_uppercase());
-            }
+            "treat" => return self.unsupported("TREAT"),
+            "grouping" => return Ok(self.grouping_call(name, Self::expression)?.kind),
             _ if name.starts_with("xml") => return self.unsupported(&name.to_ascii_uppercase()),
             _ if name.starts_with("current_") || name.starts_with("local") => {
                 return self.value_function();

@@ -17,7 +17,7 @@ impl Parser<'_> {
         Ok(items)
     }
 
-    fn joined(&mut self) -> Result<FromItem> {
+    pub(super) fn joined(&mut self) -> Result<FromItem> {
         let outer = self.enter(1)?;
         let mut item = self.source()?;
         while matches!(

@@ -9,6 +9,7 @@ use crate::ast::{
 use crate::error::{Result, SYNTAX_ERROR, fail};
 use crate::keyword::needs_as;
 use crate::lexer::Kind;
+use crate::lowered::is_merge;
 
 impl Parser<'_> {
     pub(super) fn query(&mut self) -> Result<Box<Query>> {
@@ -88,6 +89,11 @@ impl Parser<'_> {
             }
             _ => CommonQuery::Query(self.query()?),
         };
+        if let CommonQuery::Write(write) = &query
+            && matches!(&**write, StatementKind::Update(update) if is_merge(update))
+        {
+            return self.unsupported("MERGE in a WITH query");
+        }
         self.expect(")")?;
         self.refuse("search", "SEARCH in WITH")?;
         self.refuse("cycle", "CYCLE in WITH")?;
@@ -210,9 +216,7 @@ impl Parser<'_> {
         select.from = self.sources("from")?;
         select.filter = self.after("where", Self::expression)?;
         if self.clause("group", "by")? {
-            // These two differ only for grouping sets.
-            let _ = self.eat("all") || self.eat("distinct");
-            select.group_by = self.list(Self::group_item)?;
+            select.group_by = self.group_by()?;
         }
         select.having = self.after("having", Self::expression)?;
         if self.eat("window") {
@@ -248,14 +252,6 @@ impl Parser<'_> {
             ExprKind::Star(qualifier) => SelectItem::Star { qualifier, offset },
             _ => SelectItem::Expr { expr, alias },
         })
-    }
-
-    fn group_item(&mut self) -> Result<Expr> {
-        self.refuse("( )", "an empty grouping set")?;
-        self.refuse("rollup (", "ROLLUP")?;
-        self.refuse("cube (", "CUBE")?;
-        self.refuse("grouping sets", "GROUPING SETS")?;
-        self.expression()
     }
 
     fn named_window(&mut self) -> Result<(Name, Window)> {

@@ -18,7 +18,7 @@ impl Parser<'_> {
             "insert" => self.insert(with).map(StatementKind::Insert),
             "update" => self.update(with).map(StatementKind::Update),
             "delete" => self.delete(with).map(StatementKind::Delete),
-            "merge" => self.unsupported("MERGE"),
+            "merge" => self.merge(with).map(StatementKind::Update),
             _ => self.query_after(with).map(StatementKind::Query),
         };
         self.leave(outer);
@@ -33,16 +33,7 @@ impl Parser<'_> {
         if self.word == "(" && self.peek(1) != "(" && !self.at_bare_query(1) {
             columns = self.list_in_parentheses(Self::target_column)?;
         }
-        let mut overriding = None;
-        if self.eat("overriding") {
-            let is_system = self.either("system", "user")?;
-            self.expect("value")?;
-            overriding = Some(if is_system {
-                Overriding::System
-            } else {
-                Overriding::User
-            });
-        }
+        let overriding = self.overriding()?;
         let is_default =
             columns.is_empty() && overriding.is_none() && self.clause("default", "values")?;
         let source = if is_default {
@@ -64,7 +55,20 @@ impl Parser<'_> {
         }))
     }
 
-    fn target_column(&mut self) -> Result<Name> {
+    pub(super) fn overriding(&mut self) -> Result<Option<Overriding>> {
+        if !self.eat("overriding") {
+            return Ok(None);
+        }
+        let is_system = self.either("system", "user")?;
+        self.expect("value")?;
+        Ok(Some(if is_system {
+            Overriding::System
+        } else {
+            Overriding::User
+        }))
+    }
+
+    pub(super) fn target_column(&mut self) -> Result<Name> {
         let name = self.name()?;
         self.refuse("[", "assigning to an element of a column")?;
         self.refuse(
@@ -145,7 +149,7 @@ impl Parser<'_> {
         }))
     }
 
-    fn target_alias(&mut self) -> Result<Option<Name>> {
+    pub(super) fn target_alias(&mut self) -> Result<Option<Name>> {
         let has_alias = self.eat("as") || (self.word != "set" && self.at_name());
         if has_alias {
             self.name().map(Some)
@@ -161,7 +165,7 @@ impl Parser<'_> {
         self.after("where", Self::expression)
     }
 
-    fn assignments(&mut self) -> Result<Vec<Assignment>> {
+    pub(super) fn assignments(&mut self) -> Result<Vec<Assignment>> {
         self.expect("set")?;
         let mut assignments = Vec::new();
         while assignments.is_empty() || self.eat(",") {

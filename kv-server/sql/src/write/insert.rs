@@ -14,7 +14,7 @@ use crate::schema::Table;
 use crate::txn::Context;
 
 /// The expression of each column of the table; `None` for its default.
-type Template = Vec<Option<Expr>>;
+pub(super) type Template = Vec<Option<Expr>>;
 
 pub(super) struct Insert {
     /// One for each row of `VALUES`, or one over the rows of `query`.
@@ -24,16 +24,21 @@ pub(super) struct Insert {
 }
 
 /// The columns that a statement names.
-struct Targets<'a> {
-    insert: &'a ast::Insert,
+pub(super) struct Targets<'a> {
+    columns: &'a [ast::Name],
+    overriding: Option<Overriding>,
     table: &'a Table,
     positions: Vec<usize>,
 }
 
 impl<'a> Targets<'a> {
-    fn new(insert: &'a ast::Insert, table: &'a Table) -> Result<Self> {
+    pub(super) fn new(
+        columns: &'a [ast::Name],
+        overriding: Option<Overriding>,
+        table: &'a Table,
+    ) -> Result<Self> {
         let mut positions = Vec::new();
-        for name in &insert.columns {
+        for name in columns {
             let position = table
                 .find_column(&name.text)
                 .map_err(|e| e.at(name.offset))?;
@@ -47,7 +52,8 @@ impl<'a> Targets<'a> {
             positions.extend(table.live_columns().map(|(position, _)| position));
         }
         Ok(Self {
-            insert,
+            columns,
+            overriding,
             table,
             positions,
         })
@@ -62,7 +68,7 @@ impl<'a> Targets<'a> {
             error.position = excess.map(|expr| expr.offset);
             return Err(error);
         }
-        match self.insert.columns.get(count) {
+        match self.columns.get(count) {
             Some(name) => {
                 let text = "INSERT has more target columns than expressions";
                 Err(Error::new(code::SYNTAX_ERROR, text).at(name.offset))
@@ -77,7 +83,7 @@ impl<'a> Targets<'a> {
         let mut template = vec![None; self.table.columns.len()];
         for (&position, value) in self.positions.iter().zip(values) {
             let column = &self.table.columns[position];
-            let overriding = self.insert.overriding.filter(|_| column.identity.is_some());
+            let overriding = self.overriding.filter(|_| column.identity.is_some());
             if let Some(reason) =
                 why_generated(column).filter(|_| value.is_some() && overriding.is_none())
             {
@@ -107,14 +113,23 @@ impl<'a> Targets<'a> {
                 error.position = row.first().map(|expr| expr.offset);
                 return Err(error);
             }
-            self.check_count(row.len(), row.get(self.positions.len()))?;
-            let values = row.iter().zip(&self.positions);
-            let values = values.map(|(value, at)| {
-                bind_value(value, &self.table.columns[*at], &scope, "VALUES", binder)
-            });
-            templates.push(self.template(values.collect::<Result<_>>()?)?);
+            templates.push(self.row(row, &scope, binder)?);
         }
         Ok(templates)
+    }
+
+    pub(super) fn row(
+        &self,
+        row: &[ast::Expr],
+        scope: &Scope,
+        binder: &mut Binder<'_>,
+    ) -> Result<Template> {
+        self.check_count(row.len(), row.get(self.positions.len()))?;
+        let values = row.iter().zip(&self.positions);
+        let values = values.map(|(value, at)| {
+            bind_value(value, &self.table.columns[*at], scope, "VALUES", binder)
+        });
+        self.template(values.collect::<Result<_>>()?)
     }
 
     fn query(
@@ -164,7 +179,7 @@ impl Insert {
         rules: &TableRules,
         binder: &mut Binder<'_>,
     ) -> Result<Self> {
-        let targets = Targets::new(insert, &rules.table)?;
+        let targets = Targets::new(&insert.columns, insert.overriding, &rules.table)?;
         let (templates, query) = match insert
             .source
             .as_ref()
@@ -267,7 +282,7 @@ impl Insert {
     }
 }
 
-async fn new_row(
+pub(super) async fn new_row(
     template: &Template,
     input: &[Value],
     rules: &TableRules,

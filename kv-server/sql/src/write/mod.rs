@@ -1,4 +1,4 @@
-//! `INSERT`, `UPDATE` and `DELETE`.
+//! `INSERT`, `UPDATE`, `DELETE` and `MERGE`.
 //!
 //! A statement locks its table, then works in batches of rows. For each batch it computes the keys that change, locks the unique ones in
 //! one request, checks them as of that grant, and buffers the writes in the transaction.
@@ -6,6 +6,7 @@
 mod constraints;
 mod edit;
 mod insert;
+mod merge;
 mod modify;
 mod upsert;
 
@@ -14,6 +15,7 @@ use std::sync::Arc;
 use flotilla_sql_store::testing::{Bug, bug};
 use flotilla_sql_store::{Mode, Wait};
 use flotilla_sql_syntax::ast::{self, ExprKind, StatementKind};
+use flotilla_sql_syntax::lowered::is_merge;
 use flotilla_sql_types::{Error, Result, Value, code};
 
 pub(crate) use constraints::enforce;
@@ -43,6 +45,7 @@ pub(crate) struct Write {
 enum Action {
     Insert(insert::Insert),
     Modify(modify::Modify),
+    Merge(merge::Merge),
 }
 
 /// The outcome of a statement that writes.
@@ -71,7 +74,9 @@ impl Write {
         }
         catalog.check_database(name)?;
         if let Ok(Relation::Table(view)) = catalog.relation(name.schema.as_deref(), &name.name)
-            && view.kind == Kind::View
+            && (view.kind == Kind::View
+                || (view.view.is_some()
+                    && matches!(statement, StatementKind::Update(s) if is_merge(s))))
         {
             return Err(Error::unsupported("writing through a view").at(name.offset));
         }
@@ -90,6 +95,9 @@ impl Write {
                 let plan = insert::Insert::plan(insert, &rules, binder)?;
                 bind_returning(binder, &Scope::table(table, text_of(&insert.alias)))?;
                 Action::Insert(plan)
+            }
+            StatementKind::Update(s) if is_merge(s) => {
+                Action::Merge(merge::Merge::plan(s, table, binder)?)
             }
             StatementKind::Update(s) => {
                 let rows =
@@ -120,11 +128,12 @@ impl Write {
         }))
     }
 
-    /// `INSERT`, `UPDATE` or `DELETE`.
+    /// `INSERT`, `UPDATE`, `DELETE` or `MERGE`.
     pub(crate) fn command(&self) -> &'static str {
         match &self.action {
             Action::Insert(_) => "INSERT",
             Action::Modify(modify) => modify.command(),
+            Action::Merge(_) => "MERGE",
         }
     }
 
@@ -132,6 +141,7 @@ impl Write {
         let plan = match &self.action {
             Action::Insert(insert) => insert.query.as_ref(),
             Action::Modify(modify) => Some(&modify.plan),
+            Action::Merge(merge) => Some(&merge.plan),
         };
         Subject::Write(self.command(), &self.rules.table, plan)
     }
@@ -141,7 +151,7 @@ impl Write {
         let table = (LockName::Relation(self.rules.table.oid), table_mode());
         let row = match &self.action {
             Action::Modify(modify) => modify.known_lock(cx),
-            Action::Insert(_) => None,
+            Action::Insert(_) | Action::Merge(_) => None,
         };
         match &row {
             Some((key, mode)) => {
@@ -178,6 +188,7 @@ impl Write {
         };
         match &self.action {
             Action::Insert(insert) => insert.run(&self.rules, &mut output, cx).await?,
+            Action::Merge(merge) => Box::pin(merge.run(&self.rules, &mut output, cx)).await?,
             Action::Modify(modify) => modify.run(&self.rules, &mut output, cx).await?,
         }
         Ok(output.written)

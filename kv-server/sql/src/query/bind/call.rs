@@ -1,6 +1,7 @@
 //! Calls of functions, aggregates and set-returning functions.
 
 use flotilla_sql_syntax::ast::{self, ExprKind};
+use flotilla_sql_syntax::lowered::grouping_keyword;
 use flotilla_sql_types::cast::{self, Coercion};
 use flotilla_sql_types::functions::{self, Function, Volatility};
 use flotilla_sql_types::key::Order;
@@ -37,6 +38,7 @@ pub(super) fn returns_set(call: &ast::Call) -> bool {
 pub(super) fn place(clause: &str) -> &str {
     match clause {
         "JOIN/ON" => "JOIN conditions",
+        "WHEN" => "MERGE WHEN conditions",
         "CHECK" => "check constraints",
         "DEFAULT" => "DEFAULT expressions",
         _ => clause,
@@ -73,6 +75,8 @@ impl Binder<'_> {
                 ),
                 offset,
             )
+        } else if grouping_keyword(call) == Some("grouping") {
+            self.grouping_call(call, offset)
         } else if call.name.schema.as_deref() == Some(BY_OID) {
             self.stored_label(call, offset)
         } else if let Some(window) = &call.over {

@@ -1,8 +1,9 @@
 //! The clauses of a `SELECT` while they refer to its values by position.
 
-use flotilla_sql_types::Type;
 use flotilla_sql_types::key::Order;
+use flotilla_sql_types::{Result, Type};
 
+use super::grouping::{GroupingCall, Sets};
 use crate::query::logical::{Computed, Select};
 use crate::query::plan::{Expr, Key, SetCall};
 
@@ -26,6 +27,8 @@ pub(super) struct Clauses {
     /// The other clauses.
     pub(super) select: Box<Select>,
     pub(super) grouping: Vec<usize>,
+    /// Empty without `GROUP BY`.
+    pub(super) sets: Sets,
     pub(super) having: Option<Expr>,
     pub(super) order: Vec<Ordinal>,
     pub(super) distinct: Vec<usize>,
@@ -34,12 +37,12 @@ pub(super) struct Clauses {
 impl Clauses {
     /// The `SELECT` that returns the first `columns` targets.
     pub(super) fn finish(
-        self,
+        mut self,
         mut targets: Vec<(Expr, Type)>,
         columns: usize,
         mut sets: Vec<(usize, SetCall)>,
-    ) -> Box<Select> {
-        let mut select = self.select;
+        groupings: &[GroupingCall],
+    ) -> Result<Box<Select>> {
         // The set-returning functions within keys run before the rows are grouped.
         let mut read: Vec<usize> = self
             .grouping
@@ -51,8 +54,13 @@ impl Clauses {
                 read.extend(set.arguments.iter().flat_map(Expr::columns));
             }
         }
-        select.before_grouping.sets = sets.extract_if(.., |set| read.contains(&set.0)).collect();
-        select.before_sorting.sets = sets;
+        self.select.before_grouping.sets =
+            sets.extract_if(.., |set| read.contains(&set.0)).collect();
+        self.select.before_sorting.sets = sets;
+        if self.sets.len() > 1 || !groupings.is_empty() {
+            self.apply_sets(groupings, &mut targets)?;
+        }
+        let mut select = self.select;
         let mut key = |Ordinal { target, order }, computed: &mut Computed| {
             let (expr, ty): &mut (Expr, Type) = &mut targets[target];
             if expr.is_volatile() || expr.may_wait() {
@@ -85,6 +93,6 @@ impl Clauses {
             having.split_into(&mut select.having);
         }
         select.outputs = targets.into_iter().take(columns).map(|it| it.0).collect();
-        select
+        Ok(select)
     }
 }

@@ -12,6 +12,7 @@ mod compare;
 mod expression;
 mod fold;
 mod from;
+mod grouping;
 mod names;
 mod notes;
 mod query;
@@ -120,6 +121,7 @@ struct Level {
     /// The number of slots that calls fill.
     calls: usize,
     aggregates: Vec<AggregateCall>,
+    groupings: Vec<grouping::GroupingCall>,
     windows: Vec<Window>,
     named_windows: Vec<(ast::Name, ast::Window)>,
     /// The set-returning functions of the select list, each with its slot.
@@ -150,6 +152,7 @@ impl Level {
 
     fn is_aggregate(&self, slot: usize) -> bool {
         self.aggregates.iter().any(|call| call.slot == slot)
+            || self.groupings.iter().any(|call| call.slot == slot)
     }
 
     fn window_of(&self, slot: usize) -> Option<&Window> {

@@ -19,7 +19,7 @@ use crate::query::plan::{Expr, LockTarget, Op, Window};
 use crate::schema::{CONSTRAINT, system};
 
 /// The values that a `SELECT` computes: its columns, then those that only its clauses need.
-struct Targets {
+pub(super) struct Targets {
     values: Vec<Typed>,
     columns: Vec<OutputColumn>,
 }
@@ -56,7 +56,9 @@ impl Binder<'_> {
             plan.having = Some(self.clause(having, "HAVING")?);
         }
         self.order_by(&query.order_by, &mut targets, &mut plan)?;
-        self.group_by(&select.group_by, &mut targets, &mut plan)?;
+        if !select.group_by.is_empty() {
+            plan.sets = self.grouping_sets(&select.group_by, &mut targets, &mut plan)?;
+        }
         if let Some(on) = &select.distinct {
             self.distinct_on(on, &mut targets, &mut plan)?;
         }
@@ -242,39 +244,31 @@ impl Binder<'_> {
         Ok(())
     }
 
-    fn group_by(
+    /// Adds a key of `GROUP BY`, and returns its position among the targets.
+    pub(super) fn grouping_key(
         &mut self,
-        items: &[ast::Expr],
+        item: &ast::Expr,
         targets: &mut Targets,
         plan: &mut Clauses,
-    ) -> Result<()> {
-        for item in items {
-            if let ExprKind::Row(fields) = &item.kind
-                && (self.has_legacy_rules
-                    || !fields.iter().any(|it| matches!(it.kind, ExprKind::Star(_))))
-            {
-                self.group_by(fields, targets, plan)?;
-                continue;
-            }
-            let (at, value) = self.target(item, "GROUP BY", targets)?;
-            let level = self.level();
-            if let Some(offset) = value.expr.find_column(&|slot| level.is_aggregate(slot)) {
-                let message = "aggregate functions are not allowed in GROUP BY";
-                return fail(code::GROUPING_ERROR, message, offset);
-            }
-            if let Some(offset) = value
-                .expr
-                .find_column(&|slot| level.window_of(slot).is_some())
-            {
-                let message = "window functions are not allowed in GROUP BY";
-                return fail(code::WINDOWING_ERROR, message, offset);
-            }
-            check_equality(&value)?;
-            if !plan.grouping.contains(&at) {
-                plan.grouping.push(at);
-            }
+    ) -> Result<usize> {
+        let (at, value) = self.target(item, "GROUP BY", targets)?;
+        let level = self.level();
+        if let Some(offset) = value.expr.find_column(&|slot| level.is_aggregate(slot)) {
+            let message = "aggregate functions are not allowed in GROUP BY";
+            return fail(code::GROUPING_ERROR, message, offset);
         }
-        Ok(())
+        if let Some(offset) = value
+            .expr
+            .find_column(&|slot| level.window_of(slot).is_some())
+        {
+            let message = "window functions are not allowed in GROUP BY";
+            return fail(code::WINDOWING_ERROR, message, offset);
+        }
+        check_equality(&value)?;
+        if !plan.grouping.contains(&at) {
+            plan.grouping.push(at);
+        }
+        Ok(at)
     }
 
     /// `DISTINCT ON`, or without expressions `DISTINCT`.
@@ -375,7 +369,7 @@ impl Binder<'_> {
         if let Some(locking) = query.locking.first() {
             let obstacles = [
                 (!plan.distinct.is_empty(), "DISTINCT clause"),
-                (!plan.grouping.is_empty(), "GROUP BY clause"),
+                (!plan.sets.is_empty(), "GROUP BY clause"),
                 (plan.having.is_some(), "HAVING clause"),
                 (!level.aggregates.is_empty(), "aggregate functions"),
                 (!level.windows.is_empty(), "window functions"),
@@ -392,7 +386,7 @@ impl Binder<'_> {
             self.volatile_calls += locks.len();
             plan.select.lock(locks);
         }
-        if !plan.grouping.is_empty() || plan.having.is_some() || !level.aggregates.is_empty() {
+        if !plan.sets.is_empty() || plan.having.is_some() || !level.aggregates.is_empty() {
             plan.select.is_grouped = true;
             if plan.grouping.is_empty() && level.aggregates.is_empty() {
                 // The one group does not depend on any row.
@@ -402,6 +396,12 @@ impl Binder<'_> {
             let grouping = Grouping {
                 level: &level,
                 keys,
+                common: plan
+                    .grouping
+                    .iter()
+                    .filter(|at| plan.is_in_all_sets(**at))
+                    .filter_map(|at| values[*at].expr.as_column())
+                    .collect(),
                 used_keys: RefCell::default(),
             };
             let exprs = values.iter().map(|value| &value.expr).chain(&plan.having);
@@ -425,7 +425,7 @@ impl Binder<'_> {
         (plan.select.width, plan.select.aggregates) = (level.scope.width, level.aggregates);
         plan.select.windows = level.windows;
         values.truncate(columns.len());
-        let select = plan.finish(targets, columns.len(), level.sets);
+        let select = plan.finish(targets, columns.len(), level.sets, &level.groupings)?;
         Ok(Rows::new(Query::Select(select), columns, values))
     }
 }
@@ -533,6 +533,8 @@ fn lock_targets(
 struct Grouping<'a> {
     level: &'a Level,
     keys: Vec<&'a Expr>,
+    /// The slots that are keys in all grouping sets.
+    common: Vec<usize>,
     /// The primary keys that determine columns which are not grouped.
     used_keys: RefCell<Vec<u32>>,
 }
@@ -599,10 +601,7 @@ impl Grouping<'_> {
         let Kind::Table(table) = &relation.kind else {
             return false;
         };
-        let is_key = |position| {
-            self.keys
-                .contains(&&Expr::column(relation.slots.start + position))
-        };
+        let is_key = |position| self.common.contains(&(relation.slots.start + position));
         let key = table
             .primary_key
             .as_ref()

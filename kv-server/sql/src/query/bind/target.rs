@@ -1,4 +1,4 @@
-//! The rows that `UPDATE` and `DELETE` change.
+//! The rows that `UPDATE`, `DELETE` and `MERGE` change.
 
 use std::sync::Arc;
 
@@ -7,6 +7,7 @@ use flotilla_sql_store::{KEY_BYTES_MAX, Mode};
 use flotilla_sql_syntax::ast::{self, LockWait};
 use flotilla_sql_types::{Error, Result, Value, code};
 
+use super::from::Sources;
 use super::{Binder, Scope};
 use crate::query::logical::{Group, Query, Select};
 use crate::query::plan::{Expr, LockTarget, Plan, Probe, Step};
@@ -20,6 +21,26 @@ pub(crate) struct TargetRows {
     table: Arc<Table>,
     group: Group,
     has_side_effects: bool,
+}
+
+/// The join of a `MERGE`. Its slots are laid out as those of [`TargetRows`].
+pub(crate) struct MergedRows {
+    pub(crate) scope: Scope,
+    /// The scope without the table.
+    pub(crate) source_scope: Scope,
+    target: Group,
+    source: Group,
+    on: Expr,
+}
+
+/// The first slots, and those others that `readers` read.
+fn outputs(first: usize, width: usize, readers: &[&Expr]) -> Vec<Expr> {
+    let mut outputs: Vec<_> = (0..first).map(Expr::column).collect();
+    outputs.resize(width, Expr::Constant(Value::Null));
+    for expr in readers {
+        expr.visit_columns(&mut |slot| outputs[slot] = Expr::column(slot));
+    }
+    outputs
 }
 
 /// A condition that fixes the whole primary key.
@@ -58,6 +79,77 @@ impl Binder<'_> {
             has_side_effects,
         })
     }
+
+    pub(crate) fn merged_rows(
+        &mut self,
+        table: &Arc<Table>,
+        alias: Option<&str>,
+        from: &[ast::FromItem],
+        on: Option<&ast::Expr>,
+    ) -> Result<MergedRows> {
+        self.enter(Scope::empty(), "FROM");
+        let target = self.add_table(table, alias)?;
+        let source = self.sources(Sources::default(), from)?;
+        let (source_scope, name) = (self.level().scope.clone(), alias.unwrap_or(&table.name));
+        if source_scope
+            .entries
+            .iter()
+            .any(|entry| entry.relation.name == name)
+        {
+            return Err(Error::new(
+                code::DUPLICATE_ALIAS,
+                format!("name \"{name}\" specified more than once"),
+            )
+            .detail("The name is used both as MERGE target table and data source."));
+        }
+        self.level().scope.entries.extend(target.entries);
+        let on = on.map_or(Ok(Expr::bool(true)), |on| self.clause(on, "JOIN/ON"))?;
+        Ok(MergedRows {
+            scope: self.leave().scope,
+            source_scope,
+            target: target.group,
+            source,
+            on,
+        })
+    }
+
+    /// The plan of the join, which locks nothing, and its condition.
+    pub(crate) fn plan_merge(
+        &mut self,
+        rows: MergedRows,
+        keeps_unmatched: bool,
+        readers: &[&Expr],
+    ) -> Result<(Plan, Expr)> {
+        let MergedRows {
+            scope: Scope { width, .. },
+            mut target,
+            source: mut group,
+            mut on,
+            ..
+        } = rows;
+        let outputs = outputs(target.slots().end, width, &[readers, &[&on]].concat());
+        on.copy().split_into(&mut target.conditions);
+        match keeps_unmatched {
+            true => group = group.left_join(target, Vec::new()),
+            false => group.append(target),
+        }
+        let root = self.plan(Query::Select(Box::new(Select {
+            width,
+            outputs,
+            group,
+            ..Select::default()
+        })))?;
+        self.plan_subqueries(&mut on)?;
+        Ok((
+            Plan {
+                root,
+                locks_rows: true,
+                has_side_effects: self.has_side_effects,
+            },
+            on,
+        ))
+    }
+
     /// The plan that locks the rows, and returns each once: the table's slots, and those others of the scope that `readers` read.
     pub(crate) fn plan_target(
         &mut self,
@@ -71,11 +163,7 @@ impl Binder<'_> {
             group,
             has_side_effects,
         } = rows;
-        let mut outputs: Vec<_> = (0..=table.columns.len()).map(Expr::column).collect();
-        outputs.resize(width, Expr::Constant(Value::Null));
-        for expr in readers {
-            expr.visit_columns(&mut |slot| outputs[slot] = Expr::column(slot));
-        }
+        let outputs = outputs(table.columns.len() + 1, width, readers);
         let mut select = Box::new(Select {
             width,
             outputs,

@@ -509,6 +509,9 @@ impl Printer<'_> {
 
     fn call(&mut self, call: &ast::Call) -> String {
         let (schema, name) = (call.name.schema.as_deref(), &*call.name.name);
+        if (schema, name) == (Some(BY_OID), "grouping") {
+            return format!("GROUPING({})", self.arguments(&call.arguments));
+        }
         if let (Some(BY_OID), Ok(ty)) = (schema, name.parse().map(Type)) {
             return self.constant(ty, &labels_of(call, ty));
         }

@@ -3,6 +3,7 @@
 use flotilla_sql_syntax::ast::{
     self, CommonQuery, ExprKind, FromItem, JoinCondition, JoinKind, Query, QueryBody, SelectItem,
 };
+use flotilla_sql_syntax::lowered::grouping_construct;
 use flotilla_sql_syntax::quote_identifier;
 
 use super::expressions::direction;
@@ -266,6 +267,37 @@ impl Printer<'_> {
         text
     }
 
+    fn group_items(&mut self, keys: &[ast::Expr], items: &[SelectItem]) -> String {
+        let texts = keys
+            .iter()
+            .map(|key| match (&key.kind, grouping_construct(key)) {
+                (_, Some(("distinct", keys))) => {
+                    format!("DISTINCT {}", self.group_items(keys, items))
+                }
+                (_, Some(("grouping sets", keys))) => {
+                    let sets = keys.chunks(1).map(|set| {
+                        match (&set[0].kind, grouping_construct(&set[0])) {
+                            (ExprKind::Row(_), _) | (_, Some(_)) => self.group_items(set, items),
+                            _ => format!("({})", self.group_items(set, items)),
+                        }
+                    });
+                    format!("GROUPING SETS ({})", sets.collect::<Vec<_>>().join(", "))
+                }
+                (_, Some((word, keys))) => format!(
+                    "{}({})",
+                    word.to_ascii_uppercase(),
+                    self.group_items(keys, items)
+                ),
+                (ExprKind::Row(keys), _)
+                    if !keys.iter().any(|it| matches!(it.kind, ExprKind::Star(_))) =>
+                {
+                    format!("({})", self.group_items(keys, items))
+                }
+                _ => self.output_key(key, items, true),
+            });
+        texts.collect::<Vec<_>>().join(", ")
+    }
+
     fn select(&mut self, select: &ast::Select, renamed: &[&str]) -> String {
         let keys = |printer: &mut Self, keys: &[ast::Expr]| {
             keys.iter()
@@ -293,7 +325,11 @@ impl Printer<'_> {
                 .map(|filter| format!("{}WHERE {}", self.line(2), self.top(filter))),
         );
         if !select.group_by.is_empty() {
-            text += &format!("{}GROUP BY {}", self.line(2), keys(self, &select.group_by));
+            text += &format!(
+                "{}GROUP BY {}",
+                self.line(2),
+                self.group_items(&select.group_by, &select.items)
+            );
         }
         text.extend(
             select

@@ -204,6 +204,43 @@ impl Groups {
     }
 }
 
+/// Returns each batch once for each grouping set, with nulls for the keys that the set lacks.
+struct Repeat {
+    plan: Arc<plan::Aggregate>,
+    sets: Arc<plan::GroupingSets>,
+    input: Input,
+    batch: Option<Batch>,
+    /// The number of sets that have had the batch.
+    done: usize,
+}
+
+impl Operator for Repeat {
+    fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Next<'a> {
+        Box::pin(async move {
+            if self.batch.is_none() || self.done == self.sets.absent.len() {
+                (self.batch, self.done) = (self.input.next(cx, want).await?, 0);
+            }
+            let (Some(mut batch), absent) = (self.batch.clone(), &self.sets.absent[self.done])
+            else {
+                return Ok(None);
+            };
+            self.done += 1;
+            for (key, temporary) in self.plan.keys.iter().zip(TEMPORARY_SLOTS..) {
+                let (slot, value) = match key.expr.as_column() {
+                    Some(slot) if slot == self.sets.number_slot => {
+                        (slot, Value::Int(self.done as i64))
+                    }
+                    Some(slot) if absent.binary_search(&slot).is_ok() => (slot, Value::Null),
+                    _ => continue,
+                };
+                batch.set(slot, Column::constant(value, batch.len).into());
+                batch.set(temporary, batch.column(slot));
+            }
+            Ok(Some(batch))
+        })
+    }
+}
+
 pub(super) struct Aggregate {
     plan: Arc<plan::Aggregate>,
     input: Input,
@@ -215,7 +252,16 @@ pub(super) struct Aggregate {
 
 impl Aggregate {
     pub(super) fn start(plan: &Arc<plan::Aggregate>, setup: Setup) -> Box<Self> {
-        let input = setup.computing(setup.input(&plan.input), false);
+        let mut input = setup.computing(setup.input(&plan.input), false);
+        if let Some(sets) = plan.sets.clone() {
+            input = Input::of(Box::new(Repeat {
+                plan: plan.clone(),
+                sets,
+                input,
+                batch: None,
+                done: 0,
+            }));
+        }
         let adjacent = (plan.is_sorted && !plan.keys.is_empty()).then(Adjacent::default);
         Box::new(Self {
             plan: plan.clone(),
@@ -256,6 +302,17 @@ impl Aggregate {
                 pick(&numbers, &known)
             };
             groups.add(plan, &batch, &numbers, cx).await?;
+        }
+        if let Some(sets) = plan
+            .sets
+            .as_ref()
+            .filter(|_| groups.rows.len == 0 && late.is_none())
+        {
+            groups.rows = Batch::new(sets.empty.len());
+            groups.rows.set(
+                sets.number_slot,
+                Column::of_ints(Unit::Int, sets.empty.clone(), Vec::new()).into(),
+            );
         }
         self.input = late.map(|late| Input::of(late)).unwrap_or_default();
         self.adjacent = Some(Adjacent::default());

@@ -416,7 +416,32 @@ impl Builder<'_> {
         };
         let mut item = self.node(&aggregate.input)?.grouped(title, strategy);
         item.outputs = self.keys(&aggregate.keys)?;
-        item.key_list("Group Key", item.outputs.clone());
+        if let Some(sets) = &aggregate.sets {
+            let mut shown = Vec::new();
+            for absent in &sets.absent {
+                let is_present = |key: &Key| {
+                    key.expr.as_column().is_none_or(|slot| {
+                        slot != sets.number_slot && absent.binary_search(&slot).is_err()
+                    })
+                };
+                let keys = aggregate
+                    .keys
+                    .iter()
+                    .zip(&item.outputs)
+                    .filter(|it| is_present(it.0));
+                let text = keys.map(|it| &**it.1).collect::<Vec<_>>().join(", ");
+                budget::allocate(text.len())?;
+                shown.push(format!("({text})"));
+            }
+            item.key_list("Group Key", shown);
+            item.outputs.remove(0);
+            self.slots.insert(
+                sets.number_slot,
+                Label::computed("grouping set".to_owned(), None),
+            );
+        } else {
+            item.key_list("Group Key", item.outputs.clone());
+        }
         for call in &aggregate.calls {
             let mut text = format!(
                 "{}({}",

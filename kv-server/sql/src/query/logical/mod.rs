@@ -15,7 +15,7 @@ use std::sync::Arc;
 use flotilla_sql_syntax::ast::SetOperator;
 use flotilla_sql_types::Type;
 
-use super::plan::{AggregateCall, Expr, JoinKind, Key, LockTarget, SetCall, Window};
+use super::plan::{AggregateCall, Expr, GroupingSets, JoinKind, Key, LockTarget, SetCall, Window};
 use crate::schema::Table;
 
 /// The queries to which the trees of one statement refer by id.
@@ -85,6 +85,7 @@ pub(crate) struct Select {
     pub(crate) before_grouping: Computed,
     pub(crate) is_grouped: bool,
     pub(crate) grouping: Vec<Key>,
+    pub(crate) sets: Option<Arc<GroupingSets>>,
     pub(crate) aggregates: Vec<AggregateCall>,
     pub(crate) having: Vec<Expr>,
     pub(crate) windows: Vec<Window>,

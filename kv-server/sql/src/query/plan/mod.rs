@@ -376,6 +376,17 @@ pub(crate) struct Aggregate {
     pub(super) calls: Vec<AggregateCall>,
     /// Whether the rows of each group are adjacent. It then returns groups as they end, in their order.
     pub(super) is_sorted: bool,
+    pub(super) sets: Option<Arc<GroupingSets>>,
+}
+
+/// Makes an [`Aggregate`] see each row once for each set. All these slots are among its keys.
+pub(crate) struct GroupingSets {
+    /// It receives the number of the set, from 1.
+    pub(super) number_slot: usize,
+    /// For each set, the slots that become null, in ascending order.
+    pub(super) absent: Vec<Vec<usize>>,
+    /// The numbers of the sets without keys. Each has a group even if there is no row.
+    pub(super) empty: Vec<i64>,
 }
 
 #[derive(Clone)]

@@ -220,6 +220,37 @@ impl Block<'_, '_> {
         }
     }
 
+    /// The number of groups in all grouping sets.
+    fn groups(&self, select: &Select, keys: &[Key], rows: f64) -> f64 {
+        let Some(sets) = &select.sets else {
+            return self.estimator.groups(keys, rows);
+        };
+        let computed = |key: &Key| {
+            select
+                .before_grouping
+                .values
+                .iter()
+                .find(|it| key.expr.as_column() == Some(it.0))
+        };
+        let values: Vec<_> = keys
+            .iter()
+            .map(|key| {
+                (
+                    key.expr.as_column(),
+                    self.estimator
+                        .distinct(computed(key).map_or(&key.expr, |it| &it.1)),
+                )
+            })
+            .collect();
+        let groups = |absent: &Vec<usize>| {
+            let present = values
+                .iter()
+                .filter(|it| it.0.is_none_or(|slot| absent.binary_search(&slot).is_err()));
+            present.map(|it| it.1).product::<f64>().min(rows)
+        };
+        sets.absent.iter().map(groups).sum()
+    }
+
     /// The plan up to `HAVING`.
     fn aggregate(&mut self, select: &mut Select, group: &Group, wanted: f64) -> Result<Stream> {
         let (keys, calls) = (take(&mut select.grouping), take(&mut select.aggregates));
@@ -232,6 +263,7 @@ impl Block<'_, '_> {
             .cloned()
             .collect();
         let is_shared = !keys.is_empty()
+            && select.sets.is_none()
             && select.windows.is_empty()
             && (order.len() == select.order.len() || keys.iter().all(|key| has_expr(&order, key)));
         if !is_shared {
@@ -266,12 +298,13 @@ impl Block<'_, '_> {
             stream.node = node;
         }
         let is_sorted = !keys.is_empty() && stream.order.len() == order.len();
-        let input = compute(stream.node, take(&mut select.before_grouping));
         let (rows, groups) = (
-            input.estimate.rows,
-            self.estimator.groups(&keys, input.estimate.rows),
+            stream.node.estimate.rows,
+            self.groups(select, &keys, stream.node.estimate.rows),
         );
-        let per_row = calls
+        let input = compute(stream.node, take(&mut select.before_grouping));
+        let copies = select.sets.as_ref().map_or(1, |sets| sets.absent.len()) as f64;
+        let per_row: f64 = calls
             .iter()
             .map(|call| cost::ROW + call.exprs().map(cost::evaluation).sum::<f64>())
             .sum();
@@ -280,7 +313,11 @@ impl Block<'_, '_> {
                 .estimate
                 .streamed(per_row, groups)
                 .blocked(1.0 / groups),
-            false => cost::grouping(input.estimate.streamed(per_row, rows), groups).blocked(1.0),
+            false => cost::grouping(
+                input.estimate.streamed(copies * per_row, copies * rows),
+                groups,
+            )
+            .blocked(1.0),
         };
         estimate.width += 8.0 * calls.len() as f64;
         let node = Step::Aggregate(Arc::new(Aggregate {
@@ -288,6 +325,7 @@ impl Block<'_, '_> {
             keys,
             calls,
             is_sorted,
+            sets: select.sets.take(),
         }))
         .costing(estimate);
         Ok(Stream {

@@ -14,7 +14,12 @@ const ADDED_NODES_MAX: usize = 1000;
 /// A condition of `HAVING` without aggregates moves to `WHERE`.
 pub(super) fn having(select: &mut Select, rewriter: &mut Rewriter<'_>) {
     // Without keys there is a group even if there is no row.
-    if select.grouping.is_empty() {
+    if select.grouping.is_empty()
+        || select
+            .sets
+            .as_ref()
+            .is_some_and(|sets| !sets.empty.is_empty())
+    {
         return;
     }
     for condition in std::mem::take(&mut select.having) {

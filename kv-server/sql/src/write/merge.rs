@@ -1,0 +1,229 @@
+//! `MERGE`: joins a source with the table, and applies to each row of the join the first clause whose condition holds.
+//!
+//! The statement locks only the rows that it will change. If another transaction has changed such a row meanwhile, the new version chooses
+//! the clause. If the row is gone or no longer joins, its source row counts as not matched.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use flotilla_sql_store::{Mode, Wait};
+use flotilla_sql_syntax::ast;
+use flotilla_sql_syntax::lowered::{MergeAction, merge_clauses};
+use flotilla_sql_types::{Error, Result, Value, code};
+
+use super::edit::{self, Edit};
+use super::insert::{Targets, Template, new_row};
+use super::{Assignments, Output, Row, text_of};
+use crate::query::stored::TableRules;
+use crate::query::{Binder, Expr, Plan};
+use crate::schema::Table;
+use crate::txn::{Context, Locked};
+
+pub(super) struct Merge {
+    /// Returns the table's columns, its row's key or null, and the source's columns.
+    pub(super) plan: Plan,
+    on: Expr,
+    clauses: Vec<Clause>,
+}
+
+struct Clause {
+    is_matched: bool,
+    condition: Option<Expr>,
+    action: Action,
+}
+
+enum Action {
+    Nothing,
+    Delete,
+    Update(Assignments),
+    Insert(Template),
+}
+
+impl Action {
+    fn lock_mode(&self) -> Option<Mode> {
+        match self {
+            Self::Update(_) => Some(Mode::Exclusive),
+            Self::Delete => Some(Mode::AccessExclusive),
+            Self::Nothing | Self::Insert(_) => None,
+        }
+    }
+}
+
+fn key_of(row: &Row, table: &Table) -> Option<Bytes> {
+    row[table.columns.len()]
+        .as_bytes()
+        .map(Bytes::copy_from_slice)
+}
+
+impl Merge {
+    pub(super) fn plan(
+        statement: &ast::Update,
+        table: &Arc<Table>,
+        binder: &mut Binder<'_>,
+    ) -> Result<Self> {
+        let rows = binder.merged_rows(
+            table,
+            text_of(&statement.alias),
+            &statement.from,
+            statement.filter.as_ref(),
+        )?;
+        let (mut clauses, mut is_exhausted) = (Vec::new(), [false; 2]);
+        for clause in merge_clauses(statement) {
+            let is_matched = clause.is_matched;
+            if std::mem::replace(
+                &mut is_exhausted[usize::from(is_matched)],
+                clause.condition.is_none(),
+            ) {
+                let text = "unreachable WHEN clause specified after unconditional WHEN clause";
+                return Err(Error::new(code::SYNTAX_ERROR, text));
+            }
+            let scope = if is_matched {
+                &rows.scope
+            } else {
+                &rows.source_scope
+            };
+            let condition = clause
+                .condition
+                .map(|it| binder.condition(it, scope, "WHEN"))
+                .transpose()?;
+            let action = match clause.action {
+                MergeAction::Nothing => Action::Nothing,
+                MergeAction::Delete => Action::Delete,
+                MergeAction::Update(list) => {
+                    Action::Update(Assignments::bind(list, table, scope, binder)?)
+                }
+                MergeAction::Insert {
+                    columns,
+                    overriding,
+                    values,
+                } => Action::Insert(
+                    Targets::new(&columns, overriding, table)?.row(values, scope, binder)?,
+                ),
+            };
+            clauses.push(Clause {
+                is_matched,
+                condition,
+                action,
+            });
+        }
+        let mut readers = Vec::new();
+        for clause in &clauses {
+            readers.extend(&clause.condition);
+            match &clause.action {
+                Action::Update(list) => readers.extend(list.0.iter().flat_map(|it| &it.1)),
+                Action::Insert(template) => readers.extend(template.iter().flatten()),
+                Action::Nothing | Action::Delete => {}
+            }
+        }
+        let inserts = clauses
+            .iter()
+            .any(|clause| matches!(clause.action, Action::Insert(_)));
+        let (plan, on) = binder.plan_merge(rows, inserts, &readers)?;
+        Ok(Self { plan, on, clauses })
+    }
+
+    pub(super) async fn run(
+        &self,
+        rules: &TableRules,
+        output: &mut Output<'_>,
+        cx: &mut Context,
+    ) -> Result<()> {
+        let mut cursor = self.plan.start();
+        while let Some(rows) = cursor.next(cx).await? {
+            let mut chosen = Vec::with_capacity(rows.len());
+            for row in rows {
+                chosen.push((self.choose(&row, &rules.table, cx).await?, row));
+            }
+            // The stronger lock comes last, because a changed row can turn an update into a deletion.
+            for mode in [Mode::Exclusive, Mode::AccessExclusive] {
+                self.lock(&mut chosen, &rules.table, mode, cx).await?;
+            }
+            write(&chosen, rules, output, cx).await?;
+        }
+        Ok(())
+    }
+
+    async fn choose(&self, row: &Row, table: &Table, cx: &mut Context) -> Result<&Action> {
+        let is_matched = !row[table.columns.len()].is_null();
+        for clause in &self.clauses {
+            match &clause.condition {
+                _ if clause.is_matched != is_matched => {}
+                Some(condition) if !condition.is_true(row, cx).await? => {}
+                _ => return Ok(&clause.action),
+            }
+        }
+        Ok(&Action::Nothing)
+    }
+
+    /// Locks the rows whose actions need this mode, and chooses again for those that have changed.
+    async fn lock<'a>(
+        &'a self,
+        chosen: &mut [(&'a Action, Row)],
+        table: &Table,
+        mode: Mode,
+        cx: &mut Context,
+    ) -> Result<()> {
+        let rows: Vec<_> = chosen
+            .iter_mut()
+            .filter(|it| it.0.lock_mode() == Some(mode))
+            .collect();
+        let keys: Vec<_> = rows.iter().filter_map(|it| key_of(&it.1, table)).collect();
+        if keys.is_empty() {
+            return Ok(());
+        }
+        let states = cx.lock_rows(table, &keys, mode, Wait::Queue).await?;
+        for ((action, row), state) in rows.into_iter().zip(states) {
+            let still_joins = match state {
+                Locked::Same => continue,
+                Locked::Changed(stored) => {
+                    row.splice(..table.columns.len(), table.read_row(&stored)?);
+                    self.on.is_true(row, cx).await?
+                }
+                Locked::Gone | Locked::Skipped | Locked::NotTried => false,
+            };
+            if !still_joins {
+                row[table.columns.len()] = Value::Null;
+            }
+            *action = self.choose(row, table, cx).await?;
+        }
+        Ok(())
+    }
+}
+
+async fn write(
+    chosen: &[(&Action, Row)],
+    rules: &TableRules,
+    output: &mut Output<'_>,
+    cx: &mut Context,
+) -> Result<()> {
+    let (mut edits, mut keys) = (
+        Vec::with_capacity(chosen.len()),
+        Vec::with_capacity(chosen.len()),
+    );
+    for (action, row) in chosen {
+        let new = match action {
+            Action::Nothing => continue,
+            Action::Delete => None,
+            Action::Update(assignments) => Some(assignments.apply(row, rules, cx).await?),
+            Action::Insert(template) => Some(new_row(template, row, rules, cx).await?),
+        };
+        let key = key_of(row, &rules.table);
+        edits.push(Edit::new(rules, key.as_ref().zip(Some(&row[..])), new, cx).await?);
+        keys.push(key);
+    }
+    edit::lock(&mut edits, cx).await?;
+    for (edit, key) in edits.iter_mut().zip(keys) {
+        if let Some(key) = key
+            && cx.is_written_since_view(&key)
+        {
+            return Err(Error::new(
+                code::CARDINALITY_VIOLATION,
+                "MERGE command cannot affect row a second time",
+            )
+            .hint("Ensure that not more than one source row matches any one target row."));
+        }
+        edit.write(rules, cx).await?;
+        output.add(&edit.row, cx).await?;
+    }
+    Ok(())
+}

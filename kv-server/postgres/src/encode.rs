@@ -126,9 +126,7 @@ impl Output {
                 put_text(out, &column.name);
                 out.put_u32(column.table);
                 out.put_i16(column.number);
-                // The row type of a table has the table's oid.
-                let is_row = column.ty == types::Type::RECORD && column.table != 0;
-                out.put_u32(if is_row { column.table } else { column.ty.0 });
+                out.put_u32(column.ty.0);
                 out.put_i16(column.ty.size());
                 out.put_i32(column.modifier);
                 out.put_u16(is_binary(formats, at).into());
@@ -156,7 +154,7 @@ impl Output {
                 }
                 let before = out.len();
                 match is_binary(formats, at) {
-                    true => types::write_binary(column.ty, value, out),
+                    true => types::composite::write_binary(column.ty, value, context, out),
                     false => types::write_text(column.ty, value, context, out),
                 }
                 if out.len() - start > ROW_BYTES_MAX {

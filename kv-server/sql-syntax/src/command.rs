@@ -2,7 +2,10 @@
 //!
 //! This module is internal: any release may change it.
 
-use crate::ast::{AlterTable, Name, NamedOption, QualifiedName, TypeName};
+use crate::ast::{
+    AlterTable, ColumnDefinition, Constraint, Name, NamedOption, QualifiedName, StatementKind,
+    TypeName,
+};
 
 /// `CREATE UNLOGGED TABLE` is given as a storage parameter of this name.
 pub const UNLOGGED: &str = "flotilla.unlogged";
@@ -13,6 +16,7 @@ pub type Commands = Vec<(usize, Command)>;
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Command {
+    Type(Box<TypeCommand>),
     /// `CONCURRENTLY` is given as an option.
     Reindex {
         target: Reindexed,
@@ -75,4 +79,21 @@ pub enum PropertyChange {
     Trigger(Name),
     /// An action that asks for what all tables have, such as `SET WITHOUT OIDS`.
     None,
+}
+
+/// In the target of an assignment, this separates the column's name from the text of its fields and subscripts.
+pub const PATH_MARK: char = '\0';
+
+/// The name of the field in `(value).*`.
+pub const ALL_FIELDS: &str = "\0*";
+
+/// A statement about a domain or a composite type. A domain is given as a table with the one column `value`.
+#[derive(Clone, Debug)]
+pub enum TypeCommand {
+    CreateDomain(QualifiedName, Box<ColumnDefinition>, Vec<Constraint>),
+    CreateComposite(QualifiedName, Vec<ColumnDefinition>),
+    AlterDomain(AlterTable),
+    AlterComposite(AlterTable),
+    /// `DROP`, `COMMENT` or another `ALTER` of types, which must be domains.
+    OfDomains(Vec<QualifiedName>, StatementKind),
 }

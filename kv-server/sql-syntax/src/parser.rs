@@ -8,6 +8,7 @@ mod alter;
 mod call;
 mod command;
 mod create;
+mod domains;
 mod expression;
 mod from;
 mod lowered;

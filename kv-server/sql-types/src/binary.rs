@@ -74,6 +74,8 @@ pub fn from_binary(ty: Type, bytes: &[u8]) -> Result<Value> {
         Type::BIT | Type::VARBIT => bits::read_binary(reader)?,
         Type::TIMETZ => TimeTz::read_binary(reader)?,
         _ if ty.is_enum() => Value::text(utf8(reader.rest())?),
+        // Only the catalog knows its fields.
+        _ if ty.is_composite() => Value::bytes(reader.rest()),
         _ => array::read_binary(array::element_type(ty)?, reader)?,
     };
     if !reader.0.is_empty() {

@@ -70,6 +70,7 @@ fn weakest(from: Type, to: Type) -> Option<Coercion> {
     }
     Some(match (from, to) {
         _ if from == to => Coercion::Implicit,
+        (Type::RECORD, other) | (other, Type::RECORD) if other.is_composite() => Coercion::Implicit,
         (Type::CIDR, Type::INET)
         | (Type::TEXT | Type::VARCHAR, Type::REGCLASS)
         | (Type::NODE_TREE, Type::TEXT)
@@ -128,6 +129,7 @@ impl Cast {
     pub fn is_noop(&self) -> bool {
         let Self { from, to } = self.of_elements();
         from == to
+            || (to == Type::RECORD && from.is_composite())
             || (is_oid(from) && (is_oid(to) || to == Type::INT8))
             || matches!(
                 (from, to),
@@ -150,6 +152,7 @@ impl Cast {
         let has_date = |ty: Type| ty.element().unwrap_or(ty).category() == Category::DateTime;
         match (from, to) {
             _ if from == to => true,
+            _ if from.is_composite() || to.is_composite() => false,
             _ if (from.is_named() || to.is_named()) && from.category() != to.category() => false,
             (Type::TIMESTAMPTZ, _) | (_, Type::TIMESTAMPTZ | Type::TIMETZ) => false,
             (Type::TIME | Type::INTERVAL, Type::TIME | Type::INTERVAL) => true,
@@ -179,6 +182,9 @@ impl Cast {
             (Value::Array(values), _) if to.element().is_some() => {
                 let cast = self.of_elements();
                 array::collect(&mut values.iter().map(|v| cast.apply(v.clone(), cx)))?
+            }
+            (Value::Record(record), _) if to.is_composite() => {
+                crate::composite::from_record(to, record, cx)?
             }
             (Value::Text(text), Type::INT4) if from == Type::CHAR => {
                 Value::Int((text::char_byte(text) as i8).into())

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::composite::{self, Composite};
 use crate::error::{Error, Result};
 use crate::types::Type;
 use crate::value::Value;
@@ -30,6 +31,11 @@ pub trait Names: Send + Sync {
     fn number(&self, ty: Type, text: &str) -> Result<i64>;
     /// Returns the label or the name of a number.
     fn text(&self, ty: Type, number: i64) -> String;
+    /// Returns the fields of a composite type.
+    #[doc(hidden)]
+    fn fields(&self, _ty: Type) -> Option<Arc<Composite>> {
+        None
+    }
 }
 
 /// The settings and times of a statement. `DateStyle` is always `ISO, MDY`.
@@ -81,11 +87,17 @@ impl Context {
     }
 }
 
-/// Looks up the labels and names in a value from a client.
+/// Looks up the labels, names and composite types in a value from a client.
 pub fn names_to_numbers(ty: Type, value: &mut Value, cx: &Context) -> Result<()> {
     match (&mut *value, ty.element()) {
         (Value::Text(text), None) if ty.is_named() => *value = cx.number(ty, text)?,
-        (Value::Array(elements), Some(ty)) if ty.is_named() => {
+        (Value::Text(text), None) if ty.is_composite() => {
+            *value = composite::from_text(ty, text, cx)?
+        }
+        (Value::Bytes(bytes), None) if ty.is_composite() => {
+            *value = composite::from_binary(ty, bytes, cx)?
+        }
+        (Value::Array(elements), Some(ty)) if ty.needs_catalog() => {
             for element in Arc::make_mut(elements) {
                 names_to_numbers(ty, element, cx)?;
             }

@@ -334,6 +334,7 @@ impl Decoder<'_> {
             }
             Type::NUMERIC => Value::Numeric(self.numeric()?),
             _ if ty.is_named() => Value::Int(self.int()?),
+            _ if ty.is_composite() => return None,
             Type::BYTEA | Type::INET | Type::CIDR | Type::TIMETZ | Type::TID => {
                 let mut escaped = self.until_zero()?.into_iter();
                 let mut bytes = Vec::new();

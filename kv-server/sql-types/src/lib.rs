@@ -21,6 +21,8 @@ pub mod calendar;
 mod case;
 pub mod cast;
 pub mod code;
+#[doc(hidden)]
+pub mod composite;
 mod context;
 mod datetime;
 mod digits;

@@ -1,4 +1,4 @@
-//! Composite values, such as `ROW(1, 'a')` or a whole row of a table. No column stores one.
+//! Composite values, such as `ROW(1, 'a')` or a whole row of a table.
 
 use std::sync::Arc;
 

@@ -5,6 +5,7 @@ use crate::binary;
 use crate::budget;
 use crate::error::{Error, Result};
 use crate::numeric::Numeric;
+use crate::record::Record;
 use crate::types::Type;
 use crate::value::Value;
 
@@ -62,8 +63,34 @@ fn write_value(ty: Type, value: &Value, out: &mut Vec<u8>) {
         },
         Value::Bytes(key) if ty == Type::TID => out.extend_from_slice(key),
         Value::Array(values) => write_columns(&|_| ty.element().unwrap_or(ty), values, out),
+        Value::Record(record) => write_record(record, out),
         _ => binary::write_binary(ty, value, out),
     }
+}
+
+/// A record is a row with the name, the type and the value of each field, so that readers need no catalog.
+#[inline(never)]
+fn write_record(record: &Record, out: &mut Vec<u8>) {
+    let mut parts = Vec::with_capacity(3 * record.values.len());
+    for ((name, ty), value) in record.shape.iter().zip(&record.values) {
+        parts.extend([Value::text(name), Value::Int(ty.0.into()), value.clone()]);
+    }
+    write_columns(
+        &|at| [Type::TEXT, Type::OID, record.shape[at / 3].1][at % 3],
+        &parts,
+        out,
+    );
+}
+
+#[inline(never)]
+fn read_record(bytes: &[u8]) -> Option<Value> {
+    let (row, mut shape, mut values) = (Row::parse(bytes)?, Vec::new(), Vec::new());
+    for at in (0..row.len()).step_by(3) {
+        let ty = Type::from_oid(read_int(row.bytes(at + 1)?)?.try_into().ok()?)?;
+        shape.push((str::from_utf8(row.bytes(at)?).ok()?.to_owned(), ty));
+        values.push(row.column(at + 2, ty)?);
+    }
+    Some(crate::composite::record(shape.into(), values))
 }
 
 /// Appends the fewest bytes of two's complement that keep the sign.
@@ -140,6 +167,7 @@ fn read_value(ty: Type, bytes: &[u8]) -> Option<Value> {
         },
         Type::TID => Value::bytes(bytes),
         _ if ty.is_named() => Value::Int(read_int(bytes)?),
+        _ if ty.is_composite() => read_record(bytes)?,
         _ => match ty.element() {
             Some(element) => {
                 let row = Row::parse(bytes)?;

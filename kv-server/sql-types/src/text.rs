@@ -95,6 +95,7 @@ pub fn from_text(ty: Type, text: &str, cx: &Context) -> Result<Value> {
             return Err(Error::unsupported(format_args!("input of type {ty}")));
         }
         _ if ty.is_named() => cx.number(ty, text)?,
+        _ if ty.is_composite() => crate::composite::from_text(ty, text, cx)?,
         _ if ty.is_vector() => {
             let element = array::element_type(ty)?;
             array::collect(&mut text.split_whitespace().map(|word| parse_int(element, word)))?

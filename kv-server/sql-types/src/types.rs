@@ -36,7 +36,7 @@ pub enum Category {
     DateTime,
     /// Numbers and `oid`.
     Numeric,
-    /// `void`.
+    /// `void`, `record` and composite types.
     Pseudo,
     /// `text`, `varchar`, `character` and `name`.
     String,
@@ -105,6 +105,12 @@ static ENTRIES: &[Entry] = &[
 
 /// The bit of the oid that marks an enum. The lowest bit then marks its array.
 const ENUM_BIT: u32 = 1 << 30;
+
+/// The upper bits of a relation's row type, and those for a temporary relation. The rest is laid out as for an enum.
+const ROW_BITS: u32 = 3 << 29;
+const TEMPORARY_ROW_BITS: u32 = 3 << 28;
+/// The bit that marks the oid of a temporary relation.
+const TEMPORARY_BIT: u32 = 1 << 29;
 
 #[expect(
     missing_docs,
@@ -185,14 +191,52 @@ impl Type {
         Self(ENUM_BIT | number << 1)
     }
 
-    /// Returns whether this is an enum or an array of one.
+    /// Returns the composite type whose fields are the columns of a relation.
+    #[doc(hidden)]
+    pub fn row_of(relation: u32) -> Self {
+        match relation & TEMPORARY_BIT {
+            0 => Self(ROW_BITS | relation << 1),
+            // Bit 27 of the number has no place beside the others.
+            _ => Self(TEMPORARY_ROW_BITS | relation << 5 >> 4 | relation >> 27 << 31),
+        }
+    }
+
+    /// Returns the relation of a composite type.
+    #[doc(hidden)]
+    pub fn relation(self) -> Option<u32> {
+        match (self.0 >> 28, self.0 & 1) {
+            (6 | 7, 0) => Some((self.0 ^ ROW_BITS) >> 1),
+            (3 | 11, 0) => Some(TEMPORARY_BIT | self.0 << 4 >> 5 | self.0 >> 31 << 27),
+            _ => None,
+        }
+    }
+
+    /// Returns whether this is a named composite type.
+    #[doc(hidden)]
+    pub fn is_composite(self) -> bool {
+        self.relation().is_some()
+    }
+
+    /// Returns whether this is `record` or a composite type.
+    #[doc(hidden)]
+    pub fn is_record(self) -> bool {
+        self == Self::RECORD || self.is_composite()
+    }
+
+    /// Returns whether a client's value needs [`names_to_numbers`](crate::names_to_numbers).
+    #[doc(hidden)]
+    pub fn needs_catalog(self) -> bool {
+        self.is_user_defined() || self.is_oid_alias()
+    }
+
+    /// Returns whether this is an enum, a composite type, or an array of either.
     pub fn is_user_defined(self) -> bool {
-        self.0 >> 30 == 1
+        matches!(self.0 >> 28, 3..=7 | 11)
     }
 
     /// Returns whether this is an enum.
     pub fn is_enum(self) -> bool {
-        self.is_user_defined() && self.0 & 1 == 0
+        self.0 & (7 << 29 | 1) == ENUM_BIT
     }
 
     /// Returns whether this is an alias of `oid` that prints as a name, such as `regclass`.
@@ -221,8 +265,8 @@ impl Type {
     /// Returns the type as which a client's text for a parameter is parsed. The statement looks names up later, in its own catalog.
     pub fn without_names(self) -> Self {
         match self.element() {
-            Some(element) if element.is_named() => Self::TEXT_ARRAY,
-            None if self.is_named() => Self::TEXT,
+            Some(element) if element.needs_catalog() => Self::TEXT_ARRAY,
+            None if self.needs_catalog() => Self::TEXT,
             _ => self,
         }
     }
@@ -244,7 +288,7 @@ impl Type {
         match self {
             Self::INT2VECTOR => Some(Self::INT2),
             Self::OIDVECTOR => Some(Self::OID),
-            _ if self.is_user_defined() => (!self.is_enum()).then_some(Self(self.0 - 1)),
+            _ if self.is_user_defined() => (self.0 & 1 == 1).then_some(Self(self.0 - 1)),
             _ => self
                 .entry()
                 .map(|entry| entry.0)
@@ -254,8 +298,8 @@ impl Type {
 
     /// Returns the type of an array of this type. Arrays, `unknown` and `void` have none.
     pub fn array(self) -> Option<Self> {
-        if self.is_enum() {
-            return Some(Self(self.0 + 1));
+        if self.is_user_defined() {
+            return (self.0 & 1 == 0).then_some(Self(self.0 + 1));
         }
         self.entry()
             .filter(|entry| entry.0 == self && entry.1 != 0)
@@ -267,6 +311,7 @@ impl Type {
         match self.entry() {
             Some(entry) if entry.0 == self => entry.5,
             None if self.is_enum() => Category::Enum,
+            None if self.is_composite() => Category::Pseudo,
             _ => Category::Array,
         }
     }
@@ -304,7 +349,7 @@ impl Type {
         if let Some(element) = self.element().filter(|_| !self.is_vector()) {
             return element.format(modifier) + "[]";
         }
-        if self.is_enum() {
+        if self.is_user_defined() {
             return format!("{ENUM_PREFIX}{}", self.0);
         }
         let missing = || reference::data_type(self).map_or("???", |known| known.sql_name);

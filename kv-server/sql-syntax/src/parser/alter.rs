@@ -161,7 +161,7 @@ impl Parser<'_> {
         })
     }
 
-    fn rename_part(&mut self) -> Result<AlterAction> {
+    pub(super) fn rename_part(&mut self) -> Result<AlterAction> {
         let is_constraint = !self.eat("column") && self.eat("constraint");
         let name = self.name()?;
         self.expect("to")?;
@@ -173,7 +173,7 @@ impl Parser<'_> {
         })
     }
 
-    fn alter_action(&mut self, table: &str) -> Result<AlterAction> {
+    pub(super) fn alter_action(&mut self, table: &str) -> Result<AlterAction> {
         self.refuse_any(OTHER_ACTIONS, "ALTER TABLE")?;
         if self.eat("add") {
             if self.at_table_constraint() {
@@ -229,7 +229,7 @@ impl Parser<'_> {
         })
     }
 
-    fn column_change(&mut self) -> Result<ColumnChange> {
+    pub(super) fn column_change(&mut self) -> Result<ColumnChange> {
         self.refuse_any(OTHER_COLUMN_CHANGES, "ALTER COLUMN")?;
         Ok(if self.eat("type") || self.eat_all("set data type") {
             let (ty, collation) = (

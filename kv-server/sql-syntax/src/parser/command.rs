@@ -5,7 +5,7 @@ use crate::ast::{Name, NamedOption, OptionValue, Statement, StatementKind, TypeN
 use crate::command::{Command, Commands, OtherObject, PropertyChange, Reindexed, UNLOGGED};
 use crate::error::Result;
 
-const OTHER_OBJECTS: &str = "aggregate,domain,event trigger,foreign data wrapper,foreign table,function,policy,procedure,\
+const OTHER_OBJECTS: &str = "aggregate,event trigger,foreign data wrapper,foreign table,function,policy,procedure,\
     publication,routine,rule,server,statistics,subscription,trigger";
 const WITHOUT_EFFECT: &str = "disable trigger user,enable trigger user,set access method heap,set tablespace pg_default,\
     set without cluster,set without oids,disable row level security,no force row level security,replica identity default";

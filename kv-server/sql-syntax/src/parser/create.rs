@@ -212,8 +212,18 @@ impl Parser<'_> {
         table: &str,
         constraints: &mut Vec<Constraint>,
     ) -> Result<ColumnDefinition> {
+        let name = self.name()?;
+        self.column_after_name(name, table, constraints)
+    }
+
+    pub(super) fn column_after_name(
+        &mut self,
+        name: Name,
+        table: &str,
+        constraints: &mut Vec<Constraint>,
+    ) -> Result<ColumnDefinition> {
         let mut column = ColumnDefinition {
-            name: self.name()?,
+            name,
             ty: self.type_name()?,
             collation: None,
             is_not_null: false,

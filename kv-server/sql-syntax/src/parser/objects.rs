@@ -62,7 +62,7 @@ impl Parser<'_> {
     pub(super) fn create_type(&mut self) -> Result<StatementKind> {
         let name = self.qualified_name()?;
         if !self.eat_all("as enum") {
-            return self.unsupported("CREATE TYPE, except AS ENUM,");
+            return self.unsupported("this kind of CREATE TYPE");
         }
         let labels = if self.eat_all("( )") {
             Vec::new()
@@ -140,6 +140,10 @@ impl Parser<'_> {
         } else {
             return self.other_object("COMMENT ON");
         };
+        self.comment_text(object)
+    }
+
+    pub(super) fn comment_text(&mut self, object: Commented) -> Result<StatementKind> {
         self.expect("is")?;
         let text = if self.eat("null") {
             None

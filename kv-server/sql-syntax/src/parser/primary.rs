@@ -79,13 +79,18 @@ impl Parser<'_> {
     }
 
     /// Subscripts and fields after a value.
-    fn indirection(&mut self, mut expr: Expr) -> Result<Expr> {
+    pub(super) fn indirection(&mut self, mut expr: Expr) -> Result<Expr> {
         let (mut brackets, mut has_slice) = (0, false);
         while matches!(self.word, "[" | ".") {
             self.wrap()?;
             let (offset, value) = (expr.offset, Box::new(expr));
             let kind = if self.advance() == "[" {
                 self.subscript(value)?
+            } else if self.commands.is_some() && self.eat("*") {
+                ExprKind::Field {
+                    value,
+                    name: crate::command::ALL_FIELDS.to_owned(),
+                }
             } else {
                 self.refuse("*", "expanding a composite value")?;
                 ExprKind::Field {

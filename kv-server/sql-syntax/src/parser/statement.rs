@@ -33,6 +33,11 @@ impl Parser<'_> {
     }
 
     fn statement(&mut self) -> Result<StatementKind> {
+        if self.commands.is_some()
+            && let Some(command) = self.type_statement()?
+        {
+            return Ok(self.command(command));
+        }
         let rule: fn(&mut Self) -> Result<StatementKind> = match self.word {
             "select" | "insert" | "update" | "delete" | "with" | "values" | "table" | "merge"
             | "(" => return self.plannable(),

@@ -69,7 +69,17 @@ impl Parser<'_> {
     }
 
     pub(super) fn target_column(&mut self) -> Result<Name> {
-        let name = self.name()?;
+        let mut name = self.name()?;
+        if self.commands.is_some() && matches!(self.word, "[" | ".") {
+            let (offset, outer) = (self.offset(), self.enter(1)?);
+            self.indirection(Expr {
+                kind: ExprKind::Null,
+                offset,
+            })?;
+            self.leave(outer);
+            name.text.push(crate::command::PATH_MARK);
+            name.text += &self.text[offset..self.previous_end()];
+        }
         self.refuse("[", "assigning to an element of a column")?;
         self.refuse(
             ".",

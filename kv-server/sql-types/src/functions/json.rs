@@ -173,7 +173,7 @@ pub(super) static BUILTINS: &[Builtin] = &[
     ),
 ];
 
-fn rows(source: &mut dyn Iterator<Item = Result<Vec<Value>>>) -> Result<Rows> {
+pub(super) fn rows(source: &mut dyn Iterator<Item = Result<Vec<Value>>>) -> Result<Rows> {
     let mut all = Vec::with_capacity(source.size_hint().0);
     for row in source {
         let size = |value: &Value| size_of::<Value>() + value.owned_size();
@@ -191,7 +191,7 @@ fn jsonb(json: Jsonb) -> Result<Value> {
 
 /// A part of a document of either type.
 #[derive(Clone, Copy)]
-enum Node<'a> {
+pub(super) enum Node<'a> {
     Text(&'a str),
     Binary(&'a Jsonb),
 }
@@ -207,7 +207,7 @@ impl<'a> Node<'a> {
         }
     }
 
-    fn type_name(self) -> &'static str {
+    pub(super) fn type_name(self) -> &'static str {
         match self {
             Self::Binary(json) => json.type_name(),
             Self::Text(raw) => match raw.bytes().next() {
@@ -221,7 +221,7 @@ impl<'a> Node<'a> {
         }
     }
 
-    fn elements(self) -> Result<Option<Vec<Self>>> {
+    pub(super) fn elements(self) -> Result<Option<Vec<Self>>> {
         Ok(match self {
             Self::Text(raw) => elements(raw)?.map(|all| all.into_iter().map(Self::Text).collect()),
             Self::Binary(Jsonb::Array(all)) => Some(all.iter().map(Self::Binary).collect()),
@@ -229,7 +229,7 @@ impl<'a> Node<'a> {
         })
     }
 
-    fn members(self) -> Result<Option<Members<'a>>> {
+    pub(super) fn members(self) -> Result<Option<Members<'a>>> {
         Ok(match self {
             Self::Text(raw) => members(raw)?.map(|all| {
                 all.into_iter()
@@ -270,7 +270,7 @@ impl<'a> Node<'a> {
     }
 
     /// As text, a string loses its quotes and JSON's null is SQL's.
-    fn value(self, as_text: bool) -> Result<Value> {
+    pub(super) fn value(self, as_text: bool) -> Result<Value> {
         Ok(match self {
             _ if as_text && self.type_name() == "null" => Value::Null,
             Self::Text(raw) if as_text && raw.starts_with('"') => {
@@ -667,7 +667,8 @@ pub(super) fn build_object(c: &Call<'_>, margin: &str) -> Result<Value> {
                 "argument {}: key must not be null",
                 2 * at + 1
             )));
-        } else if matches!(key_type, Type::JSON | Type::JSONB | Type::RECORD)
+        } else if matches!(key_type, Type::JSON | Type::JSONB)
+            || key_type.is_record()
             || key_type.element().is_some()
         {
             return Err(invalid(

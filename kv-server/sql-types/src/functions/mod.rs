@@ -23,6 +23,7 @@ mod math;
 mod missing;
 mod network;
 mod patterns;
+mod populate;
 mod registry;
 mod resolve;
 mod scanning;
@@ -152,7 +153,8 @@ impl TableFunction {
         values: &[Value],
         context: &Context,
     ) -> Result<Box<dyn Iterator<Item = Result<Vec<Value>>> + Send + Sync>> {
-        if self.name != "unnest" && values.iter().any(Value::is_null) {
+        let takes_nulls = self.name == "unnest" || self.name.ends_with("_recordset");
+        if !takes_nulls && values.iter().any(Value::is_null) {
             return Ok(Box::new(std::iter::empty()));
         }
         let result = self.columns.first().map_or(Type::VOID, |column| column.1);

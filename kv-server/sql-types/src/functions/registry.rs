@@ -37,6 +37,7 @@ static SIGNATURES: LazyLock<BTreeMap<&str, Vec<Signature>>> = LazyLock::new(|| {
         math::BUILTINS,
         network::BUILTINS,
         patterns::BUILTINS,
+        super::populate::BUILTINS,
         scanning::BUILTINS,
         series::BUILTINS,
         strings::BUILTINS,

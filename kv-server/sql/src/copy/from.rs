@@ -19,6 +19,7 @@ use super::{bad_format, without_restart};
 use crate::client::Client;
 use crate::ddl::{self, Load, RowError};
 use crate::query::stored::TableRules;
+use crate::query::{Binder, Expr};
 use crate::schema::{Table, storage_span};
 use crate::txn::{Context, Savepoint};
 use crate::write::insert_rows;
@@ -84,6 +85,8 @@ struct Reader<'a> {
     positions: Vec<usize>,
     /// The columns that take their defaults.
     omitted: Vec<usize>,
+    /// The columns with domains, and the expressions that check them.
+    checks: Vec<(usize, Expr)>,
     /// For each field, whether `FORCE_NOT_NULL` and `FORCE_NULL` list it.
     is_never_null: Vec<bool>,
     is_null_if_quoted: Vec<bool>,
@@ -164,6 +167,12 @@ impl Reader<'_> {
                 batch.ends.push(batch.texts.len());
             } else {
                 return Ok(false);
+            }
+            for (position, check) in &self.checks {
+                let checked = check.eval(&row, cx).await;
+                let column = Some(&*table.columns[*position].name);
+                row[*position] =
+                    checked.map_err(|e| located(e, table, self.input.line, column, None))?;
             }
             for &position in &self.omitted {
                 let default = self.rules.default(position, cx).await;
@@ -356,11 +365,15 @@ pub(super) async fn run(
         committed: 0,
     };
     client.start_copy_in(options.format == Format::Binary, positions.len())?;
-    let defaults = table.live_columns().filter(|(_, c)| c.default.is_some());
+    let defaults = table
+        .live_columns()
+        .filter(|(at, _)| rules.has_default(*at));
     let mut reader = Reader {
         input: Input::new(client, options, cx.reservation()),
         options,
         rules: &rules,
+        checks: Binder::new(cx.catalog(), &cx.types, Vec::new())
+            .input_checks(&table, &positions)?,
         omitted: (defaults.map(|(p, _)| p).filter(|p| !positions.contains(p))).collect(),
         positions,
         is_never_null,

@@ -3,7 +3,7 @@
 use flotilla_sql_syntax::ast::{self, StatementKind};
 use flotilla_sql_syntax::{parse, quote_identifier};
 use flotilla_sql_types::{
-    Error, Result, Type, Value, code, numbers_to_names, write_binary, write_text,
+    Error, Result, Type, Value, code, composite, numbers_to_names, write_text,
 };
 
 use super::options::{Format, Header, Options};
@@ -135,7 +135,7 @@ impl Output<'_> {
             } else {
                 let mut value = value.clone();
                 numbers_to_names(*ty, &mut value, &cx.types);
-                write_binary(*ty, &value, &mut self.field);
+                composite::write_binary(*ty, &value, &cx.types, &mut self.field);
                 self.line.extend((self.field.len() as u32).to_be_bytes());
                 self.line.append(&mut self.field);
             }

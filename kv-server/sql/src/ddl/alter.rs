@@ -50,6 +50,10 @@ pub(super) async fn table(cx: &mut Context, alter: &AlterTable) -> Result<()> {
         return Ok(());
     };
     let old = match (found.object, &alter.actions[..]) {
+        (Object::Table(table), _) if alter.kind == ObjectKind::Type && table.is_type() => table,
+        _ if alter.kind == ObjectKind::Type => {
+            return Err(wrong_kind(&alter.name.name, "a composite type"));
+        }
         (Object::Table(view), [AlterAction::RenameColumn { name, to }])
             if view.kind != Kind::Table && found.index.is_none() =>
         {
@@ -249,9 +253,21 @@ async fn add_column(
     }
     let position = columns::declare(cx, table, definition)?;
     columns::define(cx, table, position, definition).await?;
+    if table.is_type() {
+        return Ok(true);
+    } else if table.columns[position].default.is_some() {
+        super::composites::check_not_stored(cx.catalog(), table)?;
+    }
     change.regenerates |= definition.generated.is_some();
     match columns::bind_default(cx, table, position)? {
-        Some(default) if default.is_volatile() => change.computed.push((position, default)),
+        // The domain of a column may refuse its default, which matters only if there are rows.
+        Some(default)
+            if default.is_volatile()
+                || default.is_failure()
+                || (default.may_wait() && table.columns[position].modifier < NO_MODIFIER) =>
+        {
+            change.computed.push((position, default))
+        }
         Some(default) => table.columns[position].missing = default.eval(&[], cx).await?,
         None => {}
     }
@@ -359,6 +375,7 @@ async fn alter_column(
 /// Whether each value of a type is one of another, with the same bytes in rows and keys.
 fn is_widening(from: (Type, Modifier), to: (Type, Modifier)) -> bool {
     match (from, to) {
+        _ if to.1 < NO_MODIFIER => from == to,
         ((Type::INT2, _), (Type::INT4 | Type::INT8, _)) | ((Type::INT4, _), (Type::INT8, _)) => {
             true
         }
@@ -376,6 +393,7 @@ async fn set_type(
     using: Option<&ast::Expr>,
 ) -> Result<()> {
     let (ty, modifier) = cx.catalog().named_type(type_name)?;
+    super::composites::check_not_stored(cx.catalog(), &change.table)?;
     let (old, table) = (&change.old.columns[position], &mut change.table);
     let name = &old.name;
     columns::check_type(name, ty)?;
@@ -424,6 +442,12 @@ async fn set_type(
         }
     };
     let is_plain = typed.expr.as_column() == Some(position) && typed.ty == old.ty;
+    // A type has no rows to convert.
+    let typed = if change.old.is_type() {
+        Typed::column(position, ty, modifier)
+    } else {
+        typed
+    };
     let value = binder.assign(typed, column).map_err(|error| match using {
         _ if error.code != code::DATATYPE_MISMATCH => error,
         Some(_) => {
@@ -466,6 +490,9 @@ async fn set_type(
     for check in table.checks.iter_mut().filter(|c| c.expression.reads(name)) {
         bind_again(&mut check.expression, Usage::Check)?;
         change.validates = true;
+    }
+    if table.is_type() {
+        return Ok(());
     }
     if rewrites {
         table.columns[position].missing = Value::Null;

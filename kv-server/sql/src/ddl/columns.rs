@@ -5,7 +5,7 @@ use flotilla_sql_types::{Error, NO_MODIFIER, Result, Type, code};
 
 use super::expressions::{self, Usage};
 use super::{options, sequences};
-use crate::query::Expr;
+use crate::query::{Binder, Expr};
 use crate::schema::{Column, Identity, SYSTEM_COLUMNS, Table};
 use crate::txn::Context;
 
@@ -86,7 +86,11 @@ pub(super) fn declare(
 
     let mut column = Column::new(&definition.name.text, ty, modifier);
     column.is_not_null = definition.is_not_null;
-    column.collation = options::collation(definition.collation.as_ref(), ty)?;
+    let inherited = cx
+        .catalog()
+        .domain(ty, modifier)
+        .and_then(|domain| domain.columns[0].collation.clone());
+    column.collation = options::collation(definition.collation.as_ref(), ty)?.or(inherited);
     push(table, column)
 }
 
@@ -158,7 +162,7 @@ pub(super) fn set_default(
 pub(super) fn bind_default(cx: &Context, table: &Table, position: usize) -> Result<Option<Expr>> {
     let column = &table.columns[position];
     let Some(default) = &column.default else {
-        return Ok(None);
+        return Binder::new(cx.catalog(), &cx.types, Vec::new()).domain_default(column);
     };
     let usage = Usage::Default(column);
     let (_, bound, _) = expressions::bind(cx.catalog(), &cx.types, table, &default.ast, usage)?;

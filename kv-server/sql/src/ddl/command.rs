@@ -4,7 +4,7 @@ use flotilla_sql_syntax::command::{Command, OtherObject, Reindexed};
 use flotilla_sql_types::{Error, Result, Value, code, reference};
 
 use super::{databases, names, objects, properties, reindex};
-use crate::schema::{Space, wrong_kind};
+use crate::schema::wrong_kind;
 use crate::txn::Context;
 
 /// The name of a command that cannot run in a transaction block.
@@ -29,6 +29,7 @@ pub(crate) fn forbids_block(command: &Command) -> Option<&'static str> {
 /// Returns the command tag.
 pub(crate) async fn run(cx: &mut Context, command: &Command) -> Result<String> {
     let tag = match command {
+        Command::Type(command) => return Box::pin(super::domains::run(cx, command)).await,
         Command::Reindex { .. } => "REINDEX".to_owned(),
         Command::Alter(alter, _) => format!("ALTER {}", alter.kind.words().to_ascii_uppercase()),
         Command::DropOther { kind, .. } => format!("DROP {}", kind.to_ascii_uppercase()),
@@ -92,12 +93,7 @@ fn obstacle(cx: &Context, kind: &str, object: &OtherObject, is_notice: bool) -> 
         ("aggregate" | "function" | "procedure" | "routine", _) => {
             return routine_obstacle(cx, kind, object, is_notice);
         }
-        ("domain", _)
-            if catalog.find(Space::Types, schema, name).is_none() && !reference::has_type(name) =>
-        {
-            format!("type \"{name}\"")
-        }
-        ("domain", _) => return Ok(wrong_kind(name, "a domain")),
+
         ("foreign table", _) if catalog.relation(schema, name).is_ok() => {
             return Ok(wrong_kind(name, "a foreign table"));
         }

@@ -11,7 +11,8 @@ use super::names::LOOKUPS_MAX;
 use super::storages;
 use crate::schema::system::{PLPGSQL, PUBLIC};
 use crate::schema::{
-    CONSTRAINT, Catalog, Column, Definition, Expression, Named, Object, Space, Table,
+    CONSTRAINT, Catalog, Column, Definition, Expression, Kind, Named, Object, Space, Table,
+    type_object,
 };
 use crate::txn::{Context, LockName, Severity};
 
@@ -128,9 +129,15 @@ fn dependents(catalog: &Catalog, item: Item) -> (Vec<Item>, Vec<Item>) {
                     {
                         owned.push(Item::Object(sequence.oid))
                     }
+                    Object::Table(domain)
+                        if domain.kind == Kind::Domain
+                            && domain.column_types().any(|used| used == oid) =>
+                    {
+                        others.push(Item::Object(domain.oid))
+                    }
                     Object::Table(table) if table.schema != oid && table.view.is_none() => {
                         let typed = table.live_columns().filter(|(_, column)| {
-                            column.ty.is_user_defined() && column.ty.0 & !1 == oid
+                            type_object(column.ty, column.modifier) == Some(oid)
                         });
                         others.extend(typed.map(|(position, _)| Item::Column(table.oid, position)));
                         others.extend(parts_where(table, &|expression| {
@@ -291,7 +298,9 @@ pub(super) async fn remove(cx: &mut Context, roots: &[Item], is_cascade: bool) -
             .collect();
         if locks.is_empty() {
             announce(cx, roots, &reasons, is_cascade)?;
-            for oid in all.iter().map(|item| item.owner()).collect::<BTreeSet<_>>() {
+            // Users go before the older objects that they use, so a change of a type rewrites no table that is dropped.
+            let owners: BTreeSet<_> = all.iter().map(|item| item.owner()).collect();
+            for oid in owners.into_iter().rev() {
                 cx.checkpoint().await?;
                 Box::pin(apply(cx, oid, &all)).await?;
             }

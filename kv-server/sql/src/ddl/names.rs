@@ -7,7 +7,7 @@ use flotilla_sql_syntax::ast::{ObjectKind, QualifiedName};
 use flotilla_sql_types::{Error, Result, code};
 
 use crate::schema::keys::{FIRST_OID, TEMPORARY};
-use crate::schema::{Catalog, Kind, Object, Space, Table, system, wrong_kind};
+use crate::schema::{Catalog, Object, Space, Table, system, wrong_kind};
 use crate::txn::{Context, LockName, Severity};
 
 const NAME_BYTES_MAX: usize = 63;
@@ -76,7 +76,7 @@ pub(super) async fn lock(
     for _ in 0..LOOKUPS_MAX {
         let Some(object) = cx
             .catalog()
-            .find(space, name.schema.as_deref(), &name.name)
+            .find_to_change(space, name.schema.as_deref(), &name.name)
             .cloned()
         else {
             return Ok(None);
@@ -158,7 +158,7 @@ pub(super) async fn lock_stored(
         Some(Found {
             object: Object::Table(table),
             index: None,
-        }) if table.kind != Kind::View => Ok(table),
+        }) if table.has_storage() => Ok(table),
         _ => lock_table(cx, name, mode).await,
     }
 }

@@ -306,6 +306,9 @@ pub(super) async fn alter(cx: &mut Context, alter: &AlterObject) -> Result<()> {
             names::reserve(cx, (space, schema), None, &new.text, false).await?;
             relocate(object, schema, &new.text);
         }
+        (ObjectChange::Enum(_), Object::Table(_), _) => {
+            return Err(wrong_kind(&alter.name.name, "an enum"));
+        }
         (ObjectChange::Enum(change), Object::Named(named), _) => {
             let mut labels = named.labels().to_vec();
             alter_enum(cx, &mut labels, change)?;
@@ -317,9 +320,19 @@ pub(super) async fn alter(cx: &mut Context, alter: &AlterObject) -> Result<()> {
 }
 
 pub(super) async fn comment(cx: &mut Context, on: &Commented, text: Option<String>) -> Result<()> {
+    comment_within(cx, ObjectKind::Table, on, text).await
+}
+
+/// `whole` is the kind of object to which a column or a constraint belongs.
+pub(super) async fn comment_within(
+    cx: &mut Context,
+    whole: ObjectKind,
+    on: &Commented,
+    text: Option<String>,
+) -> Result<()> {
     let (kind, name) = match on {
         Commented::Object(kind, name) => (*kind, name),
-        Commented::Column(table, _) | Commented::Constraint(table, _) => (ObjectKind::Table, table),
+        Commented::Column(table, _) | Commented::Constraint(table, _) => (whole, table),
     };
     let Some(mut found) =
         names::lock_existing(cx, kind, name, Mode::ShareUpdateExclusive, false).await?

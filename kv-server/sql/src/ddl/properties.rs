@@ -42,7 +42,7 @@ pub(super) async fn alter(
         Box::pin(alter::table(cx, statement)).await?;
     }
     let mut table = match cx.catalog().object(found.object.oid()) {
-        Some(Object::Table(table)) if table.kind != Kind::View => Table::clone(table),
+        Some(Object::Table(table)) if table.has_storage() => Table::clone(table),
         _ => return Err(Error::unsupported("this change of a view or a sequence")),
     };
     alter::check_no_pending(cx, &table, "ALTER TABLE")?;

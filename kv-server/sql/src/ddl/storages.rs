@@ -113,7 +113,9 @@ pub(super) async fn save(cx: &mut Context, table: &Table) -> Result<Arc<Table>> 
         0 => oid == table.oid || table.index_by_oid(oid).is_some(),
         _ => !table.columns[number as usize - 1].is_dropped,
     });
+    let old = cx.catalog().table_by_oid(table.oid).cloned();
     write(cx, Object::Table(Arc::new(saved))).await?;
+    super::composites::after_save(cx, old.as_deref(), table).await?;
     let saved = cx.catalog().table_by_oid(table.oid).cloned();
     saved.ok_or_else(|| Error::internal("the catalog lacks a table that was just written"))
 }

@@ -47,9 +47,7 @@ pub(super) fn define(
     }
     for (position, output) in bound.columns.iter().enumerate() {
         let name = names.get(position).map_or(&output.name, |name| &name.text);
-        if output.ty == Type::RECORD && output.table != 0 {
-            return Err(Error::unsupported("a column of a table's row type"));
-        }
+
         let mut column = Column::new(name, output.ty, output.modifier);
         column.collation = binder.result_collation(position).map(str::to_owned);
         columns::push(table, column)?;
@@ -76,13 +74,16 @@ pub(super) fn define(
 }
 
 /// `CREATE OR REPLACE` can only add columns at the end.
-fn check_replacement(old: &Table, new: &Table) -> Result<()> {
+fn check_replacement(cx: &Context, old: &Table, new: &Table) -> Result<()> {
     let invalid = |text: String| Err(Error::new(code::INVALID_TABLE_DEFINITION, text));
     if new.columns.len() < old.columns.len() {
         return invalid("cannot drop columns from view".to_owned());
     }
     for (old, new) in old.columns.iter().zip(&new.columns) {
-        let (from, to) = (old.ty.format(old.modifier), new.ty.format(new.modifier));
+        let (from, to) = (
+            cx.catalog().format_type(old.ty, old.modifier),
+            cx.catalog().format_type(new.ty, new.modifier),
+        );
         if old.name != new.name {
             return invalid(format!(
                 "cannot change name of view column \"{}\" to \"{}\"",
@@ -144,7 +145,7 @@ pub(super) async fn create(cx: &mut Context, create: &CreateView) -> Result<()> 
     view.columns.clear();
     define(cx, &mut view, &create.query, &create.columns, &[], false)?;
     if let Some(Object::Table(old)) = old.map(|old| old.object) {
-        check_replacement(&old, &view)?;
+        check_replacement(cx, &old, &view)?;
         (view.oid, view.comments) = (old.oid, old.comments.clone());
     }
     storages::save(cx, &view).await.map(drop)

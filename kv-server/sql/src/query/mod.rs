@@ -17,10 +17,10 @@ mod planner;
 mod rewrite;
 pub(crate) mod stored;
 
-pub(crate) use bind::{Binder, Point, Scope, TargetRows, Typed, load_samples};
+pub(crate) use bind::{Binder, Point, Scope, TargetRows, Typed, load_samples, split_target};
 
 pub(crate) use estimate::Premises;
 pub(crate) use exec::{Cursor, provide_rows};
-pub(crate) use plan::{Expr, Plan};
+pub(crate) use plan::{Expr, Plan, TypeOp};
 
 pub(crate) use exec::decode_filter;

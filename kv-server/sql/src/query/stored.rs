@@ -71,6 +71,8 @@ impl TableRules {
             if let Some(default) = &column.default {
                 let typed = binder.stored(default, &empty)?;
                 rules.defaults[position] = Some(binder.assign(typed, column)?);
+            } else {
+                rules.defaults[position] = binder.domain_default(column)?;
             }
             if let Some(generated) = &column.generated {
                 let typed = binder.stored(generated, &scope)?;
@@ -111,6 +113,10 @@ impl TableRules {
                 *expr = Expr::bool(true);
             }
         }
+    }
+
+    pub(crate) fn has_default(&self, position: usize) -> bool {
+        self.defaults[position].is_some()
     }
 
     /// The value of a column that a statement leaves out.

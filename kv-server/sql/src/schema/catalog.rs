@@ -1,17 +1,20 @@
 //! The objects of a database as one session names them: through its search path.
 
 mod globals;
+mod types;
 
 use std::ops::Deref;
 use std::sync::Arc;
 
 use flotilla_sql_syntax::ast::{QualifiedName, TypeName};
 use flotilla_sql_syntax::{parse_name, parse_type, quote_identifier};
+use flotilla_sql_types::composite::Composite;
 use flotilla_sql_types::{
     ENUM_PREFIX, Error, Modifier, NO_MODIFIER, Names, Result, Type, code, reference,
 };
 
 pub(crate) use globals::derived_oid;
+pub(crate) use types::{domain_array, domain_of, type_object};
 
 use super::keys::TEMPORARY;
 use super::system::{self, INFORMATION_SCHEMA, PG_CATALOG};
@@ -185,6 +188,12 @@ impl Catalog {
     pub(crate) fn relation(&self, schema: Option<&str>, name: &str) -> Result<Relation<'_>> {
         match self.find(Space::Relations, schema, name) {
             Some(Object::Sequence(sequence)) => return Ok(Relation::Sequence(sequence)),
+            Some(Object::Table(table)) if table.is_type() => {
+                return Err(Error::new(
+                    code::WRONG_OBJECT_TYPE,
+                    format!("\"{name}\" is a composite type"),
+                ));
+            }
             Some(Object::Table(table)) => {
                 let index = table
                     .all_indexes()
@@ -257,6 +266,9 @@ impl Catalog {
             .element_type(name)
             .map_err(|error| error.at(name.offset))?;
         let missing = || Error::unsupported(format_args!("an array of {ty}")).at(name.offset);
+        if name.is_array && ty.element().is_some() && self.domain(ty, modifier).is_some() {
+            return Err(missing());
+        }
         Ok((
             if name.is_array && ty.element().is_none() {
                 ty.array().ok_or_else(missing)?
@@ -296,45 +308,41 @@ impl Catalog {
                 format!("type \"{}\" does not exist", dotted(schema, name)),
             ),
         };
-        let find = |name: &str| {
-            self.find(Space::Types, schema, name)
-                .map(|found| Type(found.oid()))
+        let array = || {
+            let (ty, modifier) = self.user_type(schema, name.strip_prefix('_')?)?;
+            Some((ty.array()?, modifier))
         };
-        let ty = find(name)
-            .or_else(|| find(name.strip_prefix('_')?)?.array())
-            .ok_or_else(|| match self.relation(schema, name) {
+        let found = self.user_type(schema, name).or_else(array).ok_or_else(|| {
+            match self.relation(schema, name) {
                 Ok(Relation::Table(_)) => {
                     Error::unsupported(format_args!("the row type of table \"{name}\""))
                 }
                 _ => missing,
-            })?;
+            }
+        })?;
         if !modifiers.is_empty() {
             return Err(Error::new(
                 code::SYNTAX_ERROR,
                 format!("type modifier is not allowed for type \"{name}\""),
             ));
         }
-        Ok((ty, NO_MODIFIER))
-    }
-
-    /// The name of the row type of a user's table or view, which shares its oid.
-    pub(crate) fn row_type_name(&self, oid: u32) -> Option<String> {
-        let table = self.table_by_oid(oid).filter(|table| !table.is_system())?;
-        Some(self.shown(Space::Relations, table.schema, &table.name))
+        Ok(found)
     }
 
     /// The name of a type in SQL.
     pub(crate) fn format_type(&self, ty: Type, modifier: Modifier) -> String {
-        match (ty.is_user_defined(), ty.element()) {
-            (false, _) => ty.format(modifier),
-            (true, Some(element)) => self.format_type(element, modifier) + "[]",
-            (true, None) => self.object(ty.0).map_or("???".to_owned(), |it| {
-                match Type::by_name(it.name(), &[]) {
-                    Ok(_) => self.qualified(it.schema(), it.name()),
-                    Err(_) => self.shown(Space::Types, it.schema(), it.name()),
-                }
-            }),
-        }
+        let Some(oid) = type_object(ty, modifier) else {
+            return ty.format(modifier);
+        };
+        let Some(it) = self.object(oid) else {
+            return "???".to_owned();
+        };
+        let name = match Type::by_name(it.name(), &[]) {
+            Ok(_) => self.qualified(it.schema(), it.name()),
+            Err(_) => self.shown(it.space(), it.schema(), it.name()),
+        };
+        let is_array = ty.element().is_some() && self.domain(ty, modifier).is_none();
+        name + if is_array { "[]" } else { "" }
     }
 
     /// Replaces the oids of enums in a message by their names.
@@ -344,7 +352,9 @@ impl Catalog {
         for part in parts {
             let rest = part.trim_start_matches(|c: char| c.is_ascii_digit());
             match part[..part.len() - rest.len()].parse().map(Type) {
-                Ok(ty) if ty.is_enum() => named.extend([&self.format_type(ty, NO_MODIFIER), rest]),
+                Ok(ty) if ty.is_user_defined() => {
+                    named.extend([&self.format_type(ty, NO_MODIFIER), rest])
+                }
                 _ => named.extend([ENUM_PREFIX, part]),
             }
         }
@@ -354,7 +364,8 @@ impl Catalog {
     fn oid_by_name(&self, ty: Type, text: &str) -> Result<u32> {
         if ty == Type::REGTYPE {
             let name = parse_type(text).map_err(|error| Error::new(error.code, error.message))?;
-            return Ok(self.named_type(&name)?.0.0);
+            let (ty, modifier) = self.named_type(&name)?;
+            return Ok(self.declared_type(ty, modifier).0);
         }
         if matches!(ty, Type::REGPROC | Type::REGPROCEDURE) {
             return self.function_oid(ty, text);
@@ -365,7 +376,10 @@ impl Catalog {
         match ty {
             Type::REGCLASS => {
                 schema.map(|schema| self.schema(schema)).transpose()?;
-                self.relation(schema, name).map(Relation::oid)
+                match self.find(Space::Relations, schema, name) {
+                    Some(Object::Table(table)) if table.is_type() => Ok(table.oid),
+                    _ => self.relation(schema, name).map(Relation::oid),
+                }
             }
             Type::REGNAMESPACE => self.schema(name),
             _ => self.role(name),
@@ -374,6 +388,10 @@ impl Catalog {
 }
 
 impl Names for Catalog {
+    fn fields(&self, ty: Type) -> Option<Arc<Composite>> {
+        self.composite(ty).map(|table| self.fields_of(table))
+    }
+
     fn number(&self, ty: Type, text: &str) -> Result<i64> {
         if ty.is_enum() {
             let found = self
@@ -414,9 +432,9 @@ impl Names for Catalog {
             Type::REGCLASS => self
                 .relation_name(oid)
                 .map(|(schema, name)| self.shown(Space::Relations, schema, name)),
-            Type::REGTYPE => Type::from_oid(oid)
-                .map(|ty| self.format_type(ty, NO_MODIFIER))
-                .or_else(|| self.row_type_name(oid)),
+            Type::REGTYPE => self
+                .type_by_oid(oid)
+                .map(|(ty, modifier)| self.format_type(ty, modifier)),
             Type::REGNAMESPACE => self
                 .object(oid)
                 .map(|schema| quote_identifier(schema.name()).into_owned()),

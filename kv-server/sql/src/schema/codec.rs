@@ -82,7 +82,7 @@ macro_rules! fields {
 numbers!(u8, u32, i32, i64, u64);
 choices!(bool: false, true);
 choices!(Identity: Self::Always, Self::ByDefault);
-choices!(Kind: Self::Table, Self::View, Self::MaterializedView, Self::Unpopulated);
+choices!(Kind: Self::Table, Self::View, Self::MaterializedView, Self::Unpopulated, Self::Composite, Self::Domain);
 choices!(Timing: Self::NotDeferrable, Self::InitiallyImmediate, Self::InitiallyDeferred);
 choices!(OnCommit: Self::PreserveRows, Self::DeleteRows, Self::Drop);
 choices!(ReferentialAction: Self::NoAction, Self::Restrict, Self::Cascade, Self::SetNull, Self::SetDefault);
@@ -96,7 +96,7 @@ fields!(ForeignKey: oid, name, columns, parent, index, referenced, is_match_full
     timing, is_valid);
 fields!(View: text, uses; has_legacy_rules);
 fields!(Table: oid, schema, name, kind, storage, columns, primary_key, indexes, checks, foreign_keys,
-    references, view, comments, options, on_commit; version, statistics);
+    references, view, comments, options, on_commit; version, statistics, composite);
 fields!(Statistics: rows, distinct, storage, row_bytes, sample);
 fields!(Sequence: oid, schema, name, comment, ty, start, step, min, max, cycles, cache, owner,
     is_identity, generation);
@@ -299,8 +299,12 @@ fn read_table(input: &mut &[u8], version: u128) -> Result<Table> {
         )?;
     }
     ensure(
-        table.view.is_none() == (table.kind == Kind::Table),
+        table.view.is_none() == (table.kind == Kind::Table || table.is_type()),
         "its query does not fit its kind",
+    )?;
+    ensure(
+        table.kind != Kind::Domain || table.columns.len() == 1,
+        "a domain must have one column",
     )?;
     Ok(table)
 }

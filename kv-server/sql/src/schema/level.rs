@@ -6,6 +6,7 @@ impl Object {
     /// Whether all members must have the level before a transaction stores this descriptor.
     pub(crate) fn needs_objects_level(&self) -> bool {
         match self {
+            Self::Table(table) if table.has_user_types() => true,
             Self::Named(named) => !matches!(
                 named.definition,
                 Definition::Schema

@@ -22,7 +22,9 @@ mod table;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use catalog::{BY_OID, Catalog, Relation, derived_oid, wrong_kind};
+pub(crate) use catalog::{
+    BY_OID, Catalog, Relation, derived_oid, domain_array, domain_of, type_object, wrong_kind,
+};
 pub(crate) use constraint::{Check, ForeignKey, Timing};
 pub(crate) use keys::{is_temporary, storage_span};
 pub(crate) use locale::Locale;

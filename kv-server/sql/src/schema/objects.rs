@@ -68,7 +68,10 @@ impl Object {
     }
 
     pub(crate) fn space(&self) -> Space {
-        Space::of(self.kind())
+        match self {
+            Self::Table(table) if table.kind == super::Kind::Composite => Space::Relations,
+            _ => Space::of(self.kind()),
+        }
     }
 
     /// Its own name, and those of its indexes.
@@ -107,10 +110,7 @@ impl Object {
         let mut uses = BTreeSet::from([self.schema()]);
         match self {
             Self::Table(table) => {
-                let types = table
-                    .live_columns()
-                    .map(|(_, column)| column.ty.element().unwrap_or(column.ty));
-                uses.extend(types.filter(|ty| ty.is_enum()).map(|ty| ty.0));
+                uses.extend(table.column_types());
                 uses.extend(table.expressions().flat_map(|expression| &expression.uses));
                 uses.extend(table.foreign_keys.iter().map(|key| key.parent));
                 let read = table.view.iter().flat_map(|view| &view.uses);
@@ -364,7 +364,7 @@ impl Objects {
         self.entries
             .range(keys::FIRST_OID..)
             .filter_map(|(_, entry)| match &entry.object {
-                Object::Table(table) => Some(table),
+                Object::Table(table) if !table.is_type() => Some(table),
                 _ => None,
             })
     }

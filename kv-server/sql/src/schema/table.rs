@@ -1,11 +1,12 @@
 //! The descriptors of a table and its indexes, and the keys and values that they define.
 
 use std::collections::BTreeMap;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use flotilla_sql_store::{KEY_BYTES_MAX, Span};
 use flotilla_sql_syntax::{ast, parse_expression, parse_until};
+use flotilla_sql_types::composite::Composite;
 use flotilla_sql_types::key::{self, Order};
 use flotilla_sql_types::row::{self, Row};
 use flotilla_sql_types::{Error, Modifier, Result, Type, Value, code};
@@ -320,6 +321,10 @@ pub(crate) enum Kind {
     MaterializedView,
     /// A materialized view `WITH NO DATA`.
     Unpopulated,
+    /// A type that `CREATE TYPE ... AS (...)` defines.
+    Composite,
+    /// Its one column, `value`, has the base type, the default and `NOT NULL`.
+    Domain,
 }
 
 /// The query of a view. Like an [`Expression`], it names other objects by their oids.
@@ -377,6 +382,8 @@ pub(crate) struct Table {
     /// `WITH`, as declared.
     pub(crate) options: Vec<String>,
     pub(crate) on_commit: Option<ast::OnCommit>,
+    /// The catalog computes this at the first use of the row type. It is not stored.
+    pub(crate) composite: OnceLock<Arc<Composite>>,
 }
 
 impl PartialEq for Table {
@@ -417,7 +424,7 @@ impl Table {
         let indexes = self.indexes.iter().map(|index| index.storage);
         [self.storage]
             .into_iter()
-            .filter(|_| self.kind != Kind::View)
+            .filter(|_| self.has_storage())
             .chain(indexes)
     }
 
@@ -448,6 +455,14 @@ impl Table {
         self.oid < keys::FIRST_OID
     }
 
+    pub(crate) fn is_type(&self) -> bool {
+        matches!(self.kind, Kind::Composite | Kind::Domain)
+    }
+
+    pub(crate) fn has_storage(&self) -> bool {
+        self.kind != Kind::View && !self.is_type()
+    }
+
     /// The word for its kind.
     pub(crate) fn noun(&self) -> &'static str {
         self.object_kind().words()
@@ -457,6 +472,7 @@ impl Table {
         match self.kind {
             Kind::Table => ast::ObjectKind::Table,
             Kind::View => ast::ObjectKind::View,
+            Kind::Composite | Kind::Domain => ast::ObjectKind::Type,
             Kind::MaterializedView | Kind::Unpopulated => ast::ObjectKind::MaterializedView,
         }
     }

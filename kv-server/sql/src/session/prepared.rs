@@ -405,7 +405,11 @@ impl Planned {
         let frame = budget::frame();
         let mut binder = Binder::for_session(cx, types, has_values);
         let (steps, rest) = bind_steps(kind, &mut binder, cx)?;
-        let (action, columns) = bind(rest.as_ref().unwrap_or(kind), &mut binder, cx)?;
+        let (action, mut columns) = bind(rest.as_ref().unwrap_or(kind), &mut binder, cx)?;
+        // A client sees the base type of a domain.
+        for column in columns.iter_mut().flat_map(Arc::make_mut) {
+            column.modifier = cx.catalog().base_modifier(column.modifier);
+        }
         let (catalog, time_zone) = (cx.catalog().clone(), cx.types.time_zone.name().to_owned());
         // An interruption may have left the plan incomplete.
         budget::take_failure()?;

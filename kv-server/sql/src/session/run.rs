@@ -145,7 +145,7 @@ impl Session {
                 .description
                 .parameters
                 .iter()
-                .any(|ty| ty.is_named())
+                .any(|ty| ty.needs_catalog())
         {
             return Ok(false);
         }
@@ -362,7 +362,7 @@ impl Session {
                 .description
                 .parameters
                 .iter()
-                .any(|ty| ty.is_named());
+                .any(|ty| ty.needs_catalog());
         let guess = is_write
             .then(|| cx.cancel.attempt(|| prepared.plan(kind, cx).ok())?)
             .flatten();

@@ -9,7 +9,7 @@ use super::upsert::{Progress, Upsert};
 use super::{BATCH_ROWS, Output, Row, bind_value, text_of, why_generated};
 use crate::ddl::Load;
 use crate::query::stored::TableRules;
-use crate::query::{Binder, Expr, Plan, Scope, Typed};
+use crate::query::{Binder, Expr, Plan, Scope, Typed, split_target};
 use crate::schema::Table;
 use crate::txn::Context;
 
@@ -29,6 +29,8 @@ pub(super) struct Targets<'a> {
     overriding: Option<Overriding>,
     table: &'a Table,
     positions: Vec<usize>,
+    /// The fields and subscripts after each name. The list is empty unless a name has any.
+    paths: Vec<&'a str>,
 }
 
 impl<'a> Targets<'a> {
@@ -37,13 +39,14 @@ impl<'a> Targets<'a> {
         overriding: Option<Overriding>,
         table: &'a Table,
     ) -> Result<Self> {
-        let mut positions = Vec::new();
+        let (mut positions, mut paths) = (Vec::new(), Vec::<&str>::new());
         for name in columns {
-            let position = table
-                .find_column(&name.text)
-                .map_err(|e| e.at(name.offset))?;
-            if positions.contains(&position) {
-                let text = format!("column \"{}\" specified more than once", name.text);
+            let (column, path) = split_target(&name.text);
+            let position = table.find_column(column).map_err(|e| e.at(name.offset))?;
+            let earlier = positions.iter().position(|it| *it == position);
+            paths.push(path);
+            if earlier.is_some_and(|at| path.is_empty() || paths[at].is_empty()) {
+                let text = format!("column \"{column}\" specified more than once");
                 return Err(Error::new(code::DUPLICATE_COLUMN, text).at(name.offset));
             }
             positions.push(position);
@@ -51,12 +54,43 @@ impl<'a> Targets<'a> {
         if positions.is_empty() {
             positions.extend(table.live_columns().map(|(position, _)| position));
         }
+        if paths.iter().all(|path| path.is_empty()) {
+            paths.clear();
+        }
         Ok(Self {
             columns,
             overriding,
             table,
             positions,
+            paths,
         })
+    }
+
+    /// Like [`Self::template`], where several values may be parts of one column. `None` is `DEFAULT`.
+    fn assemble(&self, given: Vec<Option<Typed>>, binder: &mut Binder<'_>) -> Result<Template> {
+        let (mut columns, mut values) = (
+            vec![None; self.table.columns.len()],
+            vec![None; given.len()],
+        );
+        for ((value, &at), path) in given.into_iter().zip(&self.positions).zip(&self.paths) {
+            let (column, whole) = (
+                &self.table.columns[at],
+                columns[at].take().unwrap_or(Expr::Constant(Value::Null)),
+            );
+            columns[at] = match (value, *path) {
+                (None, _) => None,
+                (Some(value), "") => Some(binder.assign(value, column)?),
+                (Some(value), _) => {
+                    Some(binder.assign_part(whole, column, path, value, &Scope::empty())?)
+                }
+            };
+        }
+        // The last mention of a column gets its value.
+        for (value, &at) in values.iter_mut().zip(&self.positions).rev() {
+            *value = columns[at].take();
+            binder.check_whole(value, &self.table.columns[at])?;
+        }
+        self.template(values)
     }
 
     fn check_count(&self, count: usize, excess: Option<&ast::Expr>) -> Result<()> {
@@ -79,7 +113,9 @@ impl<'a> Targets<'a> {
 
     /// Puts values in the order of the table, and applies the rules of identity and generated columns.
     fn template(&self, values: Vec<Option<Expr>>) -> Result<Template> {
-        budget::allocate((1 + self.table.columns.len() - values.len()) * size_of::<Expr>())?;
+        budget::allocate(
+            (1 + self.table.columns.len().saturating_sub(values.len())) * size_of::<Expr>(),
+        )?;
         let mut template = vec![None; self.table.columns.len()];
         for (&position, value) in self.positions.iter().zip(values) {
             let column = &self.table.columns[position];
@@ -125,6 +161,16 @@ impl<'a> Targets<'a> {
         binder: &mut Binder<'_>,
     ) -> Result<Template> {
         self.check_count(row.len(), row.get(self.positions.len()))?;
+        if !self.paths.is_empty() {
+            let values =
+                row.iter()
+                    .zip(&self.paths)
+                    .map(|(value, path)| match (&value.kind, *path) {
+                        (ExprKind::Default, "") => Ok(None),
+                        _ => binder.part_value(value, scope, "VALUES").map(Some),
+                    });
+            return self.assemble(values.collect::<Result<_>>()?, binder);
+        }
         let values = row.iter().zip(&self.positions);
         let values = values.map(|(value, at)| {
             bind_value(value, &self.table.columns[*at], scope, "VALUES", binder)
@@ -138,9 +184,23 @@ impl<'a> Targets<'a> {
         binder: &mut Binder<'_>,
     ) -> Result<(Vec<Template>, Option<Plan>)> {
         let columns = || self.positions.iter().map(|at| &self.table.columns[*at]);
-        let types: Vec<Type> = columns().map(|column| column.ty).collect();
+        let mut types: Vec<Type> = columns().map(|column| column.ty).collect();
+        for ((ty, column), path) in types.iter_mut().zip(columns()).zip(&self.paths) {
+            *ty = binder.part_type(column, path)?;
+        }
         let query = binder.query(query, &types)?;
         self.check_count(query.columns.len(), None)?;
+        if !self.paths.is_empty() {
+            let values = query
+                .columns
+                .iter()
+                .enumerate()
+                .map(|(slot, it)| Some(Typed::column(slot, it.ty, it.modifier)));
+            return Ok((
+                vec![self.assemble(values.collect(), binder)?],
+                Some(query.plan),
+            ));
+        }
         let mut values = Vec::new();
         for (slot, (output, column)) in query.columns.iter().zip(columns()).enumerate() {
             let value = binder.assign(Typed::column(slot, output.ty, output.modifier), column);

@@ -24,7 +24,7 @@ pub(crate) use edit::insert_rows;
 use crate::client::Column;
 use crate::query::explain::Subject;
 use crate::query::stored::TableRules;
-use crate::query::{Binder, Expr, Scope};
+use crate::query::{Binder, Expr, Scope, split_target};
 use crate::schema::{self, Catalog, Identity, Kind, Relation, Table};
 use crate::txn::{Context, Isolation, LockName, RowQueue};
 
@@ -238,16 +238,33 @@ impl Assignments {
         binder: &mut Binder<'_>,
     ) -> Result<Self> {
         let mut bound: Vec<(usize, Option<Expr>)> = Vec::with_capacity(list.len());
+        let mut partial = Vec::new();
         for ast::Assignment {
             column: name,
             value,
         } in list
         {
-            let position = table
-                .find_column(&name.text)
-                .map_err(|e| e.at(name.offset))?;
-            let (column, name) = (&table.columns[position], &name.text);
-            let expr = bind_value(value, column, scope, "UPDATE", binder)?;
+            let (offset, (name, path)) = (name.offset, split_target(&name.text));
+            let position = table.find_column(name).map_err(|e| e.at(offset))?;
+            let column = &table.columns[position];
+            let expr = match path {
+                "" => bind_value(value, column, scope, "UPDATE", binder)?,
+                _ => {
+                    let earlier = bound
+                        .iter()
+                        .position(|it| it.0 == position && partial.contains(&position));
+                    let whole = earlier
+                        .and_then(|at| bound.remove(at).1)
+                        .unwrap_or(Expr::column(position));
+                    let value = binder.part_value(value, scope, "UPDATE")?;
+                    partial.push(position);
+                    Some(
+                        binder
+                            .assign_part(whole, column, path, value, scope)
+                            .map_err(|e| e.at(offset))?,
+                    )
+                }
+            };
             if bound.iter().any(|(other, _)| *other == position) {
                 let text = format!("multiple assignments to same column \"{name}\"");
                 return Err(Error::new(code::SYNTAX_ERROR, text));
@@ -257,6 +274,9 @@ impl Assignments {
                 return Err(Error::new(code::GENERATED_ALWAYS, text).detail(reason));
             }
             bound.push((position, expr));
+        }
+        for (position, expr) in bound.iter_mut().filter(|it| partial.contains(&it.0)) {
+            binder.check_whole(expr, &table.columns[*position])?;
         }
         bound.sort_by_key(|(position, _)| *position);
         Ok(Self(bound))

@@ -132,7 +132,13 @@ impl Client for Transcript {
     fn columns(&mut self, columns: &[Column]) {
         let columns: Vec<_> = columns
             .iter()
-            .map(|c| format!("{}:{}", c.name, c.ty.0))
+            .map(|c| {
+                format!(
+                    "{}:{}",
+                    c.name,
+                    if c.ty.is_user_defined() { 0 } else { c.ty.0 }
+                )
+            })
             .collect();
         self.header = Some(columns.join(" | "));
         self.rows = Some(Vec::new());

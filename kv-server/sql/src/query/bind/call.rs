@@ -135,7 +135,7 @@ impl Binder<'_> {
             .parse()
             .ok()
             .map(Type)
-            .filter(|ty| ty.is_user_defined())
+            .filter(|ty| ty.element().unwrap_or(*ty).is_enum())
         else {
             return unsupported("a function of this schema", offset);
         };
@@ -160,11 +160,9 @@ impl Binder<'_> {
             return Ok(Typed::new(expr, signature.result, offset));
         }
         if let ("pg_typeof", [ty]) = (name, &types[..]) {
-            let row = self
-                .row_type(*ty, values[0].modifier)
-                .filter(|row| row.table != 0);
+            let declared = self.catalog.declared_type(*ty, values[0].modifier);
             return Ok(Typed::new(
-                Expr::Constant(Value::Int(row.map_or(ty.0, |row| row.table).into())),
+                Expr::Constant(Value::Int(declared.0.into())),
                 Type::REGTYPE,
                 offset,
             ));
@@ -188,9 +186,18 @@ impl Binder<'_> {
             ));
         }
         match (functions::function(name, &types), &types[..]) {
+            (Ok(function), _) if name.ends_with("_populate_record") => {
+                let modifier = values[0].modifier;
+                let value = self.call_function(function, values, offset)?;
+                Ok(Typed {
+                    expr: self.checked(value.expr, value.ty, modifier)?,
+                    modifier,
+                    ..value
+                })
+            }
             (Ok(function), _) => self.call_function(function, values, offset),
             // The name of a field selects it.
-            (Err(error), [Type::RECORD]) if self.uses_current_rule() => {
+            (Err(error), [ty]) if ty.is_record() && self.uses_current_rule() => {
                 self.field_of(values.remove(0), name).map_err(|_| error)
             }
             // The name of a type casts to it.

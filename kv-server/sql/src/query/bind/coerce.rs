@@ -57,6 +57,12 @@ impl Binder<'_> {
         self.refresh(&mut value);
         budget::spend(budget::STEP)?;
         self.note_cast(&value, to, coercion);
+        if to.is_composite()
+            && value.ty == Type::RECORD
+            && matches!(value.expr, Expr::Apply(Op::Record(_), _))
+        {
+            return self.row_as(value, to, coercion).map(Some);
+        }
         Ok(match (value.ty, value.expr) {
             (from, expr) if from == to => Some(expr),
             (Type::UNKNOWN, Expr::Parameter(at)) => {
@@ -93,8 +99,25 @@ impl Binder<'_> {
         Ok(Expr::Constant(value))
     }
 
-    /// Converts a value and applies a modifier.
-    fn convert_and_fit(
+    /// Converts a value, applies a modifier, and checks the constraints of domains.
+    pub(super) fn convert_and_fit(
+        &mut self,
+        value: Typed,
+        (ty, modifier): (Type, Modifier),
+        coercion: Coercion,
+    ) -> Result<Option<Expr>> {
+        let is_checked = (value.ty, value.modifier) == (ty, modifier) && !ty.is_user_defined();
+        if is_checked || (modifier >= NO_MODIFIER && !ty.is_user_defined()) {
+            return self.convert_to_base(value, (ty, modifier), coercion);
+        }
+        let base = (ty, self.catalog.base_modifier(modifier));
+        let converted = self.convert_to_base(value, base, coercion)?;
+        converted
+            .map(|expr| self.checked(expr, ty, modifier))
+            .transpose()
+    }
+
+    fn convert_to_base(
         &mut self,
         value: Typed,
         (ty, modifier): (Type, Modifier),
@@ -199,6 +222,9 @@ impl Binder<'_> {
         let (name, ty) = (&column.name, column.ty);
         self.convert_and_fit(value, (ty, column.modifier), Coercion::Assignment)?
             .ok_or_else(|| {
+                let ty = self
+                    .catalog
+                    .format_type(ty, column.modifier.min(NO_MODIFIER));
                 let message =
                     format!("column \"{name}\" is of type {ty} but expression is of type {from}");
                 Error::new(code::DATATYPE_MISMATCH, message)

@@ -1,7 +1,7 @@
 //! Common table expressions: `WITH` and `WITH RECURSIVE`.
 
 use flotilla_sql_syntax::ast::{self, CommonQuery, QueryBody, SetOperator};
-use flotilla_sql_types::{Error, Result, Type, code};
+use flotilla_sql_types::{Error, Result, code};
 
 use super::query::{Rows, computed_column};
 use super::{Binder, Collation, OutputColumn, Scope, fail};
@@ -238,7 +238,7 @@ impl Binder<'_> {
         let declared = first.outputs.clone();
         let (first, step) = self.match_columns("UNION", !is_all, first, step)?;
         for ((ours, overall), number) in declared.iter().zip(&first.columns).zip(1..) {
-            let is_record = ours.ty.element().unwrap_or(ours.ty) == Type::RECORD;
+            let is_record = ours.ty.element().unwrap_or(ours.ty).is_record();
             let fits = ours.modifier == overall.modifier || is_record || self.has_legacy_rules;
             if ours.ty != overall.ty || !fits {
                 let message = format!(

@@ -100,6 +100,8 @@ impl Binder<'_> {
     ) -> Result<(Op, Type)> {
         self.refresh(left);
         self.refresh(right);
+        self.adopt_composite(left, right.ty);
+        self.adopt_composite(right, left.ty);
         // The commonest case needs no search.
         if let Some(comparison) = Comparison::by_name(name)
             && left.ty.is_integer()

@@ -63,6 +63,9 @@ impl Binder<'_> {
         if let (Some(notes), Ok(value)) = (&mut self.notes, &mut value) {
             value.node = Some(node_id(expr));
             notes.types.insert(node_id(expr), value.ty);
+            notes
+                .domains
+                .extend(value.node.filter(|_| value.modifier < NO_MODIFIER));
         }
         value
     }
@@ -219,8 +222,11 @@ impl Binder<'_> {
             ));
         }
         let value = self.bind(value)?;
-        if (value.ty, test) == (Type::RECORD, IsTest::Null)
-            && (value.modifier != NO_MODIFIER || self.uses_current_rule())
+        if value.ty.is_record()
+            && test == IsTest::Null
+            && (value.ty.is_composite()
+                || value.modifier != NO_MODIFIER
+                || self.uses_current_rule())
         {
             let test = Expr::Apply(Op::FieldsAreNull(!is_negated), vec![value.expr]);
             return Ok(boolean(test, false, value.offset));
@@ -423,6 +429,7 @@ impl Binder<'_> {
         let index = self.array_index(index)?;
         Ok(Typed {
             expr: self.apply(Op::Subscript, vec![value.expr, index]),
+            modifier: self.catalog.without_domain(value.ty, value.modifier),
             ty,
             ..value
         })
@@ -470,11 +477,12 @@ impl Binder<'_> {
         }
         Ok(Typed {
             expr: self.apply(Op::Slice, operands),
+            modifier: self.catalog.without_domain(value.ty, value.modifier),
             ..value
         })
     }
 
-    fn array_index(&mut self, index: Typed) -> Result<Expr> {
+    pub(super) fn array_index(&mut self, index: Typed) -> Result<Expr> {
         let offset = index.offset;
         self.coerce(index, Type::INT4, "a subscript")
             .or_else(|error| match error.code {
@@ -541,7 +549,7 @@ impl Binder<'_> {
     }
 }
 
-fn element_type(array: &Typed) -> Result<Type> {
+pub(super) fn element_type(array: &Typed) -> Result<Type> {
     array.ty.element().ok_or_else(|| {
         let ty = array.ty;
         let message =

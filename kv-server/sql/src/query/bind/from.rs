@@ -304,6 +304,7 @@ impl Binder<'_> {
         mut relation: Relation,
         names: &[ast::Name],
     ) -> Result<Sources> {
+        self.expand_composite_result(&mut relation)?;
         relation.rename(names)?;
         if self.level().is_in_outer_join {
             // The last slot has the row's key or its number.

@@ -9,12 +9,14 @@ mod coerce;
 mod collation;
 mod common;
 mod compare;
+mod domains;
 mod expression;
 mod fold;
 mod from;
 mod grouping;
 mod names;
 mod notes;
+mod paths;
 mod query;
 mod records;
 mod recursion;
@@ -27,6 +29,7 @@ mod views;
 mod window;
 
 use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -45,7 +48,9 @@ use collation::Collation;
 use common::CommonTable;
 pub(super) use names::column_name;
 pub(super) use notes::{ColumnNote, NodeId, Notes, node_id};
-use records::RowType;
+pub(crate) use paths::split_target;
+pub(super) use records::{FIELD_MARK, field_name};
+use records::{RowType, WrittenField};
 use scope::Relation;
 pub(crate) use scope::Scope;
 pub(crate) use target::{Point, TargetRows};
@@ -181,6 +186,8 @@ pub(crate) struct Binder<'a> {
     pub(super) notes: Option<Box<Notes>>,
     /// The modifier of a `record` is a position here.
     row_types: Vec<Arc<RowType>>,
+    /// The fields of each `ROW(...)`, by its offset.
+    written_rows: BTreeMap<usize, Vec<WrittenField>>,
     /// The positions and collations of the last result's columns, except those with the default.
     result_collations: Vec<(usize, Collation)>,
     /// For each aggregate of an outer query that is being bound, the positions in `commons` that it must not read.
@@ -233,6 +240,7 @@ impl<'a> Binder<'a> {
             parameters,
             notes: None,
             row_types: Vec::new(),
+            written_rows: BTreeMap::new(),
             result_collations: Vec::new(),
             outer_aggregates: Vec::new(),
             has_legacy_rules: false,
@@ -339,13 +347,8 @@ impl<'a> Binder<'a> {
             if column.collation != Collation::DEFAULT {
                 self.result_collations.push((at, column.collation));
             }
-            if column.modifier != NO_MODIFIER
-                && column.ty.element().unwrap_or(column.ty) == Type::RECORD
-            {
-                column.table = self
-                    .row_type(column.ty, column.modifier)
-                    .map_or(0, |row| row.table);
-                (column.modifier, column.number) = (NO_MODIFIER, 0);
+            if column.modifier >= 0 && column.ty.element().unwrap_or(column.ty).is_record() {
+                column.modifier = NO_MODIFIER;
             }
             client::Column {
                 name: column.name,

@@ -13,7 +13,7 @@ fn name(expr: &Expr) -> Option<(&str, bool)> {
     use ExprKind as K;
     let strong = match &expr.kind {
         K::Column(names) | K::Star(names) => names.last()?.as_str(),
-        K::Field { name, .. } => name,
+        K::Field { name, .. } => super::field_name(name).1,
         K::Call(call) => &call.name.name,
         K::Subscript { value, .. } | K::Slice { value, .. } | K::Collate { value, .. } => {
             return name(value);

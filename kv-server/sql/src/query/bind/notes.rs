@@ -1,6 +1,6 @@
 //! The binder's notes on the nodes of a syntax tree, with which the tree can be printed with resolved names and types.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::mem::{Discriminant, discriminant};
 use std::sync::Arc;
 
@@ -32,6 +32,12 @@ pub(crate) struct Notes {
     pub(crate) merged: BTreeMap<usize, Vec<String>>,
     /// By its address, the columns of each side of a join.
     pub(crate) joined: BTreeMap<usize, Vec<String>>,
+    /// By the address of a composite value, the fields that are selected from it: their column numbers or 0, and their names.
+    pub(crate) fields: BTreeMap<usize, Vec<(usize, String)>>,
+    /// The relations of those values.
+    pub(crate) composites: BTreeSet<u32>,
+    /// The nodes whose values belong to a domain.
+    pub(crate) domains: HashSet<NodeId>,
     /// Whether a join relies on the names of columns.
     pub(crate) pins_names: bool,
     pub(crate) has_renamed_columns: bool,

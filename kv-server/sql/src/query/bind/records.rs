@@ -1,24 +1,38 @@
 //! Composite values: `ROW(...)`, whole rows, and their fields.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use flotilla_sql_syntax::ast::{self, ExprKind};
-use flotilla_sql_types::{Modifier, Result, Shape, Type, Value, budget, code};
+use flotilla_sql_syntax::command::ALL_FIELDS;
+use flotilla_sql_types::cast::Coercion;
+use flotilla_sql_types::{Error, Modifier, NO_MODIFIER, Result, Shape, Type, Value, budget, code};
 
-use super::query::check_column_count;
-use super::scope::Kind;
+use super::query::{check_column_count, computed_column};
+use super::scope::{Field, Kind, Relation};
 use super::size::{FIELD_BYTES, count_copy};
-use super::{Binder, Collation, Typed, fail, unsupported};
-use crate::query::plan::{Expr, Op};
+use super::{Binder, Collation, NodeId, OutputColumn, Typed, fail, unsupported};
+use crate::query::plan::{Expr, Op, Position};
 
 /// The type of a record whose fields are known.
 #[derive(Default, PartialEq)]
 pub(super) struct RowType {
     pub(super) shape: Shape,
-    /// The oid of the table or view whose row it is; otherwise 0.
-    pub(super) table: u32,
+
     /// The name in this statement, the modifier and the collation of each field, if they are known.
     pub(super) fields: Vec<(String, Modifier, Collation)>,
+}
+
+/// The type, the offset and the node of a field of `ROW(...)`, before a literal or a parameter became text.
+pub(super) type WrittenField = (Type, usize, Option<NodeId>);
+
+/// A stored definition names a field by its column number, this mark and its name, so that it survives a rename.
+pub(crate) const FIELD_MARK: char = '\u{1}';
+
+/// Splits the name of a field at its [`FIELD_MARK`].
+pub(crate) fn field_name(text: &str) -> (Option<usize>, &str) {
+    text.split_once(FIELD_MARK)
+        .map_or((None, text), |(number, name)| (number.parse().ok(), name))
 }
 
 impl Binder<'_> {
@@ -38,10 +52,198 @@ impl Binder<'_> {
     }
 
     pub(super) fn row_type(&self, ty: Type, modifier: Modifier) -> Option<Arc<RowType>> {
-        let position = usize::try_from(modifier)
-            .ok()
-            .filter(|_| ty == Type::RECORD);
-        self.row_types.get(position?).cloned()
+        if let Ok(position) = usize::try_from(modifier)
+            && ty.is_record()
+        {
+            return self.row_types.get(position).cloned();
+        }
+        let table = self.catalog.composite(ty)?;
+        let fields = table.live_columns().map(|(_, it)| {
+            (
+                it.name.clone(),
+                it.modifier,
+                Collation::declared(it.collation.as_deref()),
+            )
+        });
+        Some(Arc::new(RowType {
+            shape: self.catalog.fields_of(table).shape.clone(),
+            fields: fields.collect(),
+        }))
+    }
+
+    /// Gives a parameter without a type the composite type that it is compared with.
+    pub(super) fn adopt_composite(&mut self, value: &mut Typed, other: Type) {
+        if let (Expr::Parameter(at), Type::UNKNOWN) = (&value.expr, value.ty)
+            && other.is_composite()
+        {
+            (self.parameters[*at], value.ty) = (Some(other), other);
+        }
+    }
+
+    /// Converts `ROW(...)` to a composite type, field by field.
+    pub(super) fn row_as(&mut self, value: Typed, to: Type, coercion: Coercion) -> Result<Expr> {
+        let offset = value.offset;
+        let refuse = |detail: &str| {
+            Error::new(
+                code::CANNOT_COERCE,
+                format!("cannot cast type record to {to}"),
+            )
+            .detail(detail)
+        };
+        let (Expr::Apply(Op::Record(shape), operands), Some(target)) =
+            (value.expr, self.row_type(to, NO_MODIFIER))
+        else {
+            return Err(refuse("The type does not exist."));
+        };
+        if shape.len() != target.shape.len() {
+            let amount = if shape.len() < target.shape.len() {
+                "few"
+            } else {
+                "many"
+            };
+            return Err(refuse(&format!("Input has too {amount} columns.")).at(offset));
+        }
+        let (written, mut fields) = (
+            self.written_rows.remove(&offset).unwrap_or_default(),
+            Vec::new(),
+        );
+        for (at, operand) in operands.into_iter().enumerate() {
+            let mut field = Typed::new(operand, shape[at].1, offset);
+            if let Some(&(ty, offset, node)) = written.get(at) {
+                (field.offset, field.node) = (offset, node);
+                if (ty, field.ty) == (Type::UNKNOWN, Type::TEXT) {
+                    self.forget_type(&mut field);
+                }
+            }
+            let (from, ty, offset) = (field.ty, target.shape[at].1, field.offset);
+            let converted = self.convert_and_fit(field, (ty, target.fields[at].1), coercion)?;
+            fields.push(converted.ok_or_else(|| {
+                refuse(&format!(
+                    "Cannot cast type {from} to {ty} in column {}.",
+                    at + 1
+                ))
+                .at(offset)
+            })?);
+        }
+        Ok(Expr::Apply(Op::Record(target.shape.clone()), fields))
+    }
+
+    /// Takes the type `text` back from a literal, or from a parameter that has no other use.
+    fn forget_type(&mut self, value: &mut Typed) {
+        match value.expr {
+            Expr::Constant(_) => {}
+            Expr::Parameter(at)
+                if self
+                    .bounded_parameters
+                    .iter()
+                    .filter(|used| **used == at)
+                    .count()
+                    == 1 =>
+            {
+                self.parameters[at] = None
+            }
+            _ => return,
+        }
+        value.ty = Type::UNKNOWN;
+    }
+
+    /// Replaces each composite result of a function in `FROM` by its fields.
+    pub(super) fn expand_composite_result(&mut self, relation: &mut Relation) -> Result<()> {
+        if !matches!(relation.kind, Kind::Function) {
+            return Ok(());
+        }
+        if let [only] = &relation.fields[..]
+            && only.column.ty.is_composite()
+        {
+            relation.kind = Kind::Composite(only.column.ty);
+        }
+        for result in std::mem::take(&mut relation.fields) {
+            let Some(row) = self.row_type(result.column.ty, NO_MODIFIER) else {
+                relation.fields.push(result);
+                continue;
+            };
+            for (at, (name, modifier, collation)) in row.fields.iter().enumerate() {
+                let column = OutputColumn {
+                    collation: *collation,
+                    ..computed_column(name, row.shape[at].1, *modifier)
+                };
+                let expr = Expr::Apply(Op::Field(at), vec![result.expr.clone()]);
+                relation.fields.push(Field {
+                    expr: self.checked(expr, column.ty, *modifier)?,
+                    column,
+                });
+            }
+        }
+        Ok(())
+    }
+
+    /// Appends the fields that `(value).*` stands for. Returns false for any other expression.
+    pub(super) fn expand_record(
+        &mut self,
+        expr: &ast::Expr,
+        values: &mut Vec<Typed>,
+        columns: &mut Vec<OutputColumn>,
+    ) -> Result<bool> {
+        let source = match &expr.kind {
+            ExprKind::Field { value, name } if name == ALL_FIELDS => value,
+            _ => return Ok(false),
+        };
+        let value = self.bind(source)?;
+        if !value.ty.is_record() {
+            return Err(Error::new(
+                code::WRONG_OBJECT_TYPE,
+                format!("type {} is not composite", value.ty),
+            ));
+        }
+        let row = self.known_row_type(&value)?;
+        self.note_selection(source, &value, &row, 0..row.shape.len());
+        for (at, (name, _)) in row.shape.iter().enumerate() {
+            count_copy(&value.expr)?;
+            let field = row.select(value.clone(), at);
+            columns.push(OutputColumn {
+                collation: field.collation,
+                ..computed_column(name, field.ty, field.modifier)
+            });
+            values.push(field);
+        }
+        check_column_count(values.len()).map(|()| true)
+    }
+
+    fn note_selection(
+        &mut self,
+        source: &ast::Expr,
+        value: &Typed,
+        row: &RowType,
+        positions: Range<usize>,
+    ) {
+        let Some(notes) = &mut self.notes else { return };
+        // A view pins the names of the tables that it reads.
+        let is_whole_row = value
+            .expr
+            .any(&mut |it| matches!(it, Expr::Apply(Op::Record(_), _)));
+        let table = self.catalog.composite(value.ty).filter(|_| !is_whole_row);
+        notes.composites.extend(table.map(|it| it.oid));
+        let mut selected = Vec::new();
+        for at in positions {
+            selected.push(
+                match table.and_then(|it| Some((it.oid, it.live_columns().nth(at)?))) {
+                    Some((oid, (position, column))) => {
+                        notes.uses.insert((oid, position as u32 + 1));
+                        (position + 1, column.name.clone())
+                    }
+                    None => (
+                        0,
+                        row.fields
+                            .get(at)
+                            .map_or(&row.shape[at].0, |it| &it.0)
+                            .clone(),
+                    ),
+                },
+            );
+        }
+        notes
+            .fields
+            .insert(std::ptr::from_ref(source).addr(), selected);
     }
 
     /// Binds the fields of `ROW(...)`, or a row of `VALUES`. There `t.*` stands for the columns of `t`.
@@ -53,6 +255,7 @@ impl Binder<'_> {
                     self.expand_star(qualifier, field.offset, &mut values, &mut Vec::new())?;
                     check_column_count(values.len())?;
                 }
+                _ if self.expand_record(field, &mut values, &mut Vec::new())? => {}
                 _ => values.push(self.bind(field)?),
             }
         }
@@ -61,7 +264,16 @@ impl Binder<'_> {
 
     pub(super) fn row(&mut self, exprs: &[ast::Expr], offset: usize) -> Result<Typed> {
         let (mut shape, mut fields, mut operands) = (Vec::new(), Vec::new(), Vec::new());
-        for value in self.bind_fields(exprs)? {
+        let values = self.bind_fields(exprs)?;
+        budget::allocate(values.len() * size_of::<WrittenField>())?;
+        self.written_rows.insert(
+            offset,
+            values
+                .iter()
+                .map(|it| (it.ty, it.offset, it.node))
+                .collect(),
+        );
+        for value in values {
             let (value, name) = (self.resolved(value)?, format!("f{}", shape.len() + 1));
             shape.push((name.clone(), value.ty));
             fields.push((name, value.modifier, value.collation));
@@ -69,21 +281,31 @@ impl Binder<'_> {
         }
         let shape = Shape::from(shape);
         let expr = Expr::Apply(Op::Record(shape.clone()), operands);
-        Ok(self.shaped(
-            expr,
-            RowType {
-                shape,
-                table: 0,
-                fields,
-            },
-            offset,
-        ))
+        Ok(self.shaped(expr, RowType { shape, fields }, offset))
     }
 
     /// The row of a relation. That of a function with a scalar result is the result itself.
     pub(super) fn whole_row(&mut self, qualifier: &[String], offset: usize) -> Result<Typed> {
         let (depth, relation) = self.relation(qualifier, offset)?;
-        let relation = relation.clone();
+        let mut relation = relation.clone();
+        if let Kind::Composite(ty) = relation.kind {
+            let expr = Expr::Column(relation.slots.start, Position(offset));
+            return Ok(Typed::new(self.capture(depth, expr), ty, offset));
+        }
+        if let (Kind::Table(table), false) = (&relation.kind, self.has_legacy_rules) {
+            // The row has the table's present columns, also in a view that is older than some of them.
+            let mut whole =
+                Relation::table(table, None, relation.slots.start, relation.kind.clone());
+            for field in &mut whole.fields {
+                if let Ok(at) = relation
+                    .fields
+                    .binary_search_by_key(&field.column.number, |it| it.column.number)
+                {
+                    field.clone_from(&relation.fields[at]);
+                }
+            }
+            relation = Arc::new(whole);
+        }
         if let (Kind::Function, [only], false) =
             (&relation.kind, &relation.fields[..], self.has_legacy_rules)
         {
@@ -128,7 +350,6 @@ impl Binder<'_> {
             .collect();
         let row = RowType {
             shape: shape.clone(),
-            table,
             fields: columns
                 .map(|it| (it.name.clone(), it.modifier, it.collation))
                 .collect(),
@@ -166,40 +387,75 @@ impl Binder<'_> {
             );
         }
         let expr = self.capture(depth, expr);
-        Ok(self.shaped(expr, row, offset))
+        let ty = Type::row_of(table);
+        Ok(
+            match self
+                .row_type(ty, NO_MODIFIER)
+                .filter(|_| !self.has_legacy_rules)
+            {
+                Some(declared) if *declared == row => Typed::new(expr, ty, offset),
+                // The modifier keeps the aliases.
+                Some(declared) if declared.shape == row.shape => Typed {
+                    ty,
+                    ..self.shaped(expr, row, offset)
+                },
+                _ => self.shaped(expr, row, offset),
+            },
+        )
     }
 
-    pub(super) fn field(&mut self, value: &ast::Expr, name: &str) -> Result<Typed> {
-        let value = self.bind(value)?;
-        self.field_of(value, name)
+    pub(super) fn field(&mut self, source: &ast::Expr, name: &str) -> Result<Typed> {
+        if name == ALL_FIELDS {
+            return unsupported("row expansion via \"*\" in this place", source.offset);
+        }
+        let value = self.bind(source)?;
+        let (row, position) = self.find_field(&value, name)?;
+        self.note_selection(source, &value, &row, position..position + 1);
+        Ok(row.select(value, position))
     }
 
     pub(super) fn field_of(&self, value: Typed, name: &str) -> Result<Typed> {
-        if value.ty != Type::RECORD {
+        let (row, position) = self.find_field(&value, name)?;
+        Ok(row.select(value, position))
+    }
+
+    fn known_row_type(&self, value: &Typed) -> Result<Arc<RowType>> {
+        self.row_type(value.ty, value.modifier).map_or_else(
+            || unsupported("a field of a record whose type is not known", value.offset),
+            Ok,
+        )
+    }
+
+    pub(super) fn find_field(&self, value: &Typed, name: &str) -> Result<(Arc<RowType>, usize)> {
+        let ((number, name), ty) = (field_name(name), value.ty);
+        if !ty.is_record() {
             let message = format!(
-                "column notation .{name} applied to type {}, which is not a composite type",
-                value.ty
+                "column notation .{name} applied to type {ty}, which is not a composite type"
             );
             return fail(code::WRONG_OBJECT_TYPE, message, value.offset);
         }
-        let Some(row) = self.row_type(value.ty, value.modifier) else {
-            return unsupported("a field of a record whose type is not known", value.offset);
+        let row = self.known_row_type(value)?;
+        let position = match number.zip(self.catalog.composite(ty)) {
+            Some((number, table)) => table.live_columns().position(|it| it.0 + 1 == number),
+            None => (row.fields.iter().position(|it| it.0 == name))
+                .or_else(|| row.shape.iter().position(|it| it.0 == name)),
         };
-        let by_alias = row.fields.iter().position(|field| field.0 == name);
-        let Some(position) =
-            by_alias.or_else(|| row.shape.iter().position(|field| field.0 == name))
-        else {
-            return fail(
-                code::UNDEFINED_COLUMN,
-                format!("could not identify column \"{name}\" in record data type"),
-                value.offset,
-            );
+        let message = match position {
+            Some(position) => return Ok((row, position)),
+            None if ty.is_composite() => format!("column \"{name}\" not found in data type {ty}"),
+            None => format!("could not identify column \"{name}\" in record data type"),
         };
+        fail(code::UNDEFINED_COLUMN, message, value.offset)
+    }
+}
+
+impl RowType {
+    pub(super) fn select(&self, value: Typed, position: usize) -> Typed {
         let expr = Expr::Apply(Op::Field(position), vec![value.expr]);
-        let mut field = Typed::new(expr, row.shape[position].1, value.offset);
-        if let Some((_, modifier, collation)) = row.fields.get(position) {
+        let mut field = Typed::new(expr, self.shape[position].1, value.offset);
+        if let Some((_, modifier, collation)) = self.fields.get(position) {
             (field.modifier, field.collation) = (*modifier, collation.implicit());
         }
-        Ok(field)
+        field
     }
 }

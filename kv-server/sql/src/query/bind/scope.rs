@@ -47,6 +47,8 @@ pub(super) enum Kind {
     /// A subquery that reads tables.
     Subquery,
     Function,
+    /// A function whose one result, of this composite type, is in the first slot.
+    Composite(Type),
     Common,
     /// A recursive query within its own definition.
     WorkTable,

@@ -127,6 +127,8 @@ impl Binder<'_> {
                 SelectItem::Star { qualifier, offset } => {
                     self.expand_star(qualifier, *offset, &mut values, &mut columns)?;
                 }
+                SelectItem::Expr { expr, .. }
+                    if self.expand_record(expr, &mut values, &mut columns)? => {}
                 SelectItem::Expr { expr, alias } => {
                     let (value, table, number) = match &expr.kind {
                         ExprKind::Column(names) => self.column(names, expr.offset)?,

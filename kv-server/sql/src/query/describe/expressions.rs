@@ -5,8 +5,8 @@ use flotilla_sql_syntax::quote_identifier;
 use flotilla_sql_types::{Category, Modifier, NO_MODIFIER, Type, Value, from_text, to_text};
 
 use super::{Printer, Style};
-use crate::query::bind::{ColumnNote, labels_of, node_id};
-use crate::schema::BY_OID;
+use crate::query::bind::{ColumnNote, FIELD_MARK, field_name, labels_of, node_id};
+use crate::schema::{BY_OID, type_object};
 
 /// The functions that are keywords without parentheses.
 const KEYWORDS: &str = "current_catalog current_date current_role current_time current_timestamp current_user localtime localtimestamp session_user user";
@@ -54,8 +54,16 @@ impl Printer<'_> {
 
     fn operand(&mut self, expr: &Expr, place: Place) -> String {
         match self.notes.casts.get(&node_id(expr)) {
+            // A composite value needs no cast to `record`, and would lose its type by one.
+            Some(ty) if ty.element().unwrap_or(*ty) == Type::RECORD => self.bare(expr, place),
             Some(ty) if self.style != Style::Stored && self.type_of(expr) != Type::UNKNOWN => {
                 self.converted(expr, *ty, NO_MODIFIER)
+            }
+            None if self.style != Style::Stored
+                && self.notes.domains.contains(&node_id(expr))
+                && !matches!(place, Place::Alone) =>
+            {
+                self.converted(expr, self.type_of(expr), NO_MODIFIER)
             }
             _ => self.bare(expr, place),
         }
@@ -81,13 +89,14 @@ impl Printer<'_> {
     fn type_name(&mut self, ty: Type, modifier: Modifier) -> String {
         let (element, brackets) = ty
             .element()
-            .filter(|_| !ty.is_vector())
+            .filter(|_| !ty.is_vector() && self.catalog.domain(ty, modifier).is_none())
             .map_or((ty, ""), |element| (element, "[]"));
-        self.uses.extend(element.is_enum().then_some(element.0));
+        let object = type_object(ty, modifier);
+        self.uses.extend(object);
+        if let (Some(oid), Style::Stored) = (object, self.style) {
+            return format!("{BY_OID}.\"{oid}\"{brackets}");
+        }
         match element {
-            _ if element.is_enum() && self.style == Style::Stored => {
-                format!("{BY_OID}.\"{}\"{brackets}", element.0)
-            }
             // `character` alone has the length 1.
             Type::BPCHAR if modifier == NO_MODIFIER => format!("bpchar{brackets}"),
             Type::BIT if modifier == NO_MODIFIER => format!("\"bit\"{brackets}"),
@@ -112,7 +121,7 @@ impl Printer<'_> {
         );
         match (value, self.style) {
             (Value::Null, _) => format!("NULL::{name}"),
-            (_, Style::Stored) if ty.is_user_defined() => {
+            (_, Style::Stored) if ty.element().unwrap_or(ty).is_enum() => {
                 let ranks = value
                     .as_array()
                     .unwrap_or(std::slice::from_ref(value))
@@ -165,6 +174,10 @@ impl Printer<'_> {
             ExprKind::String(text) if is_shown && modifier != NO_MODIFIER => {
                 format!("{}::{}", quoted(text), self.type_name(ty, modifier))
             }
+            ExprKind::Row(_) => format!("{}::{}", self.top(value), self.type_name(ty, modifier)),
+            _ if self.notes.domains.contains(&node_id(value)) => {
+                self.converted(value, ty, modifier)
+            }
             ExprKind::Array(elements) if elements.is_empty() => {
                 format!("ARRAY[]::{}", self.type_name(ty, modifier))
             }
@@ -180,6 +193,9 @@ impl Printer<'_> {
     }
 
     pub(super) fn column(&self, note: &ColumnNote) -> String {
+        if self.is_of_domain {
+            return "VALUE".to_owned();
+        }
         let name = quote_identifier(
             note.renamed
                 .as_ref()
@@ -356,7 +372,7 @@ impl Printer<'_> {
             )
         };
         let is_array = ty.array().is_some()
-            && ty != Type::RECORD
+            && !ty.is_record()
             && list
                 .iter()
                 .all(|item| is_constant(item) && self.target_of(item) == ty);
@@ -453,7 +469,10 @@ impl Printer<'_> {
                 });
                 format!("{}[{low}:{high}]", self.container(value))
             }
-            K::Field { value, name } => format!("({}).{}", self.top(value), quote_identifier(name)),
+            K::Field { value, name } => {
+                let (texts, _): (Vec<_>, Vec<_>) = self.fields(value, name).into_iter().unzip();
+                texts.join(", ")
+            }
             K::Cast { value, to } => self.cast(value, to, place),
             K::Case {
                 operand,
@@ -470,6 +489,30 @@ impl Printer<'_> {
             // The binder has refused the rest.
             _ => "DEFAULT".to_owned(),
         }
+    }
+
+    /// The text and the name of each field that is selected from a composite value.
+    pub(super) fn fields(&mut self, value: &Expr, name: &str) -> Vec<(String, String)> {
+        const NUMBERED_BYTES_MAX: usize = 58;
+        let (text, given) = (self.top(value), vec![(0, field_name(name).1.to_owned())]);
+        let selected = self
+            .notes
+            .fields
+            .get(&std::ptr::from_ref(value).addr())
+            .unwrap_or(&given);
+        let print = |(number, name): &(usize, String)| {
+            let field = match self.style {
+                Style::Stored if *number > 0 && name.len() <= NUMBERED_BYTES_MAX => {
+                    &format!("{number}{FIELD_MARK}{name}")
+                }
+                _ => name,
+            };
+            (
+                format!("({text}).{}", quote_identifier(field)),
+                name.clone(),
+            )
+        };
+        selected.iter().map(print).collect()
     }
 
     fn container(&mut self, value: &Expr) -> String {

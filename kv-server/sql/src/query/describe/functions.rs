@@ -123,16 +123,15 @@ static FUNCTIONS: &[CatalogFunction] = &[
         let name = match (reference::type_from_oid(c.oid()), c.int(1)) {
             (Some(Type::BPCHAR), Some(-1)) => "bpchar".to_owned(),
             (Some(Type::BIT), Some(-1)) => "\"bit\"".to_owned(),
-            (Some(ty), modifier) => {
-                c.cx.catalog()
-                    .format_type(ty, modifier.map_or(NO_MODIFIER, |modifier| modifier as i32))
-            }
+            (Some(ty), modifier) => c.cx.catalog().format_type(
+                ty,
+                modifier.map_or(NO_MODIFIER, |modifier| modifier.max(-1) as i32),
+            ),
             (None, _) if c.oid() == 0 => "-".to_owned(),
-            (None, _) => {
-                c.cx.catalog()
-                    .row_type_name(c.oid())
-                    .unwrap_or_else(|| "???".to_owned())
-            }
+            (None, _) => match c.cx.catalog().type_by_oid(c.oid()) {
+                Some((ty, modifier)) => c.cx.catalog().format_type(ty, modifier),
+                None => "???".to_owned(),
+            },
         };
         Ok(name.cell())
     }),
@@ -258,8 +257,8 @@ static FUNCTIONS: &[CatalogFunction] = &[
         let (catalog, ty) = (c.cx.catalog(), Type(c.oid()));
         Ok(
             match catalog
-                .object(ty.element().unwrap_or(ty).0)
-                .filter(|_| ty.is_user_defined() || catalog.row_type_name(ty.0).is_some())
+                .type_descriptor(ty.0)
+                .and_then(|oid| catalog.object(oid))
             {
                 Some(it) => catalog
                     .is_visible(it.space(), it.schema(), it.name())
@@ -278,7 +277,7 @@ static FUNCTIONS: &[CatalogFunction] = &[
         |_| Ok(true.cell()),
     ),
     function("obj_description", &[&[OID], &[OID, NAME]], TEXT, |c| {
-        let (catalog, oid) = (c.cx.catalog(), c.oid());
+        let (catalog, oid) = (c.cx.catalog(), Type(c.oid()).relation().unwrap_or(c.oid()));
         let key = (
             oid,
             if c.text(1) == "pg_constraint" {
@@ -358,11 +357,13 @@ static FUNCTIONS: &[CatalogFunction] = &[
 
 /// `pg_get_expr`. The tree of an index has several expressions.
 fn expression(c: &Call<'_>) -> Result<Value> {
-    let Some(table) = c.cx.catalog().table_by_oid(c.int(1).unwrap_or(0) as u32) else {
+    let invalid = || Error::new(code::INVALID_PARAMETER_VALUE, "input is not an expression");
+    let (place, text) = c.text(0).split_once(':').ok_or_else(invalid)?;
+    let (number, domain) = place.split_once('@').unwrap_or((place, ""));
+    let oid = domain.parse().unwrap_or(c.int(1).unwrap_or(0) as u32);
+    let Some(table) = c.cx.catalog().table_by_oid(oid) else {
         return Ok(Value::Null);
     };
-    let invalid = || Error::new(code::INVALID_PARAMETER_VALUE, "input is not an expression");
-    let (number, text) = c.text(0).split_once(':').ok_or_else(invalid)?;
     let column = number
         .parse::<usize>()
         .ok()

@@ -37,6 +37,7 @@ struct Printer<'a> {
     qualifies: bool,
     /// Whether tables get lists of the names that their columns had.
     pins_names: bool,
+    is_of_domain: bool,
     indent: usize,
     /// The objects that types, literals and functions name.
     uses: BTreeSet<u32>,
@@ -85,8 +86,9 @@ impl Binder<'_> {
             style,
             qualifies,
             pins_names,
+            is_of_domain: false,
             indent: 0,
-            uses: BTreeSet::new(),
+            uses: notes.composites.clone(),
         })
     }
 
@@ -146,7 +148,9 @@ pub(crate) fn show_expression(
         Some(column) => binder.assign(value, column).map(drop)?,
         None => binder.resolved(value).map(drop)?,
     }
-    Ok(binder.printer(style, false)?.top(expr))
+    let mut printer = binder.printer(style, false)?;
+    printer.is_of_domain = table.is_type();
+    Ok(printer.top(expr))
 }
 
 fn show_view(cx: &Context, view: &Table, style: Style) -> Result<String> {

@@ -3,6 +3,7 @@
 use flotilla_sql_syntax::ast::{
     self, CommonQuery, ExprKind, FromItem, JoinCondition, JoinKind, Query, QueryBody, SelectItem,
 };
+use flotilla_sql_syntax::command::ALL_FIELDS;
 use flotilla_sql_syntax::lowered::grouping_construct;
 use flotilla_sql_syntax::quote_identifier;
 
@@ -225,6 +226,14 @@ impl Printer<'_> {
                     let columns = self.notes.columns.get(offset).into_iter().flatten();
                     outputs.extend(columns.map(|note| (self.column(note), note.name.clone())));
                 }
+                SelectItem::Expr {
+                    expr:
+                        ast::Expr {
+                            kind: ExprKind::Field { value, name },
+                            ..
+                        },
+                    ..
+                } if name == ALL_FIELDS => outputs.extend(self.fields(value, name)),
                 SelectItem::Expr { expr, alias } => {
                     let extra = if matches!(expr.kind, ExprKind::Case { .. }) {
                         8

@@ -125,7 +125,7 @@ fn check_names(arguments: &[Value]) -> Result<()> {
 }
 
 /// Fails unless these can be the parts of an array or a record. A recursive query can nest records without end.
-fn check_parts(parts: &[Value]) -> Result<()> {
+pub(super) fn check_parts(parts: &[Value]) -> Result<()> {
     fn measure(parts: &[Value], depth: usize, bytes: &mut usize) -> Result<()> {
         if depth > MAX_DEPTH {
             let message = format!("a record is nested more than {MAX_DEPTH} levels deep");
@@ -428,6 +428,7 @@ pub(super) fn compute(op: &Op, values: &[Value], types: &types::Context) -> Resu
             let best = present.reduce(|a, b| if compare(*ty, b, a) == *wanted { b } else { a });
             best.cloned().unwrap_or_default()
         }
+        (Op::UserType(op), _) => op.apply(values, types)?,
         (Op::Array, _) => Value::Array(values.into()),
         (Op::Record(shape), _) => Value::Record(Arc::new(Record {
             shape: shape.clone(),

@@ -27,6 +27,7 @@ mod sets;
 mod sources;
 mod storage;
 mod subquery;
+mod user_types;
 mod vector;
 mod window;
 

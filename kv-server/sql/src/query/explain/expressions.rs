@@ -230,7 +230,7 @@ impl Builder<'_> {
             Op::Field(at) => format!("({a}).f{}", at + 1),
             Op::Quantified(test, false) => format!("({a} {} ANY ({b}))", operator(test)),
             Op::Quantified(test, true) => format!("({a} {} ALL ({b}))", operator(test)),
-            Op::Let | Op::Subquery(_) | Op::SubqueryValues(_) => all,
+            Op::UserType(_) | Op::Let | Op::Subquery(_) | Op::SubqueryValues(_) => all,
         }
     }
 

@@ -81,6 +81,7 @@ pub(crate) enum Op {
     Record(Shape),
     /// A field of a record, by its position.
     Field(usize),
+    UserType(Arc<super::TypeOp>),
     /// `value operator ANY (array)`, or `ALL` if the flag is set.
     Quantified(Arc<Op>, bool),
     /// The operands are the left side of [`SubqueryKind::Quantified`], then the captured values.
@@ -161,6 +162,7 @@ pub(crate) fn key_family(ty: Type) -> Type {
     match ty {
         Type::INT2 | Type::INT4 => Type::INT8,
         Type::FLOAT4 => Type::FLOAT8,
+        _ if ty.is_composite() => Type::RECORD,
         Type::VARCHAR | Type::NAME => Type::TEXT,
         _ => ty,
     }
@@ -207,6 +209,7 @@ impl Op {
             Self::Session(_, volatility) => *volatility,
             Self::Cast(cast) if !cast.is_immutable() => Volatility::Stable,
             Self::Distinct(test) => test.volatility(),
+            Self::UserType(op) if !op.is_immutable() => Volatility::Stable,
             Self::Quantified(test, _) => test.volatility(),
             Self::Subquery(query) if query.is_correlated && query.is_volatile => {
                 Volatility::Volatile

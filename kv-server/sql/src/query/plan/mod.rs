@@ -6,6 +6,7 @@
 pub(super) mod ascii;
 mod catalog;
 mod expr;
+mod user_types;
 mod window;
 
 use std::sync::Arc;
@@ -20,6 +21,7 @@ use crate::schema::{Index, Table};
 pub(super) use catalog::{CatalogCall, CatalogFunction};
 pub(crate) use expr::Expr;
 pub(super) use expr::{Callee, Comparison, Op, Position, Subquery, SubqueryKind, key_family};
+pub(crate) use user_types::{PathStep, TypeOp};
 pub(super) use window::{Builtin, Frame, Window, WindowCall, WindowFunction};
 
 /// The plan of a query.

@@ -5,6 +5,7 @@
 
 mod builtins;
 mod rows;
+mod user_types;
 
 use std::sync::{Arc, LazyLock};
 
@@ -181,6 +182,8 @@ pub(crate) struct Rows {
     /// With a count, it makes the keys of a table without a primary key.
     source: u32,
     pairs: Vec<(Bytes, Bytes)>,
+    /// All descriptors. Rows are cached with their own, so they may rely only on what never changes in the others.
+    entries: Option<Entries>,
 }
 
 impl Rows {
@@ -192,6 +195,7 @@ impl Rows {
             storage,
             source,
             pairs: Vec::new(),
+            entries: None,
         }
     }
 
@@ -234,6 +238,7 @@ fn pairs_of(entries: &Entries, oid: u32, storage: u32) -> Result<Pairs> {
     };
     entry.rows.get(storage, &|| {
         let mut rows = Rows::new(storage, oid);
+        rows.entries = Some(entries.clone());
         rows::describe(&entry.object, &mut rows).map(|()| rows.finish())
     })
 }

@@ -5,7 +5,9 @@
 use flotilla_sql_syntax::ast::ReferentialAction;
 use flotilla_sql_types::{Category, Result, Type, Value, reference};
 
-use super::{Cell, DATABASE_OWNER, EXTENSIONS, OWNER, PG_CATALOG, PUBLIC, Rows, builtins, row};
+use super::{
+    Cell, DATABASE_OWNER, EXTENSIONS, OWNER, PG_CATALOG, PUBLIC, Rows, builtins, row, user_types,
+};
 use crate::schema::keys::is_temporary;
 use crate::schema::properties::{COLUMN_OPTIONS, name_of};
 use crate::schema::{
@@ -14,11 +16,11 @@ use crate::schema::{
 };
 
 // The oids of system tables.
-const TYPE: u32 = 1247;
-const CLASS: u32 = 1259;
+pub(super) const TYPE: u32 = 1247;
+pub(super) const CLASS: u32 = 1259;
 const ATTRDEF: u32 = 2604;
-const PG_CONSTRAINT: u32 = 2606;
-const NAMESPACE: u32 = 2615;
+pub(super) const PG_CONSTRAINT: u32 = 2606;
+pub(super) const NAMESPACE: u32 = 2615;
 const REWRITE: u32 = 2618;
 const EXTENSION: u32 = 3079;
 
@@ -32,7 +34,8 @@ const COLLATIONS: [(u32, &str); 5] = [
 
 /// The oid, the name and the type of each operator class. The first one of a type is its default.
 #[rustfmt::skip]
-const OPERATOR_CLASSES: [(u32, &str, u32); 31] = [
+const OPERATOR_CLASSES: [(u32, &str, u32); 32] = [
+    (10_034, "record_ops", 2249),
     (1978, "int4_ops", 23), (1979, "int2_ops", 21), (1981, "oid_ops", 26), (3122, "date_ops", 1082), (3123, "float8_ops", 701),
     (3124, "int8_ops", 20), (3125, "numeric_ops", 1700), (3126, "text_ops", 25), (3127, "timestamptz_ops", 1184),
     (3128, "timestamp_ops", 1114), (10_000, "array_ops", 2277), (10_003, "bool_ops", 16), (10_004, "bpchar_ops", 1042),
@@ -50,6 +53,7 @@ pub(crate) fn operator_class(ty: Type, name: Option<&str>) -> Option<u32> {
         Type::CIDR => Type::INET.0,
         _ if ty.is_oid_alias() => Type::OID.0,
         _ if ty.is_enum() => 3500,
+        _ if ty.is_composite() => Type::RECORD.0,
         _ if ty.element().is_some() => 2277,
         _ => ty.0,
     };
@@ -60,7 +64,7 @@ pub(crate) fn operator_class(ty: Type, name: Option<&str>) -> Option<u32> {
 }
 
 /// The oid of a collation, or of a type's default one; 0 for a type without any.
-fn collation_oid(ty: Type, name: Option<&str>) -> u32 {
+pub(super) fn collation_oid(ty: Type, name: Option<&str>) -> u32 {
     match ty.element().unwrap_or(ty) {
         ty if ty.category() != Category::String => 0,
         _ if name.is_some() => COLLATIONS
@@ -86,6 +90,7 @@ fn tree(column: usize, expression: &Expression) -> String {
 
 pub(super) fn describe(object: &Object, rows: &mut Rows) -> Result<()> {
     match object {
+        Object::Table(it) if it.kind == Kind::Domain => user_types::domain(it, rows),
         Object::Table(it) => table(it, rows),
         Object::Sequence(it) => sequence(it, rows),
         Object::Named(it) => named(it, rows),
@@ -93,13 +98,19 @@ pub(super) fn describe(object: &Object, rows: &mut Rows) -> Result<()> {
 }
 
 /// An object as `pg_depend` names it: its system table, its oid, and the number of a column.
-type Address = (u32, u32, usize);
+pub(super) type Address = (u32, u32, usize);
 
-fn address(oid: u32) -> Address {
-    (if Type(oid).is_enum() { TYPE } else { CLASS }, oid, 0)
+impl Rows {
+    pub(super) fn address(&self, oid: u32) -> Address {
+        let is_type = Type(oid).is_enum()
+            || self
+                .descriptor(oid)
+                .is_some_and(|it| it.kind == Kind::Domain);
+        (if is_type { TYPE } else { CLASS }, oid, 0)
+    }
 }
 
-fn depend(rows: &mut Rows, from: Address, to: Address, kind: &str) -> Result<()> {
+pub(super) fn depend(rows: &mut Rows, from: Address, to: Address, kind: &str) -> Result<()> {
     row!(
         rows,
         pg_depend,
@@ -114,7 +125,12 @@ fn depend(rows: &mut Rows, from: Address, to: Address, kind: &str) -> Result<()>
     Ok(())
 }
 
-fn comment(rows: &mut Rows, on: Address, text: Option<&String>) -> Result<()> {
+pub(super) fn depend_on(rows: &mut Rows, from: Address, used: u32) -> Result<()> {
+    let to = rows.address(used);
+    depend(rows, from, to, "n")
+}
+
+pub(super) fn comment(rows: &mut Rows, on: Address, text: Option<&String>) -> Result<()> {
     if let Some(text) = text {
         row!(
             rows,
@@ -128,7 +144,7 @@ fn comment(rows: &mut Rows, on: Address, text: Option<&String>) -> Result<()> {
     Ok(())
 }
 
-fn storage_mode(ty: Type) -> &'static str {
+pub(super) fn storage_mode(ty: Type) -> &'static str {
     match ty {
         Type::NUMERIC | Type::INET | Type::CIDR => "m",
         _ if ty.size() == -1 => "x",
@@ -136,7 +152,7 @@ fn storage_mode(ty: Type) -> &'static str {
     }
 }
 
-fn alignment(ty: Type) -> &'static str {
+pub(super) fn alignment(ty: Type) -> &'static str {
     reference::data_type(ty).map_or("i", |known| known.alignment)
 }
 
@@ -159,6 +175,7 @@ fn attribute(
     column: &Column,
     table: Option<&Table>,
 ) -> Result<()> {
+    let (declared, modifier) = rows.declared_type(column);
     let ty = column.ty;
     let property = |name| table?.column_property(number - 1, name);
     let given: Vec<_> = COLUMN_OPTIONS
@@ -178,8 +195,8 @@ fn attribute(
         attrelid = relation,
         attname = name,
         attnum = number,
-        atttypid = if column.is_dropped { 0 } else { ty.0 },
-        atttypmod = column.modifier,
+        atttypid = if column.is_dropped { 0 } else { declared },
+        atttypmod = modifier,
         attlen = i32::from(ty.size()),
         attndims = i32::from(ty.element().is_some()),
         attbyval = (1..=8).contains(&ty.size()),
@@ -209,10 +226,11 @@ fn visible_default(column: &Column) -> Option<&Expression> {
 }
 
 fn table(table: &Table, rows: &mut Rows) -> Result<()> {
-    let (oid, own) = (table.oid, address(table.oid));
+    let (oid, own) = (table.oid, (CLASS, table.oid, 0));
     let (kind, method) = match table.kind {
         Kind::Table => ("r", 2),
         Kind::View => ("v", 0),
+        Kind::Composite | Kind::Domain => ("c", 0),
         Kind::MaterializedView | Kind::Unpopulated => ("m", 2),
     };
     let has_triggers = table.references > 0
@@ -223,7 +241,11 @@ fn table(table: &Table, rows: &mut Rows) -> Result<()> {
         pg_class,
         oid = oid,
         relname = &table.name,
-        reltype = if table.is_system() { 0 } else { oid },
+        reltype = if table.is_system() {
+            0
+        } else {
+            Type::row_of(oid).0
+        },
         relnamespace = table.schema,
         relkind = kind,
         relam = method,
@@ -249,27 +271,11 @@ fn table(table: &Table, rows: &mut Rows) -> Result<()> {
         reloptions = options(&table.options)
     );
     if !table.is_system() {
-        row!(
-            rows,
-            pg_type,
-            oid = oid,
-            typname = &table.name,
-            typnamespace = table.schema,
-            typlen = -1,
-            typtype = "c",
-            typcategory = "C",
-            typrelid = oid,
-            typalign = "d",
-            typstorage = "x"
-        );
-        depend(rows, (TYPE, oid, 0), own, "i")?;
+        user_types::row_type(table, rows)?;
     }
     for (column, number) in table.columns.iter().zip(1..) {
         attribute(rows, oid, number, column, Some(table))?;
-        let element = column.ty.element().unwrap_or(column.ty);
-        if element.is_enum() && !column.is_dropped {
-            depend(rows, (CLASS, oid, number), address(element.0), "n")?;
-        }
+        user_types::depend_on_type(rows, (CLASS, oid, number), column)?;
         if let Some(default) = visible_default(column) {
             row!(
                 rows,
@@ -284,7 +290,7 @@ fn table(table: &Table, rows: &mut Rows) -> Result<()> {
             default
                 .uses
                 .iter()
-                .try_for_each(|used| depend(rows, from, address(*used), "n"))?;
+                .try_for_each(|used| depend_on(rows, from, *used))?;
         }
     }
     if table.is_system() {
@@ -294,6 +300,8 @@ fn table(table: &Table, rows: &mut Rows) -> Result<()> {
     for (&(oid, number), text) in &table.comments {
         let on = if number == CONSTRAINT {
             (PG_CONSTRAINT, oid, 0)
+        } else if number == 0 && table.is_type() {
+            (TYPE, Type::row_of(oid).0, 0)
         } else {
             (CLASS, oid, number as usize)
         };
@@ -313,7 +321,7 @@ fn table(table: &Table, rows: &mut Rows) -> Result<()> {
             let to = if number == CONSTRAINT {
                 (PG_CONSTRAINT, used, 0)
             } else {
-                (address(used).0, used, number as usize)
+                (rows.address(used).0, used, number as usize)
             };
             depend(rows, (REWRITE, oid, 0), to, "n")?;
         }
@@ -404,7 +412,7 @@ fn index(table: &Table, index: &Index, rows: &mut Rows) -> Result<()> {
         attribute(rows, oid, number, &column, None)?;
     }
     if !index.is_constraint {
-        return depend(rows, address(oid), address(table.oid), "a");
+        return depend(rows, (CLASS, oid, 0), (CLASS, table.oid, 0), "a");
     }
     row!(
         rows,
@@ -420,12 +428,12 @@ fn index(table: &Table, index: &Index, rows: &mut Rows) -> Result<()> {
         connoinherit = true,
         conkey = numbers(index.columns())
     );
-    depend(rows, address(oid), (PG_CONSTRAINT, oid, 0), "i")
+    depend(rows, (CLASS, oid, 0), (PG_CONSTRAINT, oid, 0), "i")
 }
 
 fn constraints(table: &Table, rows: &mut Rows) -> Result<()> {
     for (oid, ..) in table.constraints() {
-        depend(rows, (PG_CONSTRAINT, oid, 0), address(table.oid), "a")?;
+        depend(rows, (PG_CONSTRAINT, oid, 0), (CLASS, table.oid, 0), "a")?;
     }
     for check in &table.checks {
         let columns: Vec<_> = check
@@ -447,7 +455,7 @@ fn constraints(table: &Table, rows: &mut Rows) -> Result<()> {
             conbin = tree(0, &check.expression)
         );
         for used in &check.expression.uses {
-            depend(rows, (PG_CONSTRAINT, check.oid, 0), address(*used), "n")?;
+            depend_on(rows, (PG_CONSTRAINT, check.oid, 0), *used)?;
         }
     }
     for key in &table.foreign_keys {
@@ -473,7 +481,7 @@ fn constraints(table: &Table, rows: &mut Rows) -> Result<()> {
             confkey = numbers(key.referenced.clone())
         );
         for used in [key.parent, key.index] {
-            depend(rows, (PG_CONSTRAINT, key.oid, 0), address(used), "n")?;
+            depend_on(rows, (PG_CONSTRAINT, key.oid, 0), used)?;
         }
     }
     Ok(())
@@ -517,17 +525,36 @@ fn sequence(it: &Sequence, rows: &mut Rows) -> Result<()> {
     if let Some((table, position)) = it.owner {
         depend(
             rows,
-            address(it.oid),
+            (CLASS, it.oid, 0),
             (CLASS, table, position + 1),
             if it.is_identity { "i" } else { "a" },
         )?;
     }
-    depend(rows, address(it.oid), (NAMESPACE, it.schema, 0), "n")?;
-    comment(rows, address(it.oid), it.comment.as_ref())
+    depend(rows, (CLASS, it.oid, 0), (NAMESPACE, it.schema, 0), "n")?;
+    comment(rows, (CLASS, it.oid, 0), it.comment.as_ref())
+}
+
+pub(super) fn category(ty: Type) -> &'static str {
+    match ty.category() {
+        Category::Array => "A",
+        Category::Boolean => "B",
+        Category::DateTime => "D",
+        Category::Enum => "E",
+        Category::Network => "I",
+        Category::Numeric => "N",
+        Category::Pseudo if ty.is_composite() => "C",
+        Category::Pseudo => "P",
+        Category::String => "S",
+        Category::Timespan => "T",
+        Category::User if matches!(ty, Type::BIT | Type::VARBIT) => "V",
+        Category::User => "U",
+        Category::Unknown => "X",
+        Category::Internal => "Z",
+    }
 }
 
 /// `enum_in`, `enum_out`, `enum_recv` and `enum_send`.
-const ENUM_FUNCTIONS: [u32; 8] = [3506, 3507, 3532, 3533, 0, 0, 0, 0];
+pub(super) const ENUM_FUNCTIONS: [u32; 8] = [3506, 3507, 3532, 3533, 0, 0, 0, 0];
 
 /// A type, and its array.
 fn data_type(rows: &mut Rows, element: Type, schema: u32, name: &str) -> Result<()> {
@@ -535,21 +562,7 @@ fn data_type(rows: &mut Rows, element: Type, schema: u32, name: &str) -> Result<
         .into_iter()
         .chain(element.array().map(|array| (array, "_")))
     {
-        let category = match ty.category() {
-            Category::Array => "A",
-            Category::Boolean => "B",
-            Category::DateTime => "D",
-            Category::Enum => "E",
-            Category::Network => "I",
-            Category::Numeric => "N",
-            Category::Pseudo => "P",
-            Category::String => "S",
-            Category::Timespan => "T",
-            Category::User if matches!(ty, Type::BIT | Type::VARBIT) => "V",
-            Category::User => "U",
-            Category::Unknown => "X",
-            Category::Internal => "Z",
-        };
+        let category = category(ty);
         let kind = match (category, prefix) {
             (_, "_") => "b",
             ("E", _) => "e",

@@ -109,6 +109,7 @@ impl Engine {
                 reported: Vec::new(),
                 reported_state: None,
                 has_swept: false,
+                lookups: super::lookups::Lookups::default(),
                 recent: super::Recent::default(),
             })
         })

@@ -7,6 +7,7 @@ mod commands;
 mod early;
 mod engine;
 mod explain;
+mod lookups;
 mod portal;
 mod prepared;
 mod recent;
@@ -75,6 +76,7 @@ pub struct Session {
     reported_state: Option<(Arc<Settings>, Access)>,
     has_swept: bool,
     recent: Recent,
+    lookups: lookups::Lookups,
 }
 
 impl Session {
@@ -93,6 +95,13 @@ impl Session {
         Box::pin(async move {
             self.close_statement("");
             self.close_portal("");
+            if self.look_up_again(text, client)? {
+                if client.is_full() {
+                    client.flush().await?;
+                }
+                self.report_idle();
+                return Ok(());
+            }
             let (statements, memory) = parse_statements(text, &self.cx).await?;
             let count = statements.len();
             if count == 0 {
@@ -111,6 +120,9 @@ impl Session {
                 let result = self.run(&mut portal, call, client).await;
                 self.send_notices(client);
                 result.map_err(|error| self.with_names(error))?;
+                if count == 1 && self.block == Block::None {
+                    self.lookups.add(&portal.prepared, text, &self.cx);
+                }
             }
             self.report_idle();
             Ok(())

@@ -19,7 +19,7 @@ use crate::write::Write;
 /// The longest text that a session parses.
 pub const STATEMENT_BYTES_MAX: usize = 32 << 20;
 
-const SHOWN_BYTES_MAX: usize = 1023;
+pub(super) const SHOWN_BYTES_MAX: usize = 1023;
 /// The syntax tree of a text up to this length is not measured, but assumed to be [`TREE_FACTOR`] times as large.
 const SHORT_TEXT_BYTES_MAX: usize = 4 << 10;
 const TREE_FACTOR: usize = 32;
@@ -232,6 +232,37 @@ impl Prepared {
         })
     }
 
+    /// A variant of this statement with one parameter, if it can be planned at once.
+    pub(super) fn with_parameter(
+        &self,
+        statement: ast::Statement,
+        text: &str,
+        ty: Option<Type>,
+        cx: &Context,
+    ) -> Option<Self> {
+        let (plan, parameters) = cx
+            .cancel
+            .attempt(|| Planned::new(&statement.kind, vec![ty], false, cx).ok())??;
+        Some(Self {
+            text: shortened(text),
+            description: Arc::new(Description {
+                parameters,
+                columns: None,
+            }),
+            described_for: Arc::downgrade(cx.catalog()),
+            plans: Mutex::new(vec![plan]),
+            ..Self::unplanned(statement, text, self.memory.clone())
+        })
+    }
+
+    pub(super) fn is_lookup(&self) -> bool {
+        self.cached().last().is_some_and(|plan| plan.is_lookup)
+    }
+
+    pub(super) fn is_described_for(&self, cx: &Context) -> bool {
+        self.described_for.as_ptr() == Arc::as_ptr(cx.catalog())
+    }
+
     /// `EXPLAIN` of this statement, with the same parameters.
     pub(super) async fn explained(
         &self,
@@ -313,7 +344,7 @@ impl Prepared {
         if !cx.has_current_schema() {
             cx.catalog_for_parse().await?;
         }
-        Ok(self.described_for.as_ptr() == Arc::as_ptr(cx.catalog()))
+        Ok(self.is_described_for(cx))
     }
 
     /// A plan for the session's catalog. If it has premises, only the result of [`Self::plan_for_values`] may run.

@@ -124,7 +124,7 @@ impl Session {
 
     /// Runs a lookup by primary key that is a whole READ COMMITTED transaction. On a single-node server it needs no timestamp, and nothing to
     /// commit. Returns false if the statement has to take the ordinary path.
-    fn look_up(
+    pub(super) fn look_up(
         &mut self,
         portal: &mut Portal,
         call: Call,

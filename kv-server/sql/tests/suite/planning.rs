@@ -184,3 +184,42 @@ fn lookup_without_a_transaction_follows_other_sessions_and_permissions() {
     a.set_access(flotilla_sql::Access::None);
     assert_eq!(member.query(a, lookup), "42501");
 }
+
+#[test]
+fn repeated_lookup_reuses_its_plan_only_for_another_key() {
+    let member = Member::new();
+    let (a, b) = (&mut member.connect(), &mut member.connect());
+    member.run(a, "create table n (k int primary key, v int); insert into n values (1, 10), (22, 20); create table s (k text primary key, v int); insert into s values ('1', 10), ('02', 20), ('a''', 30)");
+    let lookup = |table, key| format!("select v from {table} where k = {key} limit 21;");
+    for (table, key) in [("n", "1"), ("s", "'1'")] {
+        let text = lookup(table, key);
+        let counts =
+            [(); 20].map(|()| allocation_counter::measure(|| member.run(a, &text)).count_total);
+        assert!(2 * counts[19] < counts[2], "{counts:?}");
+    }
+    for (table, key, result) in [
+        ("n", "022", "20"),
+        ("n", "4294967297", ""),
+        ("n", "99999999999999999999", ""),
+        ("n", "", "42601"),
+        ("n", "23 - 1", "20"),
+        ("s", "'02'", "20"),
+        ("s", "'2'", ""),
+        ("s", "'a'''", "30"),
+        ("s", "'' or k = '1'", "10"),
+    ] {
+        assert_eq!(member.query(a, &lookup(table, key)), result, "{key}");
+    }
+    for (change, result) in [
+        (
+            "delete from s where v = 30; alter table s alter k type int using k::int",
+            "20",
+        ),
+        ("drop table s", "42P01"),
+    ] {
+        member.run(b, change);
+        for _ in 0..40 {
+            assert_eq!(member.query(a, &lookup("s", "'2'")), result);
+        }
+    }
+}

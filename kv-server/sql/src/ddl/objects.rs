@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use flotilla_sql_store::Mode;
+use flotilla_sql_store::{Mode, Wait};
 use flotilla_sql_syntax::ast::{
     AlterObject, Commented, EnumChange, Name, ObjectChange, ObjectKind, QualifiedName,
 };
@@ -12,7 +12,7 @@ use super::names::{self, Found};
 use super::{indexes, rename, storages};
 use crate::schema::system::{EXTENSIONS, PG_CATALOG};
 use crate::schema::{CONSTRAINT, Definition, Named, Object, Space, is_temporary, wrong_kind};
-use crate::txn::Context;
+use crate::txn::{Context, LockName};
 
 /// The distance between the ranks of new labels. Each label that is put between two others halves it there.
 const RANK_STEP: i64 = 1 << 32;
@@ -269,17 +269,46 @@ async fn set_schema(cx: &mut Context, object: &Object, schema: u32) -> Result<()
     Ok(())
 }
 
+/// Locks an index that a statement renames, and returns the mode. As in PostgreSQL, `ALTER INDEX` does not block writers.
+async fn lock_renamed_index(cx: &mut Context, alter: &AlterObject) -> Result<Option<Mode>> {
+    let (schema, name) = (alter.name.schema.as_deref(), &alter.name.name);
+    let (ObjectChange::Rename(_), Some(Object::Table(table))) = (
+        &alter.change,
+        cx.catalog().find(Space::of(alter.kind), schema, name),
+    ) else {
+        return Ok(None);
+    };
+    let Some(index) = table.all_indexes().find(|index| index.name == *name) else {
+        return Ok(None);
+    };
+    let mode = if alter.kind == ObjectKind::Index {
+        Mode::ShareUpdateExclusive
+    } else {
+        Mode::AccessExclusive
+    };
+    let locks = [
+        (LockName::Descriptor(table.oid), mode),
+        (LockName::Relation(index.oid), mode),
+    ];
+    cx.lock(&locks, Wait::Queue).await.map(|_| Some(mode))
+}
+
 pub(super) async fn alter(cx: &mut Context, alter: &AlterObject) -> Result<()> {
     let mode = if matches!(alter.change, ObjectChange::Enum(_)) {
         Mode::ShareRowExclusive
     } else {
-        Mode::AccessExclusive
+        lock_renamed_index(cx, alter)
+            .await?
+            .unwrap_or(Mode::AccessExclusive)
     };
     let Some(found) =
         names::lock_existing(cx, alter.kind, &alter.name, mode, alter.if_exists).await?
     else {
         return Ok(());
     };
+    if mode == Mode::ShareUpdateExclusive && found.index.is_none() {
+        return Err(cx.restart());
+    }
     // As in PostgreSQL, these two forms take any relation.
     if !matches!(alter.kind, ObjectKind::Table | ObjectKind::Index) {
         found.expect(alter.kind, &alter.name.name)?;

@@ -10,9 +10,12 @@ use flotilla_sql_types::{Result, Value};
 
 use crate::schema::system::{Rows, row};
 
+const PG_CLASS: i64 = 1259;
+
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Target {
     Relation(u32),
+    Descriptor(u32),
     Advisory(i64, bool),
     Row,
     Name,
@@ -45,8 +48,13 @@ impl ListedLocks {
         for (at, &(target, mode)) in held.iter().chain(&awaited).enumerate() {
             let (kind, relation, key) = match target {
                 Target::Relation(oid) => ("relation", Some(oid), None),
-                Target::Advisory(key, is_pair) => ("advisory", None, Some((key, is_pair))),
+                Target::Advisory(key, is_pair) => {
+                    ("advisory", None, Some((key, 1 + i32::from(is_pair))))
+                }
                 Target::Row => ("tuple", None, None),
+                Target::Descriptor(oid) => {
+                    ("object", None, Some((PG_CLASS << 32 | i64::from(oid), 0)))
+                }
                 Target::Name => ("object", None, None),
             };
             row!(
@@ -60,7 +68,7 @@ impl ListedLocks {
                 transactionid = Value::Null,
                 classid = key.map(|key| (key.0 >> 32) as u32),
                 objid = key.map(|key| key.0 as u32),
-                objsubid = key.map(|key| 1 + i32::from(key.1)),
+                objsubid = key.map(|key| key.1),
                 pid = process_id,
                 mode = format!("{mode:?}Lock"),
                 granted = at < held.len()

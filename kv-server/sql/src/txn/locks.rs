@@ -20,6 +20,8 @@ const RESTART: &str = "FL001";
 pub(crate) enum LockName<'a> {
     /// An object with a descriptor, by its oid.
     Relation(u32),
+    /// The same lock on a table, for the sake of an index that its descriptor holds. `pg_locks` lists it as an object.
+    Descriptor(u32),
     /// A row, an entry of a unique index, or any other key.
     Key(&'a [u8]),
     /// A name within the schema with this oid.
@@ -36,6 +38,7 @@ impl LockName<'_> {
             Self::Relation(oid) => Target::Relation(oid),
             Self::Advisory(key, is_pair) => Target::Advisory(key, is_pair),
             Self::Key(_) => Target::Row,
+            Self::Descriptor(oid) => Target::Descriptor(oid),
             Self::Name(..) | Self::Storage(_) => Target::Name,
         }
     }
@@ -78,7 +81,7 @@ impl Context {
         let database = self.database.map_or(0, |id| id.0);
         let hash = |kind: u128, bytes: &[u8]| xxh3_128_with_seed(bytes, database) << 3 | kind;
         match name {
-            LockName::Relation(oid) => hash(0, &oid.to_be_bytes()),
+            LockName::Descriptor(oid) | LockName::Relation(oid) => hash(0, &oid.to_be_bytes()),
             LockName::Key(key) => hash(1, key),
             LockName::Name(schema, name) => {
                 hash(2, &[&schema.to_be_bytes(), name.as_bytes()].concat())
@@ -153,8 +156,9 @@ impl Context {
         for ((lock, position), i) in missing.into_iter().zip(positions).zip(0..) {
             if !matches!(wait, Wait::Skip(_)) || granted.next_if_eq(&&i).is_some() {
                 has[position] = true;
-                if let target @ (Target::Relation(_) | Target::Advisory(..)) =
-                    locks[position].0.target()
+                if let target @ (Target::Relation(_)
+                | Target::Descriptor(_)
+                | Target::Advisory(..)) = locks[position].0.target()
                 {
                     listed.transaction.push(((target, lock.1), mark));
                 }

@@ -38,6 +38,8 @@ fn writer_after_waiting_continues_with_the_committed_row() {
     let add = "update t set n = n + 1 where id = 1";
     let by_index = "insert into t values (9, 1, 0) on conflict (u) do update set n = t.n + 1";
     let by_key = "insert into t values (1, 9, 0) on conflict (id) do update set n = t.n + 1";
+    let merge = "merge into t using (values (1)) s (k) on u = k when matched and n > 5 then delete when matched then update set n = n + 1 when not matched then insert values (9, 9, 9)";
+    let strict_merge = format!("begin isolation level repeatable read; {merge}");
     let strict = format!("begin isolation level repeatable read; {add}");
     #[rustfmt::skip]
     let cases = [
@@ -50,6 +52,13 @@ fn writer_after_waiting_continues_with_the_committed_row() {
         (add, &strict, "commit", "40001", "1:1:1, 2:2:0"),
         (add, by_index, "commit", "INSERT 0 1", "1:1:2, 2:2:0"),
         (add, by_key, "commit", "INSERT 0 1", "1:1:2, 2:2:0"),
+        (add, merge, "commit", "MERGE 1", "1:1:2, 2:2:0"),
+        (add, &strict_merge, "commit", "40001", "1:1:1, 2:2:0"),
+        ("update t set n = 6", merge, "commit", "MERGE 1", "2:2:6"),
+        ("update t set u = -u", merge, "commit", "MERGE 1", "1:-1:0, 2:-2:0, 9:9:9"),
+        ("update t set id = 5 where id = 1", merge, "commit", "MERGE 1", "2:2:0, 5:1:1"),
+        ("delete from t", merge, "commit", "MERGE 1", "9:9:9"),
+        ("alter index t_u_key rename to k", "alter table t add x int; alter index k rename to l", "commit", "ALTER INDEX", "1:1:0, 2:2:0"),
         // The waiter holds no key that the holder of the row needs later.
         (add, by_index, "delete from t where id = 1; commit", "INSERT 0 1", "2:2:0, 9:1:0"),
         ("delete from t where id = 1", add, "commit", "UPDATE 0", "2:2:0"),

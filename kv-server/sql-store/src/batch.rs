@@ -216,6 +216,8 @@ pub struct Spans {
     pub needs_keys: bool,
     /// If false, rows may have empty values.
     pub needs_values: bool,
+    /// A read may skip the keys of an interval that follow this many; at least 1. It must not have a filter then.
+    pub each_max: usize,
 }
 
 impl Spans {
@@ -228,6 +230,7 @@ impl Spans {
             direction,
             needs_keys: true,
             needs_values: true,
+            each_max: usize::MAX,
         }
     }
 
@@ -389,13 +392,15 @@ pub async fn read_singly(
             continue;
         }
         let (direction, filter) = (spans.direction, read.filter.clone());
+        let room = room.min(spans.each_max);
         let page = connection.scan_filtered(database, next.to_span(), direction, room, at, filter);
         let page = page.await?;
         for (key, value) in &page.pairs {
             rows.push(next.number, key, value);
         }
         rows.checks.extend(read.is_checked.then_some(page.check));
-        spans.advance(page.rest.map(|rest| match direction {
+        let rest = page.rest.filter(|_| page.pairs.len() < spans.each_max);
+        spans.advance(rest.map(|rest| match direction {
             Direction::Forward => rest.start,
             Direction::Backward => rest.end,
         }));

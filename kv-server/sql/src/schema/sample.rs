@@ -11,6 +11,8 @@ use flotilla_sql_types::{Error, Result, Type, Value, budget, compare};
 pub(crate) const SAMPLE_ROWS_MAX: usize = 16_000;
 /// If a sample has a value less often, that number says little about its frequency.
 const COMMON_ROWS_MIN: usize = 4;
+/// A value with this share of the rows can dominate a join.
+const HEAVY_SHARE: f64 = 0.02;
 
 /// 0 and the position of a column, or the oid of an index and the position of its expression.
 type Subject = (u32, usize);
@@ -108,6 +110,8 @@ pub(crate) struct Distribution {
     pub(crate) distinct: f64,
     /// The share of the table that has one given value which is not common.
     rare_share: f64,
+    /// The positions in `values` of those with [`HEAVY_SHARE`].
+    heavy: Vec<usize>,
     bytes: usize,
 }
 
@@ -136,6 +140,11 @@ impl Distribution {
         Self {
             ty,
             values,
+            heavy: (0..counts.len())
+                .filter(|at| {
+                    counts[*at] >= COMMON_ROWS_MIN && counts[*at] as f64 >= HEAVY_SHARE * size
+                })
+                .collect(),
             present,
             rows_by_rank: sorted.iter().map(|it| it.1).collect(),
             ranks_by_row,
@@ -158,6 +167,20 @@ impl Distribution {
         {
             Ok(at) => rank(at)..rank(at + 1),
             Err(at) => rank(at)..rank(at),
+        }
+    }
+
+    /// The share of all pairs of a row here and one of `other` that have the same value, if that is very common here.
+    pub(crate) fn common_pairs(&self, other: &Self) -> f64 {
+        let share = |at: &usize| {
+            let value = &self.values[*at].0;
+            self.share_of_value(self.ranks_of(value).len())
+                * other.share_of_value(other.ranks_of(value).len())
+        };
+        if self.ty == other.ty {
+            self.heavy.iter().map(share).sum()
+        } else {
+            0.0
         }
     }
 

@@ -59,6 +59,10 @@ impl Context {
             && (own.range::<[u8], _>(from).next()).is_some_and(|(key, _)| key.starts_with(&prefix));
         let start = has_own.then(|| spans.position.clone());
         spans.needs_keys |= has_own;
+        if has_own {
+            // The first keys of the store may be deleted ones.
+            spans.each_max = usize::MAX;
+        }
         if let Some(database) = self.database.filter(|_| !is_temporary(storage)) {
             let (at, is_checked) = self.read_timestamp(&prefix);
             let least = if has_own && own.size() >= 16 {

@@ -120,6 +120,16 @@ impl Modify {
             .iter()
             .filter(|row| !cx.is_written_since_view(key_of(row)))
             .collect();
+        for expr in self
+            .assignments
+            .iter()
+            .flat_map(|list| &list.0)
+            .flat_map(|it| &it.1)
+        {
+            if rows.len() > 1 && expr.has_correlated_subquery() {
+                Box::pin(expr.prefetch(&rows, cx)).await?;
+            }
+        }
         let mut edits = Vec::with_capacity(rows.len());
         for &row in &rows {
             let key = Bytes::copy_from_slice(key_of(row));

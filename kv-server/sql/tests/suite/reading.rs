@@ -57,6 +57,11 @@ fn statements_read_few_keys_in_few_calls() {
         ("select editor, max(id) from posts group by 1 order by 1, 2 limit 1", "1 | 2800", 300),
         ("select count(*) from posts where day <= date '2020-01-01' + interval '1 day'", "5", 5),
         ("select count(*) from posts where id is null", "0", 0),
+        ("select count(*) from users where id <= any (select score from posts where slug like null)", "0", 0),
+        ("select count(*) from posts where not author not in (6, null)", "8", 8),
+        ("select count(*) from users where id = 3 and team > all (select id from posts where day > created::date - 99999)", "0", 30),
+        ("select count(*) from users where exists (select from posts where editor <> team)", "400", 600),
+        ("select n from totals where n > author / 1000 + random() order by author limit 1", "7", 200),
         ("select count(*) from posts where slug like 'p1' or author is null", "1", 2),
         ("select count(*) from posts where created > now() - interval '150 minutes'", "3", 3),
         ("select count(*) from posts where day < date '2020-01-01' + interval '36 hours'", "5", 5),
@@ -228,4 +233,70 @@ fn wide_interval_uses_an_index_only_if_its_rows_are_clustered() {
         );
         assert!(plan.starts_with(scan), "{plan}");
     }
+}
+
+/// `random()` makes a subquery run row by row, which gives the expected result.
+#[test]
+fn correlated_subqueries_share_their_calls() {
+    let member = Member::new();
+    let session = &mut member.connect();
+    member.run(session, TABLES);
+    member.sweep();
+    member.run(session, "set flotilla.disabled_rewrites = 'decorrelate'");
+    let mut failures = String::new();
+    for (change, calls_max) in [
+        (
+            "select from users join posts on author = team where team = 0",
+            14,
+        ),
+        (
+            "begin; delete from posts where id < 450 or id > 2900",
+            usize::MAX,
+        ),
+    ] {
+        member.run(session, change);
+        #[rustfmt::skip]
+let cases = [
+            ("select (select slug from posts where author = u.id ? order by id desc limit 1 offset 1) from u", 500),
+            ("select (select id from posts where author = u.id and score > u.team * 9 ? order by id limit 1) from u", 2000),
+            ("select (select (min(score), max(score)) from posts where state = 'done' and score > u.team ?) from u where id < 4", 200),
+            ("select (select count(distinct score / 40) + u.team from posts where author = u.id - 5 ?) from u", 1700),
+            ("select (select string_agg(name, u.name order by name) from posts join users e on e.id = editor where author = u.id ?) from u", 2200),
+            ("select array(select distinct score / 30 from posts where author = u.id ? order by 1 desc) from u", 1700),
+            ("select (select json_agg(p) from (select slug, (select name from users where id = editor) from posts where author = u.id ? order by score, id limit 2) p) from u", 2000),
+            ("select case when team = 1 then (select sum(score) from posts where author = u.id ?) end from u", 260),
+            ("select id from u where team = 0 or exists (select from posts where author = 5 * u.id ?)", 200),
+            ("select id from u where team < all (select score from posts where editor = u.id ?)", 1700),
+            ("select u.id, p.* from u left join lateral (select slug, u.name from posts where author = team ? order by id limit 3) p on true", 700),
+            ("select u.id, p.* from u, lateral (select score % 2, count(*) from posts where author = u.id ? group by 1) p", 1700),
+        ];
+        for (query, keys_max) in cases {
+            let text = |test| {
+                format!(
+                    "with u as (select * from users where id <= 100) select count(*), sum(hashtext(q::text)) from ({}) q",
+                    query.replace('?', test)
+                )
+            };
+            let expected = member.query(session, &text("and random() < 2"));
+            let (result, keys, calls) = measure(&member, session, &text(""));
+            if result != expected
+                || !result.contains(" | ")
+                || calls > calls_max
+                || (keys > keys_max && calls_max < usize::MAX)
+            {
+                let plan = member.query(session, &format!("explain (costs off) {}", text("")));
+                failures += &format!(
+                    "{query}\n  gave {result} for {expected} from {keys} keys in {calls} calls: {plan}\n"
+                );
+            }
+        }
+    }
+    assert!(failures.is_empty(), "{failures}");
+    member.run(session, "rollback");
+    let (result, _, calls) = measure(
+        &member,
+        session,
+        "update users u set team = (select count(*) from posts where author = u.id)",
+    );
+    assert!(result == "UPDATE 400" && calls < 20, "{result}: {calls}");
 }

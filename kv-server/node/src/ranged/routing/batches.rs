@@ -133,6 +133,12 @@ impl Piece {
         for target in self.targets(spans) {
             (sink.number, sink.digest) = (target.number, self.is_checked.then_some(0));
             sink.filter = filter.filter(|_| !target.is_key());
+            // The digest of a checked read must cover its whole target.
+            let spare = match self.is_checked {
+                true => 0,
+                false => sink.keys_left.saturating_sub(spans.each_max),
+            };
+            sink.keys_left -= spare;
             let mut see = |key: &[u8], at, value: &[u8]| sink.add(key, at, value);
             match target.is_key() {
                 true => reader.get(target.start, &mut see),
@@ -140,6 +146,10 @@ impl Piece {
             }
             .map_err(failed)?;
             progress.digests.extend(sink.digest);
+            if spare > 0 && sink.bytes_left > 0 {
+                sink.bound = None;
+            }
+            sink.keys_left += spare;
             if sink.bound.is_some() && !target.is_key() {
                 progress.position.bound = sink.bound;
                 break;
@@ -164,6 +174,7 @@ impl Piece {
             is_backward: spans.direction == Direction::Backward,
             needs_keys: spans.needs_keys,
             needs_values: spans.needs_values,
+            each_max: spans.each_max.try_into().unwrap_or(0),
             is_checked: self.is_checked,
             filter: filter.clone(),
             written_since: None,
@@ -284,6 +295,9 @@ pub(in crate::ranged) struct Request {
     /// Asks only for the keys of [`RangeView::schema_writes`].
     #[prost(uint64, optional, tag = "9")]
     pub(in crate::ranged) written_since: Option<u64>,
+    /// 0 is no limit. An older member ignores it.
+    #[prost(uint32, tag = "14")]
+    each_max: u32,
 }
 
 impl Request {
@@ -294,6 +308,9 @@ impl Request {
             false => Direction::Forward,
         });
         (spans.needs_keys, spans.needs_values) = (self.needs_keys, self.needs_values);
+        if self.each_max > 0 {
+            spans.each_max = self.each_max as usize;
+        }
         for (number, start, end) in self.targets.is_valid().then(|| self.targets.iter())? {
             let target = Target { number, start, end };
             spans

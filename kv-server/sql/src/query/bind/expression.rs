@@ -517,6 +517,7 @@ impl Binder<'_> {
             captures,
             is_correlated: dependencies.reach.is_some(),
             is_volatile: dependencies.is_volatile,
+            is_batched: false,
         };
         Expr::Apply(Op::Subquery(Arc::new(query)), operands)
     }

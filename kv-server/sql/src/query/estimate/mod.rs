@@ -150,6 +150,22 @@ impl<'a> Estimator<'a> {
         column.map_or(1.0, |it| it.present.max(1) as f64 / it.len() as f64)
     }
 
+    /// The share of pairs in which two skewed columns of different tables have the same common value.
+    fn common_pairs(&self, a: &Expr, b: &Expr) -> Option<f64> {
+        let table = |expr: &Expr| {
+            let slot = expr.as_column()?;
+            self.table_of(expr)
+                .filter(|item| !item.has_unique_key(&|key, _| key == slot))
+        };
+        let (ours, theirs) = (table(a)?, table(b)?);
+        (ours.base != theirs.base).then(|| {
+            Some(
+                self.distribution(ours, a)?
+                    .common_pairs(&*self.distribution(theirs, b)?),
+            )
+        })?
+    }
+
     /// The share of rows, or of pairs of rows, that satisfies a condition, estimated from its form.
     pub(super) fn share(&self, condition: &Expr) -> f64 {
         let Expr::Apply(op, operands) = condition else {
@@ -165,7 +181,8 @@ impl<'a> Estimator<'a> {
             (Op::Not, [negated]) => (1.0 - self.share(negated)).max(NULL_SHARE),
             (Op::IsNull, _) => NULL_SHARE,
             (Op::Compare(Comparison::Equal, _), [a, b]) => {
-                equal(a, b) * self.present(a) * self.present(b)
+                (equal(a, b) * self.present(a) * self.present(b))
+                    .max(self.common_pairs(a, b).unwrap_or(0.0))
             }
             (Op::Compare(Comparison::NotEqual, _) | Op::Distinct(_), [a, b]) => {
                 (1.0 - equal(a, b)).max(0.5)

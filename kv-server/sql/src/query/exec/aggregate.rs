@@ -12,6 +12,7 @@ use super::columns::{
     TEMPORARY_SLOTS, Unit, all_rows, pick,
 };
 use super::input::{Adjacent, Input, Next, Operator, Setup, key_columns};
+use super::runs;
 use crate::query::plan::{self, AggregateCall};
 use crate::txn::{Context, Reservation};
 
@@ -136,10 +137,8 @@ impl Groups {
                 let typed = arguments(call, &rows)
                     .into_iter()
                     .zip(&call.function.arguments);
-                let group = plan
-                    .keys
-                    .first()
-                    .map(|_| KeyColumn::new(rows.column(GROUP_SLOT), Type::INT8));
+                let group = (!plan.keys.is_empty() || self.rows.len > 1)
+                    .then(|| KeyColumn::new(rows.column(GROUP_SLOT), Type::INT8));
                 rows = state.distinct.offer(
                     typed
                         .map(|(column, ty)| KeyColumn::new(column, *ty))
@@ -275,10 +274,15 @@ impl Aggregate {
     /// Reads the whole input, and replaces it by the sorted rows for which there was no room.
     async fn hash(&mut self, groups: &mut Groups, cx: &mut Context) -> Result<()> {
         let (plan, mut late) = (&*self.plan, None::<Box<Sorter>>);
-        groups.rows.len = usize::from(plan.keys.is_empty());
+        let runs = self.setup.runs.as_ref().filter(|_| plan.keys.is_empty());
+        groups.rows = runs.map_or(Batch::new(plan.keys.is_empty().into()), |runs| {
+            runs.rows.clone().only(&self.setup.needed)
+        });
         while let Some(mut batch) = self.input.next(cx, BATCH_ROWS).await? {
             let keys = || Keys::new(&key_columns(&plan.keys, 0, &batch), batch.len);
-            let numbers = if plan.keys.is_empty() {
+            let numbers = if runs.is_some() {
+                runs::numbers(&batch)
+            } else if plan.keys.is_empty() {
                 vec![0; batch.len]
             } else if late.is_none() && !groups.memory.should_spill(cx) {
                 let (numbers, new) = groups.table.insert(&keys()?);

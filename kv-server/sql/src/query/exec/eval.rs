@@ -389,8 +389,9 @@ impl<'a> Evaluator<'a> {
             Op::Subquery(query) | Op::SubqueryValues(query) => {
                 if let Some(cx) = self.session
                     && let Some(outcome) = scratch(cx).and_then(|s| s.outcomes.get(&query.id))
+                    && let Some(answer) = outcome.answer(op, query, &values, cx)?
                 {
-                    return Ok(outcome.answer(op, query, &values, cx)?);
+                    return Ok(answer);
                 }
             }
             _ => {}

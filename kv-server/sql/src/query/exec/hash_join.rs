@@ -14,7 +14,7 @@ use super::input::{Input, Next, Operator, Setup, key_columns};
 use super::loops::{Outer, needs_one_match};
 use super::project::{conjuncts, filter};
 use crate::query::plan::JoinKind::{Anti, Full, Left, Right, RightAnti, RightSemi};
-use crate::query::plan::{self, JoinKind};
+use crate::query::plan::{self, Expr, JoinKind};
 use crate::txn::{Context, Reservation};
 
 /// A semi join first tests this many candidates of an outer row, and twice as many each time after that.
@@ -137,6 +137,8 @@ struct Probe {
     position: (usize, Option<u32>),
     /// The most candidates of one outer row in the next step.
     candidates_max: usize,
+    /// For each outer row, an inner row that is known to match, or [`NO_ROW`]. It may be empty.
+    partners: Vec<u32>,
 }
 
 impl Probe {
@@ -154,6 +156,7 @@ impl Probe {
             numbers,
             position: (0, None),
             candidates_max: CANDIDATES_MIN,
+            partners: Vec::new(),
         })
     }
 
@@ -172,6 +175,16 @@ impl Probe {
             count
         };
         for (row, number) in self.numbers.iter().enumerate().skip(start) {
+            if let Some(partner) = self
+                .partners
+                .get(row)
+                .filter(|it| **it != NO_ROW && ours.len() < count)
+            {
+                resumed = None;
+                ours.push(row as u32);
+                theirs.push(*partner);
+                continue;
+            }
             let Some(first) = table.first.get_mut(*number as usize) else {
                 continue;
             };
@@ -200,6 +213,30 @@ impl Probe {
         [ours, theirs]
     }
 
+    /// Tries a few scattered inner rows with all outer rows at once. Without keys, as in a semi join by `<>`, that decides most of them.
+    async fn guess_partners(
+        &mut self,
+        condition: &Expr,
+        setup: &Setup,
+        table: &Table,
+        cx: &mut Context,
+    ) -> Result<()> {
+        let mut open = all_rows(self.batch.len.min(table.rows.gathered_max(cx)));
+        self.partners = vec![NO_ROW; self.batch.len];
+        for other in (0..table.rows.len as u32).step_by(1 + table.rows.len / CANDIDATES_MIN) {
+            let theirs = vec![other; open.len()];
+            let pairs = Pairs([(&self.batch, &open), (&table.rows, &theirs)]);
+            for at in filter(condition.conjuncts(), &pairs, &setup.seed, usize::MAX, cx)
+                .await?
+                .0
+            {
+                self.partners[open[at as usize] as usize] = other;
+            }
+            open.retain(|row| self.partners[*row as usize] == NO_ROW);
+        }
+        Ok(())
+    }
+
     async fn step(
         &mut self,
         plan: &plan::HashJoin,
@@ -209,6 +246,16 @@ impl Probe {
         cx: &mut Context,
     ) -> Result<Batch> {
         let count = self.batch.gathered_max(cx).min(table.rows.gathered_max(cx));
+        if self.partners.is_empty()
+            && plan.inner_keys.is_empty()
+            && needs_one_match(plan.kind)
+            && let Some(condition) = plan
+                .condition
+                .as_ref()
+                .filter(|it| !it.can_fail() && !it.may_wait())
+        {
+            Box::pin(self.guess_partners(condition, setup, table, cx)).await?;
+        }
         let [mut ours, mut theirs] = self.candidates(plan.kind, table, count);
         if plan.condition.is_some() {
             let pairs = Pairs([(&self.batch, &ours), (&table.rows, &theirs)]);
@@ -266,7 +313,10 @@ impl HashJoin {
         }
         let (outer, inner) = (
             kept.computing(outer, false),
-            kept.computing(setup.input(&plan.inner), true),
+            kept.computing(
+                Input::new(&plan.inner, setup.seed.clone(), setup.read()),
+                true,
+            ),
         );
         Box::new(Self {
             plan: plan.clone(),
@@ -284,6 +334,7 @@ impl HashJoin {
     async fn build(&mut self, want: usize, cx: &mut Context) -> Result<()> {
         let plan = self.plan.clone();
         if !keeps_inner(plan.kind) {
+            let want = self.outer.sparing(want, cx);
             let Some(first) = self.outer.next(cx, want).await? else {
                 return Ok(());
             };
@@ -375,7 +426,8 @@ impl Operator for HashJoin {
             }
             let batch = match self.table.is_some() && self.probe.is_done() {
                 true => {
-                    let ahead = self.outer.ahead(want);
+                    let rows = self.outer.sparing(want, cx);
+                    let ahead = self.outer.ahead(rows, cx);
                     self.outer.next(cx, ahead).await?
                 }
                 false => None,

@@ -1,14 +1,17 @@
 //! How operators start and read each other.
 
+use std::sync::Arc;
+
 use flotilla_sql_store::Pending;
 use flotilla_sql_types::Result;
 
 use super::columns::{
     BATCH_ROWS, Batch, KEY_SLOT, KeyColumn, Keys, Slots, Sorter, TEMPORARY_SLOTS,
 };
+use super::runs::{self, Runs};
 use super::{
-    actual, aggregate, hash_join, is_measured, lock, loops, reads, rows, scan, sets, sources,
-    window,
+    CURSOR_ROWS_MAX, actual, aggregate, hash_join, is_measured, lock, loops, reads, rows, scan,
+    scratch, sets, sources, window,
 };
 use crate::query::plan::{Key, Node, Step};
 use crate::txn::{Charge, Context};
@@ -43,6 +46,8 @@ pub(super) struct Setup {
     pub(super) seed: Batch,
     /// The slots that later steps read.
     pub(super) needed: Slots,
+    /// Present if the step runs for many outer rows at once.
+    pub(super) runs: Option<Arc<Runs>>,
 }
 
 impl Setup {
@@ -54,19 +59,31 @@ impl Setup {
     }
 
     pub(super) fn input(&self, node: &Node) -> Input {
-        Input::new(node, self.seed.clone(), self.read())
+        Input::start(Self {
+            node: node.clone(),
+            seed: self.seed.clone(),
+            needed: self.read(),
+            runs: self.runs.clone(),
+        })
     }
 
     /// Adds what the step [computes](reads::computed) to the rows of an input, in the temporary slots.
     pub(super) fn computing(&self, input: Input, is_inner: bool) -> Input {
         match reads::computed(&self.node.step, is_inner).is_empty() {
             true => input,
-            false => Input::of(Box::new(rows::Compute::new(self.clone(), input, is_inner))),
+            false => Input {
+                unexamined: input.unexamined.clone(),
+                has_effects: input.has_effects,
+                ..Input::of(Box::new(rows::Compute::new(self.clone(), input, is_inner)))
+            },
         }
     }
 
     #[inline(never)]
-    fn start(self) -> Box<dyn Operator> {
+    fn start(mut self) -> Box<dyn Operator> {
+        if let Some(operator) = runs::start(&mut self) {
+            return operator;
+        }
         match &self.node.step.clone() {
             Step::Project(plan) => rows::Compute::start(
                 &plan.input,
@@ -130,21 +147,34 @@ pub(super) struct Input {
     is_cheap: bool,
     /// Counts the small values of the batch, which may wait here for as long as a cursor is open.
     memory: Option<Charge>,
-    /// The id of the node, if `EXPLAIN ANALYZE` may ask about it, and whether it has run.
+    /// The id of the node, if `EXPLAIN ANALYZE` may ask about it, and the runs that it has not counted yet.
     node: Option<usize>,
-    has_run: bool,
+    loops: u64,
+    /// The node, until it is known whether its rows have effects.
+    unexamined: Option<Node>,
+    has_effects: bool,
 }
 
 impl Input {
     pub(super) fn new(node: &Node, seed: Batch, needed: Slots) -> Self {
+        Self::start(Setup {
+            node: node.clone(),
+            seed,
+            needed,
+            runs: None,
+        })
+    }
+
+    pub(super) fn start(setup: Setup) -> Self {
+        let Setup { node, runs, .. } = &setup;
+        // A lookup counts its own rows.
+        let is_lookup = runs.is_some() && matches!(node.step, Step::Scan(_) | Step::Seed);
         Self {
-            node: Some(node.id()),
+            node: (!is_lookup).then(|| node.id()),
+            loops: runs.as_ref().map_or(1, |runs| runs.rows.len as u64),
             is_cheap: matches!(&node.step, Step::Scan(scan) if scan.filter.is_none()),
-            setup: Some(Box::new(Setup {
-                node: node.clone(),
-                seed,
-                needed,
-            })),
+            unexamined: Some(node.clone()),
+            setup: Some(Box::new(setup)),
             ..Self::default()
         }
     }
@@ -224,8 +254,8 @@ impl Input {
         if let Some(spent_us) = start_us.map(|start| cx.shared.store.clock_us() - start)
             && let Some(actual) = self.node.and_then(|id| actual(cx, id))
         {
-            if !std::mem::replace(&mut self.has_run, true) {
-                actual.loops += 1;
+            if self.loops > 0 {
+                actual.loops += std::mem::take(&mut self.loops);
                 actual.startup_us += spent_us;
             }
             actual.rows += rows.len() as u64;
@@ -234,8 +264,27 @@ impl Input {
         (!rows.is_empty()).then(|| self.batch.slice(rows))
     }
 
-    /// The number of rows to ask for, if the caller may reject most of them: it grows with each call.
-    pub(super) fn ahead(&mut self, want: usize) -> usize {
+    fn has_effects(&mut self, cx: &Context) -> bool {
+        if let Some(node) = self.unexamined.take() {
+            self.has_effects = scratch(cx).is_some_and(|it| it.has_effects) && node.has_effects();
+        }
+        self.has_effects
+    }
+
+    /// The number of rows to ask for, if one of them may give the caller all that it wants.
+    pub(super) fn sparing(&mut self, want: usize, cx: &Context) -> usize {
+        if want < CURSOR_ROWS_MAX && self.has_effects(cx) {
+            1
+        } else {
+            want
+        }
+    }
+
+    /// The number of rows to ask for, if the caller may reject most of them. It grows with each call, unless rows have effects.
+    pub(super) fn ahead(&mut self, want: usize, cx: &Context) -> usize {
+        if self.has_effects(cx) {
+            return want;
+        }
         let least = if self.is_cheap && self.last_want > 0 {
             CHEAP_ROWS
         } else {
@@ -270,7 +319,7 @@ impl Adjacent {
         want: usize,
         cx: &mut Context,
     ) -> Result<Option<(Batch, Vec<u32>)>> {
-        let want = input.ahead(want);
+        let want = input.ahead(want, cx);
         let Some(batch) = input.next(cx, want).await? else {
             self.open = None;
             return Ok(None);

@@ -4,13 +4,20 @@ use std::sync::Arc;
 
 use flotilla_sql_types::Result;
 
-use super::columns::{Batch, NO_ROW, all_rows};
+use super::columns::{BATCH_ROWS, Batch, NO_ROW, RUN_SLOT, Slots, all_rows};
 use super::hash_join::HashJoin;
 use super::input::{Input, Next, Operator, Setup};
-use super::scan::{self, Scan};
-use super::{actual, is_measured};
+use super::project::load_captures;
+use super::runs::{self, Cutoff, Results};
+use super::scan::Scan;
+use super::{actual, is_measured, reads, scratch_mut};
 use crate::query::plan::{self, JoinKind, Step};
 use crate::txn::Context;
+
+/// A lookup that costs more has so many keys that a semi join should stop it early.
+const SHORT_LOOKUP_COST: f64 = 4.0;
+/// The first outer rows of a join in which each may read the whole inner table.
+const TRIAL_ROWS: usize = 8;
 
 /// Whether the first match of an outer row decides about it.
 pub(super) fn needs_one_match(kind: JoinKind) -> bool {
@@ -74,6 +81,11 @@ pub(super) struct NestedLoop {
     position: u32,
     /// Looks up all rows of the batch, if the inner side allows that.
     lookup: Option<Box<Scan>>,
+    /// The most outer rows for which the inner side runs at once; 0 if it cannot.
+    runs_max: usize,
+    /// The results of such runs, the run of each outer row, and the number of rows that the one at `position` has had.
+    results: Option<Box<(Results, Vec<u32>)>>,
+    taken: usize,
     /// Otherwise, the run of the inner side for the row at `position`.
     run: Option<Input>,
     /// The outer rows so far, and the rows of those runs.
@@ -83,8 +95,15 @@ pub(super) struct NestedLoop {
 
 impl NestedLoop {
     pub(super) fn start(plan: &Arc<plan::NestedLoop>, setup: Setup) -> Box<Self> {
+        let needs_one = needs_one_match(plan.kind);
+        let is_batched = match &plan.inner.step {
+            Step::Scan(scan) => {
+                needs_one && scan.filter.is_some() && plan.inner.estimate.total > SHORT_LOOKUP_COST
+            }
+            _ => true,
+        } && plan.inner.is_batched(needs_one);
         let lookup = match &plan.inner.step {
-            Step::Scan(scan) if scan::can_look_up(scan) => Some(Scan::new(
+            Step::Scan(scan) if !is_batched && scan.can_look_up() => Some(Scan::new(
                 scan,
                 Setup {
                     node: plan.inner.clone(),
@@ -103,9 +122,79 @@ impl NestedLoop {
             position: 0,
             lookup,
             run: None,
+            runs_max: if is_batched { BATCH_ROWS } else { 0 },
+            results: None,
+            taken: 0,
             work: 0,
             hashed: None,
         })
+    }
+
+    pub(super) fn cut_off(mut self: Box<Self>, cutoff: Option<Arc<Cutoff>>) -> Box<Self> {
+        if let Some(lookup) = &mut self.lookup {
+            lookup.cutoff = cutoff;
+        }
+        self
+    }
+
+    /// The hash join, once it is time for it. Its inner side would run only once, so many runs cannot share it.
+    fn due_fallback(&self) -> Option<Arc<plan::HashJoin>> {
+        let (work_max, join) = self.plan.fallback.as_ref()?;
+        (self.work > *work_max && self.setup.runs.is_none()).then(|| join.clone())
+    }
+
+    /// Runs the inner side for all these rows, and returns whether that has worked.
+    async fn run_all(&mut self, batch: &Batch, cx: &mut Context) -> Result<bool> {
+        let (mut read, before) = (Slots::default(), scratch_mut(cx).looked_up);
+        reads::add_seeded(&self.plan.inner, &mut read);
+        let setup = Setup {
+            node: self.plan.inner.clone(),
+            ..self.setup.clone()
+        };
+        let count = if needs_one_match(self.plan.kind) {
+            1
+        } else {
+            usize::MAX
+        };
+        self.results = runs::attempt(
+            &setup,
+            &batch.clone().only(&read).without(RUN_SLOT),
+            count,
+            cx,
+        )
+        .await?
+        .map(Box::new);
+        self.work += match (&self.plan.inner.step, &self.results) {
+            (Step::Scan(_), _) => scratch_mut(cx).looked_up - before,
+            (_, results) => results.as_ref().map_or(0, |it| it.0.rows.len),
+        };
+        Ok(self.results.is_some())
+    }
+
+    /// The next rows of `results`, and their outer rows.
+    fn take_results(&mut self, cx: &Context) -> Option<(Batch, Vec<u32>)> {
+        let (results, runs) = self.results.as_deref()?;
+        let (count, mut rows, mut owners) = (
+            self.batch
+                .gathered_max(cx)
+                .min(results.rows.gathered_max(cx)),
+            Vec::new(),
+            Vec::new(),
+        );
+        while rows.len() < count
+            && let Some(run) = runs.get(self.position as usize)
+        {
+            let own = &results.by_run[*run as usize];
+            let end = own.len().min(self.taken + count - rows.len());
+            rows.extend(&own[self.taken..end]);
+            owners.resize(rows.len(), self.position);
+            (self.position, self.taken) = if end == own.len() {
+                (self.position + 1, 0)
+            } else {
+                (self.position, end)
+            };
+        }
+        Some((results.rows.gather(&rows), owners))
     }
 
     /// Runs the inner side for one outer row after the other. Returns its rows, and their outer rows.
@@ -119,6 +208,7 @@ impl NestedLoop {
             && found.size() < cx.batch_bytes()
         {
             let is_new = self.run.is_none();
+            load_captures(&self.batch, self.position as usize, cx);
             let run = self.run.get_or_insert_with(|| {
                 let seed = self
                     .setup
@@ -153,7 +243,24 @@ impl NestedLoop {
     async fn advance(&mut self, cx: &mut Context, want: usize) -> Result<Option<Batch>> {
         let (kind, mut loops) = (self.plan.kind, 0);
         if self.position as usize == self.batch.len {
-            let ahead = self.input.ahead(want);
+            let rows = if needs_one_match(kind) {
+                want
+            } else {
+                self.input.sparing(want, cx)
+            };
+            let mut ahead = self.input.ahead(rows, cx);
+            if self.runs_max > 0 {
+                ahead = ahead.min(self.runs_max);
+            }
+            if self
+                .plan
+                .fallback
+                .as_ref()
+                .is_some_and(|it| it.1.inner_keys.is_empty())
+            {
+                ahead = ahead.min(TRIAL_ROWS + self.work);
+            }
+            self.results = None;
             let Some(mut batch) = self.input.next(cx, ahead).await? else {
                 return Ok(None);
             };
@@ -161,6 +268,13 @@ impl NestedLoop {
                 loops = Box::pin(lookup.look_up(&batch, needs_one_match(kind), cx)).await?;
                 self.input.unread(batch.len - loops, cx);
                 batch = batch.slice(0..loops);
+            } else if self.runs_max > 0
+                && (batch.len > 1 || matches!(self.plan.inner.step, Step::Scan(_)))
+                && !Box::pin(self.run_all(&batch, cx)).await?
+            {
+                self.runs_max = batch.len / 8;
+                self.input.unread(batch.len, cx);
+                return Ok(Some(Batch::default()));
             }
             self.outer = Outer {
                 rows: batch.clone().only(&self.setup.needed),
@@ -170,11 +284,21 @@ impl NestedLoop {
         }
         let (found, owners) = if let Some(lookup) = &mut self.lookup {
             let start_us = is_measured(cx).then(|| cx.shared.store.clock_us());
-            let found = Box::pin(lookup.matches(want, cx)).await?;
+            let mut found = Box::pin(lookup.matches(want, cx)).await?;
+            let keys = std::mem::take(&mut lookup.rows_read);
+            self.work += keys;
+            if lookup.cutoff.is_some() {
+                scratch_mut(cx).looked_up += keys;
+            }
+            found.1.truncate(
+                found
+                    .1
+                    .partition_point(|owner| (*owner as usize) < self.batch.len),
+            );
             if let Some(last) = found.1.last().filter(|_| needs_one_match(kind)) {
                 lookup.skip_through(*last);
             }
-            self.position = lookup.position();
+            self.position = lookup.position().min(self.batch.len as u32);
             if let Some(spent_us) = start_us.map(|start| cx.shared.store.clock_us() - start)
                 && let Some(actual) = actual(cx, self.plan.inner.id())
             {
@@ -182,13 +306,21 @@ impl NestedLoop {
                 actual.rows += found.0.len as u64;
                 actual.total_us += spent_us;
             }
+            // The hash join need not wait for the end of the batch.
+            let end = self.position as usize + 1;
+            if end < self.batch.len && self.due_fallback().is_some() {
+                self.input.unread(self.batch.len - end, cx);
+                self.batch = self.batch.slice(0..end);
+            }
+            found
+        } else if let Some(found) = self.take_results(cx) {
             found
         } else {
             self.run(want.min(self.batch.gathered_max(cx)), cx).await?
         };
         Ok(Some(self.outer.join(
             kind,
-            [&owners, &all_rows(found.len)],
+            [&owners, &all_rows(owners.len())],
             &found,
             self.position,
         )))
@@ -199,8 +331,7 @@ impl Operator for NestedLoop {
     fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Next<'a> {
         if self.hashed.is_none()
             && self.position as usize == self.batch.len
-            && let Some((work_max, join)) = &self.plan.fallback
-            && self.work + self.lookup.as_ref().map_or(0, |lookup| lookup.rows_read) > *work_max
+            && let Some(join) = self.due_fallback()
         {
             let setup = Setup {
                 node: Step::HashJoin(join.clone()).into(),
@@ -208,7 +339,7 @@ impl Operator for NestedLoop {
             };
             (self.hashed, self.lookup) = (
                 Some(HashJoin::start(
-                    join,
+                    &join,
                     std::mem::take(&mut self.input),
                     setup,
                 )),

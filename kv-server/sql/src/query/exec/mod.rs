@@ -22,6 +22,7 @@ mod project;
 mod pushdown;
 mod reads;
 mod rows;
+mod runs;
 mod scan;
 mod sets;
 mod sources;
@@ -53,7 +54,7 @@ type Row = Vec<Value>;
 pub(crate) struct Cursor(State);
 
 enum State {
-    New(Node),
+    New(Plan),
     Running(Box<Input>),
     Done,
 }
@@ -80,7 +81,7 @@ fn as_point(root: &Node) -> Option<(&Project, &Scan)> {
 
 impl Plan {
     pub(crate) fn start(&self) -> Cursor {
-        Cursor(State::New(self.root.clone()))
+        Cursor(State::New(self.clone()))
     }
 
     /// Whether it reads one stored row by its primary key, and computes nothing that needs a transaction or much memory.
@@ -93,9 +94,7 @@ impl Plan {
         };
         !scan.table.is_system()
             && !is_temporary(scan.table.storage)
-            && reads::probed(&scan.access)
-                .chain(&scan.filter)
-                .all(is_plain)
+            && scan.access.probed().chain(&scan.filter).all(is_plain)
             && project
                 .outputs
                 .iter()
@@ -121,7 +120,7 @@ impl Cursor {
         cx: &mut Context,
         rows: usize,
     ) -> Result<Option<Vec<Row>>> {
-        if let State::New(root) = &self.0 {
+        if let State::New(plan @ Plan { root, .. }) = &self.0 {
             let direct = match (&root.step, as_point(root)) {
                 _ if is_measured(cx) => None,
                 (_, Some((project, scan))) => Some((project, point::read_point(scan, cx).await?)),
@@ -140,6 +139,9 @@ impl Cursor {
                 };
                 self.0 = State::Done;
                 return Ok(rows);
+            }
+            if plan.locks_rows || plan.has_side_effects {
+                scratch_mut(cx).has_effects = true;
             }
             self.0 = State::Running(Box::new(Input::query(root)));
         }
@@ -161,6 +163,12 @@ struct Scratch {
     /// By [`Node::id`], under `EXPLAIN ANALYZE`.
     actuals: Option<BTreeMap<usize, Actual>>,
     lists: BTreeMap<[usize; 2], lists::List>,
+    /// Whether any step may lock rows or have side effects.
+    has_effects: bool,
+    /// The subqueries that have failed to run for many rows at once.
+    unbatched: Vec<usize>,
+    /// The keys that runs with a cutoff have read.
+    looked_up: usize,
 }
 
 fn scratch(cx: &Context) -> Option<&Scratch> {

@@ -7,8 +7,9 @@ use std::sync::Arc;
 
 use flotilla_sql_types::{Result, Value, budget};
 
-use super::columns::{Batch, Column, Columns, all_rows};
+use super::columns::{Batch, Column, Columns, all_rows, capture_in, capture_slot};
 use super::vector::{self, is_supported};
+use super::{scratch_mut, subquery};
 use crate::query::plan::{Expr, Op};
 use crate::txn::Context;
 
@@ -26,6 +27,15 @@ impl<'a> From<&'a Expr> for Item<'a> {
     }
 }
 
+/// Makes the captured values of a row's run the current ones.
+pub(super) fn load_captures(batch: &Batch, row: usize, cx: &mut Context) {
+    for (slot, column) in &batch.columns {
+        if let Some(id) = capture_in(*slot) {
+            scratch_mut(cx).outer.insert(id, column.value(row));
+        }
+    }
+}
+
 /// Puts the slots that some expressions read into a row.
 struct Loader {
     columns: Batch,
@@ -40,21 +50,39 @@ impl Loader {
         seed: &Batch,
     ) -> Result<Self> {
         let (mut columns, mut row) = (Batch::new(rows.len()), Vec::new());
-        for slot in exprs.flat_map(Expr::columns) {
-            row.resize(row.len().max(slot + 1), Value::Null);
+        let mut slots = Vec::new();
+        for expr in exprs {
+            expr.any(&mut |part| {
+                slots.extend(if let Expr::Outer(id) = part {
+                    Some(capture_slot(*id))
+                } else {
+                    part.as_column()
+                });
+                false
+            });
+        }
+        for slot in slots {
+            let is_column = capture_in(slot).is_none();
+            if is_column {
+                row.resize(row.len().max(slot + 1), Value::Null);
+            }
             if columns.get(slot).is_none() {
                 match source.read(slot, rows)? {
                     Some(column) => columns.set(slot, column),
-                    None => row[slot] = seed.value(slot, 0),
+                    None if is_column => row[slot] = seed.value(slot, 0),
+                    None => {}
                 }
             }
         }
         Ok(Self { columns, row })
     }
 
-    fn load(&mut self, at: usize) -> &[Value] {
+    fn load(&mut self, at: usize, cx: &mut Context) -> &[Value] {
+        load_captures(&self.columns, at, cx);
         for (slot, column) in &self.columns.columns {
-            self.row[*slot] = column.value(at);
+            if let Some(value) = self.row.get_mut(*slot) {
+                *value = column.value(at);
+            }
         }
         &self.row
     }
@@ -95,13 +123,21 @@ pub(super) async fn filter(
 }
 
 async fn filter_rows(
-    conditions: &[Expr],
+    mut conditions: &[Expr],
     source: &dyn Columns,
-    rows: Vec<u32>,
+    mut rows: Vec<u32>,
     seed: &Batch,
     want: usize,
     cx: &mut Context,
 ) -> Result<(Vec<u32>, usize)> {
+    while let [first, rest @ ..] = conditions
+        && let Some(results) = subquery::evaluate(first, source, &rows, seed, cx).await?
+    {
+        (rows, conditions) = (results.select(&rows), rest);
+    }
+    if conditions.is_empty() {
+        return Ok((rows, source.len()));
+    }
     let (mut loader, mut passed) = (
         Loader::new(&mut conditions.iter(), source, &rows, seed)?,
         Vec::new(),
@@ -111,7 +147,7 @@ async fn filter_rows(
         if passed.len() >= want {
             return Ok((passed, number as usize));
         }
-        let row = loader.load(at);
+        let row = loader.load(at, cx);
         for condition in conditions {
             match condition.is_true(row, cx).await {
                 Ok(true) => {}
@@ -175,11 +211,19 @@ pub(super) async fn project(
 /// Computes the items whose columns are missing.
 async fn project_rows(
     items: &[Item<'_>],
-    known: Vec<Option<Arc<Column>>>,
+    mut known: Vec<Option<Arc<Column>>>,
     batch: &Batch,
     seed: &Batch,
     cx: &mut Context,
 ) -> Result<Batch> {
+    let has_effects = items.iter().any(|item| item.expr.is_volatile());
+    let mut room = 2 * cx.batch_bytes();
+    for (item, column) in items.iter().zip(&mut known) {
+        if column.is_none() && item.guard.is_none() && room > 0 && !has_effects {
+            *column = subquery::evaluate(item.expr, batch, &all_rows(batch.len), seed, cx).await?;
+            room = room.saturating_sub(column.as_ref().map_or(0, |it| it.size(0..batch.len)));
+        }
+    }
     let missing: Vec<usize> = (0..items.len()).filter(|at| known[*at].is_none()).collect();
     let mut loader = Loader::new(
         &mut missing.iter().map(|at| items[*at].expr),
@@ -189,7 +233,7 @@ async fn project_rows(
     )?;
     let (mut columns, mut done, mut bytes) = (vec![Column::default(); items.len()], 0, 0);
     'rows: while done < batch.len && bytes < cx.batch_bytes() {
-        let row = loader.load(done);
+        let row = loader.load(done, cx);
         for &at in &missing {
             let guard = items[at].guard.map(|guard| {
                 known[guard]

@@ -31,7 +31,12 @@ impl Compute {
     }
 
     async fn compute(&mut self, batch: Batch, cx: &mut Context) -> Result<Option<Batch>> {
-        let Setup { node, seed, needed } = &self.setup;
+        let Setup {
+            node,
+            seed,
+            needed,
+            runs,
+        } = &self.setup;
         let mut results = project(
             &reads::computed(&node.step, self.is_inner),
             &batch,
@@ -49,7 +54,7 @@ impl Compute {
             };
         }
         Ok(Some(match node.step {
-            Step::Project(_) => results,
+            Step::Project(_) if runs.is_none() => results,
             _ => batch.only(needed).slice(0..results.len).beside(results),
         }))
     }
@@ -94,7 +99,7 @@ impl Filter {
 impl Operator for Filter {
     fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Next<'a> {
         Box::pin(async move {
-            let ahead = self.input.ahead(want);
+            let ahead = self.input.ahead(want, cx);
             let Some(batch) = self.input.next(cx, ahead).await? else {
                 return Ok(None);
             };
@@ -148,6 +153,7 @@ impl Operator for Sort {
             let (keys, presorted) = (&self.plan.keys, self.plan.presorted);
             let sorter = self.sorted.insert(Sorter::new(cx));
             sorter.rows_max = self.rows_max;
+            sorter.shuffles_ties = self.plan.feeds_window && presorted == 0;
             while let Some(batch) = match presorted {
                 0 => self.input.next(cx, BATCH_ROWS).await?,
                 _ => self
@@ -204,7 +210,7 @@ impl Unique {
 impl Operator for Unique {
     fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Next<'a> {
         Box::pin(async move {
-            let ahead = self.input.ahead(want);
+            let ahead = self.input.ahead(want, cx);
             let Some(batch) = self.input.next(cx, ahead).await? else {
                 return self.first.rest(cx);
             };
@@ -226,6 +232,37 @@ impl Operator for Unique {
             ))
         })
     }
+}
+
+/// The offset and the count.
+pub(super) async fn limits(
+    plan: &plan::Limit,
+    seed: &Batch,
+    cx: &mut Context,
+) -> Result<[usize; 2]> {
+    let clauses = [
+        (
+            &plan.offset,
+            "OFFSET",
+            code::INVALID_ROW_COUNT_IN_RESULT_OFFSET_CLAUSE,
+        ),
+        (
+            &plan.count,
+            "LIMIT",
+            code::INVALID_ROW_COUNT_IN_LIMIT_CLAUSE,
+        ),
+    ];
+    let mut numbers = [0, usize::MAX];
+    for (at, (expr, clause, code)) in clauses.into_iter().enumerate() {
+        if let Some(expr) = expr
+            && let Some(number) = scalar(expr, seed, cx).await?.as_int()
+        {
+            numbers[at] = number
+                .try_into()
+                .map_err(|_| Error::new(code, format!("{clause} must not be negative")))?;
+        }
+    }
+    Ok(numbers)
 }
 
 pub(super) struct Limit {
@@ -252,29 +289,7 @@ impl Limit {
 
     /// Skips the offset, and returns the count.
     async fn skip(&mut self, cx: &mut Context) -> Result<usize> {
-        let clauses = [
-            (
-                &self.plan.offset,
-                "OFFSET",
-                code::INVALID_ROW_COUNT_IN_RESULT_OFFSET_CLAUSE,
-            ),
-            (
-                &self.plan.count,
-                "LIMIT",
-                code::INVALID_ROW_COUNT_IN_LIMIT_CLAUSE,
-            ),
-        ];
-        let mut numbers = [0, usize::MAX];
-        for (at, (expr, clause, code)) in clauses.into_iter().enumerate() {
-            if let Some(expr) = expr
-                && let Some(number) = scalar(expr, &self.setup.seed, cx).await?.as_int()
-            {
-                numbers[at] = number
-                    .try_into()
-                    .map_err(|_| Error::new(code, format!("{clause} must not be negative")))?;
-            }
-        }
-        let [mut offset, count] = numbers;
+        let [mut offset, count] = limits(&self.plan, &self.setup.seed, cx).await?;
         if self.plan.ties.is_empty() {
             self.input.limit(count.saturating_add(offset));
         }

@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use flotilla_sql_types::{Error, Result, code};
 
-use super::columns::{BATCH_ROWS, Batch, Columns, KEY_SLOT, Sorter, all_rows};
+use super::columns::{BATCH_ROWS, Batch, Columns, KEY_SLOT, RUN_SLOT, Sorter, all_rows};
 use super::input::{Next, Operator, Setup};
 use super::project::{Item, conjuncts, filter, project};
-use super::storage::{Buckets, Intervals, Page, Reader, Stored, buckets};
-use super::{count_removed, pushdown, reads, vector};
+use super::runs::Cutoff;
+use super::storage::{Buckets, Intervals, Page, Reader, Stored};
+use super::{count_removed, pushdown, vector};
 use crate::query::plan::{self, is_covered};
 use crate::txn::Context;
 
@@ -19,10 +20,8 @@ const PUSHDOWN_KEYS_MIN: usize = 64;
 /// The first page of a scan that filters its rows has at least this many keys more than are wanted.
 const FILTERED_PAGE_KEYS_MIN: usize = 8;
 
-/// Whether one [`Scan`] can serve many outer rows.
-pub(super) fn can_look_up(plan: &plan::Scan) -> bool {
-    plan.union.is_empty() && buckets(&plan.table, &plan.access).is_none()
-}
+/// A run that filters its rows reads this many keys more than its cutoff says.
+const FILTERED_RUN_KEYS: usize = 3;
 
 pub(super) struct Scan {
     plan: Arc<plan::Scan>,
@@ -43,6 +42,7 @@ pub(super) struct Scan {
     /// The number of next rows that need not be fetched or decoded.
     counted: usize,
     pub(super) rows_read: usize,
+    pub(super) cutoff: Option<Arc<Cutoff>>,
 }
 
 impl Scan {
@@ -67,6 +67,7 @@ impl Scan {
             page_keys: 0,
             counted: 0,
             rows_read: 0,
+            cutoff: None,
         })
     }
 
@@ -76,7 +77,7 @@ impl Scan {
         outer: &Batch,
         cx: &mut Context,
     ) -> Result<(Intervals, usize)> {
-        let items: Vec<Item<'_>> = reads::probed(access).map(Item::from).collect();
+        let items: Vec<Item<'_>> = access.probed().map(Item::from).collect();
         let values = project(&items, outer, &self.setup.seed, cx).await?;
         cx.cancel
             .compute(|| Intervals::new(&self.plan.table, access, &values, cx))
@@ -92,12 +93,19 @@ impl Scan {
     ) -> Result<usize> {
         let plan = &*self.plan;
         let (intervals, count) = self.intervals(&plan.access, outer, cx).await?;
-        (self.outer, self.reader.needs_few) =
-            (outer.slice(0..count), needs_one && !intervals.are_keys());
+        self.outer = outer.slice(0..count);
+        self.reader.each_max = match (&self.cutoff, &plan.filter) {
+            _ if intervals.are_keys() => None,
+            (Some(cutoff), filter) => {
+                Some(cutoff.keys + filter.as_ref().map_or(0, |_| FILTERED_RUN_KEYS))
+            }
+            (None, filter) => (needs_one && filter.is_none()).then_some(1),
+        };
+        self.reader.needs_few = needs_one && !intervals.are_keys() && plan.filter.is_some();
         self.page_keys = self
             .page_keys
             .max(if self.reader.needs_few { 0 } else { count / 2 });
-        if can_look_up(plan) {
+        if plan.can_look_up() {
             self.reader.restart(intervals);
         } else {
             self.buckets = Buckets::new(&intervals, &pushdown::encode(plan, cx));
@@ -223,10 +231,22 @@ impl Scan {
             if self.page_keys >= PUSHDOWN_KEYS_MIN
                 && !plan.access.is_unique
                 && self.reader.filter.is_empty()
+                && self.reader.each_max.is_none()
+                && self.outer.get(RUN_SLOT).is_none()
             {
                 self.reader.filter = pushdown::encode(plan, cx);
             }
             self.reader.read(self.page_keys, &mut self.page, cx).await?;
+            self.reader.cut(&mut self.page);
+            if let Some(cutoff) = &self.cutoff {
+                let runs = self.outer.column(RUN_SLOT);
+                cutoff.stopped().extend(
+                    self.reader
+                        .stopped
+                        .drain(..)
+                        .map(|owner| runs.int(owner as usize) as u32),
+                );
+            }
         } else {
             self.page.clear();
         }

@@ -136,7 +136,7 @@ impl Operator for SetOperation {
             let plan = &*self.plan;
             if plan.operator == SetOperator::Union {
                 for input in &mut self.inputs {
-                    let ahead = input.ahead(want);
+                    let ahead = input.ahead(want, cx);
                     if let Some(batch) = input.next(cx, ahead).await? {
                         return self
                             .first

@@ -258,7 +258,8 @@ impl Operator for ProjectSet {
     fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Next<'a> {
         Box::pin(async move {
             if self.position == self.batch.len {
-                let ahead = self.input.ahead(want);
+                let rows = self.input.sparing(want, cx);
+                let ahead = self.input.ahead(rows, cx);
                 let Some(batch) = self.input.next(cx, ahead).await? else {
                     return Ok(None);
                 };

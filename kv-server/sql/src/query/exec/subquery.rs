@@ -5,16 +5,22 @@ use std::sync::Arc;
 
 use flotilla_sql_types::{Error, Result, Value, budget, code};
 
-use super::columns::{Column, KeyColumn, KeySet, Spool, write_value};
+use super::columns::{
+    Batch, Column, Columns, KeyColumn, KeySet, Slots, Spool, all_rows, capture_slot, write_value,
+};
 use super::eval::{combine, test};
-use super::input::Input;
+use super::input::{Input, Setup};
 use super::kernels::membership;
-use super::scratch_mut;
-use crate::query::plan::{Comparison, Op, Subquery, SubqueryKind};
+use super::{Row, runs, scratch, scratch_mut, vector};
+use crate::query::plan::{Comparison, Expr, Op, Subquery, SubqueryKind};
 use crate::txn::{Charge, Context, Reservation};
 
 /// Larger arguments and answers are not kept.
 const ANSWER_BYTES_MAX: usize = 1 << 10;
+/// An expression is evaluated again after each subquery that has run for many rows.
+const QUESTIONS_MAX: usize = 16;
+/// A comparison with `ANY` or `ALL` first reads this many rows.
+const COMPARED_ROWS_MIN: usize = 4;
 
 /// The answers of correlated subqueries, by their ids and operands.
 #[derive(Default)]
@@ -36,6 +42,8 @@ pub(super) enum Outcome {
 
 pub(super) struct Rows {
     all: Spool,
+    /// The further rows, which no comparison has needed yet.
+    rest: Option<Input>,
     /// For an uncorrelated `IN`.
     keys: Option<KeySet>,
     has_nulls: bool,
@@ -48,6 +56,32 @@ fn keys(tests: &[Op], column: &dyn Fn(usize) -> Arc<Column>) -> Option<Vec<KeyCo
         _ => None,
     };
     tests.iter().enumerate().map(key).collect()
+}
+
+/// Compares values with some rows of a batch.
+fn compare(
+    tests: &[Op],
+    is_all: bool,
+    left: &[Value],
+    batch: &Batch,
+    rows: &mut dyn Iterator<Item = u32>,
+    cx: &Context,
+) -> Result<Value> {
+    let column = |row, at: usize| {
+        test(
+            &tests[at],
+            &left[at],
+            &batch.value(at, row as usize),
+            &cx.types,
+        )
+    };
+    combine(
+        is_all,
+        &mut rows.map(|row| {
+            budget::spend(budget::STEP)?;
+            combine(true, &mut (0..tests.len()).map(|at| column(row, at)))
+        }),
+    )
 }
 
 impl Rows {
@@ -66,33 +100,28 @@ impl Rows {
         let mut batches =
             std::iter::from_fn(|| self.all.read(&mut position).transpose()).map(|batch| {
                 let batch = batch?;
-                budget::spend(batch.len * budget::STEP)?;
-                let column =
-                    |row, at: usize| test(&tests[at], &left[at], &batch.value(at, row), &cx.types);
-                combine(
-                    is_all,
-                    &mut (0..batch.len)
-                        .map(|row| combine(true, &mut (0..tests.len()).map(|at| column(row, at)))),
-                )
+                compare(tests, is_all, left, &batch, &mut (0..batch.len as u32), cx)
             });
         combine(is_all, &mut batches)
     }
 }
 
 impl Outcome {
-    /// The value of the expression `op` for the values of its operands.
+    /// The value of the expression `op` for the values of its operands; `None` if that takes further rows.
     pub(super) fn answer(
         &self,
         op: &Op,
         query: &Subquery,
         left: &[Value],
         cx: &Context,
-    ) -> Result<Value> {
+    ) -> Result<Option<Value>> {
         let left: Vec<_> = left
             .iter()
             .map(|value| Column::constant(value.clone(), 1).into())
             .collect();
-        Ok(self.answers(op, query, &left, 1, cx)?.value(0))
+        Ok(self
+            .answers(op, query, &left, 1, cx)?
+            .map(|column| column.value(0)))
     }
 
     /// Like [`Self::answer`], for `len` rows.
@@ -103,19 +132,21 @@ impl Outcome {
         left: &[Arc<Column>],
         len: usize,
         cx: &Context,
-    ) -> Result<Column> {
+    ) -> Result<Option<Column>> {
         let (rows, tests, is_all) = match (self, op, &query.kind) {
-            (Self::Value { value, .. }, ..) => return Ok(Column::constant(value.clone(), len)),
+            (Self::Value { value, .. }, ..) => {
+                return Ok(Some(Column::constant(value.clone(), len)));
+            }
             (Self::Rows(rows), Op::Subquery(_), SubqueryKind::Quantified { tests, is_all }) => {
                 (rows, tests, *is_all)
             }
-            (Self::Rows(rows), ..) => return Ok(Column::constant(rows.values()?, len)),
+            (Self::Rows(rows), ..) => return Ok(Some(Column::constant(rows.values()?, len))),
         };
         let mut found = None;
         if let Some((set, keys)) = rows.keys.as_ref().zip(keys(tests, &|at| left[at].clone())) {
             let results = membership(&left[0], &set.missing(&keys, len)?, rows.has_nulls, false);
             if tests.len() == 1 {
-                return Ok(results);
+                return Ok(Some(results));
             }
             found = Some(results);
         }
@@ -137,9 +168,50 @@ impl Outcome {
                     cx,
                 )?,
             });
+            if rows.rest.is_some() && results.value(row) != Value::Bool(!is_all) {
+                return Ok(None);
+            }
         }
-        Ok(results)
+        Ok(Some(results))
     }
+}
+
+/// The key under which an answer is kept, if it is.
+fn answer_key(query: &Subquery, operands: &[Value]) -> Option<Vec<u8>> {
+    if !query.is_correlated
+        || query.is_volatile
+        || operands.iter().map(Value::memory_size).sum::<usize>() > ANSWER_BYTES_MAX
+    {
+        return None;
+    }
+    let mut key = Vec::with_capacity(32);
+    key.extend(query.node.id().to_le_bytes());
+    key.extend((query.id as u32).to_le_bytes());
+    operands
+        .iter()
+        .for_each(|value| write_value(value, &mut key));
+    Some(key)
+}
+
+fn kept(key: Option<&[u8]>, cx: &Context) -> Option<Value> {
+    scratch(cx)?.answers.as_ref()?.values.get(key?).cloned()
+}
+
+fn keep(key: Option<Vec<u8>>, answer: &Value, cx: &mut Context) -> Result<()> {
+    let Some(key) = key.filter(|_| answer.memory_size() <= ANSWER_BYTES_MAX) else {
+        return Ok(());
+    };
+    let answers = scratch_mut(cx).answers.take();
+    let mut answers = answers
+        .filter(|it| it.bytes < 8 * cx.batch_bytes())
+        .unwrap_or_default();
+    answers.bytes += key.capacity() + answer.memory_size() + size_of::<(Vec<u8>, Value)>();
+    answers.values.insert(key, answer.clone());
+    if answers.bytes > answers.memory.as_ref().map_or(0, Charge::bytes) {
+        answers.memory = cx.hold(answers.bytes + answers.bytes / 4)?;
+    }
+    scratch_mut(cx).answers = Some(answers);
+    Ok(())
 }
 
 /// Runs the subquery of the expression `op`, given the values of its operands.
@@ -149,77 +221,199 @@ pub(super) async fn run(
     mut operands: Vec<Value>,
     cx: &mut Context,
 ) -> Result<Value> {
-    let is_kept = query.is_correlated
-        && !query.is_volatile
-        && operands.iter().map(Value::memory_size).sum::<usize>() <= ANSWER_BYTES_MAX;
-    let mut key = Vec::new();
-    if is_kept {
-        key.reserve(32);
-        key.extend(query.node.id().to_le_bytes());
-        key.extend((query.id as u32).to_le_bytes());
-        operands
-            .iter()
-            .for_each(|value| write_value(value, &mut key));
-    }
-    let scratch = scratch_mut(cx);
-    if let Some(answer) = scratch
-        .answers
-        .as_ref()
-        .and_then(|answers| answers.values.get(&key))
-    {
-        return Ok(answer.clone());
+    let key = answer_key(query, &operands);
+    if let Some(answer) = kept(key.as_deref(), cx) {
+        return Ok(answer);
     }
     let captured = operands.split_off(operands.len() - query.captures.len());
-    scratch
+    scratch_mut(cx)
         .outer
         .extend(query.captures.iter().copied().zip(captured));
     let outcome = match &query.kind {
         SubqueryKind::Quantified { tests, is_all } => {
-            Box::pin(collect_rows(query, tests, *is_all, cx)).await?
+            Box::pin(collect_rows(query, tests, *is_all, &operands, cx)).await?
         }
         _ => collect_value(query, cx).await?,
     };
-    let answer = outcome.answer(op, query, &operands, cx)?;
+    let answer = outcome
+        .answer(op, query, &operands, cx)?
+        .ok_or_else(|| Error::internal("a subquery has stopped before its answer"))?;
     if !query.is_correlated {
         scratch_mut(cx).outcomes.insert(query.id, outcome);
-    } else if is_kept && answer.memory_size() <= ANSWER_BYTES_MAX {
-        let answers = scratch_mut(cx).answers.take();
-        let mut answers = answers
-            .filter(|it| it.bytes < 8 * cx.batch_bytes())
-            .unwrap_or_default();
-        answers.bytes += key.capacity() + answer.memory_size() + size_of::<(Vec<u8>, Value)>();
-        answers.values.insert(key, answer.clone());
-        if answers.bytes > answers.memory.as_ref().map_or(0, Charge::bytes) {
-            answers.memory = cx.hold(answers.bytes + answers.bytes / 4)?;
-        }
-        scratch_mut(cx).answers = Some(answers);
     }
-    Ok(answer)
+    keep(key, &answer, cx).map(|()| answer)
 }
 
+/// Evaluates an expression with correlated subqueries for many rows. Each subquery runs once, for the rows that reach it. `None` leaves
+/// the expression to the evaluation by rows.
+pub(super) async fn evaluate(
+    expr: &Expr,
+    source: &dyn Columns,
+    rows: &[u32],
+    seed: &Batch,
+    cx: &mut Context,
+) -> Result<Option<Arc<Column>>> {
+    let is_batched = |query: &Subquery| {
+        query.is_batched && scratch(cx).is_none_or(|it| !it.unbatched.contains(&query.id))
+    };
+    if rows.len() < 2
+        || !expr.has_correlated_subquery()
+        || !vector::is_supported_with(expr, &is_batched)
+    {
+        return Ok(None);
+    }
+    let (mut answers, mut bytes) = (Vec::new(), 0);
+    while answers.len() <= QUESTIONS_MAX && bytes <= 4 * cx.batch_bytes() {
+        let outcome = vector::attempt(source, seed, cx, |it| {
+            it.answers.clone_from(&answers);
+            Some((it.value(expr, rows), it.question.take()))
+        });
+        let (query, operands) = match outcome.await?.unwrap_or_default() {
+            (None, Some(question)) => question,
+            (column, _) => return Ok(column),
+        };
+        let Some(answer) = Box::pin(run_all(&query, &operands, cx)).await? else {
+            scratch_mut(cx).unbatched.push(query.id);
+            break;
+        };
+        bytes += answer.size(0..operands.len);
+        answers.insert(0, Arc::new(answer));
+    }
+    Ok(None)
+}
+
+impl Expr {
+    /// Runs its correlated subqueries for many rows at once, so that [`Self::eval`] finds their answers.
+    pub(crate) async fn prefetch(&self, rows: &[&Row], cx: &mut Context) -> Result<()> {
+        let mut batch = Batch::new(rows.len());
+        for slot in self.columns() {
+            let mut column = Column::default();
+            rows.iter().for_each(|row| column.push(row[slot].clone()));
+            batch.set(slot, column.into());
+        }
+        evaluate(self, &batch, &all_rows(batch.len), &Batch::new(1), cx)
+            .await
+            .map(drop)
+    }
+}
+
+/// The answers for many values of the operands; `None` if one of them may be an error, or if they are large.
+async fn run_all(query: &Subquery, operands: &Batch, cx: &mut Context) -> Result<Option<Column>> {
+    let (mut answers, mut missing, mut keys) =
+        (Vec::with_capacity(operands.len), Vec::new(), Vec::new());
+    for row in 0..operands.len {
+        let key = answer_key(query, &operands.row(row));
+        answers.push(kept(key.as_deref(), cx).unwrap_or_else(|| {
+            missing.push(row as u32);
+            keys.push(key);
+            Value::Null
+        }));
+    }
+    let mut captured = Batch::new(missing.len());
+    for (id, column) in query
+        .captures
+        .iter()
+        .rev()
+        .zip(operands.columns.iter().rev())
+    {
+        captured.set(capture_slot(*id), column.1.gather(&missing).into());
+    }
+    let setup = Setup {
+        node: query.node.clone(),
+        seed: Batch::new(1),
+        needed: Slots::all(),
+        runs: None,
+    };
+    let count = if let SubqueryKind::Exists = query.kind {
+        1
+    } else {
+        usize::MAX
+    };
+    let Some((results, runs)) = runs::attempt(&setup, &captured, count, cx).await? else {
+        return Ok(None);
+    };
+    let mut bytes = 0;
+    for ((row, run), key) in missing
+        .into_iter()
+        .map(|row| row as usize)
+        .zip(runs)
+        .zip(keys)
+    {
+        let own = &results.by_run[run as usize];
+        let answer = match &query.kind {
+            SubqueryKind::Quantified { tests, is_all } => compare(
+                tests,
+                *is_all,
+                &operands.row(row),
+                &results.rows,
+                &mut own.iter().copied(),
+                cx,
+            ),
+            kind => value_of(
+                kind,
+                own.len(),
+                own.iter()
+                    .flat_map(|at| results.rows.row(*at as usize))
+                    .collect(),
+            ),
+        };
+        bytes += answer.as_ref().map_or(0, Value::memory_size);
+        let (Ok(answer), true) = (answer, bytes <= 4 * cx.batch_bytes()) else {
+            budget::release();
+            return Ok(None);
+        };
+        keep(key, &answer, cx)?;
+        answers[row] = answer;
+    }
+    let mut column = Column::default();
+    answers.into_iter().for_each(|answer| column.push(answer));
+    Ok(Some(column))
+}
+
+/// Reads all rows of an uncorrelated `IN`. Otherwise it stops once a row has decided the comparison with `left`.
 async fn collect_rows(
     query: &Subquery,
     tests: &[Op],
     is_all: bool,
+    left: &[Value],
     cx: &mut Context,
 ) -> Result<Outcome> {
-    let mut rows = Box::new(Rows {
-        all: Spool::new(cx),
-        keys: None,
-        has_nulls: false,
-    });
-    let mut input = Input::query(&query.node);
-    while let Some(batch) = input.next(cx, usize::MAX).await? {
-        if !is_all
-            && !query.is_correlated
-            && let Some(keys) = keys(tests, &|at| batch.column(at))
-        {
+    let mut rows = match scratch_mut(cx).outcomes.remove(&query.id) {
+        Some(Outcome::Rows(rows)) => rows,
+        _ => Box::new(Rows {
+            all: Spool::new(cx),
+            rest: Some(Input::query(&query.node)),
+            keys: None,
+            has_nulls: false,
+        }),
+    };
+    let is_hashed = !is_all
+        && !query.is_correlated
+        && tests
+            .iter()
+            .all(|test| matches!(test, Op::Compare(Comparison::Equal, _)));
+    let mut is_decided = false;
+    while !is_decided && let Some(input) = &mut rows.rest {
+        let want = if is_hashed {
+            usize::MAX
+        } else {
+            input.sparing(COMPARED_ROWS_MIN, cx)
+        };
+        let want = input.ahead(want, cx);
+        let Some(batch) = input.next(cx, want).await? else {
+            rows.rest = None;
+            break;
+        };
+        if is_hashed && let Some(keys) = keys(tests, &|at| batch.column(at)) {
             rows.has_nulls |= keys
                 .iter()
                 .any(|key| Column::nulls_of(&[&key.column]).contains(&true));
             rows.keys
                 .get_or_insert_default()
                 .insert(&keys, batch.len, cx)?;
+        } else {
+            is_decided = compare(tests, is_all, left, &batch, &mut (0..batch.len as u32), cx)?
+                == Value::Bool(!is_all);
         }
         rows.all.push(batch, cx)?;
     }
@@ -245,7 +439,15 @@ async fn collect_value(query: &Subquery, cx: &mut Context) -> Result<Outcome> {
         (0..batch.len)
             .for_each(|row| values.extend(batch.columns.iter().map(|column| column.1.value(row))));
     }
-    let value = match query.kind {
+    Ok(Outcome::Value {
+        value: value_of(&query.kind, count, values)?,
+        _memory: memory,
+    })
+}
+
+/// The value of a subquery that has returned `count` rows with these values.
+fn value_of(kind: &SubqueryKind, count: usize, mut values: Vec<Value>) -> Result<Value> {
+    Ok(match kind {
         SubqueryKind::Exists => Value::Bool(count > 0),
         SubqueryKind::Scalar if count > 1 => {
             let text = "more than one row returned by a subquery used as an expression";
@@ -253,9 +455,5 @@ async fn collect_value(query: &Subquery, cx: &mut Context) -> Result<Outcome> {
         }
         SubqueryKind::Scalar if values.len() < 2 => values.pop().unwrap_or_default(),
         _ => Value::Array(values.into()),
-    };
-    Ok(Outcome::Value {
-        value,
-        _memory: memory,
     })
 }

@@ -8,18 +8,23 @@ use std::sync::Arc;
 use flotilla_sql_types::functions::Volatility;
 use flotilla_sql_types::{Result, Value, budget};
 
-use super::columns::{Batch, Column, Columns, NO_ROW, Unit, all_rows, pick};
+use super::columns::{Batch, Column, Columns, NO_ROW, Unit, all_rows, capture_slot, pick};
 use super::eval::{self, compute};
 use super::lists::{self, HASHED_ELEMENTS_MIN};
 use super::{json, kernels, scratch};
-use crate::query::plan::{Expr, Op};
+use crate::query::plan::{Expr, Op, Subquery};
 use crate::txn::Context;
 
 /// Whether an attempt can succeed.
 pub(super) fn is_supported(expr: &Expr) -> bool {
+    is_supported_with(expr, &|_| false)
+}
+
+/// Whether it can succeed if the caller answers the correlated subqueries that pass a test.
+pub(super) fn is_supported_with(expr: &Expr, is_answered: &dyn Fn(&Subquery) -> bool) -> bool {
     !expr.any(&mut |part| match part {
         Expr::Apply(Op::Session(..) | Op::Catalog(_), _) => true,
-        Expr::Apply(Op::Subquery(query), _) => query.is_correlated,
+        Expr::Apply(Op::Subquery(query), _) => query.is_correlated && !is_answered(query),
         Expr::Apply(op, _) => op.volatility() == Volatility::Volatile,
         _ => false,
     })
@@ -33,6 +38,9 @@ pub(super) struct Evaluator<'a> {
     held: Option<(Arc<Column>, Vec<u32>)>,
     /// The bytes that the columns which it holds may still take.
     room: usize,
+    /// The results of correlated subqueries, the next one last. Without one it gives up, and leaves the subquery with its operands.
+    pub(super) answers: Vec<Arc<Column>>,
+    pub(super) question: Option<(Arc<Subquery>, Batch)>,
 }
 
 /// Runs an attempt, on another thread if it turns out to be long.
@@ -49,6 +57,8 @@ pub(super) async fn attempt<T>(
             seed,
             cx,
             held: None,
+            answers: Vec::new(),
+            question: None,
             room: 4 * cx.batch_bytes(),
         });
         // The evaluation by rows meets the same failure, unless it stops earlier.
@@ -124,7 +134,10 @@ impl Evaluator<'_> {
             _ if rows.is_empty() => return constant(&Value::Null),
             Expr::Constant(value) => return constant(value),
             Expr::Parameter(number) => return constant(self.cx.parameters.get(*number)?),
-            Expr::Outer(id) => return constant(scratch(self.cx)?.outer.get(id)?),
+            Expr::Outer(id) => match self.source.read(capture_slot(*id), rows).ok()? {
+                Some(column) => column,
+                None => return constant(scratch(self.cx)?.outer.get(id)?),
+            },
             Expr::Column(slot, _) => match self.source.read(*slot, rows).ok()? {
                 Some(column) => column,
                 None => return constant(&self.seed.value(*slot, 0)),
@@ -173,12 +186,17 @@ impl Evaluator<'_> {
             Op::Quantified(test, is_all) => {
                 self.quantified(test, *is_all, operands, rows).map(Arc::new)
             }
+            Op::Subquery(query) if query.is_correlated => {
+                let operands = Batch::of_columns(rows.len(), self.values(operands, rows)?);
+                self.question = self.answers.is_empty().then(|| (query.clone(), operands));
+                self.answers.pop()
+            }
             Op::Subquery(query) | Op::SubqueryValues(query) => {
                 let outcome = scratch(self.cx)?.outcomes.get(&query.id)?;
                 let left = self.values(operands, rows)?;
                 outcome
                     .answers(op, query, &left, rows.len(), self.cx)
-                    .ok()
+                    .ok()?
                     .map(Arc::new)
             }
             Op::Cast(cast) if cast.is_noop() => self.value(&operands[0], rows),

@@ -37,6 +37,10 @@ impl Expr {
         }
     }
 
+    pub(crate) fn is_never_true(&self) -> bool {
+        matches!(self, Self::Constant(Value::Null | Value::Bool(false)))
+    }
+
     pub(crate) fn has_columns(&self) -> bool {
         self.reads(&|_| true)
     }

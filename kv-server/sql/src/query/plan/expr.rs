@@ -181,6 +181,8 @@ pub(crate) struct Subquery {
     /// If not, it runs at most once per statement.
     pub(crate) is_correlated: bool,
     pub(crate) is_volatile: bool,
+    /// Whether it may run for many rows at once. The planner sets it.
+    pub(crate) is_batched: bool,
 }
 
 impl PartialEq for Subquery {
@@ -203,6 +205,13 @@ pub(crate) enum SubqueryKind {
 }
 
 impl Op {
+    pub(crate) fn may_wait(&self) -> bool {
+        matches!(
+            self,
+            Self::Session(..) | Self::Subquery(_) | Self::SubqueryValues(_)
+        )
+    }
+
     pub(crate) fn volatility(&self) -> Volatility {
         match self {
             Self::Call(callee) => callee.0.volatility,
@@ -340,13 +349,7 @@ impl Expr {
 
     /// Whether it has a subquery or a session function, so that its evaluation may wait.
     pub(crate) fn may_wait(&self) -> bool {
-        self.any(&mut |expr| {
-            use Op::{Session, Subquery, SubqueryValues};
-            matches!(
-                expr,
-                Self::Apply(Session(..) | Subquery(_) | SubqueryValues(_), _)
-            )
-        })
+        self.any(&mut |expr| matches!(expr, Self::Apply(op, _) if op.may_wait()))
     }
 
     /// Whether `predicate` is certain to hold where this condition does.

@@ -7,6 +7,7 @@ pub(super) mod ascii;
 mod catalog;
 mod expr;
 mod user_types;
+mod walk;
 mod window;
 
 use std::sync::Arc;
@@ -160,6 +161,8 @@ pub(crate) struct Sort {
     pub(super) keys: Vec<Key>,
     /// The number of first keys by which the input is sorted already.
     pub(super) presorted: usize,
+    /// Such a sort is not stable: window functions show the order of ties, so it follows PostgreSQL.
+    pub(super) feeds_window: bool,
 }
 
 /// An expression by which rows are sorted, grouped or matched.
@@ -314,6 +317,7 @@ pub(crate) struct Common {
     pub(super) id: usize,
     pub(super) name: String,
     pub(super) node: Node,
+    pub(super) has_effects: bool,
 }
 
 /// `INTERSECT`, `EXCEPT`, or `UNION` without `ALL`.

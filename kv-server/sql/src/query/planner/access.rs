@@ -354,6 +354,19 @@ impl<'r> Reader<'r> {
                 self.estimator
                     .barren_share(self.item, &self.restrictions, &subject, is_descending);
         }
+        // The rows that fail a condition on the index's first column are neighbours, and may come first.
+        if barren.is_none()
+            && goal.length == 0
+            && intervals.position.is_some()
+            && intervals.used.is_empty()
+            && let Some(first) = intervals.index().and_then(|index| index.parts[0].column())
+            && way
+                .filter
+                .iter()
+                .any(|it| it.reads_only(&|slot| slot == self.item.base + first))
+        {
+            barren = Some((1.0 - self.rows / way.keys).max(0.0) / 2.0);
+        }
         way.estimate.blocked(barren.unwrap_or(0.0))
     }
 

@@ -14,6 +14,8 @@ pub(super) const FAR_FETCH: f64 = 0.9;
 pub(super) const CACHED_ROWS_MAX: i64 = 20_000;
 /// Starting a plan for one outer row, with a call to a range of its own.
 const CALL: f64 = 5.0;
+/// The same for one of many runs that share their calls.
+const SHARED_CALL: f64 = 1.0;
 /// Passing a row on.
 pub(super) const ROW: f64 = 0.01;
 const OPERATOR: f64 = 0.004;
@@ -73,7 +75,8 @@ pub(super) fn evaluation(expr: &Expr) -> f64 {
     let own = match op {
         Op::Subquery(query) if query.is_correlated => {
             let run = query.node.estimate;
-            CALL + match query.kind {
+            let call = if query.is_batched { SHARED_CALL } else { CALL };
+            call + match query.kind {
                 SubqueryKind::Exists => run.cost_of(1.0 / run.rows),
                 _ => run.total,
             }
@@ -145,6 +148,7 @@ pub(super) fn hash_join(outer: Estimate, inner: Estimate, tests: f64, rows: f64)
 pub(super) fn lookup(inner: &Node, kind: JoinKind) -> f64 {
     let call = match &inner.step {
         Step::Scan(scan) if scan.union.is_empty() => 0.0,
+        _ if inner.is_batched(matches!(kind, JoinKind::Semi | JoinKind::Anti)) => SHARED_CALL,
         _ => CALL,
     };
     call + match kind {

@@ -312,11 +312,16 @@ impl<'q> Graph<'q> {
             if self.correlations.iter().any(|known| known.0 == pair) {
                 continue;
             }
-            let shares = self
-                .edges
-                .iter()
-                .filter(|it| it.columns.is_some() && it.relations == pair)
-                .map(|it| it.share);
+            let mut seen = Vec::new();
+            let is_new = |it: &&Edge<'_>| {
+                let Some([a, b]) = it.columns.filter(|_| it.relations == pair) else {
+                    return false;
+                };
+                let is_new = !seen.contains(&a) || !seen.contains(&b);
+                seen.extend([a, b]);
+                is_new
+            };
+            let shares = self.edges.iter().filter(is_new).map(|it| it.share);
             let (product, least) = shares.fold((1.0, 1.0), |(product, least), share| {
                 (product * share, share.min(least))
             });

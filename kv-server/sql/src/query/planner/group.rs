@@ -6,13 +6,16 @@ use flotilla_sql_types::{Result, budget};
 
 use super::access::Reader;
 use super::graph::Graph;
-use super::{ALL, Planner, cost, generated, joins};
+use super::{ALL, Planner, cost, generated, joins, shared};
 use crate::query::estimate::Estimator;
-use crate::query::logical::{Derived, Group, Item};
+use crate::query::logical::{Derived, Group, Item, Query};
 use crate::query::plan::{
     Estimate, Expr, HashJoin, JoinKind, Key, NestedLoop, Node, Op, Source, Step,
 };
 use crate::query::rewrite::push_condition;
+
+/// Planning a nested query twice at each level would take exponential time.
+pub(super) const ALTERNATIVES_MAX: usize = 64;
 
 /// What the steps above a group will do with its rows.
 #[derive(Clone, Copy)]
@@ -203,13 +206,17 @@ impl Block<'_, '_> {
             [item] => {
                 let reads_first =
                     goal.length == 0 && goal.counted.is_empty() && conditions.is_empty();
-                Candidate {
-                    node: self.item(
-                        item,
-                        &conditions,
-                        if reads_first { goal.rows } else { ALL },
-                    )?,
-                    sorted: 0,
+                let node =
+                    self.item(item, &conditions, if reads_first { goal.rows } else { ALL })?;
+                let goal = goal.among(node.estimate.rows, &self.estimator);
+                match self.sorted_derived(item, &conditions, goal, node.estimate.rows)? {
+                    Some(best)
+                        if goal.cost(best.node.estimate, best.sorted, &self.estimator)
+                            < goal.cost(node.estimate, 0, &self.estimator) =>
+                    {
+                        best
+                    }
+                    _ => Candidate { node, sorted: 0 },
                 }
             }
             _ => {
@@ -223,7 +230,12 @@ impl Block<'_, '_> {
             }
         };
         if !gate.is_empty() {
-            let (outer, estimate) = (filter(seed(), &gate, 1.0), plan.node.estimate);
+            let outer = filter(seed(), &gate, 1.0);
+            let estimate = if gate.iter().any(|it| it.is_never_true()) {
+                outer.estimate
+            } else {
+                plan.node.estimate
+            };
             let join = NestedLoop {
                 outer,
                 inner: plan.node,
@@ -269,6 +281,59 @@ impl Block<'_, '_> {
         )))
     }
 
+    /// Plans a subquery with this many rows again, in the order of the goal's first keys, if the reader stops early.
+    pub(super) fn sorted_derived(
+        &mut self,
+        item: &Item,
+        conditions: &[&Expr],
+        goal: Goal<'_>,
+        rows: f64,
+    ) -> Result<Option<Candidate>> {
+        let Item::Derived(derived) = item else {
+            return Ok(None);
+        };
+        let Query::Select(select) = &derived.query else {
+            return Ok(None);
+        };
+        let has_order = !select.order.is_empty() || select.is_limited();
+        let inner_key = |(at, key): (usize, &Key)| {
+            let expr = select
+                .outputs
+                .get(key.expr.as_column()?.checked_sub(derived.slots.start)?)?;
+            let key = Key {
+                expr: expr.copy(),
+                ..*key
+            };
+            let is_free = if has_order {
+                select.order.get(at) == Some(&key)
+            } else {
+                expr.reads_only(&|slot| select.group.fills(slot))
+            };
+            (is_free && expr.is_movable()).then_some(key)
+        };
+        let keys: Vec<Key> = goal.keys.iter().enumerate().map_while(inner_key).collect();
+        let sorted = keys.len();
+        if goal.share >= 1.0
+            || sorted == 0
+            || !goal.accepts(sorted)
+            || derived.is_volatile
+            || self.planner.memo.alternatives >= ALTERNATIVES_MAX
+        {
+            return Ok(None);
+        }
+        self.planner.memo.alternatives += 1;
+        let mut derived = derived.clone();
+        if let (Query::Select(select), false) = (&mut derived.query, has_order) {
+            select.order = keys;
+        }
+        let node = self.derived(
+            &derived,
+            conditions,
+            goal.share * rows / self.share(conditions).max(f64::EPSILON),
+        )?;
+        Ok(Some(Candidate { node, sorted }))
+    }
+
     /// Conditions that read the seed move into the subquery, so that a nested loop reaches its indexes.
     fn derived(&mut self, derived: &Derived, conditions: &[&Expr], wanted: f64) -> Result<Node> {
         let slots = &derived.slots;
@@ -280,7 +345,26 @@ impl Block<'_, '_> {
                 || !it.reads(&|slot| !slots.contains(&slot))
                 || !push_condition(&mut own, it, self.planner.statement)
         });
-        let planned = self.planner.query(own.query, wanted, true)?;
+        // All runs of a correlated subquery share the rows of a part that reads nothing of them.
+        let is_shared = self.planner.memo.is_repeated
+            && own.captures.is_empty()
+            && !derived.is_wrapped
+            && !derived.is_volatile
+            && matches!(own.query, Query::Select(_) | Query::SetOperation { .. });
+        self.planner.memo.is_repeated &= !is_shared;
+        let mut planned = self.planner.query(own.query, wanted, true)?;
+        if is_shared {
+            self.planner.memo.is_repeated = true;
+            // The cost stays, because there may be only one run.
+            let estimate = planned.node.estimate;
+            planned.node = shared(
+                self.planner.statement.new_id(),
+                own.alias.clone(),
+                planned.node,
+            )
+            .step
+            .costing(estimate);
+        }
         let estimate = planned.node.estimate;
         for (at, slot) in slots.clone().enumerate() {
             self.estimator

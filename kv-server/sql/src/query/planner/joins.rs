@@ -10,7 +10,7 @@ use flotilla_sql_types::{Result, budget};
 
 use super::access::Reader;
 use super::graph::{Graph, Set, members};
-use super::group::{Block, Candidate, Goal, filter, hash_join};
+use super::group::{ALTERNATIVES_MAX, Block, Candidate, Goal, filter, hash_join};
 use super::{cost, generated};
 use crate::query::estimate::statistics;
 use crate::query::logical::{Item, Query};
@@ -25,8 +25,8 @@ const NARROW_MIN: usize = 5;
 /// The sets of each size that the narrow search extends; and those of all sizes for the full search of a large graph.
 const NARROW_SETS: usize = 2;
 const WIDE_SETS: usize = 512;
-/// Planning a nested query twice at each level would take exponential time.
-const ALTERNATIVES_MAX: usize = 64;
+/// A hash table without keys cannot continue on disk.
+const KEYLESS_BYTES_MAX: f64 = 4e6;
 /// A lookup must cost less than this, or than half of reading the whole relation.
 const CHEAP_LOOKUP: f64 = 4.0;
 /// A nested loop never switches to hashing before this many lookups and rows.
@@ -100,7 +100,7 @@ pub(super) fn search(
     };
     let count = graph.relations.len();
     for at in 0..count {
-        search.start(at);
+        search.start(at)?;
         search.start_with_subquery(at)?;
     }
     let search_cost = 2.0 * f64::from(1 << count.min(EXHAUSTIVE_MAX));
@@ -163,18 +163,18 @@ impl Search<'_, '_, '_> {
     }
 
     /// Offers the plans of one relation.
-    fn start(&mut self, at: usize) {
+    fn start(&mut self, at: usize) -> Result<()> {
         let relation = &self.graph.relations[at];
         let Some(node) = relation.node.as_ref().filter(|_| !relation.is_lateral) else {
-            return;
+            return Ok(());
         };
+        let keys: Vec<Key> = self
+            .goal
+            .keys
+            .iter()
+            .map_while(|key| self.key_for(at, key))
+            .collect();
         if let Some(Item::Table(table)) = relation.item {
-            let keys: Vec<Key> = self
-                .goal
-                .keys
-                .iter()
-                .map_while(|key| self.key_for(at, key))
-                .collect();
             if self.goal.accepts(keys.len()) {
                 let reader = Reader::new(
                     &self.block.estimator,
@@ -190,10 +190,23 @@ impl Search<'_, '_, '_> {
                 for candidate in [cheapest].into_iter().chain(best) {
                     self.offer_node(1 << at, candidate.node, candidate.sorted);
                 }
-                return;
+                return Ok(());
             }
+        } else if let Some(item) = relation.item
+            && let Some(best) = self.block.sorted_derived(
+                item,
+                &relation.local,
+                Goal {
+                    keys: &keys,
+                    ..self.goal
+                },
+                node.estimate.rows,
+            )?
+        {
+            self.offer_node(1 << at, best.node, best.sorted);
         }
         self.offer_node(1 << at, node.clone(), 0);
+        Ok(())
     }
 
     /// A key over one relation that equals this key in all rows of the result.
@@ -507,6 +520,7 @@ impl Search<'_, '_, '_> {
             std::slice::from_ref(item)
         };
         let node = match parts {
+            _ if conditions.iter().any(|it| it.is_never_true()) => return Ok(None),
             [Item::Table(table)] => {
                 Reader::new(
                     &block.estimator,
@@ -564,7 +578,9 @@ impl Search<'_, '_, '_> {
             );
             let lookups = cost::hash_table(whole.estimate) / cost::lookup(&inner, kind);
             let work = lookups * (1.0 + inner.estimate.rows.min(relation.wanted()));
-            fallback = (!join.inner_keys.is_empty())
+            let repeats_scan = matches!(&inner.step, Step::Scan(scan) if scan.can_look_up() && !scan.access.probed().any(Expr::has_columns))
+                && whole.estimate.rows * whole.estimate.width <= KEYLESS_BYTES_MAX;
+            fallback = (repeats_scan || !join.inner_keys.is_empty())
                 .then(|| ((2.0 * work).max(FALLBACK_MIN) as usize, Arc::new(join)));
         }
         Step::NestedLoop(Arc::new(NestedLoop {

@@ -32,6 +32,8 @@ const ALL: f64 = f64::INFINITY;
 /// The assumed rows of a function or a writing `WITH` query, and the assumed steps of a recursion.
 const UNKNOWN_ROWS: f64 = 10.0;
 const RECURSION_STEPS: f64 = 10.0;
+/// `ANY` and `ALL` over more rows gain more by stopping at the deciding row than by sharing their calls.
+const COMPARED_ROWS_MAX: f64 = 16.0;
 
 /// The plan of a query.
 #[derive(Clone)]
@@ -51,6 +53,8 @@ pub(super) struct Memo {
     pub(super) height: usize,
     /// How often a subquery or a nested join has been planned once more, as the inner side of a nested loop.
     alternatives: usize,
+    /// Whether the query being planned is part of a correlated subquery, and reads no work table.
+    is_repeated: bool,
 }
 
 pub(super) struct Planner<'a> {
@@ -89,6 +93,22 @@ fn append(nodes: Vec<Node>) -> Node {
     Step::Append(nodes.into()).costing(estimate)
 }
 
+/// A query that runs once whatever the plan, so that a reference costs only the reading of its rows.
+fn shared(id: usize, name: String, node: Node) -> Node {
+    let estimate = Estimate {
+        startup: 0.0,
+        total: node.estimate.rows * cost::ROW,
+        ..node.estimate
+    };
+    Step::Common(Arc::new(Common {
+        id,
+        name,
+        has_effects: node.has_effects(),
+        node,
+    }))
+    .costing(estimate)
+}
+
 impl Step {
     fn costing(self, estimate: Estimate) -> Node {
         Node {
@@ -117,6 +137,7 @@ impl Planner<'_> {
                 } else {
                     ALL
                 };
+                let outer = std::mem::replace(&mut self.memo.is_repeated, subquery.is_correlated);
                 let node = self
                     .query(
                         self.statement.subqueries[&subquery.id].copy(),
@@ -125,10 +146,17 @@ impl Planner<'_> {
                     )?
                     .node;
                 budget::take_failure()?;
+                self.memo.is_repeated = outer;
+                let stops_early = subquery.is_correlated
+                    && matches!(subquery.kind, SubqueryKind::Quantified { .. })
+                    && node.estimate.rows > COMPARED_ROWS_MAX;
+                let is_batched =
+                    !subquery.is_volatile && !stops_early && node.is_batched(wanted == 1.0);
                 self.memo.subqueries.insert(
                     subquery.id,
                     Arc::new(Subquery {
                         node,
+                        is_batched,
                         ..Subquery::clone(subquery)
                     }),
                 );
@@ -217,7 +245,9 @@ impl Planner<'_> {
                         0,
                     ),
                 );
+                let outer = std::mem::take(&mut self.memo.is_repeated);
                 let (step, mut estimate) = (self.plan(step)?, first.estimate);
+                self.memo.is_repeated = outer;
                 estimate.rows += RECURSION_STEPS * step.estimate.rows;
                 estimate.total += RECURSION_STEPS * step.estimate.total;
                 Step::Recursive(Arc::new(Recursive {
@@ -235,19 +265,15 @@ impl Planner<'_> {
         })
     }
 
-    /// A `WITH` query runs once whatever the plan, so a reference costs only the reading of its rows.
     fn common(&mut self, id: usize) -> Result<Planned> {
         let tallest = std::mem::take(&mut self.memo.height);
         if !self.memo.commons.contains_key(&id) {
             let common = &self.statement.commons[&id];
             let (name, query) = (common.name.clone(), common.query.copy());
+            let outer = std::mem::take(&mut self.memo.is_repeated);
             let Planned { node, distinct } = self.query(query, ALL, true)?;
-            let estimate = Estimate {
-                startup: 0.0,
-                total: node.estimate.rows * cost::ROW,
-                ..node.estimate
-            };
-            let node = Step::Common(Arc::new(Common { id, name, node })).costing(estimate);
+            self.memo.is_repeated = outer;
+            let node = shared(id, name, node);
             self.memo
                 .commons
                 .insert(id, (Planned { node, distinct }, self.memo.height));

@@ -159,6 +159,11 @@ impl Block<'_, '_> {
     fn arrange(&self, select: &mut Select, mut stream: Stream, wanted: f64) -> Node {
         for window in take(&mut select.windows) {
             stream = self.sort(stream, &window_order(&window), ALL);
+            if let Step::Sort(sort) = &mut stream.node.step
+                && let Some(sort) = Arc::get_mut(sort)
+            {
+                sort.feeds_window = true;
+            }
             let input = stream.node.estimate;
             let partitions = self.estimator.groups(&window.partition, input.rows);
             let estimate = input
@@ -213,6 +218,7 @@ impl Block<'_, '_> {
             input,
             keys: keys.to_vec(),
             presorted,
+            feeds_window: false,
         };
         Stream {
             node: Step::Sort(Arc::new(sort)).costing(estimate),

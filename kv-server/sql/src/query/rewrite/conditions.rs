@@ -5,7 +5,7 @@ use flotilla_sql_types::{Type, Value, budget};
 
 use super::Rewriter;
 use crate::query::logical::{Group, Item, Select};
-use crate::query::plan::{Comparison, Expr, Op};
+use crate::query::plan::{Comparison, Expr, JoinKind, Op};
 
 /// In a larger set of equal columns, only the first ones get a condition with each other.
 const EQUAL_COLUMNS_MAX: usize = 8;
@@ -31,6 +31,20 @@ pub(super) fn simplify(select: &mut Select, rewriter: &mut Rewriter<'_>) {
             .position(|it| is_impossible(it, group))
         {
             group.conditions[at] = Expr::bool(false);
+        }
+        let is_false = |group: &Group| {
+            group
+                .conditions
+                .iter()
+                .any(|it| it.is_never_true() || is_impossible(it, group))
+        };
+        if !is_false(group)
+            && group
+                .items
+                .iter()
+                .any(|item| matches!(item, Item::Join(JoinKind::Semi, inner) if is_false(inner)))
+        {
+            group.conditions.push(Expr::bool(false));
         }
     });
 }
@@ -82,6 +96,13 @@ pub(crate) fn normalize(
         (Op::Compare(test, ty), _) if is_negated => {
             Expr::Apply(Op::Compare(test.negated(), *ty), operands)
         }
+        (Op::Quantified(test, is_all), _) if is_negated => match **test {
+            Op::Compare(test, ty) => Expr::Apply(
+                Op::Quantified(Op::Compare(test.negated(), ty).into(), !is_all),
+                operands,
+            ),
+            _ => signed(Expr::Apply(op, operands)),
+        },
         (Op::And | Op::Or, _) => {
             let is_or = (op == Op::Or) != is_negated;
             let (op, mut kept) = (if is_or { Op::Or } else { Op::And }, Vec::new());
@@ -194,10 +215,8 @@ pub(super) fn derive_equalities(select: &mut Select, _: &mut Rewriter<'_>) {
                 } else {
                     &[]
                 };
-                let others = earlier
+                for other in earlier
                     .iter()
-                    .filter(|other| owner(**other) != owner(*slot));
-                for other in others
                     .map(|it| Expr::column(*it))
                     .chain(value.map(Expr::copy))
                 {

@@ -81,8 +81,11 @@ pub(crate) fn push_condition(
 
 /// Whether a condition on the outputs gives the same result in `WHERE` or `HAVING`.
 fn accepts(select: &Select, condition: &Expr) -> bool {
-    let is_known =
-        |slot| select.group.fills(slot) || select.aggregates.iter().any(|call| call.slot == slot);
+    // A condition on an aggregate saves no work, and with captured values it would keep runs from sharing the groups.
+    let is_known = |slot| {
+        select.group.fills(slot)
+            || (select.aggregates.iter().any(|call| call.slot == slot) && !condition.has_captures())
+    };
     let (mut is_safe, mut added) = (!select.is_limited(), 0);
     condition.visit_columns(&mut |at| {
         let output = &select.outputs[at];

@@ -8,7 +8,7 @@ use crate::query::logical::{Derived, Group, Item, Query, Select};
 use crate::query::plan::{Expr, JoinKind, Key, Op, SubqueryKind};
 
 /// Starting a subquery costs about as much as reading and grouping this many rows.
-const ROWS_PER_RUN: f64 = 60.0;
+const ROWS_PER_RUN: f64 = 30.0;
 /// Each join is a copy of its subquery, so nested subqueries with several references would grow exponentially.
 const JOINS_PER_SUBQUERY_MAX: usize = 16;
 
@@ -216,7 +216,7 @@ fn join_groups(
     if subquery.is_volatile
         || group.items.len() >= ITEMS_MAX
         || !expr.reads_only(&|slot| group.fills(slot))
-        || captured.iter().any(Expr::can_fail)
+        || captured.iter().any(|it| it.can_fail() || it.may_wait())
     {
         return None;
     }
@@ -244,7 +244,9 @@ fn join_groups(
     }
     // The join also evaluates rows that no run of the subquery would reach.
     let mut is_safe = !on.is_empty();
-    inner.for_each_expr(&mut |expr| is_safe &= !expr.has_captures() && !expr.can_fail());
+    inner.for_each_expr(&mut |expr| {
+        is_safe &= !expr.has_captures() && !expr.can_fail() && !expr.may_wait()
+    });
     let is_obstacle = &mut |leaf: &Item| match leaf {
         Item::Table(table) => {
             (runs - 1.0) * ROWS_PER_RUN < table_rows(&table.table)

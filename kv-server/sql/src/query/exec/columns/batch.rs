@@ -13,6 +13,23 @@ pub(crate) const BATCH_ROWS: usize = 1024;
 /// The slots from this one on hold what an operator computes for itself. No expression reads them.
 pub(crate) const TEMPORARY_SLOTS: usize = usize::MAX / 2;
 
+/// The number of a row's run, if a plan runs for many outer rows at once. The run's captured values follow it.
+pub(crate) const RUN_SLOT: usize = usize::MAX / 4;
+
+pub(crate) fn capture_slot(id: usize) -> usize {
+    RUN_SLOT + 1 + id
+}
+
+/// The id of the captured value that a slot holds.
+pub(crate) fn capture_in(slot: usize) -> Option<usize> {
+    slot.checked_sub(RUN_SLOT + 1).filter(|_| is_carried(slot))
+}
+
+/// Whether a slot belongs to a run, so that all operators pass it on.
+pub(crate) fn is_carried(slot: usize) -> bool {
+    (RUN_SLOT..TEMPORARY_SLOTS).contains(&slot)
+}
+
 pub(crate) fn all_rows(len: usize) -> Vec<u32> {
     (0..len as u32).collect()
 }
@@ -37,6 +54,7 @@ impl Slots {
     pub(crate) fn insert(&mut self, slot: usize) {
         let word = match (slot / 64).checked_sub(1) {
             None => &mut self.first,
+            Some(_) if is_carried(slot) => return,
             Some(at) => {
                 self.rest.resize(self.rest.len().max(at + 1), 0);
                 &mut self.rest[at]
@@ -51,6 +69,7 @@ impl Slots {
             .map_or(Some(&self.first), |at| self.rest.get(at));
         word.is_some_and(|word| (word >> (slot % 64)) & 1 == 1)
             || (self.is_all && slot < TEMPORARY_SLOTS)
+            || is_carried(slot)
     }
 }
 

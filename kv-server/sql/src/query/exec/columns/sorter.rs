@@ -11,6 +11,7 @@ use super::batch::{BATCH_ROWS, Batch, all_rows};
 use super::column::{Column, Kind, Strings};
 use super::keys::{KeyColumn, encode};
 use super::spool::Spool;
+use super::ties;
 use crate::txn::{Charge, Context, Reservation};
 
 /// The slot in which sorted rows have their keys.
@@ -26,6 +27,8 @@ pub(crate) struct Sorter {
     memory: Reservation,
     /// Nobody will read more rows than this.
     pub(crate) rows_max: usize,
+    /// Makes a sort of few rows unstable, in the way of [`ties`].
+    pub(crate) shuffles_ties: bool,
     /// Rows from this key on are beyond `rows_max`.
     cutoff: Option<Vec<u8>>,
     file: Option<Spool>,
@@ -98,6 +101,7 @@ impl Sorter {
             rows: Batch::default(),
             memory: cx.reservation(),
             rows_max: usize::MAX,
+            shuffles_ties: false,
             cutoff: None,
             file: None,
             runs: Vec::new(),
@@ -157,6 +161,22 @@ impl Sorter {
     fn sort(&self) -> Result<Vec<u32>> {
         let keys = self.rows.column(KEY_SLOT);
         let mut order = sorted(self.rows.len, &|row| keys.bytes(row))?;
+        if self.shuffles_ties && order.len() <= BATCH_ROWS {
+            let mut entries = vec![(0, 0); order.len()];
+            for (rank, tied) in
+                (0..).zip(order.chunk_by(|a, b| keys.bytes(*a as usize) == keys.bytes(*b as usize)))
+            {
+                tied.iter()
+                    .for_each(|row| entries[*row as usize] = (rank, *row));
+            }
+            if order
+                .last()
+                .is_some_and(|last| (entries[*last as usize].0 as usize) < order.len() - 1)
+            {
+                ties::sort(&mut entries);
+                order = entries.iter().map(|entry| entry.1).collect();
+            }
+        }
         order.truncate(self.rows_max);
         Ok(order)
     }

@@ -21,7 +21,7 @@ pub(crate) struct Intervals {
 }
 
 /// The number of buckets that an access must merge.
-pub(crate) fn buckets(table: &Table, access: &Access) -> Option<u8> {
+fn buckets(table: &Table, access: &Access) -> Option<u8> {
     access
         .index_of(table)?
         .buckets()

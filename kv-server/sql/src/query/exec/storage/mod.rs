@@ -5,5 +5,5 @@ mod intervals;
 mod reader;
 
 pub(super) use decode::Stored;
-pub(super) use intervals::{Intervals, buckets};
+pub(super) use intervals::Intervals;
 pub(super) use reader::{Buckets, Page, Reader};

@@ -63,11 +63,20 @@ pub(crate) struct Reader {
     pub(crate) skips_keys: bool,
     pub(crate) skips_values: bool,
     pub(crate) filter: Bytes,
+    /// The most pairs for one outer row, and the outer rows that have had that many.
+    pub(crate) each_max: Option<usize>,
+    pub(crate) stopped: Vec<u32>,
+    /// The last outer row, and the number of its pairs.
+    counted: (u32, usize),
+    /// Set once the store has not skipped the rest of a long interval. Each interval then gets a call of its own.
+    reads_singly: bool,
 }
 
 impl Reader {
     pub(crate) fn restart(&mut self, intervals: Intervals) {
         (self.intervals, self.next, self.stream) = (intervals, 0, None);
+        self.counted = (0, 0);
+        self.stopped.clear();
     }
 
     /// The first outer row for which something is left.
@@ -97,6 +106,7 @@ impl Reader {
             Direction::Forward
         });
         (spans.needs_keys, spans.needs_values) = (!self.skips_keys, !self.skips_values);
+        spans.each_max = self.each_max.unwrap_or(usize::MAX);
         for at in order {
             match all.are_keys() {
                 true => spans.push_key(all.starts.get(at)),
@@ -138,11 +148,22 @@ impl Reader {
     /// Replaces the page by the next one, which may be empty. Something must be left to read.
     pub(crate) async fn read(
         &mut self,
-        keys_max: usize,
+        mut keys_max: usize,
         page: &mut Page,
         cx: &mut Context,
     ) -> Result<()> {
         page.clear();
+        let mut sorted_max = usize::MAX;
+        match self.each_max {
+            Some(each_max) if self.reads_singly => {
+                (keys_max, self.width) = (keys_max.min(each_max), Some(1))
+            }
+            Some(each_max) => {
+                sorted_max = (each_max + READ_AHEAD) * self.left();
+                keys_max = keys_max.min(sorted_max);
+            }
+            None => {}
+        }
         let is_first = self.stream.is_none();
         if is_first {
             let mut count = self.width.unwrap_or(BATCH_ROWS).min(self.left());
@@ -153,7 +174,7 @@ impl Reader {
                     return Box::pin(self.read_sorted(
                         spans,
                         &positions,
-                        READ_AHEAD * keys_max.max(count),
+                        sorted_max.min(READ_AHEAD * keys_max.max(count)),
                         page,
                         cx,
                     ))
@@ -179,6 +200,37 @@ impl Reader {
             }
         }
         Ok(())
+    }
+
+    /// Applies `each_max` to the page that it has just read.
+    pub(crate) fn cut(&mut self, page: &mut Page) {
+        let Some(each_max) = self.each_max else {
+            return;
+        };
+        let (long, rows) = (each_max + READ_AHEAD, &page.rows);
+        self.reads_singly |= (long..rows.len()).any(|row| rows.span(row) == rows.span(row - long));
+        let mut kept = 0;
+        for at in 0..page.pairs.len() {
+            let owner = page.owners[at];
+            self.counted = (
+                owner,
+                if owner == self.counted.0 {
+                    self.counted.1 + 1
+                } else {
+                    1
+                },
+            );
+            (page.pairs[kept], page.owners[kept]) = (page.pairs[at], owner);
+            kept += usize::from(self.counted.1 <= each_max);
+            if self.counted.1 == each_max {
+                self.stopped.push(owner);
+            }
+        }
+        page.pairs.truncate(kept);
+        page.owners.truncate(kept);
+        if let Some(&last) = self.stopped.last() {
+            self.skip_through(last);
+        }
     }
 
     fn widen(&mut self) {

@@ -358,6 +358,7 @@ impl Manifest {
     }
 
     /// Makes the edit to a new state durable, whose tables are durable already. After an error the former state still counts.
+    /// `new` has all runs, but only the marks that have changed.
     pub(super) fn stage(&mut self, new: Contents, next_id: &mut u64) -> Result<(), EngineError> {
         if bug(Bug::DurableAfterOneBlock) {
             self.publish()?;
@@ -376,7 +377,8 @@ impl Manifest {
         } else {
             self.append(&new, spare)?
         };
-        (self.root, self.contents, self.unpublished) = (root, new, vec![1, 0]);
+        self.contents.marks.extend(new.marks);
+        (self.root, self.contents.runs, self.unpublished) = (root, new.runs, vec![1, 0]);
         Ok(())
     }
 
@@ -410,7 +412,12 @@ impl Manifest {
             self.files.path(id, MANIFEST_SUFFIX),
             OpenMode::CreateNew,
         )?;
-        let edit = encode_edit(&Contents::default(), new);
+        let mut whole = Contents {
+            runs: new.runs.clone(),
+            marks: self.contents.marks.clone(),
+        };
+        whole.marks.extend(new.marks.clone());
+        let edit = encode_edit(&Contents::default(), &whole);
         let len = edit.len() as u64;
         let written = (edits.write(&edit, 0))
             .and_then(|()| edits.keep_spare(len, spare))

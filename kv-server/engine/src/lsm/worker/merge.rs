@@ -79,7 +79,7 @@ impl Worker {
         if self.may_expire {
             if let Some(runs) = history::without_expired(&self.runs, &self.files.floors.load_full())
             {
-                self.stage(runs, self.manifest.contents.marks.clone(), None)?;
+                self.stage(runs, Default::default(), None)?;
                 return self.publish(clock).map(|()| true);
             }
             self.may_expire = false;
@@ -173,8 +173,7 @@ impl Worker {
         to: Bytes,
         clock: Clock<'_>,
     ) -> Result<bool, EngineError> {
-        let marks = self.manifest.contents.marks.clone();
-        self.stage(runs, marks, None)?;
+        self.stage(runs, Default::default(), None)?;
         self.merging = None;
         self.planners[self.planner].advance(turn, to);
         self.merge_retry.succeed();

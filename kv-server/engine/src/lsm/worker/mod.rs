@@ -205,7 +205,7 @@ impl Worker {
         }
         if !self.has_floors && self.files.floor_of.get().is_some() {
             self.has_floors = true;
-            (self.files.floors).store(self.floors_of(&self.manifest.contents.marks));
+            (self.files.floors).store(self.floors_with(&Marks::new()));
             self.runs_changed();
         }
         if self.save.is_none() && save_at.is_none() {
@@ -407,9 +407,12 @@ impl Worker {
         Ok(())
     }
 
-    fn floors_of(&self, marks: &Marks) -> Arc<Floors> {
+    /// The floors of the committed marks, after some have changed.
+    fn floors_with(&self, changed: &Marks) -> Arc<Floors> {
         let floor_of = self.files.floor_of.get();
-        Arc::new(Floors::of(marks.values(), floor_of))
+        let committed = self.manifest.contents.marks.values();
+        let kept = committed.filter(|mark| !changed.contains_key(&mark.group));
+        Arc::new(Floors::of(kept.chain(changed.values()), floor_of))
     }
 
     /// Removes the tables of a copier that the staged state does not name.

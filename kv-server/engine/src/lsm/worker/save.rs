@@ -50,12 +50,11 @@ impl Worker {
         drop(state);
         let cursor = Cursor::background(Some(&sealed.memtable.merged()), &[], &[], None);
         let mut copier = Copier::new(&self.files, cursor, Purpose::Flush, &self.runs, u64::MAX);
-        let mut marks = self.manifest.contents.marks.clone();
-        marks.extend(sealed.marks.clone());
+        let mut marks = sealed.marks.clone();
         if bug(Bug::FloorNotDurable) {
             marks.extend(self.shared.lock().marks.clone());
         }
-        copier.floors = self.floors_of(&marks);
+        copier.floors = self.floors_with(&marks);
         self.save = Some(Save {
             copier,
             sealed,
@@ -83,8 +82,7 @@ impl Worker {
         for staged in sealed.staged.iter().rev() {
             add(0, staged.extents.clone());
         }
-        let mut marks = self.manifest.contents.marks.clone();
-        marks.extend(sealed.marks.clone());
+        let marks = sealed.marks.clone();
         if let Some((from, to)) = &sealed.dropped {
             // The merge step may have copied rows of the interval.
             if !bug(Bug::MergeOutlivesDrop) {

@@ -420,6 +420,13 @@ impl<S: StateMachine> HostHandle<S> {
         self.silences.of(member)
     }
 
+    /// Whether the heartbeats of another member report a full disk.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_full(&self, member: NodeId) -> bool {
+        self.silences.is_full(member)
+    }
+
     /// The group's term as last published; cheaper than the whole status.
     #[must_use]
     pub fn term(&self, group: GroupId) -> Option<Term> {

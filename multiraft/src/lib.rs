@@ -32,6 +32,7 @@ mod rests;
 #[doc(hidden)]
 pub mod routes;
 mod seat;
+mod shards;
 mod silence;
 mod snapshots;
 mod status;

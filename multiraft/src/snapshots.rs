@@ -20,6 +20,7 @@ use raft_node::{ApplyError, StateMachine};
 
 use crate::inbox::{Inbox, Request};
 use crate::rests::Rests;
+use crate::shards::paced_bytes;
 use crate::tasks::Tasks;
 use crate::transfer::{Arrived, Transfers};
 use crate::{HostError, Promise, TICK_MS};
@@ -393,6 +394,7 @@ struct Work {
 struct Paced<'a> {
     out: &'a mut dyn io::Write,
     pace: &'a Pace,
+    group: GroupId,
     bytes: u64,
 }
 
@@ -401,7 +403,7 @@ impl io::Write for Paced<'_> {
         let wrote = self.out.write(buf)?;
         self.bytes += wrote as u64;
         if self.bytes >= PACE_BYTES {
-            (self.pace)(std::mem::take(&mut self.bytes));
+            (self.pace)(paced_bytes(self.group, std::mem::take(&mut self.bytes)));
         }
         Ok(wrote)
     }
@@ -413,11 +415,13 @@ impl io::Write for Paced<'_> {
 
 impl Work {
     fn run(self) -> Result<SnapshotRef, Box<dyn Error>> {
+        let group = self.meta.group;
         let mut writer = self.store.create(self.meta)?;
         let wrote = match &self.pace {
             None => self.cut.write(&mut writer),
             Some(pace) => self.cut.write(&mut Paced {
                 out: &mut writer,
+                group,
                 pace,
                 bytes: 0,
             }),
@@ -450,6 +454,7 @@ mod tests {
         let mut paced = Paced {
             out: &mut out,
             pace: &pace,
+            group: GroupId(1),
             bytes: 0,
         };
         for piece in content.chunks(1_000) {

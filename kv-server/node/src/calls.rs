@@ -13,7 +13,7 @@ use prost::Message;
 use raft_log::{GroupId, NodeId};
 
 use super::levels::Level;
-use super::ranged::{LockOp, Ranges};
+use super::ranged::{LockOp, PlacementOp, Ranges};
 use super::replica::GroupReplica;
 use flotilla_keyspace::lease::LeaseCalls;
 use flotilla_proto::peer::{
@@ -47,6 +47,8 @@ struct PeerCall {
     backup: Option<flotilla_proto::backup::peer_call::Op>,
     #[prost(uint64, tag = "62")]
     advance: u64,
+    #[prost(oneof = "PlacementOp", tags = "130, 131, 132")]
+    placement: Option<PlacementOp>,
     #[prost(oneof = "check_call::Op", tags = "51, 52, 53")]
     check: Option<check_call::Op>,
     /// The nodes of Consul's client agents that have sent heartbeats.
@@ -131,6 +133,7 @@ impl Calls for NodeCalls {
         if call.range.is_some()
             || call.backup.is_some()
             || call.advance != 0
+            || call.placement.is_some()
             || call.database.is_some()
             || call.changes.is_some()
             || call.check.is_some()

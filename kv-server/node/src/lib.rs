@@ -77,6 +77,7 @@ mod running;
 pub mod salvage;
 mod snapshots;
 mod start;
+mod sync_times;
 mod text;
 mod unfinished;
 mod upkeep;

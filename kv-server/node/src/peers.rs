@@ -7,6 +7,8 @@
 //! that joined, with what its group begins; and with what the groups of the keyspaces beside the default one do, since a log
 //! that is lost takes that along.
 
+pub(crate) mod overflow;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write};
 use std::path::{Path, PathBuf};
@@ -22,6 +24,7 @@ use super::keyspace::GroupBootstrap;
 use super::levels::Level;
 use super::roster::Roster;
 use super::text;
+use flotilla_keyspace::ranged::FIRST_RANGE;
 use flotilla_proto::command::KeyspaceKind;
 
 const FILE_NAME: &str = "PEERS";
@@ -135,6 +138,7 @@ impl PeerBook {
             None => Content::default(),
         };
         // The other groups keep creation and kind, too.
+        overflow::set_first(vfs.as_ref(), dir, &Membership::of_voters([member.id]))?;
         let alone = |(group, beginning): (GroupId, GroupBootstrap)| {
             let first = Membership::of_voters([member.id]);
             (group, GroupBootstrap { first, ..beginning })
@@ -214,13 +218,18 @@ impl PeerBook {
         groups: impl IntoIterator<Item = (GroupId, Option<GroupBootstrap>)>,
     ) -> Result<(), IdentityError> {
         let mut content = self.lock();
-        let mut changed = content.clone();
+        let (mut changed, mut overflowing) = (content.clone(), Vec::new());
         for (group, beginning) in groups {
+            let is_here = changed.groups.remove(&group).is_some() || group < FIRST_RANGE;
             match beginning {
-                Some(beginning) => changed.groups.insert(group, beginning),
-                None => changed.groups.remove(&group),
-            };
+                Some(beginning) if is_here || changed.groups.len() < overflow::LINES => {
+                    changed.groups.insert(group, beginning);
+                }
+                None if is_here => {}
+                beginning => overflowing.push((group, beginning)),
+            }
         }
+        self.observed(overflow::note(self.vfs.as_ref(), &self.dir, overflowing))?;
         if changed == *content {
             return Ok(());
         }
@@ -230,6 +239,17 @@ impl PeerBook {
     /// With what the group of a keyspace began here, if it did.
     pub(super) fn beginning(&self, group: GroupId) -> Option<GroupBootstrap> {
         self.lock().groups.get(&group).cloned()
+    }
+
+    /// The same for any group. It may read a file.
+    pub(super) fn find_beginning(
+        &self,
+        group: GroupId,
+    ) -> Result<Option<GroupBootstrap>, IdentityError> {
+        match self.beginning(group) {
+            None if group >= FIRST_RANGE => overflow::get(self.vfs.as_ref(), &self.dir, group),
+            known => Ok(known),
+        }
     }
 
     pub(super) fn change(

@@ -11,6 +11,7 @@ use tracing::warn;
 use super::ages;
 use super::config::{CATCH_UP_ENTRIES, DATA_GROUP, core_config};
 use super::error::NodeError;
+use super::health::Counters;
 use super::health::backups::ranged_label;
 use super::keyspace::{GroupBootstrap, NodeContext};
 use super::levels::Level;
@@ -29,6 +30,7 @@ pub(super) struct RangedMember {
     pub(super) peers: Arc<PeerBook>,
     pub(super) check_interval: Option<Duration>,
     pub(super) zone: Option<String>,
+    pub(super) counters: Arc<Counters>,
     pub(super) want_map: Box<dyn Fn() + Send + Sync>,
     pub(super) fail: Box<dyn Fn(String) + Send + Sync>,
 }
@@ -86,6 +88,10 @@ impl Member for RangedMember {
 
     fn has_level(&self, level: Level) -> bool {
         self.peers.level() >= level
+    }
+
+    fn sync_time(&self) -> Option<Duration> {
+        self.counters.last_syncs.typical()
     }
 
     fn zone(&self) -> Option<&str> {

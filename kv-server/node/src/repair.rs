@@ -86,7 +86,7 @@ pub(super) fn reach(
             last: info.last_index,
             applied: applied.index,
         };
-        let beginning = repair.beginning(group);
+        let beginning = repair.beginning(group)?;
         let first = beginning.map_or_else(|| peers.first(), |beginning| beginning.first);
         if !is_alone(&newest_membership(&info.base, &applied, &first), identity) {
             lost = Some(cause);
@@ -149,7 +149,8 @@ impl Repair<'_> {
     /// Where the log begins at the latest, if this member has peers that can repair it.
     fn state_of(&self, group: GroupId, base: &Base) -> Result<Option<Covered>, String> {
         let survey = (self.survey)()?;
-        let (beginning, applied) = (self.beginning(group), survey.applied(group));
+        let beginning = self.beginning(group).map_err(|error| error.to_string())?;
+        let applied = survey.applied(group);
         let Some(GroupBootstrap { first, .. }) =
             beginning.filter(|beginning| beginning.creation == base.creation)
         else {
@@ -164,15 +165,15 @@ impl Repair<'_> {
     }
 
     /// With what a group began.
-    fn beginning(&self, group: GroupId) -> Option<GroupBootstrap> {
+    fn beginning(&self, group: GroupId) -> Result<Option<GroupBootstrap>, NodeError> {
         if group != DATA_GROUP {
-            return self.peers.beginning(group);
+            return Ok(self.peers.find_beginning(group)?);
         }
-        Some(GroupBootstrap {
+        Ok(Some(GroupBootstrap {
             creation: self.peers.creation().unwrap_or(self.identity.cluster),
             first: self.peers.first(),
             kind: KeyspaceKind::Etcd,
-        })
+        }))
     }
 }
 

@@ -314,6 +314,7 @@ impl<'a> Start<'a> {
                 registry: Arc::clone(&keyspace.store),
                 peers: Arc::clone(peers),
                 zone: options.zone.clone(),
+                counters: Arc::clone(&counters),
                 check_interval: options.range_check_interval(),
                 // A node that stops begins nothing more, and cannot fail any more.
                 want_map: Box::new(move || drop(to_map.send(keyspaces::Event::wanted_map()))),
@@ -523,6 +524,7 @@ fn observed(observers: Observers, counters: &Arc<Counters>) -> Observers {
     Observers {
         sync: Arc::new(move |took| {
             syncs.syncs.observe(took);
+            syncs.last_syncs.observe(took);
             sync(took);
         }),
         flush: Arc::new(move |took| {

@@ -1,6 +1,7 @@
 //! The service `flotilla.v1.Admin`.
 
 use flotilla_keyspace::ranged::RangedAdmin;
+use multiraft::ranged::Span;
 use raft_log::GroupId;
 use tonic::{Request, Response, Status};
 
@@ -11,8 +12,8 @@ use crate::pb::restore_request::Step;
 use crate::pb::{
     ConfigureRequest, ExecuteRequest, FinishUpgradeRequest, FinishUpgradeResponse,
     ListDatabasesRequest, ListDatabasesResponse, ListRestoresRequest, ListRestoresResponse,
-    MeasureRequest, MeasureResponse, Operation, OverviewRequest, OverviewResponse, RangesResponse,
-    RestoreKeys, RestoreRequest, RestoreResponse,
+    MeasureRequest, MeasureResponse, MergeRequest, Operation, OverviewRequest, OverviewResponse,
+    RangesResponse, RestoreKeys, RestoreRequest, RestoreResponse,
 };
 use crate::request;
 use crate::service::{RangedService, denied};
@@ -109,6 +110,28 @@ impl<R: RangedAdmin> Admin for RangedService<R> {
         let name = request.keyspace.clone();
         self.keyspaces.configure(request).await.map_err(of_error)?;
         let keyspaces = self.keyspaces.list(&name).await.map_err(of_error)?;
+        Ok(self.respond(keyspaces))
+    }
+
+    async fn merge(
+        &self,
+        request: Request<MergeRequest>,
+    ) -> Result<Response<RangesResponse>, Status> {
+        let (
+            _place,
+            access,
+            MergeRequest {
+                keyspace,
+                start,
+                end,
+            },
+        ) = self.admit(request).await?;
+        access.root().map_err(denied)?;
+        self.keyspaces
+            .merge(&keyspace, Span { start, end })
+            .await
+            .map_err(of_error)?;
+        let keyspaces = self.keyspaces.list(&keyspace).await.map_err(of_error)?;
         Ok(self.respond(keyspaces))
     }
 

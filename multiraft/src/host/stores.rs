@@ -1,5 +1,5 @@
 //! The host's part in store liveness: it exchanges beats with the stores that it shares groups with, and lets groups sleep
-//! whose other members' stores are all alive.
+//! whose other members' stores are all alive. A range also sleeps beside a dead follower.
 //!
 //! A store that dies, comes to life or starts again wakes every group that has a member there, once.
 
@@ -11,8 +11,10 @@ use raft_node::core::Membership;
 
 use raft_node::core::Role;
 
+use super::slots::Slot;
 use super::{HOUSEKEEPING_TICKS, HostCore, Outbox};
 use crate::liveness::{Beat, Health, Liveness};
+use crate::shards::is_shard;
 use crate::silence::Silences;
 
 /// The ticks between two attempts to transfer leaderships over lossy links. Writes wait during each attempt.
@@ -35,9 +37,15 @@ pub(super) struct Stores {
 }
 
 impl Stores {
-    fn are_alive(&self, members: &Membership, me: NodeId) -> bool {
-        let alive = |id: &NodeId| self.told.get(id).is_some_and(|told| told.0);
-        members.members().iter().all(|id| *id == me || alive(id))
+    /// Tells a group whether it may sleep.
+    fn permit_sleep<S: StateMachine>(&self, slot: &mut Slot<S>) {
+        let (me, mut absent) = (slot.group.status().id, slot.members.members());
+        absent.retain(|id| *id != me && !self.told.get(id).is_some_and(|told| told.0));
+        slot.group
+            .allow_sleep(absent.is_empty() || is_shard(slot.group.id()));
+        if is_shard(slot.group.id()) {
+            slot.group.sleep_without(absent);
+        }
     }
 
     /// The members of a group have changed.
@@ -87,8 +95,10 @@ impl Stores {
             let heard = self.heard.entry(*id).or_insert(now);
             *heard = self.liveness.heard_at(*id).unwrap_or(*heard).max(*heard);
         }
-        let silences_now = self.heard.iter();
-        silences.publish(silences_now.map(|(id, heard)| (*id, now.saturating_sub(*heard))));
+        let is_full = |id| self.liveness.is_alive(now, id) && !self.liveness.has_room(now, id);
+        let states = self.heard.iter();
+        silences
+            .publish(states.map(|(id, heard)| (*id, (now.saturating_sub(*heard), is_full(*id)))));
     }
 
     /// Looks at the stores. Those that are not what the groups were told; of these, those that groups cannot rely on.
@@ -175,12 +185,12 @@ impl<S: StateMachine> HostCore<S> {
             if !is_touched {
                 continue;
             }
-            let allowed = stores.are_alive(&slot.members, slot.group.status().id);
+
             // A store that started again knows nothing of what its groups were told: they begin anew.
             if slot.group.is_asleep() {
                 self.slots.wake_at(at).group.allow_sleep(false);
             }
-            self.slots.at(at).group.allow_sleep(allowed);
+            stores.permit_sleep(self.slots.at(at));
         }
     }
 
@@ -226,7 +236,6 @@ impl<S: StateMachine> HostCore<S> {
             return;
         };
         stores.replace(&before, &slot.members, me);
-        let allowed = stores.are_alive(&slot.members, me);
-        slot.group.allow_sleep(allowed);
+        stores.permit_sleep(slot);
     }
 }

@@ -266,7 +266,7 @@ impl<S: Surroundings> Copy<'_, S> {
         let shares = std::iter::once(Share::Anchor(spans));
         let shares = shares.chain(std::iter::repeat(Share::Further));
         let parts = plan.parts.iter().zip(shares);
-        let taken = parts.map(|(planned, share)| self.take_one(part(planned, share)));
+        let taken = parts.map(|(planned, share)| self.take_one(part(planned, share), plan));
         let mut taken = pin!(together(taken));
         let taken = poll_fn(|context| self.around.at_once(|| taken.as_mut().poll(context))).await;
         if bug(Bug::ReadRangeLate) {
@@ -361,9 +361,10 @@ impl<S: Surroundings> Copy<'_, S> {
     }
 
     /// One of several parts; none after silence.
-    async fn take_one(&self, part: Part) -> Option<Taken> {
+    async fn take_one(&self, part: Part, plan: &Plan) -> Option<Taken> {
         for _ in 0..SENT_MAX {
-            match self.send(&part).await {
+            let range = plan.holder_of_part(&self.around.layout(), part.first())?;
+            match self.around.take(range, part.clone()).await {
                 Some(Taken::Nothing) | None => {}
                 answer => return answer,
             }

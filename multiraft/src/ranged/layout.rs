@@ -1,22 +1,25 @@
 //! Which range holds which keys, and what each of them gets of a request.
 
 use std::collections::BTreeMap;
-use std::ops::Bound::{Included, Unbounded};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use raft_log::GroupId;
 
-use super::{Keys, Operation, Span};
+use super::{Keys, Operation, SharedMap, Span};
 
 /// The ranges of a keyspace: each holds the keys from its first one up to that of the next range. Correctness does not rest on it: a range that
 /// does not hold a key says so.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Layout(BTreeMap<Bytes, GroupId>);
+pub struct Layout(SharedMap<Bytes, GroupId>);
 
 impl FromIterator<(Bytes, GroupId)> for Layout {
     fn from_iter<T: IntoIterator<Item = (Bytes, GroupId)>>(ranges: T) -> Self {
-        Self(ranges.into_iter().collect())
+        let mut layout = Self::default();
+        for (start, range) in ranges {
+            layout.0.insert(start, range);
+        }
+        layout
     }
 }
 
@@ -33,17 +36,22 @@ impl Layout {
     /// The range that holds a key; none while nothing is known of ranges.
     #[must_use]
     pub fn holder(&self, key: &[u8]) -> Option<GroupId> {
-        self.up_to(key).map(|(_, range)| *range)
+        self.0.floor(key).map(|(_, range)| *range)
     }
 
-    /// The last range that begins at a key or before it.
-    fn up_to(&self, key: &[u8]) -> Option<(&Bytes, &GroupId)> {
-        (self.0.range::<[u8], _>((Unbounded, Included(key)))).next_back()
+    /// Sets or removes the range that starts at a key.
+    #[doc(hidden)]
+    pub fn set(&mut self, start: Bytes, range: Option<GroupId>) {
+        if let Some(range) = range {
+            self.0.insert(start, range);
+        } else {
+            self.0.remove(&start);
+        }
     }
 
     /// The ranges that hold keys of an interval, each with its part of that, in order.
     fn cut(&self, span: &Span) -> Vec<(GroupId, Span)> {
-        let first = self.up_to(&span.start);
+        let first = self.0.floor(&span.start[..]);
         let first = first.map_or(&span.start, |(start, _)| start).clone();
         let mut pieces: Vec<(GroupId, Span)> = Vec::new();
         for (start, range) in self.0.range(first..) {
@@ -134,6 +142,22 @@ fn written(operations: &[Operation]) -> Span {
 }
 
 impl Plan {
+    /// The range that now holds the part with this first key. None if a merge has given it a second part: a range accepts only one part of
+    /// an attempt, so the coordinator has to abort and plan again.
+    pub(super) fn holder_of_part(&self, layout: &Layout, first: &Bytes) -> Option<GroupId> {
+        let range = layout.holder(first)?;
+        let at = self
+            .parts
+            .partition_point(|part| part.span.start <= *first)
+            .saturating_sub(1);
+        let mut neighbours = [at.wrapping_sub(1), at + 1]
+            .into_iter()
+            .filter_map(|at| self.parts.get(at));
+        let is_alone = self.parts[at].range == range
+            || neighbours.all(|part| layout.holder(&part.span.start) != Some(range));
+        is_alone.then_some(range)
+    }
+
     /// None while no range is known for some key.
     pub(super) fn new(layout: &Layout, operations: &Arc<[Operation]>) -> Option<Self> {
         let sole_range = |operation: &Operation| match operation.is_about_many() {
@@ -234,6 +258,19 @@ mod tests {
         assert_eq!(cut("c", "c"), [(2, span("c", "c"))]);
         assert_eq!(cut("x", "a"), [(3, span("x", "a"))]);
         assert_eq!(Layout::default().cut(&span("a", "b")), []);
+    }
+
+    #[test]
+    fn parts_that_a_merge_brings_together_have_no_holder() {
+        let keys = ["a", "d", "g"].map(Bytes::from);
+        let mut layout = layout();
+        let plan = Plan::new(&layout, &keys.clone().map(Operation::Delete).into()).unwrap();
+        layout.set("f".into(), None);
+        layout.set("c".into(), Some(GroupId(4)));
+        assert_eq!(
+            keys.map(|key| plan.holder_of_part(&layout, &key)),
+            [Some(GroupId(1)), None, None]
+        );
     }
 
     #[test]

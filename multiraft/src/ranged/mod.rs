@@ -55,6 +55,7 @@ mod pairs;
 mod recovery;
 mod request;
 mod sample;
+mod shared_map;
 mod split;
 mod state;
 mod timestamp;
@@ -76,6 +77,7 @@ pub use request::{
     Expected, Found, Operation, Outcome, RequestId, RequestName, RequestRow, RequestState,
 };
 pub use sample::Sample;
+pub use shared_map::SharedMap;
 pub use split::Split;
 pub use state::{Change, Command, Standing, StateError, Version, View};
 pub use timestamp::Timestamp;

@@ -55,14 +55,35 @@ impl<G: Ground> Leader<G> {
 
     /// The bytes of its keys and their newest values, by a walk over all of them. None when they cannot be read now.
     pub async fn measure(&self) -> Option<Sample> {
+        self.measure_without(Vec::new()).await
+    }
+
+    /// The same without some intervals, which are disjoint, ascending and have an end.
+    #[doc(hidden)]
+    pub async fn measure_without(&self, skipped: Vec<Span>) -> Option<Sample> {
         let view = self.ground.view().ok()?;
         let walk = move || {
-            let mut sample = Sample::default();
-            let walked = view.scan(&view.standing().bounds, Timestamp::MAX, &mut |found| {
-                sample.add(found.key, (found.key.len() + found.value.len()) as u64);
-                true
-            });
-            walked.ok().map(|()| sample)
+            let (mut sample, mut rest) = (Sample::default(), view.standing().bounds.clone());
+            let mut parts = Vec::new();
+            for Span { start, end } in skipped {
+                if rest.contains(&start) {
+                    parts.push(Span {
+                        start: rest.start.clone(),
+                        end: start.clone(),
+                    });
+                }
+                if rest.contains(&start) || start < rest.start {
+                    rest.start = rest.start.max(end);
+                }
+            }
+            for part in parts.iter().chain([&rest]).filter(|part| !part.is_empty()) {
+                let walked = view.scan(part, Timestamp::MAX, &mut |found| {
+                    sample.add(found.key, (found.key.len() + found.value.len()) as u64);
+                    true
+                });
+                walked.ok()?;
+            }
+            Some(sample)
         };
         self.ground.run(walk).await?
     }

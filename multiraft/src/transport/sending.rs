@@ -295,7 +295,8 @@ async fn send(
                         return Err(error.to_string());
                     }
                 };
-                let micros = (bytes.len() as u64).saturating_mul(1_000_000) / shared.snapshot_bytes_per_second;
+                let paced = crate::shards::paced_bytes(course.transfer.group(), bytes.len() as u64);
+                let micros = paced.saturating_mul(1_000_000) / shared.snapshot_bytes_per_second;
                 free_at = free_at.max(Instant::now()) + Duration::from_micros(micros);
                 let chunk = Body::Chunk(pb::SnapshotChunk { number, bytes });
                 if outgoing.send(frame(chunk)).await.is_err() {

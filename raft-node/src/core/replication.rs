@@ -28,7 +28,8 @@ impl Core {
                 } else {
                     commit.min(progress.matched())
                 };
-                let body = if sleeps {
+                // `Sleep` commits the whole log, and that of an absent member may differ.
+                let body = if sleeps && progress.matched() == self.log.last_index() {
                     let last_index = self.log.last_index();
                     Body::Sleep { last_index }
                 } else {

@@ -7,6 +7,8 @@
 //! any request and the end of the permission wake a member, with all of its timers at their beginning. What somebody asks
 //! who is no member wakes nobody: one who was removed and does not know it would keep the group awake for ever.
 //!
+//! A group may also sleep without some members ([`Core::sleep_without`]), if the others are a majority that includes the leader.
+//!
 //! So a store that dies, or starts again, wakes all who share a group with it, and an election goes its usual way. Sleep
 //! stands for no contact: a read takes its round, a lease is long over, and who asks for votes wakes whom it asks. A member
 //! that did not hear that the others sleep campaigns and wakes them, and nobody is deposed, because they have heard their
@@ -14,13 +16,15 @@
 
 use super::message::Body;
 use super::progress::{Mode, Progress};
-use super::{Core, Effects, RoleState};
+use super::{Core, Effects, RoleState, quorum};
 use crate::{Index, NodeId};
 
 /// What a core keeps for its sleep.
 #[derive(Debug, Default)]
 pub(super) struct Sleep {
     allowed: bool,
+    /// The members whose stores are dead.
+    absent: Vec<NodeId>,
     /// Neither heartbeats nor timers.
     pub(super) asleep: bool,
     /// When there was work last, in ticks of this core.
@@ -34,6 +38,15 @@ impl Core {
     pub fn allow_sleep(&mut self, allowed: bool) -> bool {
         self.sleep.allowed = allowed;
         !allowed && self.wake()
+    }
+
+    /// Names the members that the group does not wait for before it sleeps. A change wakes it.
+    #[doc(hidden)]
+    pub fn sleep_without(&mut self, absent: Vec<NodeId>) {
+        if self.sleep.absent != absent {
+            self.sleep.absent = absent;
+            self.wake();
+        }
     }
 
     /// True while nothing happens by itself.
@@ -52,8 +65,10 @@ impl Core {
         match &mut self.role {
             RoleState::Leader(leader) => {
                 // Nobody was asked to answer meanwhile.
-                for progress in leader.progress.values_mut() {
-                    progress.heard_at = leader.now;
+                for (id, progress) in &mut leader.progress {
+                    if !self.sleep.absent.contains(id) {
+                        progress.heard_at = leader.now;
+                    }
                 }
                 self.ticks_since_contact = 0;
                 leader.heartbeat_due = true;
@@ -93,7 +108,7 @@ impl Core {
         let RoleState::Leader(leader) = &self.role else {
             return settled && self.asking.is_idle();
         };
-        let me = self.config.id;
+        let (me, absent) = (self.config.id, &self.sleep.absent);
         let has_all =
             |progress: &Progress| progress.mode == Mode::Replicate && progress.matched() == last;
         settled
@@ -102,10 +117,11 @@ impl Core {
             && leader.rounds.is_empty()
             && leader.lease.reads.is_empty()
             && leader.progress.len() > 1
+            && quorum::has_majority(&self.membership, |id| !absent.contains(&id))
             && leader
                 .progress
                 .iter()
-                .all(|(id, progress)| *id == me || has_all(progress))
+                .all(|(id, progress)| *id == me || has_all(progress) || absent.contains(id))
     }
 
     /// The leader wants the group to sleep, and its log ends at `last`.
@@ -119,6 +135,7 @@ impl Core {
         // What the leader knows of another incarnation of the log says nothing about this one.
         let agrees = last == self.log.last_index()
             && self.sleep.allowed
+            && !self.sleep.absent.contains(&from)
             && incarnation == self.incarnation.number;
         if agrees {
             // It has acknowledged all of it in this term, or the leader would not know that.
@@ -152,7 +169,10 @@ impl Core {
         if !answered.contains(&from) {
             answered.push(from);
         }
-        if answered.len() + 1 == leader.progress.len() && self.has_nothing_to_do() {
+        let is_done = |id: &NodeId| {
+            *id == self.config.id || answered.contains(id) || self.sleep.absent.contains(id)
+        };
+        if leader.progress.keys().all(is_done) && self.has_nothing_to_do() {
             self.sleep.answered = None;
             self.sleep.asleep = true;
         }

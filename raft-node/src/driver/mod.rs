@@ -293,6 +293,12 @@ impl<S: StateMachine> Group<S> {
         self.core.allow_sleep(allowed)
     }
 
+    /// As [`Core::sleep_without`].
+    #[doc(hidden)]
+    pub fn sleep_without(&mut self, absent: Vec<NodeId>) {
+        self.core.sleep_without(absent);
+    }
+
     /// True while the group does nothing by itself.
     #[must_use]
     pub fn is_asleep(&self) -> bool {

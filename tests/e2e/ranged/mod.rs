@@ -20,6 +20,7 @@ mod levels;
 mod library;
 mod limits;
 mod manual;
+mod merges;
 mod moves;
 mod placement;
 mod quota;

@@ -83,6 +83,17 @@ enum RangesCommand {
         #[command(flatten)]
         server: ServerArgs,
     },
+    /// Merge the small ranges between two keys into one
+    Merge {
+        /// The keyspace, or sql:NAME for a SQL database
+        name: String,
+        /// A key of the first range [default: the start of the keyspace]
+        from: Option<String>,
+        /// The key before which the interval ends [default: the end of the keyspace]
+        to: Option<String>,
+        #[command(flatten)]
+        server: ServerArgs,
+    },
     /// Transfer the leadership of a range to another member
     Lead {
         /// The keyspace, or sql:NAME for a SQL database
@@ -204,6 +215,7 @@ pub fn run(args: &RangesArgs) -> Result<(), Failure> {
     run_command(&args.command).map_err(|failure| match &args.command {
         RangesCommand::Set { name, server, .. }
         | RangesCommand::Split { name, server, .. }
+        | RangesCommand::Merge { name, server, .. }
         | RangesCommand::Lead { name, server, .. }
         | RangesCommand::Move { name, server, .. }
         | RangesCommand::Drop { name, server, .. }
@@ -250,6 +262,26 @@ fn run_command(command: &RangesCommand) -> Result<(), Failure> {
             server.change(&server.keyspace(name)?, Change::Split(first.clone().into()))?,
             server,
         ),
+        RangesCommand::Merge {
+            name,
+            from,
+            to,
+            server,
+        } => {
+            let [start, end] = [from, to].map(|key| key.clone().unwrap_or_default().into());
+            let keyspace = server.keyspace(name)?;
+            (
+                admin::merge(
+                    server,
+                    pb::MergeRequest {
+                        keyspace,
+                        start,
+                        end,
+                    },
+                )?,
+                server,
+            )
+        }
         RangesCommand::Lead {
             name,
             range,

@@ -24,6 +24,7 @@
 
 #[cfg(feature = "seeded-bugs")]
 mod table {
+    use flotilla_keyspace::ranged::merge::{self, MergeBug};
     use flotilla_keyspace::testing as kv;
     use multiraft::testing as host;
     use raft_log::testing as log;
@@ -36,6 +37,7 @@ mod table {
         Node(node::Bug),
         Host(host::Bug),
         Kv(kv::Bug),
+        Merge(MergeBug),
     }
 
     /// Each bug, the seeds within which it must be found, of 60 simulated seconds with three members, and the first that did when this was
@@ -105,9 +107,27 @@ mod table {
         (kv::Bug::FeedIndexStartsEarly, 1),
     ];
 
+    /// The same for merges. The state machine's own tests find the other variants.
+    const OF_MERGES: &[(MergeBug, u64)] = &[
+        (MergeBug::LateSealCounts, 2),
+        (MergeBug::LateUnsealCounts, 2),
+        (MergeBug::LateLoadCounts, 2),
+        (MergeBug::SealOverIntents, 2),
+        (MergeBug::SealOverSplit, 2),
+        (MergeBug::SealedRangeWrites, 2),
+        (MergeBug::SealedRangeReads, 2),
+        (MergeBug::UnsealWithoutCancel, 2),
+        (MergeBug::MergeForgetsNewest, 2),
+        (MergeBug::MergeForgetsFloor, 2),
+        (MergeBug::MergeRetiresNothing, 2),
+    ];
+
     pub(super) fn of_ranges() -> Vec<(String, u64)> {
         let named = |(bug, seed): &(kv::Bug, u64)| (name(Bug::Kv(*bug)), *seed);
-        OF_RANGES.iter().map(named).collect()
+        let of_merges = OF_MERGES
+            .iter()
+            .map(|(bug, seed)| (name(Bug::Merge(*bug)), *seed));
+        OF_RANGES.iter().map(named).chain(of_merges).collect()
     }
 
     /// The bugs that only a keyspace of Consul's kind can have.
@@ -130,6 +150,7 @@ mod table {
             Bug::Node(bug) => format!("{bug:?}"),
             Bug::Host(bug) => format!("{bug:?}"),
             Bug::Kv(bug) => format!("{bug:?}"),
+            Bug::Merge(bug) => format!("{bug:?}"),
         }
     }
 
@@ -147,11 +168,13 @@ mod table {
 
     pub(super) fn with<T>(wanted: &str, work: impl FnOnce() -> T) -> T {
         let of_ranges = OF_RANGES.iter().map(|(bug, _)| Bug::Kv(*bug));
+        let of_ranges = of_ranges.chain(OF_MERGES.iter().map(|(bug, _)| Bug::Merge(*bug)));
         let mut all = TABLE.iter().map(|(bug, ..)| *bug).chain(of_ranges);
         match all.find(|bug| name(*bug) == wanted) {
             Some(Bug::Log(bug)) => log::with_bug(bug, work),
             Some(Bug::Node(bug)) => node::with_bug(bug, work),
             Some(Bug::Host(bug)) => host::with_bug(bug, work),
+            Some(Bug::Merge(bug)) => merge::with_bug(bug, work),
             Some(Bug::Kv(bug)) => kv::with_bug(bug, work),
             None => panic!("there is no bug of the name {wanted}"),
         }

@@ -3,6 +3,7 @@
 use flotilla_proto::v1::{
     ConfigureRequest, CreateRequest, Database, OverviewResponse, RestoreResponse,
 };
+use multiraft::ranged::Span;
 use raft_log::GroupId;
 
 use super::{RangedError, RangedKeyspaces, Transaction};
@@ -48,6 +49,17 @@ pub trait RangedAdmin: RangedKeyspaces {
 
     /// The bytes of a range's keys and current values.
     fn measure(&self, range: GroupId) -> impl Future<Output = Result<u64, RangedError>> + Send;
+
+    /// Merges the ranges of a keyspace that hold keys of an interval, and returns the resulting range.
+    fn merge(
+        &self,
+        _name: &str,
+        _span: Span,
+    ) -> impl Future<Output = Result<GroupId, RangedError>> + Send {
+        std::future::ready(Err(RangedError::Invalid(
+            "these ranges cannot merge".to_owned(),
+        )))
+    }
 
     /// Makes all members record the newest protocol version, and returns it.
     fn finish_upgrade(&self) -> impl Future<Output = Result<u32, RangedError>> + Send;

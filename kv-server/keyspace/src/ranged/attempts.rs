@@ -34,6 +34,11 @@ impl Attempts {
         Ok(Self { parts, records })
     }
 
+    /// Whether no transaction has anything unfinished here.
+    pub(super) fn is_empty(&self) -> bool {
+        self.parts.is_empty() && self.records.is_empty()
+    }
+
     /// How many parts have no decision.
     pub(super) fn undecided(&self) -> u32 {
         u32::try_from(self.parts.size()).unwrap_or(u32::MAX)

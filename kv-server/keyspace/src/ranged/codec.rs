@@ -25,6 +25,10 @@ use flotilla_proto::range::{Record, Split, Undecided};
 /// Bytes of an escaped key and a number beside the key itself. Zeros in the key take more.
 const NUMBERED_BYTES: usize = PREFIX + 10;
 const TOMBSTONE: u8 = 1;
+/// The flags of a meta record.
+const HAS_BEGUN: u8 = 1;
+const HAS_SEAL: u8 = 2;
+const IS_SEALED: u8 = 4;
 /// By its place: what became of a request.
 const REQUEST_STATES: [RequestState; 3] =
     [RequestState::Done, RequestState::Failed, RequestState::Open];
@@ -45,6 +49,9 @@ pub(crate) struct RangeMeta {
     pub(super) written: u64,
     /// The entry of the newest split.
     pub(super) split_at: Index,
+    /// The newest merge that has sealed the range, or 0, and whether that seal still holds.
+    pub(super) seal: u64,
+    pub(super) is_sealed: bool,
     pub(super) membership: Option<(Index, Membership)>,
 }
 
@@ -109,8 +116,16 @@ impl RangeMeta {
             out.put_u32_le(u32::try_from(field.len()).expect("keys are short"));
             out.put_slice(field);
         }
-        out.put_u8(u8::from(*has_begun));
+        let flag = |flag, is_set| if is_set { flag } else { 0 };
+        out.put_u8(
+            flag(HAS_BEGUN, *has_begun)
+                | flag(HAS_SEAL, self.seal != 0)
+                | flag(IS_SEALED, self.is_sealed),
+        );
         out.put_u32_le(*undecided);
+        if self.seal != 0 {
+            out.put_u64_le(self.seal);
+        }
         put_membership(&mut out, self.membership.as_ref());
         out.freeze()
     }
@@ -134,8 +149,15 @@ impl RangeMeta {
         let open = Some(fields.bytes()?).filter(|open| !open.is_empty());
         let open = open.map(Split::decode).transpose();
         let open = open.map_err(|_| damaged("a split cannot be decoded"))?;
-        let (has_begun, undecided) = (fields.u8()? != 0, fields.u32()?);
+        let (flags, undecided) = (fields.u8()?, fields.u32()?);
+        let has_begun = flags & HAS_BEGUN != 0;
         Ok(Self {
+            seal: if flags & HAS_SEAL == 0 {
+                0
+            } else {
+                fields.u64()?
+            },
+            is_sealed: flags & IS_SEALED != 0,
             index,
             term,
             home,

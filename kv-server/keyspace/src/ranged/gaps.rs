@@ -33,6 +33,8 @@ pub(super) struct Gaps {
     deleted: VecDeque<Vec<u8>>,
     /// The applied index of the newest batch, which may not be visible yet.
     newest: Index,
+    /// Counts the live rows that were deleted.
+    pub(super) removed: u64,
 }
 
 impl Gaps {
@@ -42,6 +44,7 @@ impl Gaps {
         self.newest = self.newest.max(index);
         let live = changes.range(&[RANGE_LIVE], &[RANGE_LIVE + 1]);
         for (row, _) in live.filter(|(_, record)| record.is_none()) {
+            self.removed += 1;
             let oldest = (self.deleted.len() == DELETED_MAX).then(|| self.deleted.pop_front());
             let mut copy = oldest.flatten().unwrap_or_default();
             row.clone_into(&mut copy);

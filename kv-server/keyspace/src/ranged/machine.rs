@@ -1,6 +1,7 @@
 //! The state machine of a range: the only writer of its state. Driven by the host thread.
 
 mod large;
+mod merging;
 
 use std::fmt;
 use std::io;
@@ -22,6 +23,7 @@ use super::codec::{self, RangeMeta};
 use super::entry::to_split;
 use super::gaps::Gaps;
 use super::home::Rows;
+use super::merge::{MergeBug, Step};
 use super::store::RangeStore;
 use super::sweep::{Incoming, Sweep};
 use super::trim::Trimming;
@@ -213,6 +215,9 @@ impl RangeMachine {
     /// The part of a write that may run on another thread.
     fn encode(&self, changes: Changes) -> Result<Encoded, EngineError> {
         self.store.gaps().apply(&changes, self.meta.index);
+        if self.group == MAP_GROUP {
+            self.store.journal().add(&changes, self.meta.index);
+        }
         changes.encode()
     }
 
@@ -235,6 +240,7 @@ impl RangeMachine {
         let mut standing = self.meta.standing.divide(split);
         standing.undecided -= self.attempts.undecided();
         self.meta.split_at = self.meta.index.next();
+        self.store.journal().halves.push(split.range);
         let (index, term) = AFTER_SPLIT;
         let right = RangeMeta {
             index,
@@ -483,6 +489,7 @@ impl RangeMachine {
         self.attempts = Attempts::read(&self.engine.snapshot(), install.meta.rows())?;
         self.meta = install.meta;
         *self.store.gaps() = Gaps::default();
+        self.store.journal().lose(self.meta.index);
         self.store.deletions().forget(self.meta.newest);
         self.store.schema_writes().forget(self.meta.newest);
         self.write(Changes::new())?;
@@ -594,7 +601,7 @@ impl StateMachine for RangeMachine {
         }
         self.read_ahead(entries, self.large.keys_max);
         let (mut changes, mut keys) = (Changes::new(), 0);
-        let (split_at, mut has_written) = (self.meta.split_at, false);
+        let (shape, mut has_written) = ((self.meta.split_at, self.meta.seal), false);
         for entry in entries {
             assert_eq!(
                 entry.index,
@@ -617,8 +624,20 @@ impl StateMachine for RangeMachine {
                 let command = command.map_err(|error| unknown(error.to_string()))?;
                 // Its leader judged by what it knew in that term.
                 let is_in_time = command.term == entry.term.0 || bug(Bug::OtherTermApplies);
+                let step = command
+                    .op
+                    .is_none()
+                    .then(|| Step::of(&entry.payload))
+                    .flatten();
+                let is_open = !self.meta.is_sealed || MergeBug::SealedRangeWrites.is_on();
+                let is_in_time = is_in_time && (is_open || step.is_some());
                 keys += command.op.as_ref().map_or(0, |op| self.keys_of(op));
                 did = match command.op {
+                    // Each step of a merge starts a batch, which bounds the rows of one call.
+                    None if step.is_some() && entry.index != entries[0].index => break,
+                    None if step.is_some() => {
+                        is_in_time && step.is_some_and(|step| self.merge(*step, &mut changes))
+                    }
                     Some(op) if is_in_time && keys > self.large.keys_max => {
                         if entry.index != entries[0].index {
                             break;
@@ -658,7 +677,8 @@ impl StateMachine for RangeMachine {
             }
         }
         has_written |= !changes.is_empty();
-        let is_told = split_at != self.meta.split_at || (self.group == MAP_GROUP && has_written);
+        let is_told = shape != (self.meta.split_at, self.meta.seal)
+            || (self.group == MAP_GROUP && has_written);
         let rows = changes.len();
         self.write(changes).map_err(failed)?;
         self.reclaim();

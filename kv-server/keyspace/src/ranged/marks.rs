@@ -22,6 +22,19 @@ pub fn states(engine: &dyn Engine) -> Result<Vec<(GroupId, GroupId)>, EngineErro
         .collect()
 }
 
+/// The home of one range, as [`states`] has it.
+#[doc(hidden)]
+pub fn home(engine: &dyn Engine, group: GroupId) -> Result<Option<GroupId>, EngineError> {
+    let meta = engine
+        .snapshot_of(group)
+        .1
+        .map(RangeMeta::decode)
+        .transpose()?;
+    Ok(meta
+        .filter(|meta| meta.index > Index::ZERO)
+        .map(|meta| meta.home.0))
+}
+
 /// Gives a range an empty mark, and with it gives up its rows. If it applies its log from the first entry on, it does so in `home`. For the
 /// thread that applies.
 ///

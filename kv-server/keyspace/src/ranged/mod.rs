@@ -16,9 +16,12 @@ mod feed;
 mod gaps;
 mod hash;
 mod home;
+mod journal;
 mod keyspaces;
 mod machine;
 pub mod marks;
+#[doc(hidden)]
+pub mod merge;
 mod reading;
 pub(crate) mod salvage;
 mod schema_writes;

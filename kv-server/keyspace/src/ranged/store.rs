@@ -17,7 +17,9 @@ use super::attempts::Parts;
 use super::codec::RangeMeta;
 use super::deletions::Deletions;
 use super::gaps::Gaps;
+use super::journal::Journal;
 use super::keyspaces::RangedError;
+use super::merge;
 use super::reading::{Reading, SortedReader};
 use super::schema_writes::SchemaWrites;
 use super::sweep::Incoming;
@@ -59,6 +61,7 @@ pub struct RangeStore {
     changed: OnceLock<Box<dyn Fn() + Send + Sync>>,
     checked: OnceLock<Box<dyn Fn(RangeView) + Send + Sync>>,
     incoming: Mutex<Option<Incoming>>,
+    journal: Mutex<Journal>,
 }
 
 impl fmt::Debug for RangeStore {
@@ -90,6 +93,7 @@ impl RangeStore {
             changed: OnceLock::new(),
             checked: OnceLock::new(),
             incoming: Mutex::default(),
+            journal: Mutex::default(),
         }
     }
 
@@ -155,6 +159,29 @@ impl RangeStore {
 
     pub(super) fn gaps(&self) -> MutexGuard<'_, Gaps> {
         (self.recent.gaps.lock()).unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn journal(&self) -> MutexGuard<'_, Journal> {
+        self.journal.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The keys of the range directory that changed between the view of the previous call and this one. None if they are not known.
+    #[doc(hidden)]
+    pub fn take_changed_keys(&self, view: &RangeView) -> Option<Vec<Bytes>> {
+        self.journal().take(view.applied())
+    }
+
+    /// The right halves of the splits that were applied since the previous call.
+    #[doc(hidden)]
+    pub fn take_halves(&self) -> Vec<GroupId> {
+        std::mem::take(&mut self.journal().halves)
+    }
+
+    /// Counts the keys that were deleted or erased since this state was opened or installed.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn removed_keys(&self) -> u64 {
+        self.gaps().removed
     }
 
     pub(super) fn tell(&self) {
@@ -257,6 +284,24 @@ impl RangeView {
     #[must_use]
     pub fn applied(&self) -> Index {
         self.meta.index
+    }
+
+    /// The range into which this one is being merged.
+    #[doc(hidden)]
+    #[must_use]
+    #[inline]
+    pub fn sealed_for(&self) -> Option<GroupId> {
+        self.meta.is_sealed.then_some(GroupId(self.meta.seal))
+    }
+
+    /// The rows that a merge copies.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn merged_rows(&self) -> merge::Reader<'_> {
+        merge::Reader {
+            snapshot: &self.snapshot,
+            meta: &self.meta,
+        }
     }
 
     /// The entry of the newest split.

@@ -2,6 +2,7 @@
 
 mod hash;
 mod large;
+mod merges;
 mod rows;
 mod split;
 

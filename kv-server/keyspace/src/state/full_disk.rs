@@ -42,7 +42,17 @@ pub fn passes_full_disk(payload: &Bytes) -> bool {
         Err(_) => range::Command::decode(payload.clone())
             .is_ok_and(|command| matches!(command.op, Some(Write(_) | Stage(_) | Fail(_)))),
     };
-    passes || gives_space(payload)
+    passes || gives_space(payload) || unseals(payload)
+}
+
+/// Whether an entry reopens a range after a cancelled merge. Reads and deletes wait for that.
+fn unseals(payload: &Bytes) -> bool {
+    #[derive(Message)]
+    struct Unseal {
+        #[prost(uint64, tag = "131")]
+        merge: u64,
+    }
+    Unseal::decode(payload.clone()).is_ok_and(|entry| entry.merge != 0)
 }
 
 fn is_needed_by_range(op: range::command::Op) -> bool {

@@ -119,7 +119,7 @@ fn move_aside(vfs: &SharedVfs, dir: &Path, leaving: Leaving) -> Result<(), NodeE
 
 /// Whether a name in a data directory belongs to one membership. Certificates, the lock and an operator's files stay in place.
 fn is_of_member(name: &str) -> bool {
-    const NAMES: [&str; 12] = [
+    const NAMES: [&str; 13] = [
         "AGES",
         "EVENTS",
         "EVENTS.old",
@@ -131,6 +131,7 @@ fn is_of_member(name: &str) -> bool {
         "log",
         "log.copying",
         "log.renewed",
+        "ranges",
         "snap",
     ];
     const PREFIXES: [&str; 4] = ["RECOVERED-", "engine.damaged-", "log.damaged-", "upload-"];

@@ -34,6 +34,7 @@ const LEADERLESS_MAX: usize = 4;
 /// How long things take, as those that do them tell.
 #[derive(Default)]
 pub(crate) struct Counters {
+    pub(crate) last_syncs: crate::sync_times::SyncTimes,
     pub(crate) syncs: Durations,
     pub(crate) flushes: Durations,
     pub(super) puts: Arc<Durations>,

@@ -21,6 +21,7 @@ use flotilla_keyspace::mvcc::range::{
     is_range,
 };
 use flotilla_keyspace::mvcc::{CommandOutput, CommandResult, KvStateMachine};
+use flotilla_keyspace::ranged::merge::{MergeBug, Step};
 
 /// Between two looks at values that have no decision yet: the first pause, which doubles, and the longest.
 const PAUSE: Duration = Duration::from_millis(1);
@@ -66,6 +67,16 @@ impl Place {
     /// Proposes to erase an interval. True once that is applied.
     pub(super) async fn erase(&self, span: Span, floor: Timestamp) -> bool {
         self.commit(encode_erase(self.term(), span, floor)).await
+    }
+
+    /// Proposes a step of a merge at once. The result is true once the step has taken effect.
+    pub(super) fn merge(&self, step: Step) -> impl Future<Output = bool> + use<> {
+        let (sender, fate) = reply::channel();
+        self.propose(
+            step.into_payload(self.term()),
+            Box::new(|fate| sender.send(fate)),
+        );
+        async { fate.await == Ok(Fate::Applied) }
     }
 
     /// Proposes that all replicas hash their state. True once that is applied.
@@ -155,8 +166,16 @@ impl Ground for RangePlace {
         self.place.leads()
     }
 
+    /// A sealed range has no view, so its leader responds to nothing. The range that replaces it draws its low mark after the seal, and so
+    /// above every read and refusal that rests on an earlier view.
     fn view(&self) -> Result<RangeView, StateError> {
-        self.place.store.view()
+        let view = self.place.store.view();
+        if view.as_ref().is_ok_and(|view| view.sealed_for().is_some())
+            && !MergeBug::SealedRangeReads.is_on()
+        {
+            return Err(StateError("the range is being merged".to_owned()));
+        }
+        view
     }
 
     async fn confirm(&self, term: Term) -> bool {

@@ -7,6 +7,9 @@
 //! | `p/CREATION MEMBER` | the oldest snapshot that a member's sessions keep open in a keyspace; all three as 8 bytes big-endian |
 //! | `q/DATABASE` | the keyspace with this creation, as 8 bytes big-endian, is the SQL database of that name |
 //! | `r/NAME/FIRST KEY` | a range of it, as an encoded `flotilla.range.Range`; names have no slash |
+//! | `m/RANGE` | the [`Merge`] that is filling this new range; `RANGE` is 8 bytes big-endian |
+//! | `w/RANGE` | the creation of its keyspace: the range may merge with its left neighbour automatically |
+//! | `x/RANGE` | the creation of its keyspace: a merge has retired this number |
 //! | `next` | the number of the next range, big-endian |
 //! | `c/RANGE` | the replicas of the range differ: the members whose replicas are corrupt, or none without a majority; all as 8 bytes big-endian |
 //! | `d/MEMBER` | empty: the member, as 8 bytes big-endian, is drained |
@@ -16,24 +19,32 @@
 //! | `z/MEMBER` | the zone of the member, which is 8 bytes big-endian |
 //! | `gone` | how many keyspaces were dropped and databases renamed, big-endian |
 
+mod merges;
+mod update;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use multiraft::ranged::{
-    Done, Expected, Found, Keys, Layout, Operation, Outcome, Span, Split, StateError, Timestamp,
-    View as _,
+    Done, Expected, Found, Keys, Layout, Operation, Outcome, SharedMap, Split, StateError,
+    Timestamp,
 };
 use prost::Message;
 use raft_log::{GroupId, NodeId};
 
-use flotilla_keyspace::mvcc::range::{DROPS, FIRST_RANGE, MAP_GROUP, RangeStore};
+use flotilla_keyspace::mvcc::range::{DROPS, FIRST_RANGE};
 use flotilla_keyspace::ranged::RangedError;
 use flotilla_proto::range::{Keyspace, Move, Range, Replica};
 use flotilla_sql_store::service::EpochRow;
 
-/// Ranges of all keyspaces together: `PEERS` has a line for each.
-const RANGES_MAX: usize = 4_096;
+pub(super) use merges::Merge;
+pub(super) use update::{Cursor, Touched};
+
+/// Ranges of all keyspaces together: every member has the directory in memory.
+const RANGES_MAX: usize = 100_000;
+/// The same until all members have the level `GROWTH`. Older ones have a line in `PEERS` for each replica.
+pub(super) const RANGES_MAX_BEFORE_UPGRADE: usize = 4_096;
 
 /// The limit of a keyspace's keys and current values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,17 +55,17 @@ pub(super) struct Quota {
 }
 
 /// A keyspace with its ranges, by their first keys.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Row {
     pub(super) keyspace: Keyspace,
-    pub(super) ranges: BTreeMap<Bytes, Range>,
+    pub(super) ranges: SharedMap<Bytes, Range>,
     pub(super) layout: Arc<Layout>,
     /// When its restore finished: zero until then, and none if it was not restored.
     pub(super) opened: Option<Timestamp>,
     /// Its name in SQL, if it is a database.
     pub(super) database: Option<String>,
     pub(super) quota: Option<Quota>,
-    starts: BTreeMap<GroupId, Bytes>,
+    starts: SharedMap<GroupId, Bytes>,
 }
 
 impl Row {
@@ -142,6 +153,17 @@ pub(super) fn replica(range: &Range, member: NodeId) -> Option<Replica> {
     replicas.find(|replica| replica.member == member.0)
 }
 
+/// The stores that hold a range once its move has ended.
+pub(super) fn future_holders(range: &Range) -> impl Iterator<Item = NodeId> {
+    let Move { from, to, .. } = range
+        .r#move
+        .filter(|wish| !wish.called_off)
+        .unwrap_or_default();
+    let members = range.replicas.iter().map(|replica| replica.member);
+    let staying = members.filter(move |id| *id != from && *id != to);
+    staying.chain((to != 0).then_some(to)).map(NodeId)
+}
+
 /// Those on the first members of a group.
 pub(super) fn first_replicas(members: &[NodeId]) -> Vec<Replica> {
     let on = |member: &NodeId| Replica {
@@ -152,13 +174,20 @@ pub(super) fn first_replicas(members: &[NodeId]) -> Vec<Replica> {
 }
 
 /// All of them, by name, and the names by ranges.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Map {
     pub(super) keyspaces: BTreeMap<String, Row>,
-    names: BTreeMap<GroupId, String>,
+    names: SharedMap<GroupId, Arc<str>>,
+    /// The number of replicas on each store, once the moves in progress have ended.
+    pub(super) replicas: BTreeMap<NodeId, usize>,
+    /// The merges in progress, by their new ranges.
+    pub(super) merges: BTreeMap<GroupId, Merge>,
+    /// The rows `w/` and `x/`.
+    pub(super) mergeable: SharedMap<GroupId, u64>,
+    retired: SharedMap<GroupId, u64>,
     creations: BTreeMap<u64, String>,
     /// Ranges with a move under way.
-    pub(super) moving: Vec<GroupId>,
+    pub(super) moving: BTreeSet<GroupId>,
     pub(super) drained: BTreeSet<NodeId>,
     /// The ranges whose replicas differ, each with the members that a majority has outvoted. Without a majority there are none.
     pub(super) mismatches: BTreeMap<GroupId, Vec<NodeId>>,
@@ -180,15 +209,18 @@ const EPOCHS: &str = "e/";
 const QUOTAS: &str = "l/";
 const PINS: &str = "p/";
 const OPENED: &str = "s/";
+const MERGES: &str = "m/";
+const MERGEABLE: &str = "w/";
+const RETIRED: &str = "x/";
 const ZONES: &str = "z/";
 const NEXT: Bytes = Bytes::from_static(b"next");
 
 pub(super) const RESTORED: Bytes = Bytes::from_static(b"restored");
 
-/// Whether drops, locks or backups have to put this row.
+/// Whether drops, locks, backups or cancelled merges have to put this row.
 pub(super) fn is_needed_on_full_disk(key: &[u8]) -> bool {
     key == DROPS
-        || [EPOCHS, PINS]
+        || [EPOCHS, PINS, RETIRED]
             .iter()
             .any(|prefix| key.starts_with(prefix.as_bytes()))
 }
@@ -268,32 +300,6 @@ fn range_key(name: &str, start: &[u8]) -> Bytes {
 }
 
 impl Map {
-    /// As this store has applied it.
-    pub(super) fn read(store: &RangeStore) -> Result<Self, StateError> {
-        let mut map = Self::default();
-        let mut result = Ok(());
-        let view = store.view()?;
-        view.scan(&Span::default(), Timestamp::MAX, &mut |version| {
-            let [key, value] = [version.key, version.value].map(Bytes::copy_from_slice);
-            result = map.add(&key, value);
-            result.is_ok()
-        })?;
-        result?;
-        Ok(map.indexed())
-    }
-
-    fn indexed(mut self) -> Self {
-        for (name, row) in &mut self.keyspaces {
-            let numbers = row.ranges.iter();
-            let numbers = numbers.map(|(start, range)| (start.clone(), GroupId(range.number)));
-            row.layout = Arc::new(numbers.clone().collect());
-            (self.names).extend(numbers.map(|(_, number)| (number, name.clone())));
-        }
-        // A comparison may end after its keyspace was dropped.
-        (self.mismatches).retain(|range, _| *range == MAP_GROUP || self.names.contains_key(range));
-        self
-    }
-
     /// One keyspace of so many replicas.
     #[cfg(test)]
     pub(super) fn of_ranges(replicas: u32, ranges: &[Range], drained: &BTreeSet<NodeId>) -> Self {
@@ -314,7 +320,7 @@ impl Map {
         {
             map.add(&key, value.into()).unwrap();
         }
-        map.indexed()
+        map
     }
 
     /// The ranges that lie on some members only, each with the number of replicas that it is to have.
@@ -327,12 +333,25 @@ impl Map {
 
     /// The keyspace that a range belongs to.
     pub(super) fn of(&self, range: GroupId) -> Option<&Row> {
-        self.keyspaces.get(self.names.get(&range)?)
+        self.keyspaces.get(self.name_around(range)?)
+    }
+
+    pub(super) fn range(&self, range: GroupId) -> Option<&Range> {
+        Some(self.of(range)?.range(range)?.1)
+    }
+
+    /// The number of ranges in all keyspaces.
+    pub(super) fn range_count(&self) -> usize {
+        self.names.len()
+    }
+
+    pub(super) fn numbers(&self) -> impl Iterator<Item = GroupId> {
+        self.names.keys().copied()
     }
 
     /// The name of the keyspace that a range belongs to.
     pub(super) fn name_around(&self, range: GroupId) -> Option<&str> {
-        self.names.get(&range).map(String::as_str)
+        self.names.get(&range).map(|name| &**name)
     }
 
     /// Whether a majority has outvoted a member's replica of a range.
@@ -381,18 +400,11 @@ impl Map {
             };
             self.creations.insert(keyspace.creation, name.clone());
             self.keyspaces.insert(name, row);
-        } else if let Some(rest) = key.strip_prefix(RANGES.as_bytes()) {
-            let end = rest
-                .iter()
-                .position(|byte| *byte == b'/')
-                .ok_or_else(wrong)?;
-            let name = std::str::from_utf8(&rest[..end]).map_err(|_| wrong())?;
-            let row = self.keyspaces.get_mut(name).ok_or_else(wrong)?;
-            let range = Range::decode(value).map_err(|_| wrong())?;
-            let start = Bytes::copy_from_slice(&rest[end + 1..]);
-            row.starts.insert(GroupId(range.number), start.clone());
-            (self.moving).extend(range.r#move.map(|_| GroupId(range.number)));
-            row.ranges.insert(start, range);
+        } else if update::is_of_range(key) {
+            self.add_of_range(key, value).ok_or_else(wrong)?;
+        } else if key.starts_with(MERGES.as_bytes()) {
+            let merge = Merge::decode(value).map_err(|_| wrong())?;
+            self.merges.insert(merge.group(), merge);
         } else if let Some(database) = key.strip_prefix(DATABASES.as_bytes()) {
             let creation = u64::from_be_bytes(value[..].try_into().map_err(|_| wrong())?);
             let name = self.creations.get(&creation).ok_or_else(wrong)?;
@@ -508,9 +520,12 @@ impl Map {
         Some(vec![unchanged(key, known), put])
     }
 
-    /// Begins a move, or calls it off, in the same way.
+    /// Begins a move, or calls it off, in the same way. None while the range is being merged.
     pub(super) fn set_move(&self, group: GroupId, wish: Move) -> Option<Vec<Operation>> {
-        let mut range = self.of(group)?.range(group)?.1.clone();
+        let mut range = self
+            .range(group)
+            .filter(|_| !self.is_merging(group))?
+            .clone();
         range.r#move = Some(wish);
         self.replace(group, &range)
     }
@@ -546,7 +561,8 @@ impl Map {
         let row = self.keyspaces.get(name)?;
         let mut operations = self.count_drop();
         operations.push(Operation::Delete(keyspace_key(name)));
-        for (start, range) in &row.ranges {
+        operations.extend(self.drop_merges(row.keyspace.creation));
+        for (start, range) in row.ranges.iter() {
             let key = range_key(name, start);
             operations.extend([unchanged(key.clone(), range), Operation::Delete(key)]);
             let group = GroupId(range.number);

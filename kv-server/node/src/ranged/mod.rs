@@ -53,8 +53,9 @@ use flotilla_keyspace::mvcc::range::{MAP_GROUP, RangeView};
 use flotilla_proto::range::Range;
 use ground::{Draws, RangePlace};
 use history::pins::{BackupPins, Pins};
-use map::Map;
+use map::{Map, Touched};
 use placement::reshaping::Reshaping;
+use placement::state::Placement;
 use placement::{Places, SILENCE_MAX};
 use routing::ahead::Ahead;
 use routing::leaders::Leaders;
@@ -64,6 +65,7 @@ pub(crate) use executor::Executor;
 #[doc(hidden)]
 pub use keyspaces::cut::{Cut, CutError};
 pub(crate) use locks::LockOp;
+pub(crate) use placement::messages::PlacementOp;
 pub use seam::{Beginning, Member, Runtime, Store, Task, Timing};
 pub(crate) use survivor::missing_ranges;
 
@@ -97,6 +99,7 @@ struct Inner {
     /// Ranges that may have an open split, for each of which a task runs.
     splitting: Mutex<BTreeSet<GroupId>>,
     reshaping: Reshaping,
+    placement: Placement,
     map: RwLock<Option<Arc<Map>>>,
     /// The one range of the map.
     of_map: Arc<Layout>,
@@ -105,8 +108,7 @@ struct Inner {
     is_trimming: AtomicBool,
     /// A client has asked something since the last round of `history`.
     is_used: AtomicBool,
-    /// A store has drawn timestamps here since the last look at the load.
-    has_drawn: AtomicBool,
+
     holding: Chore,
     sweeping: Chore,
     moving: Chore,
@@ -172,11 +174,33 @@ impl Inner {
         let Some(held) = self.held(MAP_GROUP) else {
             return Ok(Arc::default());
         };
+        let store = &held.ground().place.store;
+        let read = |known: Option<&Map>| {
+            let view = store.view()?;
+            match known.zip(store.take_changed_keys(&view)) {
+                Some((known, keys)) => known.updated(&view, keys),
+                None => Ok((Map::read(&view)?, Touched::ALL)),
+            }
+        };
+        // A failed read has consumed its changed keys, so only a whole read may follow it.
+        let has_failed = &self.placement.has_read_failed;
+        let base = known
+            .as_deref()
+            .filter(|_| !has_failed.load(Ordering::Relaxed));
         // A read that meets a damaged page turns its correction on.
-        let read = || Map::read(&held.ground().place.store);
-        let map = read().or_else(|_| read());
-        let map = map.inspect_err(|_| self.is_map_old.store(true, Ordering::Release))?;
-        self.leaders.retain(|range| map.of(range).is_some());
+        let read = read(base).or_else(|_| read(None));
+        has_failed.store(read.is_err(), Ordering::Relaxed);
+        let (map, touched) =
+            read.inspect_err(|_| self.is_map_old.store(true, Ordering::Release))?;
+        if touched.all {
+            self.leaders.retain(|range| map.of(range).is_some());
+        }
+        let gone = touched
+            .ranges
+            .iter()
+            .filter(|range| map.of(**range).is_none());
+        gone.for_each(|range| self.doubt_leader(*range));
+        self.placement.touch(&touched);
         Ok(Arc::clone(known.insert(Arc::new(map))))
     }
 
@@ -207,14 +231,19 @@ impl Inner {
     /// None while the members are not known.
     fn places(&self, map: &Map) -> Option<Places> {
         let stores = self.disk.member.stores();
-        (!stores.is_empty()).then(|| Places::new(map, &stores, |id| self.silent_for(id)))
+        let mut places = Places::new(map, &stores, |id| self.silent_for(id));
+        let is_full =
+            |id| self.handle.is_full(id) || (id == self.me && self.disk.engine.out_of_space());
+        stores
+            .iter()
+            .filter(|one| is_full(one.id))
+            .for_each(|one| places.set_full(one.id));
+        (!stores.is_empty()).then_some(places)
     }
 
     /// A number above those of all groups here. After a lost majority the map may not know that some are taken.
     fn unused_number(&self) -> GroupId {
-        let marked = self.disk.engine.marks().into_iter().map(|mark| mark.group);
-        let last = marked.chain(self.disk.log.groups()).max();
-        GroupId(last.map_or(0, |last| last.0 + 1))
+        GroupId(self.placement.highest_group.load(Ordering::Relaxed) + 1)
     }
 
     /// The answer of the host; none for an error.

@@ -125,6 +125,18 @@ pub trait Member: Send + Sync + 'static {
         false
     }
 
+    /// The typical duration of this member's recent log syncs. None without enough of them.
+    #[doc(hidden)]
+    fn sync_time(&self) -> Option<Duration> {
+        None
+    }
+
+    /// The rows that one log entry of a merge copies.
+    #[doc(hidden)]
+    fn merge_page_rows(&self) -> usize {
+        4_000
+    }
+
     /// The zone that this member was started with.
     fn zone(&self) -> Option<&str> {
         None

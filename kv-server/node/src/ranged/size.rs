@@ -10,6 +10,7 @@ use prost::Message;
 use raft_log::{GroupId, Index, NodeId};
 
 use super::{Inner, Ranges};
+use flotilla_keyspace::ranged::{RangeStore, RangeView};
 use flotilla_proto::peer::{MeasureAnswer, MeasureCall};
 
 /// The wait for the size of a range. The host gives up a call to another member at about the same time.
@@ -42,6 +43,23 @@ pub(super) struct Measured {
     applied: Index,
     /// The bytes that had ever been written to the range by then.
     written: u64,
+    keys: u64,
+    /// The replica's counter of removed keys, and its newest split.
+    removed: u64,
+    split_at: Index,
+}
+
+/// Writes of fewer bytes never make a count outdated.
+const WRITTEN_MIN: u64 = 16 << 10;
+
+impl Measured {
+    /// The bytes, unless the range may have changed by more than a fraction since.
+    pub(super) fn estimate(self, store: &RangeStore, view: &RangeView) -> Option<u64> {
+        let is_current = self.split_at == view.split_at()
+            && view.written().abs_diff(self.written) <= WRITTEN_MIN + self.bytes / 2
+            && store.removed_keys().abs_diff(self.removed) <= self.keys / 4;
+        is_current.then_some(self.bytes)
+    }
 }
 
 impl Inner {
@@ -72,31 +90,37 @@ impl Inner {
         MeasureAnswer::decode(answer).ok()?.bytes
     }
 
-    async fn measure(&self, group: GroupId, count: Count) -> Option<u64> {
+    pub(super) async fn measure(&self, group: GroupId, count: Count) -> Option<u64> {
         let held = self.held(group)?;
         let last = *(held.ground().measured.lock()).unwrap_or_else(PoisonError::into_inner);
+        let removed = held.ground().place.store.removed_keys();
         let view = held.ground().place.store.view().ok()?;
         let (applied, written, bytes_max) = (view.applied(), view.written(), count.bytes_max());
-        if let Some(last) =
-            last.filter(|last| last.applied == applied || count == Count::UpperBound)
-        {
+        if let Some(last) = last.filter(|last| {
+            (last.applied, last.removed) == (applied, removed) || count == Count::UpperBound
+        }) {
             return Some(last.bytes + written.saturating_sub(last.written));
         }
+        let split_at = view.split_at();
         let walk = move || {
-            let mut bytes = 0;
+            let (mut bytes, mut keys) = (0, 0);
             let walked = view.scan(&view.standing().bounds, Timestamp::MAX, &mut |found| {
                 bytes += (found.key.len() + found.value.len()) as u64;
+                keys += 1;
                 bytes <= bytes_max
             });
-            walked.ok().map(|()| bytes)
+            walked.ok().map(|()| (bytes, keys))
         };
-        let bytes = self.runtime.run(walk).await??;
+        let (bytes, keys) = self.runtime.run(walk).await??;
         if bytes <= bytes_max {
             let mut last = (held.ground().measured.lock()).unwrap_or_else(PoisonError::into_inner);
             *last = Some(Measured {
                 bytes,
                 applied,
                 written,
+                keys,
+                removed,
+                split_at,
             });
         }
         Some(bytes)

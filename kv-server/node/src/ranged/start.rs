@@ -17,7 +17,8 @@ use super::ground::{Draws, MapPlace, Place, RangePlace};
 use super::history::pins::{BackupPins, Pins};
 use super::map::Map;
 use super::placement::reshaping::Reshaping;
-use super::placement::{balance, holding, moves, sweeping, zones};
+use super::placement::state::Placement;
+use super::placement::{balance, holding, merging, moves, zones};
 use super::routing::ahead::Ahead;
 use super::routing::leaders::Leaders;
 use super::routing::wire;
@@ -47,6 +48,7 @@ impl Inner {
             measured: Mutex::default(),
             ranges: Arc::downgrade(self),
         };
+        self.placement.touch_replica(group);
         hashes::follow(self, group, &place.store);
         let leader = Arc::new(Leader::new(ground, self.budget.clone()));
         if group == MAP_GROUP {
@@ -100,7 +102,7 @@ impl Inner {
     /// Wakes the tasks that go by the map and by the ranges of this store. Does not block.
     fn look_at_map(self: &Arc<Self>) {
         holding::wish(self);
-        sweeping::wish(self);
+        merging::wish(self);
         moves::wish(self);
         balance::wish(self);
         locks::wish(self);
@@ -132,6 +134,7 @@ impl Ranges {
         };
         let ranges = Arc::new(Inner {
             me: disk.member.id(),
+            placement: Placement::new(&disk),
             locks: locks::Locks::new(disk.member.id(), &timing),
             disk,
             turns: turns::Turns::default(),
@@ -160,7 +163,7 @@ impl Ranges {
             is_map_old: AtomicBool::new(true),
             is_trimming: AtomicBool::new(false),
             is_used: AtomicBool::new(false),
-            has_drawn: AtomicBool::new(false),
+
             holding: Chore::default(),
             sweeping: Chore::default(),
             moving: Chore::default(),

@@ -4,6 +4,7 @@ use std::io::Cursor;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use multiraft::ranged::View as _;
 use multiraft::{SnapshotState as _, restore};
 use raft_log::snapshot::SnapshotStore;
 use raft_log::{EntryKind, GroupId, Index, Log, NodeId, SnapshotRef};
@@ -16,6 +17,7 @@ use crate::error::NodeError;
 use flotilla_engine::Engine;
 use flotilla_engine::memory::MemoryEngine;
 use flotilla_keyspace::mvcc::range::{MAP_GROUP, RangeMachine};
+use flotilla_keyspace::ranged::merge::Step;
 
 /// Bytes of entries that are read at a time.
 const READ_BYTES: usize = 1 << 20;
@@ -27,10 +29,32 @@ pub(crate) fn missing_ranges(
     engine: Arc<dyn Engine>,
     snapshots: &SnapshotStore,
 ) -> Result<Vec<(String, GroupId)>, NodeError> {
-    missing_of(&newest_map(log, engine, snapshots)?, me, log)
+    let map = newest_map(log, Arc::clone(&engine), snapshots)?;
+    missing_of(&map, me, log, &engine)
 }
 
-fn missing_of(map: &Map, me: NodeId, log: &Log) -> Result<Vec<(String, GroupId)>, NodeError> {
+/// Whether the state or the log of a merged range has all of its rows.
+fn is_loaded(group: GroupId, log: &Log, engine: &Arc<dyn Engine>) -> Result<bool, NodeError> {
+    let view = RangeMachine::open(Arc::clone(engine), group)?.1.view();
+    let mut is_loaded = view.is_ok_and(|view| view.standing().has_begun);
+    let ends = log
+        .group(group)
+        .map(|info| (info.base.index, info.last_index));
+    let (mut read, last) = ends.unwrap_or_default();
+    while !is_loaded && read < last {
+        let entries = log.entries(group, read.next()..last.next(), READ_BYTES)?;
+        is_loaded = entries.iter().any(Step::completes);
+        read = entries.last().map_or(last, |entry| entry.index);
+    }
+    Ok(is_loaded)
+}
+
+fn missing_of(
+    map: &Map,
+    me: NodeId,
+    log: &Log,
+    engine: &Arc<dyn Engine>,
+) -> Result<Vec<(String, GroupId)>, NodeError> {
     let mut missing = Vec::new();
     for (name, row) in &map.keyspaces {
         for range in row.ranges.values().filter(|one| !one.replicas.is_empty()) {
@@ -42,7 +66,12 @@ fn missing_of(map: &Map, me: NodeId, log: &Log) -> Result<Vec<(String, GroupId)>
                 let is_filling = is_target && info.incarnation.guarded;
                 has_state && !is_filling && row.creation_on(group, me) == Some(info.base.creation)
             });
-            if !is_begun || !newest_membership(log, group)?.is_voter(me) {
+            let may_be_merged =
+                range.parent == range.number || map.is_retired(GroupId(range.parent));
+            if !is_begun
+                || !newest_membership(log, group)?.is_voter(me)
+                || (may_be_merged && !is_loaded(group, log, engine)?)
+            {
                 missing.push((name.clone(), group));
             }
         }
@@ -89,7 +118,8 @@ fn newest_map(
             copy.apply(&[entry], members.as_ref(), &mut Vec::new())?;
         }
     }
-    Ok(Map::read(&store).map_err(|error| ApplyError(Box::new(error)))?)
+    let map = store.view().and_then(|view| Map::read(&view));
+    Ok(map.map_err(|error| ApplyError(Box::new(error)))?)
 }
 
 #[cfg(test)]
@@ -100,6 +130,39 @@ mod tests {
 
     use super::*;
     use flotilla_proto::range::{Move, Range, Replica};
+
+    #[test]
+    fn merged_range_is_missing_until_its_log_has_all_rows() {
+        let (me, group) = (NodeId(1), GroupId(1 << 32));
+        let mut options = LogOptions::new("/log", StoreId(5));
+        options.io = IoMode::Inline;
+        let (log, _) = Log::open(SimFs::new(1).shared(), options).unwrap();
+        let range = Range {
+            number: group.0,
+            parent: group.0,
+            replicas: crate::ranged::map::first_replicas(&[me]),
+            ..Range::default()
+        };
+        let map = Map::of_ranges(3, &[range], &[].into());
+        let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::new());
+        bootstrap(&log, group, group.0, &Membership::of_voters([me])).unwrap();
+        let term = raft_log::Term(1);
+        for (index, step, missing) in [
+            (1, Step::Load(Default::default()), 1),
+            (2, Step::Loaded(Default::default()), 0),
+        ] {
+            let entry = raft_log::Entry {
+                index: Index(index),
+                term,
+                kind: EntryKind::Normal,
+                payload: step.into_payload(term),
+            };
+            let mut batch = WriteBatch::new();
+            batch.push(group, Record::Entries(vec![entry]));
+            log.write(batch).unwrap();
+            assert_eq!(missing_of(&map, me, &log, &engine).unwrap().len(), missing);
+        }
+    }
 
     #[test]
     fn replica_that_came_back_to_a_first_member_is_missing_while_it_is_filled() {
@@ -122,7 +185,8 @@ mod tests {
             ..Range::default()
         };
         let map = Map::of_ranges(3, &[range], &[].into());
-        let missing = || missing_of(&map, me, &log).unwrap().len();
+        let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::new());
+        let missing = || missing_of(&map, me, &log, &engine).unwrap().len();
         assert_eq!(missing(), 1);
         bootstrap(
             &log,

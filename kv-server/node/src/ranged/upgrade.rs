@@ -8,7 +8,9 @@ use multiraft::{HostError, reply};
 use prost::Message;
 
 use super::Ranges;
+use super::map::{Map, RANGES_MAX_BEFORE_UPGRADE};
 use crate::levels::{Level, understood};
+use flotilla_keyspace::ranged::RangedError;
 use flotilla_proto::peer::LevelCall;
 
 /// The members that have to confirm a level.
@@ -20,6 +22,29 @@ pub(super) enum Confirmers {
 }
 
 impl Ranges {
+    /// Makes the members record the level `GROWTH`, unless this one has.
+    pub(crate) async fn require_growth(&self, feature: &str) -> Result<(), RangedError> {
+        if self.0.disk.member.has_level(Level::GROWTH) {
+            return Ok(());
+        }
+        let settled = self
+            .settle_level(Level::GROWTH, Confirmers::Reachable)
+            .await;
+        settled.map(drop).map_err(|reason| {
+            RangedError::NotReady(format!("all members must support {feature}: {reason}"))
+        })
+    }
+
+    /// Checks that the cluster may have so many more ranges.
+    pub(super) async fn check_room(&self, map: &Map, more: usize) -> Result<(), RangedError> {
+        map.check_room(more)?;
+        if map.range_count() + more > RANGES_MAX_BEFORE_UPGRADE {
+            self.require_growth(&format!("more than {RANGES_MAX_BEFORE_UPGRADE} ranges"))
+                .await?;
+        }
+        Ok(())
+    }
+
     /// Makes the members record that all of them have a level. True if this member had not recorded it before. The error says what
     /// prevents it.
     #[inline(never)]

@@ -20,6 +20,7 @@ use crate::error::NodeError;
 use crate::identity::{Identity, IdentityError};
 use crate::overlay::Overlay;
 use crate::peers::PeerBook;
+use crate::peers::overflow;
 use flotilla_engine::EngineError;
 use flotilla_engine::lsm::{self, inspect};
 use flotilla_keyspace::mvcc::Survey;
@@ -146,6 +147,7 @@ impl<'a> Salvage<'a> {
         {
             self.copy(name, &mut done.copied)?;
         }
+        self.copy(Path::new(overflow::DIRECTORY), &mut done.copied)?;
         let mut repaired = None;
         if done.log.groups.iter().any(|told| told.base > Index::ZERO) {
             let (log, _) = Log::open(Arc::clone(vfs), LogOptions::new(to.join("log"), store))?;

@@ -520,3 +520,13 @@ pub struct FinishUpgradeResponse {
     #[prost(uint32, tag = "1")]
     pub protocol_version: u32,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MergeRequest {
+    #[prost(string, tag = "1")]
+    pub keyspace: ::prost::alloc::string::String,
+    /// Bounds as `List` has them; in a hashed keyspace they start with the hash. The end is exclusive, and empty for none.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub start: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub end: ::prost::bytes::Bytes,
+}

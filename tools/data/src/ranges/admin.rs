@@ -31,7 +31,7 @@ pub(super) struct Admin {
 impl Admin {
     pub(super) fn new(connection: &Connection, patience: Duration) -> Self {
         Self {
-            client: AdminClient::new(connection.caller()),
+            client: AdminClient::new(connection.caller()).max_decoding_message_size(usize::MAX),
             url: connection.url.clone(),
             patience,
         }
@@ -169,6 +169,19 @@ pub(super) fn configure(server: &ServerArgs, request: pb::ConfigureRequest) -> R
     print(&match server.json {
         true => as_json(&response, &overview, |_, _| {}),
         false => response.keyspaces.iter().map(settings).collect(),
+    })
+}
+
+/// Merges ranges, and returns their keyspace.
+pub(super) fn merge(
+    server: &ServerArgs,
+    request: pb::MergeRequest,
+) -> Result<pb::RangesResponse, Failure> {
+    server.connected_to_admin(async |_: Client, mut admin: Admin| {
+        let response = admin.client.merge(request).await;
+        Ok(response
+            .map_err(|status| admin.failed(&status))?
+            .into_inner())
     })
 }
 

@@ -9,6 +9,7 @@
 //! - `history`: the checkers *order*, *bank* and *requests*. - `votes`: one vote and one leader in a term. - `rest`: the state in the end.
 //! - `feeds`: readers of the change feed, and their checker. - `corruption`: replicas that differ, and the checker of false alarms.
 //! - `cuts`: the cuts of backups, with two etcd keyspaces beside the ranged ones.
+//! - `growth`: balance, silence, slow disks and automatic merges.
 //! - `partitions`: liveness under partial partitions. - `mesh`: its network, with relays.
 //! - `scenarios`: tests of restores and of the expiry of history, on the same stores. - `sql`: tests of SQL sessions on them.
 //!
@@ -22,6 +23,8 @@ mod cuts;
 mod engine;
 mod faults;
 mod feeds;
+#[cfg(test)]
+mod growth;
 mod history;
 #[cfg(test)]
 mod mesh;

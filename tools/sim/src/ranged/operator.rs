@@ -3,9 +3,10 @@
 //! Under faults any order may fail, or take effect later. The checkers ask only that the cluster comes to rest.
 
 use bytes::Bytes;
-use flotilla_keyspace::ranged::{RangedError, RangedKeyspaces as _};
+use flotilla_keyspace::ranged::{RangedAdmin as _, RangedError, RangedKeyspaces as _};
 use flotilla_node::ranged::Ranges;
 use flotilla_proto::v1::{CreateRequest, Range};
+use multiraft::ranged::Span;
 use raft_log::vfs::sim::Rng;
 use raft_log::{GroupId, NodeId};
 
@@ -39,6 +40,8 @@ pub(super) enum Order {
     Lead,
     LeadAndReturn,
     Drain,
+    /// Of two neighbours or more.
+    Merge,
     /// Of the second keyspace.
     Drop,
 }
@@ -103,6 +106,7 @@ impl Session {
                 let (group, to) = (GroupId(range.number), NodeId(range.leader));
                 self.note("leads", self.ranges.lead(keyspace, group, to).await)
             }
+            Order::Merge => self.merge(keyspace, ranges).await,
             Order::Drain => {
                 let store = pick(&mut self.rng, &self.operator.stores);
                 self.say(format!("drain {store}"));
@@ -132,6 +136,30 @@ impl Session {
         }
         self.announce(range, &[], format!("split at {key:?}"));
         self.note("splits", self.ranges.split(keyspace, key).await)
+    }
+
+    async fn merge(&mut self, keyspace: &str, ranges: &[Range]) -> Option<()> {
+        let first = self.rng.below(ranges.len().max(2) as u64 - 1) as usize;
+        let sources = &ranges[first..ranges.len().min(first + pick(&mut self.rng, &[2, 2, 3]))];
+        let span = Span {
+            start: sources[0].start.clone(),
+            end: sources[1..].last()?.end.clone(),
+        };
+        let source = pick(&mut self.rng, sources);
+        match self.rng.below(6) {
+            // The leader of a source goes on without knowing how the merge has ended.
+            0 | 1 if source.leader != 0 => {
+                let ms = self.rng.below(200);
+                self.cause(
+                    ms,
+                    Fault::Deaf(place_of(NodeId(source.leader)), GroupId(0), SECOND),
+                );
+            }
+            2 => self.announce(&source, &[], "a source".to_owned()),
+            _ => {}
+        }
+        self.say(format!("merge {span:?}"));
+        self.note("merges", self.ranges.merge(keyspace, span).await.map(drop))
     }
 
     /// Returns the source and the target.
@@ -274,6 +302,18 @@ impl World {
             *for_task.get() = Ok(());
         });
         self.wait_for(|_| outcome.get().clone());
+    }
+
+    /// Keeps ranges merging and splitting, with further requests at about the time of the seal.
+    pub(super) fn reshape(&mut self) {
+        let order = pick(&mut self.rng, &[Order::Merge, Order::Merge, Order::Split]);
+        self.give_order(order);
+        let ms = 1 + self.rng.below(SECOND / 2);
+        self.at(self.now + ms, Event::Reshape);
+        for _ in 0..4 {
+            let ms = self.rng.below(150);
+            self.at(self.now + ms, Event::Request);
+        }
     }
 
     pub(super) fn give_order(&mut self, order: Order) {

@@ -125,6 +125,12 @@ impl World {
             if let Letter::Raft(group, message) = &letter {
                 self.votes.sent(*group, id_of(from), to, message);
             }
+            if letter.group().is_some_and(|group| group.0 != 0) {
+                self.tally.count("messages of ranges");
+            }
+            if let Letter::Forward(..) = letter {
+                self.tally.count("calls and responses");
+            }
             self.post(from, place_of(to), letter);
         }
     }

@@ -138,6 +138,7 @@ fn check_replica(store: &Store, group: GroupId, map: &Map) -> Result<(), String>
         standing.split.is_none(),
         "{replica} has an open split: {standing:?}"
     );
+    require!(view.sealed_for().is_none(), "{replica} is sealed");
     let undecided = view.undecided(&Keys::Span(Span::default()), Timestamp::MAX);
     let undecided = undecided.expect("they are in memory");
     require!(

@@ -53,8 +53,10 @@ pub(super) struct Settings {
     pub(super) check_ms: Option<u64>,
     /// The groups of etcd keyspaces, which all stores hold too.
     pub(super) linear: Vec<GroupId>,
-    balance_ms: u64,
-    dead_ms: u64,
+    /// The operator also merges ranges.
+    pub(super) merges: bool,
+    pub(super) balance_ms: u64,
+    pub(super) dead_ms: u64,
 }
 
 /// One of some values.
@@ -92,6 +94,7 @@ impl Settings {
             history_ms: pick(rng, &[3, 10, SECOND]),
             check_ms: None,
             linear: Vec::new(),
+            merges: false,
             balance_ms: pick(rng, &[300, SECOND, 5 * SECOND]),
             dead_ms: pick(rng, &[SECOND, 300 * SECOND]),
         }

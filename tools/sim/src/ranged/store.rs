@@ -43,6 +43,8 @@ pub(super) struct Store {
     pub(super) boot: u64,
     /// The next start finds the engine damaged, if log and snapshots can rebuild it.
     pub(super) loses_engine: bool,
+    /// The sync time that it reports.
+    pub(super) sync_time: Shared<Option<Duration>>,
     /// Stands for the file `AGES`.
     ages: Shared<Vec<(Duration, Timestamp)>>,
     settings: Settings,
@@ -77,6 +79,7 @@ pub(super) struct Process {
 struct Cluster {
     id: NodeId,
     boot: u64,
+    sync_time: Shared<Option<Duration>>,
     seed: u64,
     settings: Settings,
     failure: Shared<Option<String>>,
@@ -120,6 +123,14 @@ impl Member for Cluster {
 
     fn has_level(&self, _: Level) -> bool {
         true
+    }
+
+    fn sync_time(&self) -> Option<Duration> {
+        *self.sync_time.get()
+    }
+
+    fn merge_page_rows(&self) -> usize {
+        16
     }
 
     fn check_interval(&self) -> Option<Duration> {
@@ -172,6 +183,7 @@ impl Store {
             boot: 0,
             loses_engine: false,
             ages: Shared::default(),
+            sync_time: Shared::default(),
             settings: settings.clone(),
             rng,
         }
@@ -198,6 +210,7 @@ impl Store {
             settings: self.settings.clone(),
             failure: failure.clone(),
             ages: self.ages.clone(),
+            sync_time: self.sync_time.clone(),
         });
         let disk = Disk {
             log,

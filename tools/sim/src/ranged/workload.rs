@@ -304,10 +304,14 @@ impl World {
     /// One request, or several that meet each other.
     pub(super) fn send_requests(&mut self) {
         for _ in 0..pick(&mut self.rng, &[1, 1, 1, 4]) {
-            self.with_client(None, Client::work);
+            self.send_request();
         }
         let ms = 1 + self.rng.below(self.settings.request_ms_max);
         self.at(self.now + ms, Event::Clients);
+    }
+
+    pub(super) fn send_request(&mut self) {
+        self.with_client(None, Client::work);
     }
 
     pub(super) fn send_copy(&mut self, number: usize) {

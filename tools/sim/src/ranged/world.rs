@@ -43,6 +43,10 @@ pub(super) enum Event {
     Copy(usize),
     /// The next faults are drawn.
     Trouble,
+    /// The operator merges or splits.
+    Reshape,
+    /// One client sends a request.
+    Request,
     Fault(Fault),
 }
 
@@ -95,6 +99,7 @@ impl World {
         if corruption.is_some() {
             settings = settings.checked();
         }
+        settings.merges = plan.seed % 3 == 2;
         let mut world = Self::with_settings(settings, rng, tell);
         world.corruption = corruption.unwrap_or(Corruption::Never);
         world.feeds = feeds::is_in_run(plan.seed).then(Feeds::default);
@@ -146,6 +151,9 @@ impl World {
         self.has_trouble = true;
         self.at(self.now, Event::Clients);
         self.at(self.now, Event::Trouble);
+        if settings.merges {
+            self.at(self.now, Event::Reshape);
+        }
         self.run_until(self.now + TROUBLE_MS);
         self.make_peace();
         self.ask_everywhere();
@@ -250,7 +258,12 @@ impl World {
             }
             Event::Start(store) => self.start(store),
             Event::Transfer(number) => self.step_transfer(number),
-            Event::Clients | Event::Copy(_) | Event::Trouble | Event::Fault(_)
+            Event::Clients
+            | Event::Copy(_)
+            | Event::Trouble
+            | Event::Reshape
+            | Event::Request
+            | Event::Fault(_)
                 if !self.has_trouble => {}
             Event::Clients => {
                 self.send_requests();
@@ -259,6 +272,8 @@ impl World {
             }
             Event::Copy(request) => self.send_copy(request),
             Event::Trouble => self.draw_trouble(),
+            Event::Request => self.send_request(),
+            Event::Reshape => self.reshape(),
             Event::Fault(fault) => self.strike(fault),
         }
     }

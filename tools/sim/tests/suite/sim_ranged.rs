@@ -22,6 +22,7 @@ fn runs_under_faults_pass_all_checkers_and_reach_splits_moves_and_snapshots() {
     eprintln!("{total:#?}");
     for thing in [
         "splits",
+        "merges",
         "moves",
         "returns",
         "leads",

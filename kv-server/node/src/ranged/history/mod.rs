@@ -91,6 +91,11 @@ async fn run(ranges: &Arc<Inner>) {
             if drawn.is_none() || !replica.ground().place.leads() {
                 continue;
             }
+            // The history and the pins of a new range are not known until the directory has it.
+            let group = replica.ground().place.group;
+            if group != super::MAP_GROUP && ranges.map().of(group).is_none() {
+                continue;
+            }
             if let Some(before) = notes.previous() {
                 let leader = Arc::clone(&replica);
                 (ranges.runtime).spawn(Box::pin(async move { leader.tidy(before).await }));

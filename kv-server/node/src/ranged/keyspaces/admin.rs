@@ -5,7 +5,7 @@
 //! that timestamp are refused, because a backup has neither old versions nor request ids. A crash of the client leaves the keyspace
 //! closed, and the next restore replaces it.
 
-use multiraft::ranged::{Refusal, Surroundings as _, Timestamp};
+use multiraft::ranged::{Refusal, Span, Surroundings as _, Timestamp};
 use raft_log::GroupId;
 use raft_log::sort::ColdSort;
 
@@ -232,6 +232,10 @@ impl RangedAdmin for Ranges {
                 range.0
             ))
         })
+    }
+
+    async fn merge(&self, name: &str, span: Span) -> Result<GroupId, RangedError> {
+        self.merge_span(name, span).await
     }
 
     async fn finish_upgrade(&self) -> Result<u32, RangedError> {

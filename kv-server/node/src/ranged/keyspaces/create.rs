@@ -80,7 +80,10 @@ impl Ranges {
                         creation: 0,
                         ..row.keyspace
                     };
-                    let first = row.ranges.iter().filter(|(_, range)| range.parent == 0);
+                    let first = row
+                        .ranges
+                        .iter()
+                        .filter(|(_, range)| [0, range.number].contains(&range.parent));
                     if known != settings || !first.map(|(start, _)| start).eq(&starts) {
                         return Err(RangedError::Exists(name.clone()));
                     }
@@ -88,14 +91,12 @@ impl Ranges {
                     let groups = row.ranges.values().map(|range| GroupId(range.number));
                     let mut leaderless: Vec<_> = groups.collect();
                     loop {
-                        self.0.learn_leaders(&map).await;
+                        self.0.learn_leaders(&map, Some(row)).await;
                         leaderless.retain(|range| self.0.leader(*range).is_none());
                         match leaderless.first() {
                             None => return Ok((self.describe(name, row), creation)),
                             Some(_) if client.pause().await => {}
-                            Some(range) => {
-                                return Err(RangedError::Refused(*range, Refusal::NoLeader));
-                            }
+                            Some(_) => return Err(still_starting(name, leaderless.len())),
                         }
                     }
                 }
@@ -105,7 +106,7 @@ impl Ranges {
                 if !is_restore && self.lacks_restored_keyspaces() {
                     return Err(RangedError::Invalid(UNFINISHED.to_owned()));
                 }
-                map.check_room(starts.len())?;
+                self.check_room(&map, starts.len()).await?;
                 let mut places = self.places(&client, &map).await?;
                 if places.clone().choose(1).is_empty() {
                     let text =
@@ -158,6 +159,12 @@ impl Ranges {
         }
         Ok(())
     }
+}
+
+fn still_starting(name: &str, ranges: usize) -> RangedError {
+    RangedError::NotReady(format!(
+        "the keyspace {name:?} was created, but {ranges} of its ranges are still starting; repeat the request to wait for them"
+    ))
 }
 
 /// Refuses a request that no keyspace can be created from.
@@ -258,7 +265,7 @@ mod tests {
             number,
             ..Range::default()
         };
-        let ranges: Vec<_> = (0..4_095).map(range).collect();
+        let ranges: Vec<_> = (0..99_999).map(range).collect();
         let map = map::Map::of_ranges(3, &ranges, &BTreeSet::new());
         assert_eq!(map.check_room(1), Ok(()));
         assert!(matches!(map.check_room(2), Err(RangedError::Beyond(_))));

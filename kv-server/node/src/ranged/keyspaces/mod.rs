@@ -36,13 +36,25 @@ use names::backup_name;
 type Executed = (Done, Vec<pb::AffectedRange>);
 
 impl Inner {
-    /// Asks the stores for their leads, if this one does not hold all ranges.
+    /// Asks the stores for their leads, if this one does not hold all ranges of a keyspace, or of all keyspaces.
     #[inline(never)]
-    pub(super) fn learn_leaders<'a>(&'a self, map: &'a Map) -> Pending<'a, ()> {
+    pub(super) fn learn_leaders<'a>(
+        &'a self,
+        map: &'a Map,
+        only: Option<&'a Row>,
+    ) -> Pending<'a, ()> {
         Box::pin(async move {
             let is_here = |range: &Range| super::map::replica(range, self.me).is_some();
-            if !(map.placed()).all(|(_, range)| is_here(range) && range.r#move.is_none()) {
-                self.survey().await;
+            let is_asked = |row: &&Row| {
+                row.keyspace.replicas != 0 && only.is_none_or(|only| std::ptr::eq(only, *row))
+            };
+            let is_known = |row: &Row| {
+                row.ranges
+                    .values()
+                    .all(|range| is_here(range) && range.r#move.is_none())
+            };
+            if !map.keyspaces.values().filter(is_asked).all(is_known) {
+                self.survey(only).await;
             }
         })
     }
@@ -269,7 +281,7 @@ impl RangedKeyspaces for Ranges {
         }
         let is_hashed = self.map_with(name).await?.keyspaces[name].keyspace.hashed;
         let key = if is_hashed { hashed::place(&key) } else { key };
-        self.split_at(name, key).await.map(drop)
+        self.split_as(name, key, false).await.map(drop)
     }
 
     async fn lead(&self, name: &str, range: GroupId, to: NodeId) -> Result<(), RangedError> {
@@ -325,7 +337,7 @@ impl RangedKeyspaces for Ranges {
         if !name.is_empty() && !map.keyspaces.contains_key(name) {
             return Err(RangedError::NoKeyspace(name.to_owned()));
         }
-        self.0.learn_leaders(&map).await;
+        self.0.learn_leaders(&map, map.keyspaces.get(name)).await;
         let rows = map
             .keyspaces
             .iter()

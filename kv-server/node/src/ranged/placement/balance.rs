@@ -1,41 +1,42 @@
 //! The leader of the map looks at where replicas and leaders are, and orders the changes that `placement` decides.
 //!
-//! A look at replicas costs no message. The stores are asked for their load only while somebody draws timestamps. A member alone does not look
-//! again until its cluster or its map changes.
+//! A round examines a window of the ranges, so its cost does not depend on their number. It sends nothing unless something has to change.
+//! A single-node server runs rounds only while ranges may merge.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use raft_log::{GroupId, NodeId};
 use tracing::info;
 
-use super::{SMALL_MOVES_MAX, belongs_beside_oracle, zones};
+use super::census::Census;
+use super::leaders::Leaders;
+use super::merge_orders::Merges;
+use super::messages::{PlacementOp, Transfers};
+use super::replicas::Replicas;
+use super::state::lock;
+use super::{LEADER_WINDOW, WINDOW, reporting, zones};
 use crate::ranged::checks::repair;
 use crate::ranged::keyspaces::quota;
-use crate::ranged::size::Count;
+use crate::ranged::map::Cursor;
 use crate::ranged::{Inner, checks, history};
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
-use flotilla_proto::peer::range_call::Op;
-use flotilla_proto::range::{Move, Range};
+use flotilla_proto::range::Move;
 
 /// While replicas move, looks come so many times as often.
 const HASTE: u32 = 10;
-/// The load is looked at after so many pauses between looks at replicas.
-const LOAD_EVERY: u32 = 5;
-/// Looks at the load that have to find a store too busy, in a row.
-const BUSY_LOOKS: u32 = 3;
+
+/// Leaders are balanced after so many pauses, by when the stores have reported the previous transfers.
+const LEADERS_EVERY: u32 = 3;
+/// Consecutive rounds that have to find a store overloaded.
+const BUSY_ROUNDS: u32 = 4;
 /// A move that takes longer is called off: its target may have no room.
 const MOVE_TIME_MAX: Duration = Duration::from_secs(600);
 /// Then that store is no target for so long.
 const SHUNNED_FOR: Duration = Duration::from_secs(3_600);
 /// The time of a move is for so many bytes. Ranges that may grow larger get more.
 const MOVE_BYTES: u64 = 256 << 20;
-/// A range with at most so many bytes of keys and current values is small: several of them are copied at a time.
-const SMALL_BYTES: u64 = 8 << 20;
-/// A range whose size is not known after this time counts as large. Older versions never respond.
-const SIZE_WAIT: Duration = Duration::from_millis(750);
 
 /// The members or the map have changed.
 pub(in crate::ranged) fn wish(ranges: &Arc<Inner>) {
@@ -46,30 +47,44 @@ pub(in crate::ranged) fn wish(ranges: &Arc<Inner>) {
 }
 
 async fn run(ranges: Arc<Inner>) {
-    let (mut balance, mut seen) = (Balance::default(), BTreeMap::new());
+    let (mut balance, mut seen, mut resumed_at) = (Balance::default(), BTreeMap::new(), None);
     while ranges.balancing.next_round() {
         let map = ranges.map();
         quota::wish(&ranges, &map);
         checks::wish(&ranges, &map);
         repair::wish(&ranges, &map);
         zones::wish(&ranges, &map);
-        let is_here = |range: &Range| range.replicas.iter().all(|one| one.member == ranges.me.0);
-        let is_alone = ranges.disk.member.stores().len() == 1;
-        if map.placed().all(|(_, range)| is_alone && is_here(range)) {
-            continue;
+        let (has_work, mut pause) = (reporting::wish(&ranges), ranges.timing.balance_every);
+        // Every store of a cluster runs this task, even while nobody uses it.
+        if has_work && resumed_at.is_none_or(|at| ranges.runtime.since(at) >= pause) {
+            resumed_at = Some(ranges.runtime.now());
+            history::resume(&ranges, &mut seen);
         }
-        // This is the one task that every store of a cluster runs while nobody uses it.
-        history::resume(&ranges, &mut seen);
-        let mut pause = ranges.timing.balance_every;
-        if ranges.led(MAP_GROUP).is_none() {
-            balance = Balance::default();
-        } else {
+        if has_work && ranges.led(MAP_GROUP).is_some() {
             balance.place(&ranges).await;
-            balance.spread_leaders(&ranges).await;
-            let is_young = |(_, at): &(Move, Instant)| ranges.runtime.since(*at) < HASTE * pause;
-            if balance.began.values().any(is_young) {
+            balance.spread_leaders(&ranges);
+            balance.merges.order(&ranges);
+            if balance
+                .ordered_at
+                .is_some_and(|at| ranges.runtime.since(at) < HASTE * pause)
+            {
                 pause /= HASTE;
             }
+        } else {
+            balance = Balance::default();
+            let mut census = lock(&ranges.placement.census);
+            // Within one term the stores would not repeat their reports.
+            if ranges
+                .handle
+                .term(MAP_GROUP)
+                .is_none_or(|term| term.0 != census.term)
+            {
+                *census = Census::default();
+                lock(&ranges.placement.uncounted).ranges.clear();
+            }
+        }
+        if !has_work {
+            continue;
         }
         ranges.balancing.wish();
         if !ranges.runtime.sleep(pause).await {
@@ -85,20 +100,20 @@ struct Balance {
     began: BTreeMap<GroupId, (Move, Instant)>,
     /// Since when no move goes to a store, because one took too long.
     shunned: BTreeMap<NodeId, Instant>,
-    /// Whether a range is small, for those that were measured since the replicas were last at rest.
-    small: BTreeMap<GroupId, bool>,
-    /// When the stores were asked for their load.
-    asked_at: Option<Instant>,
-    /// The requests that each leader had served by then.
-    served: BTreeMap<(GroupId, NodeId), u64>,
-    busy_looks: u32,
+    /// When the last move was ordered, and when leaders were last balanced.
+    ordered_at: Option<Instant>,
+    spread_at: Option<Instant>,
+    busy_rounds: u32,
+    of_replicas: Cursor,
+    of_leaders: Cursor,
+    merges: Merges,
 }
 
 impl Balance {
     async fn place(&mut self, ranges: &Arc<Inner>) -> Option<()> {
         let (map, now) = (ranges.map(), ranges.runtime.now());
-        let under_way = map.placed().filter_map(|(_, range)| {
-            let (group, wish) = (GroupId(range.number), range.r#move?);
+        let under_way = map.moving.iter().filter_map(|&group| {
+            let wish = map.range(group)?.r#move?;
             let known = self.began.get(&group).filter(|(known, _)| *known == wish);
             Some((group, known.copied().unwrap_or((wish, now))))
         });
@@ -111,47 +126,26 @@ impl Balance {
         let slow = ranges.places(&map)?.slow_targets(&map, is_overdue);
         self.shunned.extend(slow.into_iter().map(|id| (id, now)));
         (self.shunned).retain(|_, at| ranges.runtime.since(*at) < SHUNNED_FOR);
-        let decide = |small: &BTreeMap<GroupId, bool>, if_unknown: bool| {
-            let mut places = ranges.places(&map)?;
+        let window = map.window(&mut self.of_replicas, WINDOW);
+        let decide = || {
+            let (mut places, census) = (ranges.places(&map)?, ranges.census());
             self.shunned.keys().for_each(|id| places.shun(*id));
-            let unknown = |group| if_unknown && !self.began.contains_key(&group);
-            let is_small = |group| small.get(&group).copied().unwrap_or_else(|| unknown(group));
-            let moves = places.moves(&map, ranges.timing.dead_after, is_overdue, is_small);
-            Some(moves).filter(|moves| !moves.is_empty())
+            let replicas = Replicas::new(
+                places.with_census(&census),
+                &census,
+                ranges.timing.dead_after,
+            );
+            Some(replicas.moves(&map, &window, &is_overdue)).filter(|moves| !moves.is_empty())
         };
-        let Some(candidates) = decide(&self.small, true) else {
-            if map.moving.is_empty() {
-                self.small.clear();
-            }
-            return None;
-        };
-        let copies = candidates
-            .iter()
-            .filter(|(_, wish)| wish.to != 0 && !wish.called_off);
-        // The size of a range matters only if its move would run beside another one.
-        if copies.clone().count() + map.moving.len() > 1 {
-            let unknown = copies.map(|(group, _)| *group);
-            let unknown: Vec<_> = unknown
-                .filter(|group| !self.small.contains_key(group))
-                .collect();
-            for group in unknown.into_iter().take(SMALL_MOVES_MAX) {
-                let size = ranges
-                    .size_of(group, Count::UpTo(SMALL_BYTES), SIZE_WAIT)
-                    .await;
-                self.small
-                    .insert(group, size.is_some_and(|bytes| bytes <= SMALL_BYTES));
-                if size.is_none() {
-                    break;
-                }
-            }
-        }
+        decide()?;
         // An older list of members lacks those that have come. An older map is refused by the checks of the transaction.
         ranges.catch_up_with_members().await?;
-        let (moves, mut operations) = (decide(&self.small, false)?, Vec::new());
+        let (moves, mut operations) = (decide()?, Vec::new());
         for (group, wish) in &moves {
             operations.extend(map.set_move(*group, *wish)?);
         }
         ranges.put_rows(operations).await?;
+        self.ordered_at = Some(now);
         for (group, wish) in moves {
             let (from, to) = (NodeId(wish.from), NodeId(wish.to));
             info!(%group, %from, %to, called_off = wish.called_off, "scheduled a replica move");
@@ -160,34 +154,45 @@ impl Balance {
         Some(())
     }
 
-    async fn spread_leaders(&mut self, ranges: &Arc<Inner>) {
-        let time = self.asked_at.map(|at| ranges.runtime.since(at));
-        let is_due = time.is_none_or(|time| time >= LOAD_EVERY * ranges.timing.balance_every);
-        if !is_due || !ranges.has_drawn.swap(false, Ordering::Relaxed) {
-            return;
+    fn spread_leaders(&mut self, ranges: &Inner) -> Option<()> {
+        let interval = LEADERS_EVERY * ranges.timing.balance_every;
+        if ranges
+            .runtime
+            .since(*self.spread_at.get_or_insert(ranges.runtime.now()))
+            < interval
+        {
+            return None;
         }
-        self.asked_at = Some(ranges.runtime.now());
-        let served = ranges.survey().await.into_iter();
-        let served = served.map(|(leader, told)| ((GroupId(told.range), leader), told.requests));
-        let before = std::mem::replace(&mut self.served, served.collect());
-        let millis = time.map_or(1, |time| time.as_millis().max(1)) as u64;
-        let loads = self.served.iter().filter_map(|(led, count)| {
-            let load = count.saturating_sub(*before.get(led)?) * 1_000 / millis;
-            Some((led.0, (led.1, load)))
-        });
-        let (map, loads) = (ranges.map(), loads.collect());
-        let Some((group, to)) = ranges
-            .places(&map)
-            .and_then(|all| all.handover(&map, &loads))
-            .or_else(|| Some((belongs_beside_oracle(&map, &loads, ranges.me)?, ranges.me)))
-        else {
-            self.busy_looks = 0;
-            return;
+        self.spread_at = Some(ranges.runtime.now());
+        let map = ranges.map();
+        let (places, census) = (ranges.places(&map)?, ranges.census());
+        let mut leaders = Leaders::new(&map, &places.with_census(&census), &census);
+        self.busy_rounds = if leaders.has_overloaded_store() {
+            self.busy_rounds + 1
+        } else {
+            0
         };
-        self.busy_looks += 1;
-        if self.busy_looks >= BUSY_LOOKS {
-            info!(%group, %to, "transferring leadership of a range because of its load");
-            ranges.call(group, Op::Lead(to.0)).await;
+        if self.busy_rounds >= BUSY_ROUNDS {
+            leaders.spread_load(ranges.me);
         }
+        if leaders.has_uneven_counts() {
+            for (_, range) in map.window(&mut self.of_leaders, LEADER_WINDOW) {
+                leaders.spread_count(GroupId(range.number));
+            }
+        }
+        for (from, transfers) in leaders.transfers {
+            info!(%from, ranges = transfers.len(), "transferring leaderships to balance their number and load");
+            let (groups, targets) = transfers.iter().map(|(group, to)| (group.0, to.0)).unzip();
+            let call = PlacementOp::Transfer(Transfers {
+                ranges: groups,
+                targets,
+            })
+            .into_call();
+            // The next round repeats the transfers that fail.
+            ranges
+                .handle
+                .call_member(MAP_GROUP, from, call, Box::new(drop));
+        }
+        Some(())
     }
 }

@@ -112,10 +112,11 @@ impl Ranges {
                     None if holds(to) && !holds(from) && self.is_member(from) => return Ok(()),
                     None if is_ordered => {
                         return Err(RangedError::NotReady(format!(
-                            "the move was cancelled: member {:x} was unreachable or took too long",
+                            "the move was cancelled: member {:x} was unreachable, had a full disk, or took too long",
                             to.0
                         )));
                     }
+                    None if map.is_merging(group) => {}
                     None => {
                         check_move(name, range, &self.places(&client, &map).await?, (from, to))?;
                         let operations = map.set_move(group, wish).unwrap_or_default();
@@ -293,6 +294,11 @@ fn check_move(
         ))
     } else if !places.is_heard(to) {
         Err(silent(to))
+    } else if places.is_full(to) {
+        Err(RangedError::NotReady(format!(
+            "the disk of member {:x} is full; free some space there, or choose another member",
+            to.0
+        )))
     } else if !places.has_majority(range) {
         Err(RangedError::NotReady(format!(
             "range {number} has no majority, and cannot move: start its members; {list}"

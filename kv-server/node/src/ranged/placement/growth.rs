@@ -1,21 +1,29 @@
 //! Splits the ranges that are led here when they hold too many bytes, or get too many requests.
+//!
+//! In a SQL database, the rows of dropped tables do not count: they stay until the history has passed, and no merge could undo a split of
+//! large halves.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
 
 use bytes::Bytes;
-use multiraft::ranged::Leader;
+use flotilla_sql_store::GARBAGE_STORAGE;
+use multiraft::ranged::{
+    Leader, Operation, Outcome, Request, Sample, Span, Timestamp, View as _, execute,
+};
 use raft_log::{GroupId, NodeId};
 use tracing::warn;
 
 use super::split::KEY_BYTES_MAX;
 use crate::ranged::Ranges;
 use crate::ranged::ground::RangePlace;
+use crate::ranged::map::Row;
 use flotilla_keyspace::ranged::{RangedError, RangedKeyspaces as _};
-use flotilla_proto::range::Keyspace;
 
 /// Looks that leave a range out after its split has failed, so that the others get their turn.
 const RESTS: u32 = 2;
+/// The entries of the janitor's list that are read.
+const LISTED_MAX: usize = 10_000;
 
 /// The earlier looks at all ranges.
 #[derive(Default)]
@@ -39,22 +47,28 @@ impl Growth {
     /// Looks at each range, and splits one after the other. After a split that fails the others wait for the next look.
     pub(in crate::ranged) async fn look(&mut self, ranges: &Ranges) {
         let map = ranges.0.map();
-        self.0.retain(|group, _| map.of(*group).is_some());
-        for (name, row) in &map.keyspaces {
-            for group in row.ranges.values().map(|range| GroupId(range.number)) {
-                let Some(leader) = ranges.0.led(group) else {
-                    self.0.remove(&group);
-                    continue;
-                };
-                let seen = self.0.entry(group).or_default();
-                if seen.rests > 0 {
-                    seen.rests -= 1;
-                    continue;
-                }
-                if let Err(error) = seen.look(ranges, (name, &row.keyspace), &leader).await {
-                    seen.rests = RESTS;
-                    return warn!(%group, %error, "cannot split a range yet; retrying");
-                }
+        if !map.mergeable.is_empty() {
+            // The balancer of a single-node server rests while nobody writes.
+            ranges.members_changed();
+        }
+        self.0.retain(|group, _| ranges.0.led(*group).is_some());
+        for leader in ranges.0.all_held() {
+            let group = leader.ground().place.group;
+            let Some(keyspace) = map
+                .name_around(group)
+                .zip(map.of(group))
+                .filter(|_| leader.ground().place.leads())
+            else {
+                continue;
+            };
+            let seen = self.0.entry(group).or_default();
+            if seen.rests > 0 {
+                seen.rests -= 1;
+                continue;
+            }
+            if let Err(error) = seen.look(ranges, keyspace, &leader).await {
+                seen.rests = RESTS;
+                return warn!(%group, %error, "cannot split a range yet; retrying");
             }
         }
     }
@@ -64,14 +78,14 @@ impl Seen {
     async fn look(
         &mut self,
         ranges: &Ranges,
-        (name, settings): (&str, &Keyspace),
+        (name, row): (&str, &Row),
         leader: &Leader<RangePlace>,
     ) -> Result<(), RangedError> {
         let short = |key: Bytes| key.slice(..key.len().min(KEY_BYTES_MAX));
-        let busy_around = self.busy_around(leader, settings.split_requests);
-        self.measure(leader, settings.split_bytes).await;
+        let busy_around = self.busy_around(leader, row.keyspace.split_requests);
+        self.measure(ranges, row, leader).await;
         if let Some(key) = self.large_around.clone() {
-            let right = ranges.split_at(name, short(key)).await?;
+            let right = ranges.split_as(name, short(key), true).await?;
             self.large_around = None;
             // The left half may be too large as well. Keys that differ only beyond the limit cannot be divided.
             if right != leader.ground().place.group {
@@ -81,7 +95,7 @@ impl Seen {
             && let Some(other) = least_busy(ranges, leader.ground().place.group)
         {
             self.spread_at = Some(key.clone());
-            let right = ranges.split_at(name, short(key)).await?;
+            let right = ranges.split_as(name, short(key), true).await?;
             ranges.lead(name, right, other).await?;
             self.spread_at = None;
         }
@@ -98,22 +112,85 @@ impl Seen {
         before.filter(|key| is_busy && load.is_divided_by(key))
     }
 
-    async fn measure(&mut self, leader: &Leader<RangePlace>, bytes_max: u64) {
-        let written = leader
-            .ground()
-            .place
-            .store
-            .view()
-            .map_or(0, |view| view.written());
-        if written > self.small_until.max(bytes_max)
-            && let Some(size) = leader.measure().await
-        {
-            // A range that stays just below the limit is not walked at each look.
-            let room = bytes_max.saturating_sub(size.weight()).max(bytes_max / 8);
-            self.small_until = written + room;
-            self.large_around = size.middle().filter(|_| size.weight() > bytes_max);
+    async fn measure(
+        &mut self,
+        ranges: &Ranges,
+        row: &Row,
+        leader: &Leader<RangePlace>,
+    ) -> Option<()> {
+        let (bytes_max, view) = (
+            row.keyspace.split_bytes,
+            leader.ground().place.store.view().ok()?,
+        );
+        let (written, bounds) = (view.written(), view.standing().bounds.clone());
+        drop(view);
+        if written <= self.small_until.max(bytes_max) {
+            return None;
         }
+        let (dropped, undecided) = match row.database {
+            Some(_) => Box::pin(listed_storages(ranges, row)).await?,
+            None => Default::default(),
+        };
+        let size = leader.measure_without(dropped).await?;
+        // A table that is being rewritten exists twice for a moment.
+        let may_shrink = undecided.iter().any(|span| bounds.contains(&span.start));
+        if may_shrink && (bytes_max..bytes_max.saturating_mul(2)).contains(&size.weight()) {
+            return None;
+        }
+        // A range that stays just below the limit is not walked at each look.
+        self.small_until = written + bytes_max.saturating_sub(size.weight()).max(bytes_max / 8);
+        let middle = size.middle().filter(|_| size.weight() > bytes_max);
+        self.large_around = middle.map(|key| {
+            row.database
+                .as_ref()
+                .and_then(|_| storage_bound(&size, &key))
+                .unwrap_or(key)
+        });
+        Some(())
     }
+}
+
+fn storage_span(storage: u32) -> Span {
+    let [start, end] = [storage, storage.saturating_add(1)]
+        .map(|number| Bytes::copy_from_slice(&number.to_be_bytes()));
+    Span { start, end }
+}
+
+/// A bound of the storage around a key, if it divides the range well enough. A table then stays in one range.
+fn storage_bound(size: &Sample, key: &[u8]) -> Option<Bytes> {
+    let Span { start, end } = storage_span(u32::from_be_bytes(*key.first_chunk()?));
+    [start, end]
+        .into_iter()
+        .find(|bound| size.is_divided_by(bound))
+}
+
+/// The storages on the janitor's list: those that wait to be erased, and those that are being filled or were just retired.
+async fn listed_storages(ranges: &Ranges, row: &Row) -> Option<(Vec<Span>, Vec<Span>)> {
+    let scan = Operation::Scan {
+        span: storage_span(GARBAGE_STORAGE),
+        keys_max: LISTED_MAX,
+    };
+    let request = Request {
+        operations: [scan].into(),
+        id: None,
+        at: Timestamp::ZERO,
+    };
+    let mut done = execute(&ranges.0.client(Some(row.keyspace.creation)), &request)
+        .await
+        .ok()?;
+    let Outcome::Found(found) = done.outcomes.pop()? else {
+        return None;
+    };
+    let (mut dropped, mut undecided) = (Vec::new(), Vec::new());
+    for (key, unused_since) in found.pairs.into_shared() {
+        let list = if unused_since.is_empty() {
+            &mut undecided
+        } else {
+            &mut dropped
+        };
+        list.push(storage_span(u32::from_be_bytes(*key.last_chunk()?)));
+    }
+    Some((dropped, undecided))
 }
 
 /// The other voter of a range that leads the fewest groups. Two halves under one leader would be no faster than the whole.

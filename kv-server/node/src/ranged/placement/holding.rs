@@ -3,6 +3,8 @@
 //! It acts only on a map that a majority has confirmed: the one that a start finds may be older than the logs, and would bring back a replica
 //! that has left, or destroy one that has come.
 //!
+//! A round examines only the ranges whose rows or replicas have changed, and those that are waiting for a split.
+//!
 //! A replica is known by the creation of its log. One that the map does not expect here goes: off the host, out of the log, and then its mark is
 //! emptied, which leaves its rows to the sweep.
 //!
@@ -10,7 +12,7 @@
 //! If a snapshot took the parent beyond the split, or the parent is not here, the half begins empty and gets a snapshot too. An empty member
 //! cannot be elected, since a split ends only after a majority has an entry of the new log.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,11 +22,12 @@ use raft_log::{ErrorKind, GroupId, NodeId, Record, WriteBatch};
 use raft_node::core::Membership;
 use tracing::{info, warn};
 
+use super::state::lock;
 use super::sweeping;
 use crate::error::NodeError;
 use crate::identity::IdentityError;
 use crate::ranged::Inner;
-use crate::ranged::map::{self, Map};
+use crate::ranged::map::{self, Map, Touched};
 use crate::ranged::seam::Beginning;
 use flotilla_engine::{EngineError, Trouble};
 use flotilla_keyspace::mvcc::range::{FIRST_RANGE, MAP_GROUP, marks};
@@ -33,8 +36,9 @@ use flotilla_keyspace::testing::{Bug, is_on};
 /// Until work that could not be done is tried again.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// The ranges on this store, as of one look.
+/// Some ranges on this store, as of one look.
 struct Look {
+    groups: BTreeSet<GroupId>,
     /// The creation of each log.
     logs: BTreeMap<GroupId, u64>,
     /// The home of each state.
@@ -52,6 +56,8 @@ struct Plan {
     new: Vec<(GroupId, Beginning)>,
     /// Some of those need their marks durable first.
     needs_marks: bool,
+    /// They depend on a split, so the next round examines them again.
+    waiting: Vec<GroupId>,
 }
 
 /// Why a round ends early.
@@ -112,86 +118,165 @@ fn members(voters: Vec<NodeId>, learners: Vec<NodeId>) -> Membership {
 
 impl Inner {
     async fn hold(self: &Arc<Self>) -> Result<(), Halt> {
+        // Reading the map collects its changes.
+        self.applied_map().map_err(|_| Halt::Later)?;
+        let touched = std::mem::take(&mut *lock(&self.placement.unreconciled));
+        if touched.all {
+            // This is a start, or a snapshot has replaced the directory.
+            sweeping::wish(self);
+        }
+        let waiting = self.reconcile(&touched).await;
+        let mut next = lock(&self.placement.unreconciled);
+        let waiting = waiting.inspect_err(|_| next.add(&touched))?;
+        next.ranges.extend(waiting);
+        Ok(())
+    }
+
+    /// Returns the ranges that have to wait.
+    async fn reconcile(self: &Arc<Self>, touched: &Touched) -> Result<Vec<GroupId>, Halt> {
         // The look comes first: then the map is no older than anything that it found.
-        let held = self.look()?;
-        let plan = self.plan(&held, &self.map());
+        let held = self.look(touched)?;
+        let plan = self.plan(&held, &self.map())?;
         if plan.gone.is_empty() && plan.new.is_empty() {
-            return Ok(());
+            return Ok(plan.waiting);
         }
         if !is_on(Bug::BeginsByStaleMap) {
             self.catch_up(MAP_GROUP).await.ok_or(Halt::Later)?;
         }
         let map = self.applied_map().map_err(|_| Halt::Later)?;
-        let mut plan = self.plan(&held, &map);
+        let mut plan = self.plan(&held, &map)?;
         let busy = self.leave(&plan.gone).await;
         plan.gone.retain(|group| !busy.contains(group));
         plan.new.retain(|(group, _)| !busy.contains(group));
         self.destroy(plan.gone).await?;
         self.begin(plan.new, plan.needs_marks).await?;
-        busy.is_empty().then_some(()).ok_or(Halt::Later)
+        busy.is_empty().then_some(plan.waiting).ok_or(Halt::Later)
     }
 
-    fn look(&self) -> Result<Look, EngineError> {
-        let log = &self.disk.log;
-        let ranges = log.groups().into_iter().filter(|id| *id >= FIRST_RANGE);
-        let logs = ranges.filter_map(|id| Some((id, log.group(id)?.base.creation)));
+    fn look(&self, touched: &Touched) -> Result<Look, EngineError> {
+        let (log, engine, mut groups) = (
+            &self.disk.log,
+            self.disk.engine.as_ref(),
+            touched.ranges.clone(),
+        );
+        if touched.all {
+            let (map, states) = (self.map(), marks::states(engine)?);
+            groups.extend(map.numbers().chain(map.merges.keys().copied()));
+            groups.extend(
+                log.groups()
+                    .into_iter()
+                    .chain(states.iter().map(|(group, _)| *group)),
+            );
+        }
+        groups.retain(|group| *group >= FIRST_RANGE);
+        let logs = groups
+            .iter()
+            .filter_map(|id| Some((*id, log.group(*id)?.base.creation)));
         let splitting = self.splitting().clone().into_iter();
         let open = |left| Some((left, self.view(left)?.standing().split.clone()?));
-        Ok(Look {
+        let mut look = Look {
             logs: logs.collect(),
             splits: splitting.filter_map(open).collect(),
-            homes: (marks::states(self.disk.engine.as_ref())?.into_iter()).collect(),
-        })
+            homes: BTreeMap::new(),
+            groups,
+        };
+        for group in &look.groups {
+            look.homes
+                .extend(marks::home(engine, *group)?.map(|home| (*group, home)));
+        }
+        Ok(look)
     }
 
-    fn plan(&self, held: &Look, map: &Map) -> Plan {
-        let (me, mut plan) = (self.me, Plan::default());
-        let stays = |group: GroupId, creation: u64| match map.of(group) {
-            Some(row) => row.creation_on(group, me) == Some(creation),
-            // The right half of an open split, unless its keyspace was dropped.
-            None => (map.keyspaces.values()).any(|row| row.creation(group) == creation),
-        };
-        for (group, creation) in &held.logs {
-            if !stays(*group, *creation) {
-                plan.gone.push(*group);
-            }
-        }
-        let is_shared = |home| held.logs.keys().any(|id| held.homes.get(id) == Some(home));
-        for (group, home) in &held.homes {
-            let is_awaited = || match map.of(*group) {
-                Some(row) => row.creation_on(*group, me) == Some(row.creation(*group)),
-                // Its parent has the split open, or applies it again after a crash.
-                None => is_shared(home),
-            };
-            if !held.logs.contains_key(group) && !is_awaited() {
-                plan.gone.push(*group);
-            }
-        }
-        let ids = |ids: &[u64]| ids.iter().copied().map(NodeId).collect();
-        for row in map.keyspaces.values() {
-            for (start, range) in &row.ranges {
-                let group = GroupId(range.number);
-                let Some(creation) = row.creation_on(group, me) else {
-                    continue;
-                };
-                let later = map::replica(range, me).filter(|replica| replica.number != 0);
-                let is_there = self.handle.has(group) && held.logs.get(&group) == Some(&creation);
-                if is_there || (later.is_none() && self.will_split(range.parent, start)) {
-                    continue;
+    /// Whether a range with a log has its rows in a home.
+    fn is_home_used(&self, home: GroupId) -> Result<bool, EngineError> {
+        let states = marks::states(self.disk.engine.as_ref())?;
+        Ok(states
+            .iter()
+            .any(|(group, other)| *other == home && self.disk.log.group(*group).is_some()))
+    }
+
+    /// Whether this store keeps the log or the state that it has of a range.
+    fn stays(&self, held: &Look, map: &Map, group: GroupId) -> Result<bool, EngineError> {
+        Ok(
+            match (held.logs.get(&group), held.homes.get(&group), map.of(group)) {
+                (None, None, _) => true,
+                _ if map.is_retired(group) => false,
+                (Some(creation), _, Some(row)) => {
+                    row.creation_on(group, self.me) == Some(*creation)
                 }
-                plan.needs_marks |= later.is_some() || range.parent != 0;
-                let first = members(ids(&range.voters), ids(&range.learners));
-                let beginning = Beginning {
+                // The new range of a split or a merge, unless its keyspace was dropped.
+                (Some(creation), _, None) => map
+                    .keyspaces
+                    .values()
+                    .any(|row| row.creation(group) == *creation),
+                (None, _, Some(row)) => {
+                    row.creation_on(group, self.me) == Some(row.creation(group))
+                }
+                // Its parent has the split open, or applies it again after a crash.
+                (None, Some(home), None) => {
+                    held.splits.iter().any(|(_, split)| split.range == group)
+                        || self.is_home_used(*home)?
+                }
+            },
+        )
+    }
+
+    fn plan(&self, held: &Look, map: &Map) -> Result<Plan, EngineError> {
+        let (me, mut plan) = (self.me, Plan::default());
+        let ids = |ids: &[u64]| ids.iter().copied().map(NodeId).collect();
+        for &group in &held.groups {
+            if !self.stays(held, map, group)? {
+                plan.gone.push(group);
+            } else if map.of(group).is_none()
+                && (held.logs.contains_key(&group) || held.homes.contains_key(&group))
+            {
+                plan.waiting.push(group);
+            }
+            if let Some(merge) = map.merges.get(&group)
+                && let Some(row) = map.created(merge.creation)
+                && merge.range.voters.contains(&me.0)
+                && !self.handle.has(group)
+            {
+                let first = members(ids(&merge.range.voters), Vec::new());
+                plan.new.push((
+                    group,
+                    Beginning {
+                        creation: row.creation(group),
+                        first,
+                        later: None,
+                    },
+                ));
+            }
+            let wanted = map
+                .of(group)
+                .and_then(|row| row.range(group).zip(row.creation_on(group, me)));
+            let Some(((start, range), creation)) = wanted else {
+                continue;
+            };
+            if self.handle.has(group) && held.logs.get(&group) == Some(&creation) {
+                continue;
+            }
+            let later = map::replica(range, me).filter(|replica| replica.number != 0);
+            if later.is_none() && self.will_split(range.parent, start) {
+                plan.waiting.push(group);
+                continue;
+            }
+            plan.needs_marks |= later.is_some() || range.parent != 0;
+            let first = members(ids(&range.voters), ids(&range.learners));
+            plan.new.push((
+                group,
+                Beginning {
                     creation,
                     first,
                     later,
-                };
-                plan.new.push((group, beginning));
-            }
+                },
+            ));
         }
         for (left, split) in &held.splits {
             let first = members(split.voters.clone(), split.learners.clone());
-            let is_new = !self.handle.has(split.range) && map.of(split.range).is_none();
+            let is_new = !self.handle.has(split.range)
+                && map.of(split.range).is_none()
+                && !map.is_retired(split.range);
             if let Some(row) = map.of(*left).filter(|_| is_new && first.contains(me)) {
                 let beginning = Beginning {
                     creation: row.creation(split.range),
@@ -202,7 +287,7 @@ impl Inner {
                 plan.new.push((split.range, beginning));
             }
         }
-        plan
+        Ok(plan)
     }
 
     /// Whether the parent of a range is here, and still has the range's first key.

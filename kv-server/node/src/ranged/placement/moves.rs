@@ -102,6 +102,14 @@ impl Inner {
         let leader = self.led(group)?;
         let settled = self.asked(|handle, reply| handle.settled_members(group, reply));
         let (term, members) = settled.await?;
+        // Most calls find the target still copying, and need no quorum for that.
+        let step = self
+            .map()
+            .range(group)
+            .and_then(|range| Some(next_step(range, range.r#move?, &members)))?;
+        if let Step::Teach(target) | Step::Swap(target, _) = step {
+            (self.is_ready(group, target).await? || matches!(step, Step::Teach(_))).then_some(())?;
+        }
         self.catch_up(MAP_GROUP).await?;
         let map = self.applied_map().ok()?;
         let (_, range) = map.of(group)?.range(group)?;

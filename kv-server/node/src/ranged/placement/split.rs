@@ -18,11 +18,12 @@ use raft_log::{GroupId, Index};
 use raft_node::core::Membership;
 use tracing::info;
 
-use super::{holding, sweeping};
+use super::state::lock;
+use super::{holding, merging, sweeping};
 use crate::ranged::ground::RangePlace;
 use crate::ranged::routing::client::pause_after;
 use crate::ranged::{Inner, Ranges, map};
-use flotilla_keyspace::mvcc::range::{AFTER_SPLIT, MAP_GROUP, RangeStore};
+use flotilla_keyspace::mvcc::range::{AFTER_SPLIT, MAP_GROUP, RangeStore, RangeView};
 use flotilla_keyspace::ranged::RangedError;
 use flotilla_proto::peer::range_answer::Kind;
 use flotilla_proto::peer::range_call::Op;
@@ -43,6 +44,30 @@ impl Inner {
 }
 
 impl Ranges {
+    /// Splits at a key, and returns the right half. Automatic merges undo only automatic splits.
+    pub(in crate::ranged) async fn split_as(
+        &self,
+        name: &str,
+        key: Bytes,
+        is_automatic: bool,
+    ) -> Result<GroupId, RangedError> {
+        loop {
+            let map = self.map_with(name).await?;
+            let (row, right) = (
+                &map.keyspaces[name],
+                self.split_at(name, key.clone()).await?,
+            );
+            // Another round follows only if a merge has just removed the bound.
+            if (is_automatic && row.ranges.contains_key(&key))
+                || self
+                    .set_mergeable(row.keyspace.creation, &key, is_automatic)
+                    .await?
+            {
+                return Ok(right);
+            }
+        }
+    }
+
     /// Returns the range that begins at a key, once the map has one.
     #[inline(never)]
     pub(in crate::ranged) fn split_at<'a>(
@@ -60,7 +85,7 @@ impl Ranges {
                     client.reach(right).await;
                     return Ok(right);
                 }
-                map.check_room(1)?;
+                self.check_room(&map, 1).await?;
                 let range = row
                     .layout
                     .holder(&key)
@@ -93,6 +118,7 @@ impl Ranges {
             || group == MAP_GROUP
             || turn.is_none()
             || self.0.map().moving.contains(&group)
+            || self.0.map().is_merging(group)
         {
             return Kind::Nothing;
         }
@@ -179,18 +205,30 @@ impl Ranges {
             let Some(ranges) = weak.upgrade() else {
                 return;
             };
+            let halves = ranges
+                .held(left)
+                .map(|held| held.ground().place.store.take_halves())
+                .unwrap_or_default();
+            halves
+                .iter()
+                .for_each(|half| ranges.placement.touch_replica(*half));
+            lock(&ranges.placement.sealed).insert(left);
+            merging::wish(&ranges);
             if ranges.splitting().insert(left) {
                 let task = Self(Arc::clone(&ranges)).finish(left);
                 ranges.runtime.spawn(Box::pin(task));
             }
             holding::wish(&ranges);
-            sweeping::wish(&ranges);
+            // A split leaves no rows behind, but a snapshot does.
+            if halves.is_empty() {
+                sweeping::wish(&ranges);
+            }
         };
         store.on_change(Box::new(changed.clone()));
-        if store
-            .view()
-            .is_ok_and(|view| view.standing().split.is_some())
-        {
+        // The group may have applied entries or a snapshot before this call.
+        let may_have_changed =
+            |view: RangeView| view.split_at() > Index::ZERO || view.sealed_for().is_some();
+        if store.view().is_ok_and(may_have_changed) || store.incoming().is_some() {
             changed();
         }
     }
@@ -228,7 +266,7 @@ impl Ranges {
     /// The next of steps 2 to 4. One that fails is found undone at the next look.
     async fn advance(&self, leader: &Leader<RangePlace>, split: &Split) {
         let (left, right, map) = (leader.ground().place.group, split.range, self.0.map());
-        if map.of(right).is_some() {
+        if map.of(right).is_some() || map.is_retired(right) {
             return leader.end_split(right).await;
         }
         if (self.0.handle.status(right)).is_none_or(|status| status.commit <= AFTER_SPLIT.0) {

@@ -15,6 +15,8 @@ const FOUND_MAX: usize = 16_384;
 const REMOVED_MAX: usize = 256;
 /// After each walk, also one that has failed.
 const PAUSE: Duration = Duration::from_secs(1);
+/// A walk seeks around each replica. So the pause is longer by one for so many replicas, unless space is short.
+const REPLICAS_PER_PAUSE: usize = 200;
 
 /// There may be such rows.
 pub(in crate::ranged) fn wish(ranges: &Arc<Inner>) {
@@ -43,8 +45,14 @@ async fn run(ranges: Arc<Inner>) {
             Some(Err(error)) => return ranges.disk.member.fail(error.to_string()),
             None => wish(&ranges),
         }
-        if !ranges.runtime.sleep(PAUSE).await {
-            return;
+        let replicas = ranges.map().replicas.get(&ranges.me).copied().unwrap_or(0);
+        for _ in 0..=replicas / REPLICAS_PER_PAUSE {
+            if !ranges.runtime.sleep(PAUSE).await {
+                return;
+            }
+            if ranges.is_short_of_space() {
+                break;
+            }
         }
     }
 }

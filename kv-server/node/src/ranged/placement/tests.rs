@@ -2,8 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use super::leaders::Leaders;
+use super::messages::{DiskReport, RangeReport, StoreReport};
+use super::replicas::{Replicas, UNITS_MAX};
 use super::*;
-use crate::ranged::map::first_replicas;
+use crate::ranged::map::{Cursor, Touched, first_replicas};
+use flotilla_proto::range::Move;
 
 const DEAD_AFTER: Duration = Duration::from_secs(300);
 
@@ -73,8 +77,54 @@ impl Cluster {
     }
 
     fn moves(&self) -> Vec<(GroupId, Move)> {
-        self.places()
-            .moves(&self.map(), DEAD_AFTER, |_| false, |_| false)
+        self.decide(self.places(), &Census::default(), false)
+    }
+
+    fn decide(&self, places: Places, census: &Census, is_overdue: bool) -> Vec<(GroupId, Move)> {
+        let map = self.map();
+        let window = map.window(&mut Cursor::default(), WINDOW);
+        Replicas::new(places.with_census(census), census, DEAD_AFTER)
+            .moves(&map, &window, &|_| is_overdue)
+    }
+
+    /// `of` gives the leader, the bytes and the load of each range.
+    fn census(&self, of: impl Fn(u64) -> (u64, Option<u64>, u64)) -> Census {
+        let mut census = Census::default();
+        census.follow(&self.map(), Touched::ALL);
+        for store in self.stores.iter().map(|store| store.id.0) {
+            let led = self
+                .ranges
+                .iter()
+                .map(|range| range.number)
+                .filter(|range| of(*range).0 == store);
+            let ranges = led.map(|range| RangeReport {
+                range,
+                term: 1,
+                bytes: of(range).1,
+                load: Some(of(range).2),
+            });
+            census.receive(&StoreReport {
+                store,
+                ranges: ranges.collect(),
+                ..StoreReport::default()
+            });
+        }
+        census
+    }
+
+    /// The ranges that change their leaders because of load, each with the next one. Store 3 has the oracle.
+    fn transfers(&self, map: &Map, loads: &[(u64, u64)]) -> Vec<(u64, u64)> {
+        let census = self.census(|range| (loads[range as usize].0, None, loads[range as usize].1));
+        let mut leaders = Leaders::new(map, &self.places(), &census);
+        if leaders.has_overloaded_store() {
+            leaders.spread_load(NodeId(3));
+        }
+        leaders
+            .transfers
+            .values()
+            .flatten()
+            .map(|(range, to)| (range.0, to.0))
+            .collect()
     }
 
     /// The replicas of each store at the end, and how many moves it took.
@@ -138,21 +188,31 @@ fn ranges_grow_with_the_voters_and_spread_to_further_members() {
 #[test]
 fn new_member_gets_several_small_ranges_at_a_time_and_a_large_one_alone() {
     let begun = |cluster: &Cluster, is_small: fn(GroupId) -> bool| {
-        (cluster.places()).moves(&cluster.map(), DEAD_AFTER, |_| false, is_small)
+        let census = cluster.census(|range| {
+            (
+                1,
+                Some(if is_small(GroupId(range)) {
+                    1 << 20
+                } else {
+                    1 << 30
+                }),
+                0,
+            )
+        });
+        cluster.decide(cluster.places(), &census, false)
     };
     let mut cluster = Cluster::new(2, 40);
     cluster.add(3, true);
-    assert_eq!(begun(&cluster, |_| true).len(), SMALL_MOVES_MAX);
+    assert_eq!(begun(&cluster, |_| true).len(), UNITS_MAX as usize);
     assert_eq!(begun(&cluster, |range| range.0 != 0).len(), 1);
     // The moves in progress count, and the large ranges wait for them.
     cluster.ranges[0].r#move = Some(begun(&cluster, |_| true)[0].1);
-    assert_eq!(begun(&cluster, |_| true).len(), SMALL_MOVES_MAX - 1);
+    assert_eq!(begun(&cluster, |_| true).len(), UNITS_MAX as usize - 1);
     assert_eq!(begun(&cluster, |range| range.0 == 0), []);
 
-    // Evening out is not urgent.
     let mut cluster = Cluster::new(3, 40);
     cluster.add(4, true);
-    assert_eq!(begun(&cluster, |_| true).len(), 1);
+    assert_eq!(begun(&cluster, |_| true).len(), UNITS_MAX as usize);
 }
 
 #[test]
@@ -214,7 +274,7 @@ fn shunned_store_is_no_target() {
     cluster.drained.insert(NodeId(1));
     let mut places = cluster.places();
     places.shun(NodeId(4));
-    let moves = places.moves(&cluster.map(), DEAD_AFTER, |_| false, |_| false);
+    let moves = cluster.decide(places, &Census::default(), false);
     assert_eq!((moves[0].1.from, moves[0].1.to), (1, 5));
 }
 
@@ -250,9 +310,7 @@ fn move_is_called_off_when_its_target_is_silent_or_it_is_overdue() {
     };
     cluster.ranges[0].r#move = Some(wish(false));
     assert_eq!(cluster.moves(), []);
-    let overdue = cluster
-        .places()
-        .moves(&cluster.map(), DEAD_AFTER, |_| true, |_| false);
+    let overdue = cluster.decide(cluster.places(), &Census::default(), true);
     assert_eq!(overdue, [(GroupId(0), wish(true))]);
     cluster.silent.insert(4, 10);
     assert_eq!(cluster.moves(), overdue);
@@ -261,12 +319,7 @@ fn move_is_called_off_when_its_target_is_silent_or_it_is_overdue() {
 #[test]
 fn lead_is_handed_over_only_where_that_lowers_the_highest_load() {
     let cluster = Cluster::new(3, 3);
-    let handover = |loads: [(u64, u64); 3]| {
-        let of = |(group, (leader, load))| (GroupId(group), (NodeId(leader), load));
-        let loads = (0..).zip(loads).map(of).collect();
-        let found = cluster.places().handover(&cluster.map(), &loads);
-        found.map(|(group, to)| (group.0, to.0))
-    };
+    let handover = |loads: [(u64, u64); 3]| cluster.transfers(&cluster.map(), &loads).pop();
     assert_eq!(handover([(1, 500), (1, 400), (2, 450)]), Some((0, 3)));
     assert_eq!(handover([(1, 50), (1, 40), (2, 45)]), None);
     assert_eq!(handover([(1, 5_000), (2, 10), (3, 10)]), None);
@@ -276,13 +329,10 @@ fn lead_is_handed_over_only_where_that_lowers_the_highest_load() {
 #[test]
 fn only_the_one_busy_range_of_a_database_goes_to_the_oracle() {
     let mut map = Cluster::new(3, 2).map();
-    let moved = |map: &Map, loads: [(u64, u64); 2]| {
-        let of = |(group, (leader, load))| (GroupId(group), (NodeId(leader), load));
-        super::belongs_beside_oracle(map, &(0..).zip(loads).map(of).collect(), NodeId(3))
-    };
+    let moved = |map: &Map, loads: [(u64, u64); 2]| Cluster::new(3, 2).transfers(map, &loads).pop();
     assert_eq!(moved(&map, [(1, 5_000), (2, 10)]), None);
     map.keyspaces.get_mut("k").unwrap().database = Some("shop".to_owned());
-    assert_eq!(moved(&map, [(1, 5_000), (2, 10)]), Some(GroupId(0)));
+    assert_eq!(moved(&map, [(1, 5_000), (2, 10)]), Some((0, 3)));
     for loads in [
         [(3, 5_000), (2, 10)],
         [(1, 5_000), (2, 500)],
@@ -348,4 +398,100 @@ fn balancer_comes_to_rest_with_the_widest_spread_for_every_assignment_of_five_st
             cluster.zones
         );
     }
+}
+
+#[test]
+fn full_disk_gets_no_replica_and_a_slow_one_only_as_a_last_resort() {
+    let mut cluster = Cluster::new(5, 1);
+    cluster.drained.insert(NodeId(1));
+    let disk = |free_mib: u64, ms| DiskReport {
+        free_bytes: Some(free_mib << 20),
+        sync_ms: Some(ms),
+    };
+    let (good, full, tight, slow) = (disk(1_024, 8), disk(0, 8), disk(128, 8), disk(1_024, 256));
+    let decided = |cluster: &Cluster, fourth, fifth| {
+        let mut census = cluster.census(|_| (1, Some(100 << 20), 0));
+        for (store, disk) in (1..).zip([good, good, good, fourth, fifth]) {
+            census.receive(&StoreReport {
+                store,
+                disk,
+                ..StoreReport::default()
+            });
+        }
+        cluster
+            .decide(cluster.places(), &census, false)
+            .pop()
+            .map(|(_, wish)| wish)
+    };
+    for (fourth, fifth, target) in [
+        (good, good, Some(4)),
+        (full, good, Some(5)),
+        (tight, good, Some(5)),
+        (slow, good, Some(5)),
+        (slow, full, Some(4)),
+        (full, full, None),
+    ] {
+        assert_eq!(decided(&cluster, fourth, fifth).map(|wish| wish.to), target);
+    }
+    cluster.ranges[0].r#move = decided(&cluster, good, good);
+    assert_eq!(decided(&cluster, tight, good), None);
+    assert!(decided(&cluster, full, good).unwrap().called_off);
+}
+
+#[test]
+fn many_equally_busy_ranges_spread_in_one_round() {
+    let cluster = Cluster::new(3, 300);
+    assert_eq!(
+        cluster.transfers(&cluster.map(), &[(1, 10); 300]).len(),
+        190
+    );
+}
+
+#[test]
+fn each_store_shares_new_ranges_with_all_others() {
+    let cluster = Cluster::new(9, 900);
+    for other in (2..=9).map(NodeId) {
+        let has_both = |range: &&Range| {
+            holders(range)
+                .filter(|id| [NodeId(1), other].contains(id))
+                .count()
+                == 2
+        };
+        let shared = cluster.ranges.iter().filter(has_both).count();
+        assert!((50..=100).contains(&shared), "{shared} with {other}");
+    }
+}
+
+#[test]
+fn only_small_quiet_neighbours_of_automatic_splits_merge() {
+    let cluster = Cluster::new(3, 9);
+    let mut map = cluster.map();
+    let settings = &mut map.keyspaces.get_mut("k").unwrap().keyspace;
+    (settings.split_bytes, settings.split_requests) = (256 << 20, 10_000);
+    for range in [1, 2, 3, 5, 6, 7, 8] {
+        map.mergeable.insert(GroupId(range), 0);
+    }
+    let figures = [
+        (4, 0),
+        (4, 0),
+        (1, 0),
+        (0, 0),
+        (0, 60),
+        (0, 60),
+        (0, 0),
+        (9, 0),
+        (0, 0),
+    ];
+    let census = cluster.census(|range| {
+        (
+            1,
+            Some(figures[range as usize].0 << 20),
+            figures[range as usize].1,
+        )
+    });
+    let runs = merge_orders::runs(&map, &map.window(&mut Cursor::default(), WINDOW), &census);
+    assert_eq!(
+        runs.iter().map(Vec::len).collect::<Vec<_>>(),
+        [2, 2, 1, 2, 1, 1]
+    );
 }

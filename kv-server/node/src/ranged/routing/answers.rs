@@ -10,9 +10,11 @@ use prost::Message;
 use raft_log::{GroupId, Index, NodeId};
 
 use super::batches::BatchCall;
+use super::way::SurveyScope;
 use super::wire;
 use crate::ranged::advance::AdvanceCall;
 use crate::ranged::locks::LockCall;
+use crate::ranged::placement::messages::PlacementCall;
 use crate::ranged::{Held, Inner, Ranges, history};
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
 use flotilla_proto::backup::PeerCall;
@@ -69,6 +71,9 @@ impl Calls for Ranges {
             if let Ok(AdvanceCall { past: past @ 1.. }) = AdvanceCall::decode(payload.clone()) {
                 return self.answer_advance(Timestamp(past), reply);
             }
+            if let Ok(PlacementCall { op: Some(op) }) = PlacementCall::decode(payload.clone()) {
+                return self.answer_placement(group, op, reply);
+            }
             return match MeasureCall::decode(payload) {
                 Ok(call) if call.range != 0 => self.answer_measure(call, reply),
                 _ => reply(None),
@@ -77,7 +82,9 @@ impl Calls for Ranges {
         let ranges = Arc::clone(&self.0);
         self.0.runtime.spawn(Box::pin(async move {
             let answer = match (op, range) {
-                (Op::Report(range), _) => Some(wire::reported(ranges.reports(GroupId(range)))),
+                (Op::Report(range), _) => {
+                    Some(wire::reported(ranges.reports(GroupId(range), payload)))
+                }
                 (op, 0) => ranges.carry_out(group, op).await,
                 // Without an answer the host of the caller would ask this member again.
                 (op, range) => {
@@ -92,7 +99,7 @@ impl Calls for Ranges {
 
 impl Inner {
     /// Of one range, or of all that are led here.
-    fn reports(&self, range: GroupId) -> Vec<ReplicaReport> {
+    fn reports(&self, range: GroupId, call: Bytes) -> Vec<ReplicaReport> {
         let report = |held: Held| {
             let group = held.ground().place.group;
             let (status, info) = (self.handle.status(group)?, self.disk.log.group(group)?);
@@ -108,7 +115,18 @@ impl Inner {
         if range != MAP_GROUP {
             return self.held(range).and_then(report).into_iter().collect();
         }
-        let all = self.all_held().into_iter().filter_map(report);
+        let held = match self
+            .map()
+            .created(SurveyScope::decode(call).unwrap_or_default().creation)
+        {
+            Some(row) => row
+                .ranges
+                .values()
+                .filter_map(|range| self.led(GroupId(range.number)))
+                .collect(),
+            None => self.all_held(),
+        };
+        let all = held.into_iter().filter_map(report);
         (all.filter(|one| one.leads && one.range != MAP_GROUP.0)).collect()
     }
 
@@ -125,7 +143,7 @@ impl Inner {
         Some(match op {
             Op::Draw(count) => {
                 let oracle = self.draws.oracle.get().filter(|_| group == MAP_GROUP)?;
-                self.has_drawn.store(true, Ordering::Relaxed);
+
                 wire::drawn(oracle.draw(count).await?, self.applied_map().ok()?.drops)
             }
             Op::Read(read) => {

@@ -215,7 +215,8 @@ impl Surroundings for Client<'_> {
 
     async fn reach(&self, range: GroupId) -> bool {
         loop {
-            if self.ranges.find_leader(range).is_some() {
+            // Parts go to the current holder of their keys, so a retired range needs no leader.
+            if self.ranges.find_leader(range).is_some() || self.ranges.map().is_retired(range) {
                 return true;
             }
             if !self.pause().await {

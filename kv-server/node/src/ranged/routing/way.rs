@@ -12,10 +12,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use multiraft::ranged::{Answer, Layout, Question};
 use multiraft::{HostError, reply};
+use prost::Message;
 use raft_log::{GroupId, NodeId};
 
 use super::client::pause_after;
 use super::wire::{self, Heard};
+use crate::ranged::map::Row;
 use crate::ranged::{Inner, MAP_GROUP};
 use flotilla_proto::peer::ReplicaReport;
 use flotilla_proto::peer::range_answer::Kind;
@@ -27,6 +29,13 @@ const SEEK_EVERY: Duration = Duration::from_millis(50);
 const DOUBT_EVERY: Duration = Duration::from_millis(250);
 /// The wait for a report.
 const REPORT_WAIT: Duration = Duration::from_millis(750);
+
+/// Follows a request for all ranges that a store leads, and limits it to the keyspace of this creation. Older versions ignore it.
+#[derive(Message)]
+pub(super) struct SurveyScope {
+    #[prost(uint64, tag = "133")]
+    pub(super) creation: u64,
+}
 
 type Answered = Pin<Box<dyn Future<Output = Option<Answer>> + Send>>;
 pub(in crate::ranged) type Called = reply::Receiver<Result<Bytes, HostError>>;
@@ -105,6 +114,9 @@ impl Inner {
                     None => return None,
                 }
             }
+            if self.map().is_retired(range) {
+                return None;
+            }
             let waited = self.runtime.since(began);
             if waited > 2 * self.timing.election || !self.runtime.sleep(pause_after(waited)).await {
                 return None;
@@ -180,22 +192,37 @@ impl Inner {
     }
 
     /// Asks all stores that answer for the ranges that they lead, and remembers them.
-    pub(in crate::ranged) async fn survey(&self) -> Vec<(NodeId, ReplicaReport)> {
+    pub(in crate::ranged) async fn survey(&self, only: Option<&Row>) {
+        let scope = SurveyScope {
+            creation: only.map_or(0, |row| row.keyspace.creation),
+        };
+        let call = Bytes::from(
+            [
+                &wire::call(Op::Report(MAP_GROUP.0))[..],
+                &scope.encode_to_vec(),
+            ]
+            .concat(),
+        );
         let stores = self.disk.member.stores().into_iter().map(|store| store.id);
-        let ask = |id| (id, self.call_store(id, wire::call(Op::Report(MAP_GROUP.0))));
+        let ask = |id| (id, self.call_store(id, call.clone()));
         let calls: Vec<_> = stores.filter(|id| self.is_heard(*id)).map(ask).collect();
         let (began, mut all) = (self.runtime.now(), Vec::new());
         for (id, mut called) in calls {
             let left = REPORT_WAIT.saturating_sub(self.runtime.since(began));
             let heard = self.heard_within(left, &mut called).await.flatten();
             let reports = heard.map(|heard| heard.replicas).unwrap_or_default();
-            for told in self.leaders.lock().values_mut() {
-                told.leader.take_if(|leader| *leader == id);
-            }
-            self.leaders.hear(id, &reports);
-            all.extend(reports.into_iter().map(|report| (id, report)));
+            all.push((id, reports));
         }
-        all
+        match only {
+            Some(row) => row
+                .ranges
+                .values()
+                .for_each(|range| self.doubt_leader(GroupId(range.number))),
+            None => self.leaders.lock().clear(),
+        }
+        for (id, reports) in all {
+            self.leaders.hear(id, &reports);
+        }
     }
 
     /// The ranges that lie beside one.

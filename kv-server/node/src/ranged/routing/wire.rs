@@ -171,7 +171,7 @@ fn answer(kind: Kind, at: Timestamp, outcomes: Vec<Outcome>) -> RangeAnswer {
     }
 }
 
-pub(super) fn plain(kind: Kind) -> RangeAnswer {
+pub(in crate::ranged) fn plain(kind: Kind) -> RangeAnswer {
     answer(kind, Timestamp::ZERO, Vec::new())
 }
 

@@ -217,7 +217,14 @@ impl Data {
             let map = self.map_with(database).await?;
             let row = client.row(&map).ok_or_else(no_database)?;
             let holder = row.ranges.range::<Bytes, _>(..=&span.start).next_back();
-            let (_, range) = holder.expect("the first range starts at the empty key");
+            let (start, range) = holder.expect("the first range starts at the empty key");
+            if *start == span.start && !self.ranges.0.is_short_of_space() {
+                // Even a manual split has no purpose within an erased storage.
+                self.ranges
+                    .set_mergeable(row.keyspace.creation, start, true)
+                    .await
+                    .map_err(of_error)?;
+            }
             let end = Some(&range.end)
                 .filter(|end| !end.is_empty() && **end < span.end)
                 .unwrap_or(&span.end)

@@ -109,7 +109,7 @@ impl Store for RangedStore {
             let map = ranges.fresh().await.map_err(of_error)?;
             let row = map.created(database.0).filter(|row| row.database.is_some());
             let row = row.ok_or_else(no_database)?;
-            ranges.0.learn_leaders(&map).await;
+            ranges.0.learn_leaders(&map, None).await;
             let all = ranges.describe("", row).ranges.into_iter();
             let all = all.map(|range| Range {
                 id: range.number,

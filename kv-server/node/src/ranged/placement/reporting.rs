@@ -1,0 +1,340 @@
+//! Reports this store's disk and the ranges that it leads to the leader of the directory, and serves the calls about placement.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, MutexGuard};
+use std::time::{Duration, Instant};
+
+use multiraft::forward::CallReply;
+use multiraft::ranged::together;
+use prost::Message;
+use raft_log::{GroupId, Index, NodeId};
+use tracing::warn;
+
+use super::census::{Census, Reported, SLOW_SYNC_MS};
+use super::messages::{DiskReport, PlacementAnswer, PlacementOp, RangeReport, StoreReport};
+use super::shuffled;
+use super::state::lock;
+use crate::ranged::routing::wire;
+use crate::ranged::size::Count;
+use crate::ranged::{Held, Inner, Ranges};
+use flotilla_keyspace::mvcc::range::MAP_GROUP;
+use flotilla_proto::peer::range_answer::Kind;
+
+/// The measuring task rests so many times as long as it has worked, once that is this long.
+const REST_FACTOR: u32 = 4;
+const WORK_TIME: Duration = Duration::from_millis(200);
+/// The entries that the target of a leadership transfer may lack. Writes wait while it catches up.
+const LAG_MAX: u64 = 64;
+/// Faster syncs are reported as this.
+const SYNC_MS_MIN: u64 = 8;
+
+/// Whether replicas may have to move or merge.
+fn is_needed(ranges: &Inner) -> bool {
+    let map = ranges.map();
+    let is_alone = ranges.disk.member.stores().len() == 1
+        && map.replicas.keys().all(|id| *id == ranges.me)
+        && map.moving.is_empty();
+    let may_shrink = ranges.is_trimming.load(Ordering::Relaxed)
+        || ranges.placement.awaits_merge.load(Ordering::Relaxed);
+    let may_merge = may_shrink && !map.mergeable.is_empty() && !ranges.disk.member.is_read_only();
+    !map.replicas.is_empty() && (!is_alone || may_merge)
+}
+
+/// Starts to report, unless the balancer has no work. Returns whether it has.
+pub(super) fn wish(ranges: &Arc<Inner>) -> bool {
+    let is_needed = is_needed(ranges);
+    if is_needed && ranges.placement.reporting.wish() {
+        ranges.runtime.spawn(Box::pin(run(Arc::clone(ranges))));
+    }
+    is_needed
+}
+
+async fn run(ranges: Arc<Inner>) {
+    let mut reporter = Reporter {
+        run: ranges.runtime.random(),
+        ..Reporter::default()
+    };
+    while ranges.placement.reporting.next_round() {
+        if !is_needed(&ranges) {
+            continue;
+        }
+        // The next round repeats a report that fails.
+        reporter.report(&ranges).await;
+        ranges.placement.reporting.wish();
+        if !ranges.runtime.sleep(ranges.timing.balance_every).await {
+            return;
+        }
+    }
+}
+
+async fn measure(ranges: Arc<Inner>) {
+    while ranges.placement.measuring.next_round() {
+        let (due, mut began) = (
+            lock(&ranges.placement.unmeasured).clone(),
+            ranges.runtime.now(),
+        );
+        for group in due {
+            ranges.measure(group, Count::EXACT).await;
+            lock(&ranges.placement.unmeasured).remove(&group);
+            let worked = ranges.runtime.since(began);
+            if worked >= WORK_TIME {
+                if !ranges.runtime.sleep(REST_FACTOR * worked).await {
+                    return;
+                }
+                began = ranges.runtime.now();
+            }
+        }
+        ranges
+            .runtime
+            .sleep(REST_FACTOR * ranges.runtime.since(began))
+            .await;
+    }
+}
+
+/// A led range in the previous round.
+#[derive(Clone, Copy)]
+struct Sample {
+    report: RangeReport,
+    applied: Index,
+    requests: u64,
+}
+
+#[derive(Default)]
+struct Reporter {
+    run: u64,
+    sequence: u64,
+    reported: Reported,
+    samples: BTreeMap<GroupId, Sample>,
+    sampled_at: Option<Instant>,
+}
+
+impl Reporter {
+    async fn report(&mut self, ranges: &Arc<Inner>) -> Option<()> {
+        let (now, map) = (ranges.runtime.now(), ranges.map());
+        let millis = ranges
+            .runtime
+            .since(self.sampled_at.replace(now).unwrap_or(now))
+            .as_millis()
+            .max(1) as u64;
+        let mut led = ranges.all_held();
+        led.retain(|held| {
+            held.ground().place.leads() && map.of(held.ground().place.group).is_some()
+        });
+        self.samples = led
+            .into_iter()
+            .filter_map(|held| self.sample(ranges, &held, millis))
+            .collect();
+        if !lock(&ranges.placement.unmeasured).is_empty() && ranges.placement.measuring.wish() {
+            ranges.runtime.spawn(Box::pin(measure(Arc::clone(ranges))));
+        }
+        self.sequence += 1;
+        let plain = StoreReport {
+            store: ranges.me.0,
+            term: ranges.handle.term(MAP_GROUP)?.0,
+            disk: ranges.disk_report(),
+            ranges: Vec::new(),
+            run: self.run,
+            sequence: self.sequence,
+        };
+        let whole = StoreReport {
+            ranges: self.samples.values().map(|sample| sample.report).collect(),
+            ..plain.clone()
+        };
+        // A store that may be slow keeps asking how it compares.
+        let may_be_slow = plain.disk.sync_ms >= Some(SLOW_SYNC_MS);
+        let report = self.reported.news(whole).or(may_be_slow.then_some(plain))?;
+        let heard = ranges
+            .call_encoded(MAP_GROUP, PlacementOp::Report(report.clone()).into_call())
+            .await?;
+        let answer = PlacementAnswer::decode(heard.encoded)
+            .ok()
+            .filter(|answer| answer.is_accepted)?;
+        self.reported.accepted(&report);
+        if answer.slow_stores.contains(&ranges.me.0) {
+            ranges
+                .leave_slow_disk(&answer.slow_stores, self.sequence)
+                .await;
+        }
+        Some(())
+    }
+
+    fn sample(&self, ranges: &Inner, held: &Held, millis: u64) -> Option<(GroupId, Sample)> {
+        let (ground, group) = (held.ground(), held.ground().place.group);
+        let (status, before) = (ranges.handle.status(group)?, self.samples.get(&group));
+        let requests = ground.requests.load(Ordering::Relaxed);
+        let load = before.map(|before| {
+            let load = requests.saturating_sub(before.requests) * 1_000 / millis;
+            before
+                .report
+                .load
+                .map_or(load, |former| former.midpoint(load))
+        });
+        let unchanged = before.filter(|before| before.applied == status.applied);
+        let bytes = unchanged
+            .and_then(|before| before.report.bytes)
+            .or_else(|| {
+                let view = ground.place.store.view().ok()?;
+                match view.written() {
+                    0 => Some(0),
+                    _ => (*lock(&ground.measured))?.estimate(&ground.place.store, &view),
+                }
+            });
+        if bytes.is_none() {
+            lock(&ranges.placement.unmeasured).insert(group);
+        }
+        let report = RangeReport {
+            range: group.0,
+            term: status.term.0,
+            bytes,
+            load,
+        };
+        Some((
+            group,
+            Sample {
+                report,
+                applied: status.applied,
+                requests,
+            },
+        ))
+    }
+}
+
+impl Inner {
+    fn disk_report(&self) -> DiskReport {
+        let rounded = |figure: u64| figure.checked_ilog2().map_or(0, |bit| 1 << bit);
+        let engine = &self.disk.engine;
+        DiskReport {
+            free_bytes: engine
+                .out_of_space()
+                .then_some(0)
+                .or(engine.room_for_writes())
+                .map(rounded),
+            sync_ms: self
+                .disk
+                .member
+                .sync_time()
+                .map(|time| rounded(SYNC_MS_MIN.max(time.as_millis() as u64))),
+        }
+    }
+
+    /// The census of this term, with all changes of the directory.
+    pub(super) fn census(&self) -> MutexGuard<'_, Census> {
+        let mut census = lock(&self.placement.census);
+        let term = self.handle.term(MAP_GROUP).unwrap_or_default().0;
+        // The first read collects the changes, and the second one returns a map that has them all.
+        self.map();
+        let mut touched = std::mem::take(&mut *lock(&self.placement.uncounted));
+        if census.term != term {
+            *census = Census::default();
+            (census.term, touched.all) = (term, true);
+        }
+        census.follow(&self.map(), touched);
+        census
+    }
+
+    async fn receive_report(&self, report: StoreReport) -> Option<PlacementAnswer> {
+        self.led(MAP_GROUP)?;
+        let map = self.map();
+        if report
+            .ranges
+            .iter()
+            .any(|range| map.of(GroupId(range.range)).is_none())
+        {
+            self.catch_up(MAP_GROUP).await?;
+        }
+        let mut census = self.census();
+        census.receive(&report);
+        Some(PlacementAnswer {
+            is_accepted: census.term == report.term,
+            slow_stores: census.slow_stores().iter().map(|id| id.0).collect(),
+            ..PlacementAnswer::default()
+        })
+    }
+
+    /// Transfers all leaderships to faster voters, those of the directory and of etcd's and Consul's keyspaces included.
+    async fn leave_slow_disk(&self, slow: &[u64], round: u64) {
+        let transfer = |group: GroupId| {
+            let status = self
+                .handle
+                .status(group)
+                .filter(|status| status.leader == Some(self.me))?;
+            let fast = status
+                .voters
+                .into_iter()
+                .filter(|id| !slow.contains(&id.0) && self.is_heard(*id));
+            Some((group, fast.min_by_key(|id| shuffled(*id, group.0 + round))?))
+        };
+        let transfers: Vec<_> = self
+            .handle
+            .groups()
+            .into_iter()
+            .filter_map(transfer)
+            .collect();
+        if !transfers.is_empty() {
+            warn!(
+                groups = transfers.len(),
+                "transferring leaderships: this member's disk is much slower than the others'"
+            );
+            self.transfer_all(transfers).await;
+        }
+    }
+
+    /// Starts the transfers whose targets can take over at once.
+    async fn transfer_all(&self, transfers: Vec<(GroupId, NodeId)>) {
+        together(transfers.into_iter().map(|(group, to)| async move {
+            let commit = self.handle.status(group)?.commit;
+            let matched = self
+                .asked(|handle, reply| handle.matched(group, reply))
+                .await?;
+            let is_near = matched
+                .iter()
+                .any(|(id, index)| *id == to && index.0 > 0 && index.0 + LAG_MAX >= commit.0);
+            let is_well =
+                self.silent_for(to) < self.timing.election / 2 && !self.handle.is_full(to);
+            (is_near && is_well).then(|| self.handle.transfer(group, to))
+        }))
+        .await;
+    }
+}
+
+impl Ranges {
+    /// Responds to a call that came by way of a group.
+    pub(in crate::ranged) fn answer_placement(
+        &self,
+        group: GroupId,
+        op: PlacementOp,
+        reply: CallReply,
+    ) {
+        let ranges = Arc::clone(&self.0);
+        self.0.runtime.spawn(Box::pin(async move {
+            let answer = match op {
+                PlacementOp::Report(report) => ranges.receive_report(report).await,
+                PlacementOp::Transfer(call) => {
+                    let pairs = call.ranges.iter().zip(&call.targets);
+                    ranges
+                        .transfer_all(
+                            pairs
+                                .map(|(range, to)| (GroupId(*range), NodeId(*to)))
+                                .collect(),
+                        )
+                        .await;
+                    Some(PlacementAnswer::default())
+                }
+                PlacementOp::Source(call) => match ranges.led(GroupId(call.source.range)) {
+                    Some(leader) => Some(
+                        ranges
+                            .serve_source(&leader, *call)
+                            .await
+                            .unwrap_or_default(),
+                    ),
+                    None if group == MAP_GROUP => {
+                        return reply(Some(wire::plain(Kind::Elsewhere).encode_to_vec().into()));
+                    }
+                    None => None,
+                },
+            };
+            reply(answer.map(|answer| answer.encode_to_vec().into()));
+        }));
+    }
+}

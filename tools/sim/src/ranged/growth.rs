@@ -1,0 +1,200 @@
+//! Scenarios of placement with real groups: balance, silence, slow disks and automatic merges.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use flotilla_effort::pick;
+use flotilla_keyspace::ranged::{MAP_GROUP, RangedError, RangedKeyspaces as _};
+use flotilla_node::ranged::Ranges;
+use flotilla_proto::v1::CreateRequest;
+use multiraft::ranged::{Operation, Timestamp};
+use raft_log::GroupId;
+use raft_log::vfs::sim::{CrashKind, Rng};
+
+use super::SECOND;
+use super::faults::Crash;
+use super::scenarios::transaction;
+use super::settings::Settings;
+use super::workload::BANK;
+use super::world::World;
+use crate::oracle::Shared;
+
+/// Runs a request on the first store.
+fn ask<T: Send + 'static, F>(world: &mut World, request: impl FnOnce(Ranges) -> F) -> T
+where
+    F: Future<Output = Result<T, RangedError>> + Send + 'static,
+{
+    let (process, outcome) = (
+        world.stores[0].up.as_ref().unwrap(),
+        Shared::<Option<T>>::default(),
+    );
+    let (request, for_task) = (request(process.ranges.clone()), outcome.clone());
+    process.executor.spawner.run(async move {
+        let done = request.await.unwrap();
+        *for_task.get() = Some(done);
+    });
+    world.wait_for(|_| outcome.get().take().ok_or("no response".to_owned()))
+}
+
+/// A keyspace on the first three stores. The others do not run yet.
+fn cluster(stores: usize, ranges: usize) -> World {
+    let mut rng = Rng::new(1);
+    let settings = Settings {
+        stores,
+        voters: stores.min(3),
+        history_ms: 10,
+        balance_ms: 300,
+        dead_ms: 20 * SECOND,
+        sync_ms_max: 2,
+        flush_ms_max: 2,
+        catch_up_entries: 5_000,
+        ..Settings::draw(&mut rng)
+    };
+    let mut world = World::with_settings(settings, rng, false);
+    (0..stores.min(3)).for_each(|store| world.start(store));
+    world.run_until(4 * SECOND);
+    let request = CreateRequest {
+        name: BANK.to_owned(),
+        split_keys: (1..ranges).map(|nth| format!("k{nth:05}").into()).collect(),
+        split_bytes: 1 << 20,
+        history_seconds: 180,
+        ..CreateRequest::default()
+    };
+    ask(
+        &mut world,
+        |ranges| async move { ranges.create(request).await },
+    );
+    world
+}
+
+/// The replicas and the leaderships of ranges on each store that runs.
+fn shares(world: &World) -> Vec<[usize; 2]> {
+    let handles = world
+        .stores
+        .iter()
+        .filter_map(|store| Some(&store.up.as_ref()?.handle));
+    handles
+        .map(|handle| {
+            let ranges = &handle.groups()[1..];
+            [
+                ranges.len(),
+                ranges
+                    .iter()
+                    .filter(|id| handle.leader(**id).is_some_and(|(_, is_here)| is_here))
+                    .count(),
+            ]
+        })
+        .collect()
+}
+
+fn wait_until_even(world: &mut World, ranges: usize) {
+    world.wait_for(|world| {
+        let shares = shares(world);
+        let is_even = |count: usize, total: usize| {
+            (count * shares.len()).abs_diff(total) * 100 <= (total * 15).max(100 * shares.len())
+        };
+        let is_done = shares
+            .iter()
+            .all(|share| is_even(share[0], 3 * ranges) && is_even(share[1], ranges));
+        let total: usize = shares.iter().map(|share| share[0]).sum();
+        (is_done && total == 3 * ranges)
+            .then_some(())
+            .ok_or(format!("uneven: {shares:?}"))
+    });
+}
+
+fn assert_falls_silent(world: &mut World) {
+    let sent = |world: &World| {
+        ["messages of ranges", "calls and responses"].map(|kind| world.report().coverage[kind])
+    };
+    let is_silent = |_| {
+        let before = sent(world);
+        world.run_until(world.now + 2 * SECOND);
+        before == sent(world)
+    };
+    assert!((0..8).any(is_silent), "an idle cluster keeps sending");
+}
+
+#[test]
+fn grown_cluster_evens_out_sleeps_beside_a_dead_store_and_replaces_it() {
+    let (stores, ranges) = pick((5, 20), (5, 30), (30, 600));
+    let mut world = cluster(stores, ranges);
+    (3..stores).for_each(|store| world.start(store));
+    wait_until_even(&mut world, ranges);
+    assert_falls_silent(&mut world);
+    world.crash(
+        1,
+        Crash {
+            kind: CrashKind::Power,
+            keep: 0,
+            loses_engine: false,
+            down_ms: 1_000 * SECOND,
+        },
+    );
+    assert_falls_silent(&mut world);
+    assert_eq!(
+        shares(&world).iter().map(|share| share[1]).sum::<usize>(),
+        ranges
+    );
+    wait_until_even(&mut world, ranges);
+    world.end();
+}
+
+#[test]
+fn store_with_a_slow_disk_leads_nothing_until_all_are_equally_slow() {
+    let mut world = cluster(3, 12);
+    let leads = |world: &World, store: usize, group: GroupId| {
+        world.stores[store]
+            .up
+            .as_ref()
+            .unwrap()
+            .handle
+            .leader(group)
+            .is_some_and(|(_, is_here)| is_here)
+    };
+    let oracle = (0..3)
+        .find(|store| leads(&world, *store, MAP_GROUP))
+        .unwrap();
+    for (place, store) in world.stores.iter().enumerate() {
+        *store.sync_time.get() = Some(Duration::from_millis(if place == oracle { 500 } else { 2 }));
+    }
+    world.run_until(world.now + 3 * SECOND);
+    assert!(!leads(&world, oracle, MAP_GROUP) && shares(&world)[oracle] == [12, 0]);
+    for store in &world.stores {
+        *store.sync_time.get() = Some(Duration::from_millis(500));
+    }
+    wait_until_even(&mut world, 12);
+    world.end();
+}
+
+#[test]
+fn emptied_ranges_merge_and_a_manual_split_stays() {
+    for stores in [1, 3] {
+        let mut world = cluster(stores, 1);
+        ask(&mut world, |ranges| async move {
+            ranges.split(BANK, "z".into()).await
+        });
+        let keys = || (0..6).map(|nth| Bytes::from(format!("k{nth}")));
+        let puts: Vec<_> = keys()
+            .map(|key| Operation::Put(key, vec![7; 200 << 10].into()))
+            .collect();
+        for (operations, expected) in [
+            (puts, 3),
+            (keys().skip(1).map(Operation::Delete).collect(), 2),
+        ] {
+            for operation in operations {
+                ask(&mut world, |ranges| async move {
+                    ranges
+                        .execute(transaction(BANK, &[operation], Timestamp::ZERO))
+                        .await
+                });
+            }
+            world.run_until(world.now + 8 * SECOND);
+            let listed = ask(&mut world, |ranges| async move { ranges.list(BANK).await });
+            assert_eq!(listed[0].ranges.len(), expected, "{stores} stores");
+            assert_eq!(listed[0].ranges[expected - 1].start, "z");
+        }
+        world.wait_for(|world| super::rest::check_ranges(&world.stores));
+        world.end();
+    }
+}

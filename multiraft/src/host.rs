@@ -13,6 +13,7 @@ mod paused;
 mod probe;
 mod retention;
 mod roll;
+mod sending;
 mod slots;
 mod snapshotting;
 mod solo;
@@ -613,16 +614,6 @@ impl<S: StateMachine> HostCore<S> {
                 .set_campaign(campaign.map(|(left, all)| (now + left, all)));
             debug_assert!(!serving || status.role == Role::Leader);
             self.slots.set_shared(n, !status.is_sole_voter);
-        }
-    }
-
-    fn send(&mut self) {
-        for n in 0..self.slots.awake_len() {
-            let slot = self.slots.awake(n);
-            let id = slot.group.id();
-            for (to, message) in slot.group.take_messages() {
-                self.outbox.send(id, to, message);
-            }
         }
     }
 

@@ -36,6 +36,8 @@ mod shards;
 mod silence;
 mod snapshots;
 mod status;
+#[doc(hidden)]
+pub mod store_members;
 #[cfg(feature = "tap")]
 pub mod tap;
 mod tasks;

@@ -11,10 +11,13 @@ use std::collections::BTreeMap;
 use std::error::Error;
 use std::fmt;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
-use raft_log::snapshot::{Installing, PendingSnapshot, RestorePoint, SnapshotMeta, SnapshotStore};
-use raft_log::{GroupId, Index, Log, SnapshotRef};
+use bytes::Bytes;
+use raft_log::snapshot::{
+    Installing, PendingSnapshot, RestorePoint, SnapshotMeta, SnapshotPin, SnapshotStore,
+};
+use raft_log::{GroupId, Index, Log, NodeId, SnapshotRef, Term};
 use raft_node::core::Membership;
 use raft_node::{ApplyError, StateMachine};
 
@@ -68,6 +71,16 @@ pub trait SnapshotState: StateMachine {
     fn install_waits(&self) -> bool {
         false
     }
+
+    /// The part of the state that a [store](crate::store_members) gets. None if it gets all.
+    #[doc(hidden)]
+    fn cut_for_stores(&self) -> Option<Box<dyn Cut>> {
+        None
+    }
+
+    /// Reduces the payload of an entry to its effect on that part.
+    #[doc(hidden)]
+    fn entry_for_stores(&self, _payload: &mut Bytes) {}
 }
 
 /// Replaces a state machine's state by a snapshot of the store, all at once: for a start, before anything is served.
@@ -178,6 +191,9 @@ impl Taking {
     }
 }
 
+/// A snapshot for a store, once its task has ended. The log does not refer to it, so its file goes with the pin.
+type Partial = Arc<OnceLock<Option<(SnapshotRef, SnapshotPin)>>>;
+
 type Begin<S> = fn(&mut S, &SnapshotRef, Box<dyn io::Read + Send>) -> Result<(), ApplyError>;
 
 /// The snapshots that are in the making, on their way, or being taken up, and the logs that are held.
@@ -185,6 +201,9 @@ pub(crate) struct Keeper<S: StateMachine> {
     pub(crate) setup: SnapshotSetup,
     cut: fn(&S) -> Box<dyn Cut>,
     pub(crate) begin: Begin<S>,
+    cut_for_stores: fn(&S) -> Option<Box<dyn Cut>>,
+    pub(crate) entry_for_stores: fn(&S, &mut Bytes),
+    pub(crate) partial: BTreeMap<(GroupId, NodeId), (Term, Partial)>,
     pub(crate) step: fn(&mut S) -> Result<bool, ApplyError>,
     pub(crate) waits: fn(&S) -> bool,
     pub(crate) transfers: Transfers,
@@ -202,6 +221,9 @@ impl<S: SnapshotState> Keeper<S> {
         Self {
             setup,
             cut: S::cut,
+            cut_for_stores: S::cut_for_stores,
+            entry_for_stores: S::entry_for_stores,
+            partial: BTreeMap::new(),
             begin: S::begin_install,
             step: S::install_step,
             waits: S::install_waits,
@@ -241,18 +263,7 @@ impl<S: StateMachine> Keeper<S> {
         if let Some(snapshot) = made.filter(|made| made.index == applied.index) {
             return reply.answer(Ok(snapshot));
         }
-        let membership = applied.membership.map(|(_, members)| members.encode());
-        let meta = SnapshotMeta {
-            group,
-            creation: info.base.creation,
-            index: applied.index,
-            term: applied.term,
-            membership: membership.unwrap_or(info.base.membership),
-        };
-        assert!(
-            Membership::decode(&meta.membership).is_ok(),
-            "a group has a membership at every index"
-        );
+        let meta = meta_of(group, info.base, applied);
         let work = Work {
             cut: (self.cut)(machine),
             store: self.setup.store.clone(),
@@ -278,6 +289,41 @@ impl<S: StateMachine> Keeper<S> {
         });
         // One that is not run says so when it is dropped.
         drop(self.setup.tasks.run(task));
+    }
+
+    /// Starts to make a snapshot for a store. False if stores get the whole state of this group.
+    #[cold]
+    pub(crate) fn make_partial(
+        &mut self,
+        log: &Log,
+        inbox: &Arc<Inbox<S::Output>>,
+        (group, to, term): (GroupId, NodeId, Term),
+        machine: &S,
+    ) -> bool {
+        let Some((cut, info)) = (self.cut_for_stores)(machine).zip(log.group(group)) else {
+            return false;
+        };
+        let (meta, made) = (
+            meta_of(group, info.base, machine.applied()),
+            Partial::default(),
+        );
+        let (store, inbox, for_task) = (
+            self.setup.store.clone(),
+            Arc::clone(inbox),
+            Arc::clone(&made),
+        );
+        let task = Box::new(move || {
+            let written = write_partial(&store, meta, cut.as_ref());
+            let written = written.inspect_err(|error| tracing::warn!(%group, %error, "cannot make a snapshot for a store; retrying"));
+            for_task.get_or_init(|| written.ok());
+            // Wakes the host.
+            inbox.push(Request::Work(Box::new(|| {})));
+        });
+        if self.setup.tasks.run(task).is_err() {
+            made.get_or_init(|| None);
+        }
+        self.partial.insert((group, to), (term, made));
+        true
     }
 
     /// A snapshot is made, or was not.
@@ -364,6 +410,7 @@ impl<S: StateMachine> Keeper<S> {
             return false;
         }
         self.arrived.remove(&group);
+        self.partial.retain(|(id, _), _| *id != group);
         self.release(group);
         self.rests.forget(group);
         self.transfers.forget(group);
@@ -377,9 +424,41 @@ impl<S: StateMachine> Keeper<S> {
     /// The host has stopped: so hear all who wait.
     pub(crate) fn stop(&mut self) {
         self.making.clear();
+        self.partial.clear();
         self.arrived.clear();
         self.taking.clear();
     }
+}
+
+fn meta_of(group: GroupId, base: raft_log::Base, applied: raft_node::Applied) -> SnapshotMeta {
+    let membership = applied
+        .membership
+        .map_or(base.membership, |(_, members)| members.encode());
+    assert!(
+        Membership::decode(&membership).is_ok(),
+        "a group has a membership at every index"
+    );
+    SnapshotMeta {
+        group,
+        creation: base.creation,
+        index: applied.index,
+        term: applied.term,
+        membership,
+    }
+}
+
+fn write_partial(
+    store: &SnapshotStore,
+    meta: SnapshotMeta,
+    cut: &dyn Cut,
+) -> Result<(SnapshotRef, SnapshotPin), Box<dyn Error>> {
+    let (group, mut writer) = (meta.group, store.create(meta)?);
+    cut.write(&mut writer)?;
+    let pending = writer.finish()?;
+    Ok((
+        pending.reference().clone(),
+        store.pin(group, pending.reference()),
+    ))
 }
 
 struct Work {

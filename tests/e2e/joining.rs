@@ -341,3 +341,111 @@ fn dev_server_whose_port_is_in_use_takes_another_and_leaves_no_files() {
     assert!(server.0.wait().unwrap().success());
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
 }
+
+/// Runs a client command against a server, and returns whether it succeeded and all that it printed.
+fn command(at: &Setup, args: &[&str]) -> (bool, String) {
+    let output = Command::new(binary())
+        .args(args)
+        .args(["--endpoints", &at.url()])
+        .output()
+        .unwrap();
+    (
+        output.status.success(),
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap(),
+    )
+}
+
+fn has_text(path: &std::path::Path, text: &str) -> bool {
+    match fs::read_dir(path) {
+        Ok(mut entries) => entries.any(|entry| has_text(&entry.unwrap().path(), text)),
+        Err(_) => fs::read(path).is_ok_and(|bytes| String::from_utf8_lossy(&bytes).contains(text)),
+    }
+}
+
+/// The log of a restored cluster starts with a snapshot, so the store gets one.
+#[test]
+fn store_serves_ranges_and_logins_and_gets_no_etcd_data_by_snapshot_or_log() {
+    const SECRET: &str = "only for voters";
+    let dir = tempfile::tempdir().unwrap();
+    let run = |at: &Setup, args: &[&str]| {
+        let (is_done, text) = command(at, args);
+        assert!(is_done, "{args:?}: {text}");
+        text
+    };
+    let (origin, first) = (setup(&dir, "origin", &[]), setup(&dir, "a", &[]));
+    let file = dir.path().join("saved").display().to_string();
+    let server = origin.start();
+    run(&origin, &["put", "early", SECRET]);
+    run(&origin, &["snapshot", "save", &file]);
+    drop(server);
+    let mut restore = Command::new(binary());
+    restore.args([
+        "snapshot",
+        "restore",
+        &file,
+        "--name",
+        "a",
+        "--initial-advertise-peer-urls",
+        &peer_url(&first),
+    ]);
+    restore.arg(format!("--initial-cluster=a={}", peer_url(&first)));
+    assert!(
+        restore
+            .arg("--data-dir")
+            .arg(dir.path().join("a"))
+            .status()
+            .unwrap()
+            .success()
+    );
+    let _a = first.start();
+    run(&first, &["ranges", "create", "bank"]);
+
+    refused(&setup(&dir, "lone", &["--store"]), "--store needs --join");
+    let [second, third] =
+        ["b", "c"].map(|name| setup(&dir, name, &["--store", "--join", &first.url()]));
+    let (b, _c) = (second.start(), third.start());
+    run(&first, &["put", "late", SECRET]);
+    assert_eq!(listed(&second, "role"), ["voter", "store", "store"]);
+    run(&second, &["put", "--keyspace", "bank", "key", "in a range"]);
+    let deadline = Instant::now() + PATIENCE;
+    while !has_text(&dir.path().join("b"), "in a range") || !command(&first, &["status"]).0 {
+        assert!(
+            Instant::now() < deadline,
+            "{}",
+            command(&first, &["status"]).1
+        );
+        std::thread::sleep(Duration::from_millis(100));
+    }
+    assert!(has_text(&dir.path().join("a"), SECRET) && !has_text(&dir.path().join("b"), SECRET));
+    assert!(Client::new(b.url(), PATIENCE).get("early", true).is_err());
+    assert!(
+        command(&first, &["member", "promote", "b"])
+            .1
+            .contains("cannot vote")
+    );
+
+    drop(b);
+    let enabled = Client::new(&first.url(), PATIENCE).run(async |channel| {
+        let mut auth = AuthClient::new(channel);
+        let (user, role) = ("root".to_owned(), "root".to_owned());
+        auth.user_add(pb::AuthUserAddRequest {
+            name: user.clone(),
+            password: "top".to_owned(),
+            ..Default::default()
+        })
+        .await?;
+        auth.user_grant_role(pb::AuthUserGrantRoleRequest { user, role })
+            .await?;
+        auth.auth_enable(pb::AuthEnableRequest {}).await
+    });
+    enabled.unwrap();
+    let _b = second.start();
+    assert!(
+        run(
+            &second,
+            &["get", "--keyspace", "bank", "key", "--user", "root:top"]
+        )
+        .contains("in a range")
+    );
+    assert!(!command(&second, &["get", "--keyspace", "bank", "key"]).0);
+}

@@ -29,7 +29,7 @@ use tonic::{Code, Status};
 use tracing::{info, warn};
 
 use crate::config::ServerConfig;
-use crate::member::calls::{self, Change, same_urls, temporary_refusal};
+use crate::member::calls::{self, Change, Role, same_urls, temporary_refusal};
 
 /// How long a join retries. The cluster admits one member about every five seconds.
 const DEADLINE: Duration = Duration::from_secs(120);
@@ -102,6 +102,11 @@ pub(crate) fn admit(
     // The node reports unreadable files.
     let members = known_members(&vfs, &node.data_dir).ok();
     if config.join.is_empty() {
+        if config.store && members == Some(1) {
+            return Err(Failure::Usage(
+                "--store needs --join: a store cannot start a cluster".to_owned(),
+            ));
+        }
         let would_found = node.initial == alone && node.initial_state == InitialState::New;
         if would_found && members.is_some_and(|members| members > 1) {
             warn!(
@@ -131,6 +136,11 @@ pub(crate) fn admit(
         node.initial = alone;
     }
     let joiner = Joiner {
+        role: if config.store {
+            Role::Store
+        } else {
+            Role::Voter
+        },
         node,
         connector: connector(config, user(config)?)?,
         runtime: runtime()?,
@@ -245,6 +255,11 @@ enum Obstacle {
 impl From<Status> for Obstacle {
     fn from(status: Status) -> Self {
         let error = status.message();
+        if error.ends_with("member URLs are invalid") {
+            return Self::Permanent(format!(
+                "{error}; with --store, this means that the cluster has to be upgraded first"
+            ));
+        }
         if error.contains("access control is on") {
             return Self::Permanent(format!("{error}; --join logs in with FLOTILLA_USER"));
         }
@@ -259,6 +274,7 @@ impl From<Status> for Obstacle {
 }
 
 struct Joiner<'a> {
+    role: Role,
     node: &'a NodeConfig,
     connector: Connector,
     runtime: Runtime,
@@ -316,7 +332,7 @@ impl Joiner<'_> {
         if !is_added {
             let change = Change::Add {
                 peer_urls: mine.clone(),
-                is_learner: false,
+                role: self.role,
             };
             let after = self.runtime.block_on(calls::request(connection, &change))?;
             let me = after.iter().find(is_me);

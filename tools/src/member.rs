@@ -21,7 +21,7 @@ use serde_json::{Value, json};
 use tonic::Code;
 
 use crate::admin::{Report, ServerArgs};
-use calls::{Change, same_urls, temporary_refusal};
+use calls::{Change, Role, same_urls, temporary_refusal};
 
 /// How long a refused change is retried. The leader counts a member as healthy after five seconds.
 const RETRY_MAX: Duration = Duration::from_secs(15);
@@ -53,6 +53,9 @@ enum Action {
         /// Add it as a learner, which does not vote until it is promoted
         #[arg(long)]
         learner: bool,
+        /// Add it as a store, which holds ranges and serves SQL, but has no vote and no etcd or Consul data
+        #[arg(long, conflicts_with = "learner")]
+        store: bool,
         #[command(flatten)]
         server: ServerArgs,
     },
@@ -139,8 +142,16 @@ async fn execute(
             name,
             peer_urls,
             learner,
+            store,
             ..
-        } => return add(connection, all, name, peer_urls, *learner).await,
+        } => {
+            let role = match (store, learner) {
+                (true, _) => Role::Store,
+                (_, true) => Role::Learner,
+                _ => Role::Voter,
+            };
+            return add(connection, all, name, peer_urls, role).await;
+        }
         Action::Replace {
             member, peer_urls, ..
         } => {
@@ -219,7 +230,7 @@ async fn add(
     mut all: Vec<Member>,
     name: &str,
     peer_urls: &[String],
-    is_learner: bool,
+    role: Role,
 ) -> Result<Report, Failure> {
     if name.is_empty() {
         return Err(Failure::Usage("the name is empty".to_owned()));
@@ -231,13 +242,13 @@ async fn add(
         )));
     }
     let is_added = |one: &Member| {
-        one.name.is_empty() && one.is_learner == is_learner && same_urls(&one.peer_ur_ls, peer_urls)
+        one.name.is_empty() && Role::of(one) == role && same_urls(&one.peer_ur_ls, peer_urls)
     };
     if !all.iter().any(is_added) {
         check_urls_are_free(&all, peer_urls, None)?;
         let change = Change::Add {
             peer_urls: peer_urls.to_vec(),
-            is_learner,
+            role,
         };
         all = apply(connection, &change).await?;
     }
@@ -273,7 +284,7 @@ async fn replace(
     };
     let change = Change::Add {
         peer_urls: peer_urls.to_vec(),
-        is_learner: old.is_learner,
+        role: Role::of(old),
     };
     let after = apply(connection, &change).await.map_err(|failure| {
         Failure::Failed(format!(
@@ -282,7 +293,7 @@ async fn replace(
             failure.text(),
             shell_word(name),
             shell_word(&peer_urls.join(",")),
-            if old.is_learner { " --learner" } else { "" }
+            if old.is_learner { format!(" --{}", role(old)) } else { String::new() }
         ))
     })?;
     // Another machine cannot listen at the old member's addresses.
@@ -429,10 +440,10 @@ fn label(member: &Member) -> String {
 }
 
 fn role(member: &Member) -> &'static str {
-    if member.is_learner {
-        "learner"
-    } else {
-        "voter"
+    match Role::of(member) {
+        Role::Voter => "voter",
+        Role::Learner => "learner",
+        Role::Store => "store",
     }
 }
 

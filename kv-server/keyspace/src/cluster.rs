@@ -40,6 +40,12 @@ pub trait Cluster: Send + Sync + 'static {
         Protections::default()
     }
 
+    /// Records that all members support stores, or says which do not.
+    #[doc(hidden)]
+    fn allow_stores(&self) -> Result<(), Error> {
+        Err(Error::Refused("this cluster cannot have stores".to_owned()))
+    }
+
     /// Whether all members are known to store SCRAM verifiers with users.
     #[doc(hidden)]
     fn stores_verifiers(&self) -> bool {

@@ -14,6 +14,7 @@ mod response;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use multiraft::store_members::is_store;
 use multiraft::{GroupStatus, HostError};
 use prost::Message;
 use raft_log::NodeId;
@@ -27,6 +28,9 @@ use crate::state::tables::alarms::changes_data;
 use crate::watch::WatchHub;
 use crate::{Error, Keyspace, Replica, ScanPool};
 use flotilla_proto::command::{Command, command::Op};
+
+const ON_A_STORE: &str =
+    "this member is a store, and holds no etcd or Consul data; send the request to a voter";
 
 /// The state of a keyspace on this member, and what follows it.
 #[derive(Clone)]
@@ -245,6 +249,7 @@ impl<R: Replica> Keyspace for LocalKeyspace<R> {
         // Consul's API has no alarms, so those of the default keyspace apply to a datacenter too.
         match store.is_corrupt(member) || (store.is_consul() && members.is_corrupt(member)) {
             true => Err(Error::Corrupt),
+            false if is_store(self.parts.member) => Err(Error::Refused(ON_A_STORE.to_owned())),
             false => Ok(()),
         }
     }

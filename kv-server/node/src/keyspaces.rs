@@ -1,6 +1,6 @@
 //! The thread that keeps the keyspaces beside the default one.
 //!
-//! The default keyspace's applied state says which there are, and every member holds the groups of all of them, whether or
+//! The default keyspace's applied state says which there are, and every member but a store holds the groups of all of them, whether or
 //! not it serves them. The thread registers those that this member is to serve, begins the groups of those that are
 //! registered, says where they are served, and lets the members of the groups that are led here follow those of the
 //! default one: one step at a time, learners first, and only after a look at the default keyspace that a majority
@@ -15,6 +15,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use multiraft::store_members::is_store;
 use multiraft::{GroupStatus, HostError, HostHandle};
 use prost::Message;
 use raft_log::{GroupId, Log, NodeId};
@@ -131,6 +132,11 @@ impl Hosted {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<GroupId, Keyspace>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Whether a member is to be in a group beside the default one.
+pub(super) fn belongs(member: NodeId, group: GroupId) -> bool {
+    is_range(group) || !is_store(member)
 }
 
 /// The groups beside the default one: those of the log, and those that are registered and not begun yet, which begin as the
@@ -355,7 +361,7 @@ impl Work {
     fn begin(&mut self) -> Result<(), String> {
         for (name, known) in self.parts.store.keyspaces().iter() {
             let group = group_of(known);
-            if self.parts.handle.has(group) {
+            if self.parts.handle.has(group) || !belongs(self.parts.context.member, group) {
                 continue;
             }
             let beginning = GroupBootstrap::of(known);
@@ -441,6 +447,12 @@ impl Work {
         let known = self.parts.store.keyspaces();
         let mut missing = Vec::new();
         for (kind, one) in &self.wanted {
+            if *kind != KeyspaceKind::Map && is_store(self.parts.context.member) {
+                return Err(format!(
+                    "this member is a store, and cannot serve the keyspace {}; serve it on the voters",
+                    one.name
+                ));
+            }
             match known.get(&one.name) {
                 Some(known) => check_kind(known, *kind)?,
                 None => missing.push((*kind, one.name.clone())),
@@ -613,7 +625,8 @@ impl Work {
             .led()
             .filter(|(group, _)| !is_range(*group) || self.parts.ranges.follows_cluster(*group));
         let free = led.filter(|(group, _)| !self.under_way.contains(&Task::Follow(*group)));
-        let next = free.filter_map(|(group, status)| Some((group, next_step(&roster, &status)?)));
+        let next =
+            free.filter_map(|(group, status)| Some((group, next_step(&roster, group, &status)?)));
         next.collect()
     }
 
@@ -638,14 +651,19 @@ impl Work {
 
 /// The step that brings the members of a group nearest to those of the default keyspace: those who left first, for whom
 /// nobody should wait.
-fn next_step(roster: &Roster, status: &GroupStatus) -> Option<ChangeStep> {
+fn next_step(roster: &Roster, group: GroupId, status: &GroupStatus) -> Option<ChangeStep> {
     let (voters, learners) = (&status.voters, &status.learners);
     let here = voters.iter().chain(learners);
-    let gone = here.clone().find(|id| roster.get(**id).is_none());
+    let gone = here
+        .clone()
+        .find(|id| roster.get(**id).is_none() || !belongs(**id, group));
     if let Some(gone) = gone {
         return Some(ChangeStep::Remove(*gone));
     }
-    let all = roster.members.iter();
+    let all = roster
+        .members
+        .iter()
+        .filter(|member| belongs(member.id, group));
     let new = all
         .clone()
         .find(|member| !voters.contains(&member.id) && !learners.contains(&member.id));

@@ -213,6 +213,12 @@ fn check_recoverable(
     member: NodeId,
     groups: &[RecoveredGroup],
 ) -> Result<(), NodeError> {
+    if multiraft::store_members::is_store(member) {
+        return Err(refused(
+            dir,
+            "belongs to a store, which lacks etcd's keys: recover from a voter",
+        ));
+    }
     if groups.iter().all(|group| group.last == Index::ZERO) {
         return Err(refused(
             dir,

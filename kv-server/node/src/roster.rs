@@ -9,7 +9,9 @@ use raft_log::{NodeId, StoreId};
 use raft_node::core::Membership;
 
 use super::error::NodeError;
+use super::levels::Level;
 use super::peers::PeerBook;
+use flotilla_keyspace::Error;
 use flotilla_keyspace::mvcc::{MemberTable, Store};
 use flotilla_proto::etcdserverpb as pb;
 
@@ -116,6 +118,13 @@ impl Roster {
             leaving: leaving.into_iter().collect(),
             table,
         }
+    }
+
+    /// Records that all members support stores. An older leader could promote one, whose log lacks the data.
+    pub(super) fn allow_stores(&self, peers: &PeerBook, me: NodeId) -> Result<(), Error> {
+        let settled = peers.settle_level(Level::GROWTH, self, me);
+        settled
+            .map_err(|reason| Error::Refused(format!("all members must support stores: {reason}")))
     }
 
     /// Whether anybody else decides or learns, or is on the way out.

@@ -29,6 +29,8 @@ pub(super) fn open_snapshots(
     }
     let options = SnapshotOptions {
         sync_bytes: SNAPSHOT_SYNC_BYTES,
+        // As many as the balancer sends to one store.
+        receives_max: 16,
         ..SnapshotOptions::new(dir, store)
     };
     let snapshots = SnapshotStore::open_with(Arc::clone(vfs), options)?;

@@ -325,6 +325,9 @@ impl<'a> Start<'a> {
         let mut groups = vec![group];
         let (mut others, mut of_ranges) = (Vec::new(), Vec::new());
         for (group, beginning) in other_groups(&log, &keyspace.store) {
+            if !keyspaces::belongs(identity.member, group) {
+                continue;
+            }
             if is_range(group) {
                 context.directory.share_with_ranges();
                 disk.begin(beginning.map(|how| (group, how.of_range())).as_slice())?;

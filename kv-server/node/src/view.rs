@@ -209,6 +209,11 @@ impl Cluster for NodeView {
         )
     }
 
+    fn allow_stores(&self) -> Result<(), Error> {
+        let peers = self.peers.as_ref().ok_or(Error::MemberNotFound)?;
+        Roster::of(&self.state.members, peers).allow_stores(peers, raft_log::NodeId(self.member))
+    }
+
     fn stores_verifiers(&self) -> bool {
         (self.peers.as_ref()).is_some_and(|peers| peers.level() >= Level::SQL)
     }

@@ -10,6 +10,7 @@ use tracing::info;
 use super::HostCore;
 use crate::inbox::Request;
 use crate::snapshots::{Keeper, SnapshotSetup, SnapshotState, Taking};
+use crate::store_members::is_store;
 use crate::transfer::{Arrived, TransferNews};
 use crate::{HostError, Promise};
 
@@ -57,6 +58,13 @@ impl<S: StateMachine> HostCore<S> {
             let slot = self.slot(group);
             slot.group.snapshot_report(to, SnapshotReport::Failed);
         }
+        if self
+            .keeper
+            .as_ref()
+            .is_some_and(|keeper| !keeper.partial.is_empty())
+        {
+            self.send_partial(now);
+        }
         let mut needed = Vec::new();
         for n in 0..self.slots.awake_len() {
             let slot = self.slots.awake(n);
@@ -79,6 +87,16 @@ impl<S: StateMachine> HostCore<S> {
             if keeper.rests.is_resting(group, to) {
                 continue;
             }
+            if is_store(to)
+                && keeper.make_partial(
+                    &self.log,
+                    &self.inbox,
+                    (group, to, sent_in),
+                    self.slots.wake(group).group.machine(),
+                )
+            {
+                continue;
+            }
             if keeper.transfers.existing(&self.log, group).is_some() {
                 self.begin_transfer(now, group, to, sent_in);
                 continue;
@@ -97,6 +115,34 @@ impl<S: StateMachine> HostCore<S> {
                 slot.machine(),
                 Promise::to_nobody(),
             );
+        }
+    }
+
+    /// Hands the finished snapshots for stores to the outbox.
+    #[cold]
+    fn send_partial(&mut self, now: u64) {
+        let Some(keeper) = &mut self.keeper else {
+            return;
+        };
+        for ((group, to), (term, made)) in keeper
+            .partial
+            .extract_if(.., |_, (_, made)| made.get().is_some())
+        {
+            let Some(Some((snapshot, _))) = made.get() else {
+                keeper.rests.begin(now, group, to);
+                continue;
+            };
+            let (snapshot, inbox) = (snapshot.clone(), std::sync::Arc::clone(&self.inbox));
+            let tell = Box::new(move |news| {
+                // The file stays for as long as the transfer.
+                let _pin = &made;
+                inbox.push(Request::Transfer { group, news });
+            });
+            let transfer =
+                keeper
+                    .transfers
+                    .begin(&keeper.setup.store, group, (to, term), snapshot, tell);
+            self.outbox.send_snapshot(transfer);
         }
     }
 

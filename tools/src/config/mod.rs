@@ -89,6 +89,8 @@ pub(crate) struct ServerConfig {
     pub(crate) initial_state: InitialState,
     /// Members of the cluster that a new data directory joins. Default none.
     pub(crate) join: Vec<String>,
+    /// It joins as a store.
+    pub(crate) store: bool,
     /// Protects the calls to them, if one has an https URL.
     pub(crate) join_tls: Option<ClientTlsOptions>,
     /// The data directory is temporary. Default false.
@@ -234,6 +236,7 @@ impl ServerConfig {
             initial_cluster,
             initial_state: read.initial_state()?,
             join: read.join()?,
+            store: read.flag("store")?,
             join_tls: read.join_tls()?,
             is_dev: read.flag("dev")?,
             cluster_token: read.nonempty("initial-cluster-token")?,

@@ -5,10 +5,11 @@ use super::forms::{Form, as_bool};
 use super::of_etcd::{ALIASES, OF_ETCD};
 
 /// etcd has no such options, and scripts use variables such as `ETCD_ADDRESS` for purposes of their own.
-const NOT_FROM_ETCD_VARIABLES: [&str; 11] = [
+const NOT_FROM_ETCD_VARIABLES: [&str; 12] = [
     "address",
     "ports",
     "join",
+    "store",
     "dev",
     "listen-sql-urls",
     "no-sql",
@@ -134,6 +135,10 @@ const WORKING: &[Opt] = &[
         support: Support::Full,
         help: "Join the cluster at these comma-separated client URLs (peer URLs after `flotilla member add`); ignored once joined",
     },
+    switch(
+        "store",
+        "With --join: hold ranges and serve SQL, without a vote and without etcd or Consul data",
+    ),
     switch(
         "dev",
         "Use a temporary data directory that is removed on exit, and free ports if the default ones are in use",

@@ -2,15 +2,34 @@
 
 use flotilla_cli_common::connect::Connection;
 use kv_server::pb::etcdserverpb as pb;
+use multiraft::store_members::{STORE_URL, is_store};
 use pb::cluster_client::ClusterClient;
+use raft_log::NodeId;
 use tonic::Status;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Role {
+    Voter,
+    Learner,
+    Store,
+}
+
+impl Role {
+    pub(crate) fn of(member: &pb::Member) -> Self {
+        match member.is_learner {
+            _ if is_store(NodeId(member.id)) => Self::Store,
+            true => Self::Learner,
+            false => Self::Voter,
+        }
+    }
+}
 
 /// A change of the membership.
 pub(crate) enum Change {
     /// The leader promotes a member that is not added as a learner once it has caught up. Until then it does not vote.
     Add {
         peer_urls: Vec<String>,
-        is_learner: bool,
+        role: Role,
     },
     Remove(u64),
     Promote(u64),
@@ -31,13 +50,11 @@ pub(crate) async fn request(
 ) -> Result<Vec<pb::Member>, Status> {
     let mut client = ClusterClient::new(connection.caller());
     Ok(match change {
-        Change::Add {
-            peer_urls,
-            is_learner,
-        } => {
+        Change::Add { peer_urls, role } => {
+            let marker = (*role == Role::Store).then(|| STORE_URL.to_owned());
             let request = pb::MemberAddRequest {
-                peer_ur_ls: peer_urls.clone(),
-                is_learner: *is_learner,
+                peer_ur_ls: peer_urls.iter().cloned().chain(marker).collect(),
+                is_learner: *role != Role::Voter,
             };
             client.member_add(request).await?.into_inner().members
         }

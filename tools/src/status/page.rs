@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use super::ask::{Alert, Answer, Health};
 use super::{Report, Row};
+use crate::member::calls::Role;
 use crate::text::one_line;
 use flotilla_cli_common::table::{INTO_STRING, columns, size};
 
@@ -34,6 +35,7 @@ fn lag(rows: &[Row], row: &Row) -> Option<u64> {
 fn role(row: &Row) -> &'static str {
     match row.answer() {
         None => "unreachable",
+        Some(_) if Role::of(&row.member) == Role::Store => "store",
         Some(answer) if answer.status.is_learner => "learner",
         Some(answer) if answer.status.leader == answer.member() => "leader",
         Some(_) => "follower",
@@ -125,10 +127,27 @@ pub(super) fn to_text(report: &Report) -> String {
     out
 }
 
+/// More alerts of one rule are shown as one.
+const ALIKE_MAX: usize = 3;
+
 /// What to do, the most urgent first.
 fn advices(report: &Report) -> Vec<String> {
     let alerts = health(report).map_or(&[][..], |health| &health.active_alerts);
-    let told = alerts.iter().map(|alert| {
+    // One cause, such as a busy network, may raise a rule for every member or pair.
+    let alike = |alert: &Alert| {
+        alerts
+            .iter()
+            .filter(|other| (&other.name, &other.level) == (&alert.name, &alert.level))
+            .collect::<Vec<_>>()
+    };
+    let told = alerts.iter().filter_map(|alert| {
+        let more = match &alike(alert)[..] {
+            all if all.len() <= ALIKE_MAX || alert.name == SILENT => String::new(),
+            [first, rest @ ..] if std::ptr::eq(*first, alert) => {
+                format!(" (and {} more like it; --json lists them)", rest.len())
+            }
+            _ => return None,
+        };
         let Alert {
             level,
             what,
@@ -138,7 +157,9 @@ fn advices(report: &Report) -> Vec<String> {
             ..
         } = alert;
         let colon = if command.is_empty() { "" } else { ": " };
-        format!("{level}: {what}; {effect}\n  {advice}{colon}{command}")
+        Some(format!(
+            "{level}: {what}{more}; {effect}\n  {advice}{colon}{command}"
+        ))
     });
     let silent = |row: &&Row| {
         let name = row.name();

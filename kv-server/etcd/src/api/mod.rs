@@ -58,6 +58,12 @@ macro_rules! unary_calls {
             /// True when this member is a learner, which serves next to nothing.
             fn is_learner(&self) -> bool;
 
+            /// True when this member has joined as a store.
+            #[doc(hidden)]
+            fn is_store(&self) -> bool {
+                false
+            }
+
             /// True when a leader is known: calls that carry `hasleader` are refused otherwise.
             fn has_leader(&self) -> bool;
 

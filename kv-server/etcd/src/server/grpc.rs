@@ -94,7 +94,13 @@ impl<A: Api> Front<A> {
         needs: Needs,
         request: Request<T>,
     ) -> Result<(A, T), Status> {
-        match needs.check(|| self.api.is_learner(), || self.api.has_leader()) {
+        // The clients of a store's ranges have to log in and to list the members.
+        let is_exempt =
+            || matches!(call, Call::Authenticate | Call::MemberList) && self.api.is_store();
+        match needs.check(
+            || self.api.is_learner() && !is_exempt(),
+            || self.api.has_leader(),
+        ) {
             Ok(()) => Ok(self.called(request)),
             Err(error) => self.calls.done(call, Err(error)).map(Response::into_inner),
         }

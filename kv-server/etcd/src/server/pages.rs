@@ -182,9 +182,18 @@ async fn read<A: Api>(api: &A, serializable: bool) -> Result<(), String> {
         serializable,
         ..Default::default()
     };
-    match api.range(request).await {
+    let read = match api.is_store() {
+        true => api
+            .member_list(pb::MemberListRequest {
+                linearizable: !serializable,
+            })
+            .await
+            .map(drop),
+        false => api.range(request).await.map(drop),
+    };
+    match read {
         // Who may not read it is answered all the same; a probe has no user.
-        Ok(_) | Err(ApiError::UserEmpty | ApiError::PermissionDenied) => Ok(()),
+        Ok(()) | Err(ApiError::UserEmpty | ApiError::PermissionDenied) => Ok(()),
         Err(error) => Err(error.to_string()),
     }
 }
@@ -198,7 +207,7 @@ async fn check<A: Api>(api: &A, metrics: &Metrics, name: &str) -> Result<(), Str
         "serializable_read" => read(api, true).await,
         "linearizable_read" => read(api, false).await,
         "non_learner" => {
-            if api.is_learner() {
+            if api.is_learner() && !api.is_store() {
                 Err("this member is a learner".to_owned())
             } else {
                 Ok(())

@@ -208,6 +208,15 @@ impl LinearMachine {
         self.tasks = tasks;
     }
 
+    fn kv_cut(&self) -> KvCut {
+        KvCut {
+            _generation: self.audience.store.generation(),
+            snapshot: self.engine.snapshot(),
+            keys: self.keys,
+            meta: self.meta.clone(),
+        }
+    }
+
     /// Starts the walk to the floor, if it was not finished.
     fn schedule(&mut self) {
         // A job finishes the walk that it belongs to first.
@@ -743,13 +752,15 @@ impl StateMachine for LinearMachine {
 
 impl SnapshotState for LinearMachine {
     fn cut(&self) -> Box<dyn Cut> {
-        let generation = self.audience.store.generation();
-        Box::new(KvCut {
-            snapshot: self.engine.snapshot(),
-            keys: self.keys,
-            meta: self.meta.clone(),
-            _generation: generation,
-        })
+        Box::new(self.kv_cut())
+    }
+
+    fn cut_for_stores(&self) -> Option<Box<dyn Cut>> {
+        Some(Box::new(super::snapshot::StoreCut(self.kv_cut())))
+    }
+
+    fn entry_for_stores(&self, payload: &mut Bytes) {
+        super::log_entry::reduce_for_stores(payload);
     }
 
     fn begin_install(

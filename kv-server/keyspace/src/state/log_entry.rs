@@ -81,6 +81,29 @@ pub fn without_token(payload: Bytes) -> Bytes {
     whole.encode_to_vec().into()
 }
 
+/// Reduces an entry to its effect on the members, users, alarms and list of keyspaces, which is all that a store holds.
+pub(crate) fn reduce_for_stores(payload: &mut Bytes) {
+    let Ok(Proposed { origin, op, .. }) = Proposed::decode(payload.clone()) else {
+        return;
+    };
+    *payload = match (op, origin) {
+        (
+            Op::PublishMember(_)
+            | Op::UpdateMember(_)
+            | Op::SetAlarm(_)
+            | Op::Auth(_)
+            | Op::RegisterKeyspace(_),
+            _,
+        ) => return,
+        (_, None) => Bytes::new(),
+        // The origin decides which later commands of that member are dropped. An empty checkpoint carries it, and does nothing.
+        (_, Some(origin)) => {
+            let op = Some(Op::LeaseCheckpoint(command::LeaseCheckpoint::default()));
+            stamp(&origin, &command::Command { op }.encode_to_vec())
+        }
+    };
+}
+
 /// A command, and where it comes from.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Proposed {

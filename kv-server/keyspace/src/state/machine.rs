@@ -205,6 +205,14 @@ impl SnapshotState for KvStateMachine {
         each!(self, machine => machine.cut())
     }
 
+    fn cut_for_stores(&self) -> Option<Box<dyn Cut>> {
+        each!(self, machine => machine.cut_for_stores())
+    }
+
+    fn entry_for_stores(&self, payload: &mut Bytes) {
+        each!(self, machine => machine.entry_for_stores(payload));
+    }
+
     fn begin_install(
         &mut self,
         snapshot: &SnapshotRef,

@@ -58,6 +58,34 @@ impl Cut for KvCut {
     }
 }
 
+/// The same for a store: no keys, leases or history.
+pub(crate) struct StoreCut(pub(crate) KvCut);
+
+impl Cut for StoreCut {
+    fn write(&self, out: &mut dyn io::Write) -> io::Result<()> {
+        let KvCut {
+            snapshot,
+            keys,
+            meta,
+            ..
+        } = &self.0;
+        let empty = Meta {
+            index: meta.index,
+            term: meta.term,
+            creation: meta.creation,
+            membership: meta.membership.clone(),
+            ..Meta::new(meta.kind())
+        };
+        let mut pairs = Pairs::begin(&empty, out)?;
+        for (table, kind) in TABLES {
+            if matches!(kind, TableKind::Access | TableKind::Cluster) {
+                pairs.add_rows(&mut snapshot.scan(&keys.first(table), &keys.end(table)))?;
+            }
+        }
+        pairs.end()
+    }
+}
+
 /// Writes the stream.
 pub(crate) struct Pairs<'a> {
     out: &'a mut dyn io::Write,

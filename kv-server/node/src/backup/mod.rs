@@ -13,6 +13,7 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use multiraft::ranged::{Refusal, Timestamp};
+use multiraft::store_members::is_store;
 use multiraft::{HostError, HostHandle, Reply};
 use raft_log::GroupId;
 
@@ -139,6 +140,10 @@ impl Backups {
     /// # Errors
     /// Those of the cluster and of the sink.
     pub fn call(&self, op: Op, sink: Sink<'_>) -> Result<()> {
+        if is_store(self.context.member) {
+            let text = "this member is a store, and holds no etcd or Consul data; name a voter in --endpoints";
+            return Err(CallError::Unavailable(text.to_owned()));
+        }
         self.execute(op, sink)?;
         // The client stores a moment after its calls. It must hold no write that a power loss can still undo here.
         self.context

@@ -60,7 +60,14 @@ pub(super) fn of(sample: &Sample, alerts: &[Alert], early: &[Alert], spare: Stri
     }
     // The newest matters most: a member that stopped just now more than a certificate that ends next week.
     let waits = early.iter().find(|alert| stops_writes(alert));
-    let first = waits.or(early.first()).or(alerts.first());
+    // A member that is gone explains most other warnings.
+    let silent = early
+        .iter()
+        .chain(alerts)
+        .find(|alert| alert.name == "member-silent");
+    let silent =
+        silent.filter(|silent| alerts.iter().all(|alert| alert.severity <= silent.severity));
+    let first = waits.or(silent).or(early.first()).or(alerts.first());
     let mut voters = sample.members.iter().filter(|member| member.votes);
     let lagging = voters.find(|member| member.is_catching_up);
     let (overall, reason) = match first {

@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use multiraft::forward::CallReply;
+use multiraft::store_members::is_store;
 use multiraft::transport::{Links, Members, REMOVED_ADVICE, TransportWatcher};
 use multiraft::{HostError, HostHandle};
 use prost::Message;
@@ -467,11 +468,15 @@ impl Work {
                 if self.was_done(id, call.request) {
                     return Ok(None);
                 }
-                picture.check_add(id, &add.peer_urls, add.is_learner)?;
+                let is_learner = add.is_learner || is_store(id);
+                picture.check_add(id, &add.peer_urls, is_learner)?;
+                if is_store(id) {
+                    self.roster.allow_stores(&self.parts.peers, self.parts.me)?;
+                }
                 let row = PublishMember {
                     id: add.id,
                     peer_urls: add.peer_urls.clone(),
-                    joins_as_voter: !add.is_learner,
+                    joins_as_voter: !is_learner,
                     ..PublishMember::default()
                 };
                 let added = vec![row];

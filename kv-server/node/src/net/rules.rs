@@ -9,6 +9,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use multiraft::store_members::is_store;
 use raft_log::NodeId;
 
 use crate::config::ChangeRules;
@@ -17,6 +18,9 @@ use flotilla_keyspace::Error;
 
 /// A member that was not connected for so long does not count as there.
 const HEALTHY_AFTER: Duration = Duration::from_secs(5);
+
+/// Members that have joined as stores. Each pair of members has a link.
+const STORES_MAX: usize = 250;
 
 /// What the leader knows when it is asked for a change.
 pub(super) struct Picture<'a> {
@@ -42,7 +46,7 @@ impl Picture<'_> {
             }
             // A member alone may always get a second one.
             let voters = self.voters().count();
-            if voters > 1 && self.healthy() < quorum(voters + 1) {
+            if voters > 1 && !is_store(id) && self.healthy() < quorum(voters + 1) {
                 return Err(Error::Unhealthy);
             }
         }
@@ -54,7 +58,15 @@ impl Picture<'_> {
         }
         self.check_urls(id, peer_urls)?;
         let learners = self.roster.members.iter().filter(|one| one.is_learner());
-        if is_learner && learners.count() >= self.rules.learners_max {
+        let alike = learners
+            .filter(|one| is_store(one.id) == is_store(id))
+            .count();
+        if is_store(id) && alike >= STORES_MAX {
+            return Err(Error::Refused(format!(
+                "the limit of {STORES_MAX} stores has been reached"
+            )));
+        }
+        if is_learner && !is_store(id) && alike >= self.rules.learners_max {
             return Err(Error::TooManyLearners);
         }
         Ok(())
@@ -90,6 +102,10 @@ impl Picture<'_> {
         let member = self.roster.get(id).ok_or(Error::MemberNotFound)?;
         if !member.is_learner() {
             return Err(Error::NotLearner);
+        }
+        if is_store(id) {
+            let text = "a store holds no etcd or Consul data, so it cannot vote; drain and remove it, and add it again as a voter";
+            return Err(Error::Refused(text.to_owned()));
         }
         let (voters, started) = count(self.voters());
         // The learner itself counts as started: it holds the log.
@@ -325,6 +341,26 @@ mod tests {
             linked: &linked,
         };
         assert_eq!(picture.check_remove(NodeId(3)), Ok(()));
+    }
+
+    #[test]
+    fn stores_do_not_count_as_learners_and_are_never_promoted() {
+        let [first, second] = [1, 2].map(multiraft::store_members::store_id);
+        let urls = ["http://new:1".to_owned()];
+        let add = |members: &[(u64, char)], id| {
+            check(members, ChangeRules::default(), |picture| {
+                picture.check_add(id, &urls, true)
+            })
+        };
+        let members = [(1, 'v'), (first.0, 'l'), (2, 'l')];
+        assert_eq!(
+            (add(&members, second), add(&members[..2], NodeId(3))),
+            (Ok(()), Ok(()))
+        );
+        assert!(matches!(
+            check(&members, lax(), |picture| picture.check_promote(first)),
+            Err(Error::Refused(_))
+        ));
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use multiraft::HostError;
+use multiraft::store_members::is_store;
 use raft_log::NodeId;
 use tracing::{debug, error, warn};
 
@@ -28,7 +29,8 @@ impl Rounds {
     /// Asks for a comparison of all members' states when it is time, and raises alarms for what was found.
     pub(super) fn compare_states(&mut self) {
         let now = self.begun.elapsed();
-        let status = self.status();
+        let mut status = self.status();
+        status.learners.retain(|id| !is_store(*id));
         let leads = status.leader == Some(status.node);
         let members = status.voters.len() + status.learners.len();
         let mut reports = self.parts.reports.lock();

@@ -94,10 +94,15 @@ pub(super) fn drain(server: &ServerArgs, member: u64, label: &str) -> Result<(),
                 )));
             }
             if held != told || told_at.elapsed() >= STALL {
-                let hint = match held == told {
-                    true => "; a move needs a majority of the range's replicas, and another member that runs",
-                    false => "",
-                };
+                let mut hint = String::new();
+                if held == told {
+                    // A repeated request fails with the obstacle, if the member knows one.
+                    let again = pb::ChangeRequest { keyspace: String::new(), change: Some(Change::Drain(member)) };
+                    hint = match client.change(again).await {
+                        Ok(_) => "; a move needs a majority of the range's replicas, and another member that runs and has free space".to_owned(),
+                        Err(error) => format!("; {error}"),
+                    };
+                }
                 tell(format!("ranges left on member {label}: {held}{hint}\n"))?;
                 (told, told_at) = (held, Instant::now());
             }

@@ -381,6 +381,10 @@ impl<K: LinearKeyspace, C: Cluster> Api for EtcdApi<K, C> {
         ))
     }
 
+    fn is_store(&self) -> bool {
+        multiraft::store_members::is_store(self.keyspace().status().node)
+    }
+
     fn is_learner(&self) -> bool {
         self.keyspace().is_learner()
     }
@@ -437,7 +441,10 @@ impl<K: LinearKeyspace, C: Cluster> Api for EtcdApi<K, C> {
     }
 
     fn is_sound(&self) -> bool {
-        self.keyspace().check_sound().is_ok()
+        match self.keyspace().check_sound() {
+            Err(flotilla_keyspace::Error::Refused(_)) => self.is_store(),
+            checked => checked.is_ok(),
+        }
     }
 
     fn gauges(&self) -> Gauges {

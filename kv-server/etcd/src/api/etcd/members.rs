@@ -3,6 +3,7 @@
 
 use std::time::SystemTime;
 
+use multiraft::store_members::{STORE_URL, store_id};
 use prost::Message;
 use raft_log::sort::ColdSort;
 use rand::TryRng;
@@ -59,10 +60,19 @@ impl<K: LinearKeyspace, C: Cluster> EtcdApi<K, C> {
     pub(super) async fn add_member(
         &self,
         permit: Permit,
-        request: pb::MemberAddRequest,
+        mut request: pb::MemberAddRequest,
     ) -> Result<pb::MemberAddResponse, ApiError> {
+        let is_store = request
+            .peer_ur_ls
+            .extract_if(.., |url| url == STORE_URL)
+            .count()
+            > 0;
         let peer_urls = check_urls(request.peer_ur_ls)?;
-        let id = new_id(&peer_urls);
+        let mut id = new_id(&peer_urls);
+        if is_store {
+            self.cluster.allow_stores()?;
+            id = store_id(id).0;
+        }
         let is_learner = request.is_learner;
         let add = AddMember {
             id,

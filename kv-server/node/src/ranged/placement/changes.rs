@@ -143,13 +143,26 @@ impl Ranges {
             if !places.has(member) {
                 return no_member(member);
             }
+            let held = || {
+                map.placed()
+                    .map(|(_, range)| range)
+                    .filter(|range| map::replica(range, member).is_some())
+            };
+            if is_drained
+                && map.drained.contains(&member)
+                && let Some(full) = held().find_map(|range| places.full_target(range))
+            {
+                return Err(RangedError::NotReady(format!(
+                    "the drain is waiting, because the disk of member {:x} is full; free some space there, or add a member",
+                    full.0
+                )));
+            }
             if map.drained.contains(&member) == is_drained || !self.0.handle.has(MAP_GROUP) {
                 return Ok(());
             }
-            let held = map.placed().map(|(_, range)| range);
-            let held = held.filter(|range| map::replica(range, member).is_some());
+
             let (free, stuck): (Vec<&Range>, Vec<&Range>) =
-                held.partition(|range| places.can_spare(member, range));
+                held().partition(|range| places.can_spare(member, range));
             // Beside ranges that can move, one that all stores hold loses a replica: as it would by the removal, which the others wait for.
             let mut stuck = stuck.into_iter();
             let stuck = stuck.find(|range| free.is_empty() || range.replicas.len() == 1);

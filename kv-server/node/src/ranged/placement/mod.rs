@@ -21,6 +21,7 @@ pub(super) mod zones;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use multiraft::store_members::is_store;
 use raft_log::{GroupId, NodeId};
 
 use super::map::Map;
@@ -80,7 +81,8 @@ impl Places {
         let standing = |store: &Store| Standing {
             zone: zone_of(store.id),
             silent: silent(store.id),
-            is_open: (store.votes || has_learners) && !map.drained.contains(&store.id),
+            is_open: (store.votes || has_learners || is_store(store.id))
+                && !map.drained.contains(&store.id),
             is_shunned: false,
             replicas: map.replicas.get(&store.id).copied().unwrap_or(0),
             bytes: 0,
@@ -146,6 +148,18 @@ impl Places {
     /// Whether a store that does not hold a range may hold it, now or once it is back.
     pub(super) fn has_other_for(&self, range: &Range) -> bool {
         (self.open()).any(|(id, _)| holders(range).all(|holder| holder != id))
+    }
+
+    /// A store with a full disk, if all stores that could take a range have one.
+    fn full_target(&self, range: &Range) -> Option<NodeId> {
+        let others = || {
+            self.open()
+                .map(|(id, _)| id)
+                .filter(|id| self.is_heard(*id) && holders(range).all(|holder| holder != *id))
+        };
+        others()
+            .next()
+            .filter(|_| others().all(|id| self.is_full(id)))
     }
 
     /// Whether a range can do without a member. During a move its row names both stores, and one of them is free afterwards.

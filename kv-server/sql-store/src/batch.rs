@@ -218,6 +218,8 @@ pub struct Spans {
     pub needs_values: bool,
     /// A read may skip the keys of an interval that follow this many; at least 1. It must not have a filter then.
     pub each_max: usize,
+    /// Unless it is 0, all targets are keys that exist at this timestamp. One without a version since then may have an empty value.
+    pub known_at: Timestamp,
 }
 
 impl Spans {
@@ -231,6 +233,7 @@ impl Spans {
             needs_keys: true,
             needs_values: true,
             each_max: usize::MAX,
+            known_at: 0,
         }
     }
 

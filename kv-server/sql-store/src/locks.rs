@@ -82,22 +82,21 @@ impl Hasher for NameHasher {
 /// The grants of one owner, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct Grants {
-    /// Sorted by their marks.
+    /// Sorted by their marks. Intervals are apart, because the transaction replaces old ones.
     transaction: Vec<(Name, Mode, u32, Extent)>,
+    intervals: Vec<(Name, Mode, u32, Extent)>,
     session: Vec<(Name, Mode)>,
 }
 
 impl Grants {
     pub(crate) fn push(&mut self, name: Name, mode: Mode, scope: Scope, extent: &Extent) {
         match scope {
-            Scope::Transaction(mark) => {
-                // An interval that replaces others takes their oldest mark.
-                let earlier = self.transaction.iter().rposition(|grant| grant.2 <= mark);
-                self.transaction.insert(
-                    earlier.map_or(0, |at| at + 1),
-                    (name, mode, mark, extent.clone()),
-                );
+            Scope::Transaction(mark) if matches!(extent, Extent::Interval(_)) => {
+                let at = self.intervals.partition_point(|grant| grant.2 <= mark);
+                self.intervals
+                    .insert(at, (name, mode, mark, extent.clone()));
             }
+            Scope::Transaction(mark) => self.transaction.push((name, mode, mark, extent.clone())),
             Scope::Session => self.session.push((name, mode)),
         }
     }
@@ -105,11 +104,14 @@ impl Grants {
     /// Removes the newest such grant, and returns whether there was one.
     pub(crate) fn take(&mut self, name: Name, mode: Mode, scope: Scope) -> bool {
         match scope {
-            Scope::Transaction(_) => {
-                let mut grants = self.transaction.iter();
-                let position = grants.rposition(|grant| (grant.0, grant.1) == (name, mode));
-                position.map(|at| self.transaction.remove(at)).is_some()
-            }
+            Scope::Transaction(_) => [&mut self.intervals, &mut self.transaction]
+                .into_iter()
+                .any(|grants| {
+                    let position = grants
+                        .iter()
+                        .rposition(|grant| (grant.0, grant.1) == (name, mode));
+                    position.map(|at| grants.remove(at)).is_some()
+                }),
             Scope::Session => {
                 let position = self.session.iter().rposition(|g| *g == (name, mode));
                 position.map(|at| self.session.remove(at)).is_some()
@@ -119,12 +121,13 @@ impl Grants {
 
     /// Removes the newest grant of the transaction if its mark is at least `mark`. Marks ascend.
     pub(crate) fn pop_since(&mut self, mark: u32) -> Option<(Name, Mode)> {
-        let grant = self.transaction.pop_if(|grant| grant.2 >= mark)?;
+        let grant = self.transaction.pop_if(|grant| grant.2 >= mark);
+        let grant = grant.or_else(|| self.intervals.pop_if(|grant| grant.2 >= mark))?;
         Some((grant.0, grant.1))
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.transaction.is_empty() && self.session.is_empty()
+        self.transaction.is_empty() && self.intervals.is_empty() && self.session.is_empty()
     }
 
     /// Returns the memory of a large transaction.
@@ -133,7 +136,10 @@ impl Grants {
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (Name, Mode, Scope, &Extent)> {
-        let (transaction, session) = (self.transaction.iter(), self.session.iter());
+        let (transaction, session) = (
+            self.transaction.iter().chain(&self.intervals),
+            self.session.iter(),
+        );
         let transaction = transaction.map(|g| (g.0, g.1, Scope::Transaction(g.2), &g.3));
         transaction.chain(session.map(|g| (g.0, g.1, Scope::Session, &Extent::None)))
     }

@@ -15,6 +15,7 @@ use crate::extents::PlacedRequest;
 use crate::locks::{CAPACITY, Outcome, Table};
 use crate::messages::*;
 use crate::traits::{Connection, Pending, Reply, Store};
+use crate::upload::{UPLOAD_KEYS, Upload};
 
 /// The versions of each key, oldest first.
 type Keys = BTreeMap<Bytes, Vec<(Timestamp, Option<Bytes>)>>;
@@ -59,6 +60,7 @@ struct State {
     failure: Option<(usize, StoreErrorKind)>,
     counts: Counts,
     read_calls: usize,
+    has_uploads: bool,
 }
 
 /// A [`Store`] in memory. Its clones share the data.
@@ -163,14 +165,6 @@ impl State {
         if let Some(kind) = failure.filter(|kind| *kind != StoreErrorKind::OutcomeUnknown) {
             return Err(error(kind));
         }
-        let size = |(key, value): &(Bytes, Option<Bytes>)| {
-            key.len() + value.as_ref().map_or(0, Bytes::len)
-        };
-        if commit.writes.len() > COMMIT_KEYS_MAX
-            || commit.writes.iter().map(size).sum::<usize>() > COMMIT_BYTES_MAX
-        {
-            return Err(error(StoreErrorKind::TooLarge));
-        }
         if !commit.writes.is_sorted_by(|a, b| a.0 < b.0) {
             return Err(error(StoreErrorKind::Invalid));
         }
@@ -222,6 +216,7 @@ impl MemoryStore {
             failure: None,
             counts: Counts::default(),
             read_calls: 0,
+            has_uploads: true,
         })))
     }
 
@@ -256,6 +251,12 @@ impl MemoryStore {
     #[doc(hidden)]
     pub fn read_calls(&self) -> usize {
         self.state().read_calls
+    }
+
+    /// Makes it refuse or accept uploads, as a cluster does during and after a rolling upgrade.
+    #[doc(hidden)]
+    pub fn set_uploads(&self, has_uploads: bool) {
+        self.state().has_uploads = has_uploads;
     }
 
     /// The figures so far.
@@ -392,6 +393,34 @@ impl Store for MemoryStore {
     }
 }
 
+struct MemoryUpload(MemoryStore, DatabaseId, Vec<(Bytes, Option<Bytes>)>);
+
+impl Upload for MemoryUpload {
+    fn push(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<bool, StoreError> {
+        self.2.push((
+            Bytes::copy_from_slice(key),
+            value.map(Bytes::copy_from_slice),
+        ));
+        Ok(self.2.len().is_multiple_of(UPLOAD_KEYS))
+    }
+
+    fn flush(&mut self) -> Reply<'_, ()> {
+        done(Ok(()))
+    }
+
+    fn commit(&mut self, checks: Vec<Check>, changes_schema: bool) -> Reply<'_, Committed> {
+        let writes = std::mem::take(&mut self.2);
+        done(self.0.state().commit(
+            self.1,
+            Commit {
+                writes,
+                checks,
+                changes_schema,
+            },
+        ))
+    }
+}
+
 /// Undoes a lock request whose future is dropped while it waits.
 struct Waiting<'a>(&'a MemoryConnection, Option<Arc<PlacedRequest>>);
 
@@ -506,7 +535,11 @@ impl Connection for MemoryConnection {
             self.store.state().read_calls = calls + 1;
             for at in 0..whole.len() {
                 let key = if spans.needs_keys { whole.key(at) } else { &[] };
-                let value = if spans.needs_values {
+                let is_known = spans.known_at > 0 && {
+                    let versions = &self.store.state().databases[&read.database].0[whole.key(at)];
+                    version(versions, read.at).is_some_and(|(written, _)| written < spans.known_at)
+                };
+                let value = if spans.needs_values && !is_known {
                     whole.value(at)
                 } else {
                     &[]
@@ -534,7 +567,21 @@ impl Connection for MemoryConnection {
     }
 
     fn commit(&self, database: DatabaseId, commit: Commit) -> Reply<'_, Committed> {
+        let size = |(key, value): &(Bytes, Option<Bytes>)| {
+            key.len() + value.as_ref().map_or(0, Bytes::len)
+        };
+        if commit.writes.len() > COMMIT_KEYS_MAX
+            || commit.writes.iter().map(size).sum::<usize>() > COMMIT_BYTES_MAX
+        {
+            return done(Err(error(StoreErrorKind::TooLarge)));
+        }
         done(self.store.state().commit(database, commit))
+    }
+
+    fn upload(&self, database: DatabaseId) -> Reply<'_, Option<Box<dyn Upload + '_>>> {
+        let upload: Box<dyn Upload> =
+            Box::new(MemoryUpload(self.store.clone(), database, Vec::new()));
+        done(Ok(self.store.state().has_uploads.then_some(upload)))
     }
 
     fn lock(&self, request: LockRequest) -> Reply<'_, Grant> {

@@ -40,6 +40,24 @@ pub enum Bug {
     KeyIgnoresIntervals,
     /// A member declares its locks to a new oracle without their keys.
     ExtentsNotDeclared,
+    /// An interval that replaces others ends with the newest savepoint.
+    WiderIntervalHasNewMark,
+    /// A merge of the write buffer's runs drops deletions of stored keys.
+    MergeDropsDeletions,
+    /// The write buffer's runs lack the versions that only a savepoint or a cursor reads.
+    SpillDropsSavepointVersions,
+    /// `ROLLBACK TO` leaves later writes in the write buffer's runs.
+    RollbackKeepsSpilledWrites,
+    /// A SERIALIZABLE transaction forgets the reads beyond its limit.
+    SpilledReadsDropped,
+    /// A SERIALIZABLE transaction verifies its reads ahead of the commit, and lets writers in.
+    ReadsVerifiedWithoutLock,
+    /// A statement asks for newer versions of its rows as of its view, not as of their locks.
+    NewerVersionsAsOfView,
+    /// An index is filled from the transaction's snapshot.
+    FillFromSnapshot,
+    /// The fill of a unique index keeps the last of several equal keys.
+    FillOverwritesDuplicates,
     /// A statement does not read a row again after its lock.
     NoSecondRead,
     /// A row that the transaction has written counts as locked in every mode.

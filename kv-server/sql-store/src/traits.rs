@@ -95,6 +95,12 @@ pub trait Store: Send + Sync {
         false
     }
 
+    /// The bytes of this member's disk that the store does not need itself; `None` if that is unknown.
+    #[doc(hidden)]
+    fn spare_bytes(&self) -> Option<u64> {
+        None
+    }
+
     /// Whether an open snapshot or a backup is known to read a database at or below a timestamp.
     #[doc(hidden)]
     fn is_pinned(&self, _database: DatabaseId, _at: Timestamp) -> bool {

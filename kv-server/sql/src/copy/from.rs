@@ -1,13 +1,12 @@
 //! `COPY FROM STDIN`: rows from the client's data, inserted in batches.
 //!
-//! Rows that fit into the transaction are ordinary inserts. Beyond that, an empty table is loaded
-//! atomically by [`Load`]. A table with rows takes more only with `flotilla.copy_in_parts`, which
-//! commits the rows so far whenever the transaction is full.
+//! The rows are ordinary inserts. With `flotilla.copy_in_parts`, a `COPY` into a table that has rows commits the rows so far whenever
+//! they fill a single request to the store.
 
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use flotilla_sql_store::{COMMIT_BYTES_MAX, COMMIT_KEYS_MAX, Mode, Wait};
+use flotilla_sql_store::{Mode, Wait};
 use flotilla_sql_types::{
     Error, Result, Value, code, fit, from_binary, from_text, names_to_numbers,
 };
@@ -17,12 +16,12 @@ use super::input::Input;
 use super::options::{Format, Header, Options};
 use super::{bad_format, without_restart};
 use crate::client::Client;
-use crate::ddl::{self, Load, RowError};
+use crate::ddl::Load;
 use crate::query::stored::TableRules;
 use crate::query::{Binder, Expr};
-use crate::schema::{Table, storage_span};
+use crate::schema::Table;
 use crate::txn::{Context, Savepoint};
-use crate::write::insert_rows;
+use crate::write::{enforce, insert_rows};
 
 /// A batch ends with this many rows and index entries, or this many bytes of values.
 const BATCH_KEYS: usize = 2048;
@@ -63,13 +62,11 @@ struct Batch {
 }
 
 impl Batch {
-    /// Adds the line, if it is known, to an error about a row.
-    fn locate(&self, table: &Table, RowError { line, error }: RowError) -> Error {
-        if line == 0 {
-            return error;
-        }
-        let row = self.lines.binary_search(&line).ok();
-        let row = row.filter(|row| *row < self.ends.len() && error.code != code::UNIQUE_VIOLATION);
+    /// Adds the line to an error about a row.
+    fn locate(&self, table: &Table, row: usize, error: Error) -> Error {
+        let line = self.lines[row];
+        let row =
+            Some(row).filter(|row| *row < self.ends.len() && error.code != code::UNIQUE_VIOLATION);
         let start = |row: usize| row.checked_sub(1).map_or(0, |before| self.ends[before]);
         let text = row.map(|row| &self.texts[start(row)..self.ends[row]]);
         located(error, table, line, None, text)
@@ -244,7 +241,7 @@ impl Reader<'_> {
 /// Inserts batches.
 struct Writer<'a> {
     rules: &'a TableRules,
-    load: Load,
+    load: Load<'a>,
     /// The transaction before the first row, if the statement may commit in parts.
     start: Option<Savepoint>,
     /// The rows so far, and those of them that parts have committed.
@@ -253,24 +250,18 @@ struct Writer<'a> {
 }
 
 impl Writer<'_> {
-    async fn write(&mut self, cx: &mut Context, batch: &mut Batch) -> Result<(), RowError> {
-        let mut rows = std::mem::take(&mut batch.rows);
+    async fn write(&mut self, cx: &mut Context, batch: &mut Batch) -> Result<()> {
+        let rows = std::mem::take(&mut batch.rows);
         let count = rows.len() as u64;
-        if !self.load.take(cx, &mut rows, &batch.lines).await? {
-            let has_room = self.load.has_room(cx, &rows);
-            if !has_room {
-                self.commit_part(cx).await?;
-            }
-            let inserted = Box::pin(insert_rows(cx, self.rules, rows)).await;
-            inserted.map_err(|(row, mut error)| {
-                if !has_room && error.code == code::PROGRAM_LIMIT_EXCEEDED && error.detail.is_some()
-                {
-                    error.hint = Some(too_large_hint(cx).to_owned());
-                }
-                let line = batch.lines.get(row).copied().unwrap_or(0);
-                RowError { line, error }
-            })?;
+        Box::pin(self.load.make_room(cx, &rows)).await?;
+        if self.start.is_some()
+            && !self.load.has_room(cx, &rows)
+            && self.load.has_stored_rows(cx).await?
+        {
+            self.commit_part(cx).await?;
         }
+        let inserted = Box::pin(insert_rows(cx, self.load.rules(), rows)).await;
+        inserted.map_err(|(row, error)| batch.locate(&self.rules.table, row, error))?;
         self.count += count;
         Ok(())
     }
@@ -280,11 +271,12 @@ impl Writer<'_> {
         let Some(start) = &self.start else {
             return Ok(());
         };
-        let mut storages: Vec<u32> = self.rules.table.storages().collect();
-        storages.sort_unstable();
-        let spans = storages.into_iter().map(storage_span);
-        let writes = spans.flat_map(|span| cx.take_writes(&span)).collect();
-        cx.commit_apart(writes).await.map_err(|error| {
+        cx.set_constraints(&[], false);
+        Box::pin(enforce(cx)).await?;
+        Box::pin(cx.commit_part()).await.map_err(|error| {
+            if error.code == code::DISK_FULL {
+                return error;
+            }
             let text = format!(
                 "a part of the COPY may not have committed: {}",
                 error.message
@@ -306,17 +298,13 @@ impl Writer<'_> {
             let has_more = reader.fill(cx, &mut batch).await;
             if has_more.is_err() {
                 // An earlier line may be at fault too.
-                for (mut row, &line) in std::mem::take(&mut batch.rows)
-                    .into_iter()
-                    .zip(&batch.lines)
-                {
+                for (at, mut row) in std::mem::take(&mut batch.rows).into_iter().enumerate() {
                     let completed = self.rules.complete(&mut row, cx).await;
-                    completed.map_err(|error| batch.locate(table, RowError { line, error }))?;
+                    completed.map_err(|error| batch.locate(table, at, error))?;
                 }
             }
             let has_more = has_more?;
-            let written = self.write(cx, &mut batch).await;
-            written.map_err(|error| batch.locate(table, error))?;
+            self.write(cx, &mut batch).await?;
             cx.checkpoint().await?;
             if !has_more {
                 break;
@@ -326,14 +314,6 @@ impl Writer<'_> {
             self.commit_part(cx).await?;
         }
         Ok(())
-    }
-}
-
-fn too_large_hint(cx: &Context) -> &'static str {
-    if cx.settings().copy_in_parts {
-        "flotilla.copy_in_parts applies only if COPY is the first write of its transaction."
-    } else {
-        "Only an empty table takes a COPY of any size atomically. To commit it in parts, SET flotilla.copy_in_parts = on."
     }
 }
 
@@ -350,16 +330,16 @@ pub(super) async fn run(
     let is_null_if_quoted = options.forced("force_null", &names)?;
     cx.lock_table(&table, Mode::RowExclusive, Wait::Queue)
         .await?;
-    if options.freezes && !ddl::is_new(cx, &table) {
+    if options.freezes && !cx.is_new_storage(table.storage) {
         let text = "cannot perform COPY FREEZE because the table was not created or truncated in the current subtransaction";
         return Err(Error::new(code::OBJECT_NOT_IN_PREREQUISITE_STATE, text));
     }
     let rules = TableRules::new(cx.catalog(), &table, &cx.types)?;
     // A part must contain nothing but rows of this statement, in a table as others know it.
-    let is_first_write = cx.room() == (COMMIT_KEYS_MAX, COMMIT_BYTES_MAX);
+    let is_first_write = !cx.has_writes();
     let mut writer = Writer {
         rules: &rules,
-        load: Load::new(table.clone()),
+        load: Load::new(&rules),
         start: (cx.settings().copy_in_parts && is_first_write).then(|| cx.savepoint()),
         count: 0,
         committed: 0,
@@ -388,7 +368,5 @@ pub(super) async fn run(
             "flotilla.copy_in_parts is on, so the first {rows} rows are committed and remain."
         )),
     })?;
-    let finished = writer.load.finish(cx).await;
-    finished.map_err(|error| Batch::default().locate(&table, error))?;
     Ok(writer.count)
 }

@@ -163,7 +163,7 @@ pub(super) async fn table(cx: &mut Context, alter: &AlterTable) -> Result<()> {
                     .filter(|key| key.oid == oid && !key.is_valid)
                 {
                     key.is_valid = true;
-                    cx.queue_validation(oid, Timing::NotDeferrable);
+                    cx.queue_validation(oid);
                 }
             }
             AlterAction::AlterConstraint {
@@ -198,13 +198,13 @@ pub(super) async fn table(cx: &mut Context, alter: &AlterTable) -> Result<()> {
 
 /// Fails if a deferred check waits for rows that the transaction has written to a table.
 pub(super) fn check_no_pending(cx: &Context, table: &Table, command: &str) -> Result<()> {
-    let is_pending = cx.deferred_checks().any(|check| {
+    let is_pending = cx.deferred_checks().any(|(constraint, cause)| {
         cx.catalog()
-            .owner(check.constraint)
-            .is_some_and(|owner| match check.cause {
+            .owner(constraint)
+            .is_some_and(|owner| match cause {
                 Cause::Written | Cause::AllRows => owner.oid == table.oid,
                 Cause::Deleted | Cause::Updated => owner
-                    .foreign_key(check.constraint)
+                    .foreign_key(constraint)
                     .is_some_and(|key| key.parent == table.oid),
             })
     });
@@ -532,7 +532,7 @@ fn recheck_foreign_keys(
         check_no_pending(cx, parent, "ALTER TABLE")?;
         foreign_keys::check_types(child, parent, key)?;
         if rewrites && key.is_valid {
-            cx.queue_validation(key.oid, Timing::NotDeferrable);
+            cx.queue_validation(key.oid);
         }
     }
     Ok(())

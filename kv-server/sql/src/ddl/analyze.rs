@@ -179,7 +179,8 @@ async fn save(
         cx.advance().await?;
         if cx.catalog().table_by_oid(oid).is_some() {
             // Samples must not fill the transaction. The automatic `ANALYZE` adds a missing one when a plan needs it.
-            let has_room = cx.room().1 >= COMMIT_BYTES_MAX / 4 + sample.len();
+            let has_room =
+                cx.room().1 >= COMMIT_BYTES_MAX / 4 + sample.len() || cx.accepts_any_size().await?;
             if !has_room {
                 statistics.sample = 0;
             }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use flotilla_sql_store::testing::{Bug, bug};
 use flotilla_sql_types::{Error, Result, Value, code};
 
 use super::fill::{Filler, Task};
@@ -57,16 +58,18 @@ impl Change {
         let mut rules = TableRules::new(cx.catalog(), &table, &cx.types)?;
         rules.skip_invalid_checks();
         let mut filler = task.map(|task| Filler::new(cx, table, task)).transpose()?;
-        if filler.is_some() {
-            // A long fill must not outlive the history of its first timestamp.
-            cx.read_as_of_now(self.old.storage);
+        if filler.is_some() && !bug(Bug::FillFromSnapshot) {
+            // The fill must include the rows that were committed since the snapshot, and later reads must agree with it.
+            self.old
+                .storages()
+                .for_each(|storage| cx.read_as_of_now(storage));
         }
         if filler.is_some() || self.validates {
-            cx.advance().await?;
+            match bug(Bug::FillFromSnapshot) {
+                true => Box::pin(cx.open_view()).await?,
+                false => cx.advance().await?,
+            }
             self.pass(cx, &rules, filler.as_mut(), rewrites).await?;
-        }
-        if let Some(filler) = &mut filler {
-            filler.finish(cx).await?;
         }
         storages::save(cx, &self.table).await.map(drop)
     }
@@ -96,11 +99,9 @@ impl Change {
                 }
                 match &mut filler {
                     Some(filler) if rewrites => {
-                        filler
-                            .add(cx, &row, keeps_rows.then_some(stored), 0)
-                            .await?
+                        filler.add(cx, &row, keeps_rows.then_some(&stored)).await?
                     }
-                    Some(filler) => filler.add_stored(cx, &row, key, stored, 0).await?,
+                    Some(filler) => filler.add_entries(cx, &row, &key).await?,
                     None => {}
                 }
             }

@@ -144,10 +144,9 @@ async fn chunk(cx: &mut Context, index: u32, span: Span, rows: usize) -> Result<
     for (entry, row) in entries {
         let stored = entry.is_unique.then(|| found.next()).flatten().flatten();
         if cx
-            .written(&entry.key)
-            .unwrap_or(&stored)
-            .as_ref()
-            .is_some_and(|value| *value != entry.value)
+            .written(&entry.key)?
+            .unwrap_or(stored)
+            .is_some_and(|value| value != entry.value)
         {
             return Err(fill::duplicate(cx, &rules, Some(position), &row).await?);
         }

@@ -223,10 +223,9 @@ pub(super) async fn fill(cx: &mut Context, table: &Table, plan: &Plan) -> Result
     while let Some(rows) = cursor.next(cx).await? {
         count += rows.len();
         for row in &rows {
-            filler.add(cx, row, None, 0).await?;
+            filler.add(cx, row, None).await?;
         }
     }
-    filler.finish(cx).await?;
     Ok(count)
 }
 

@@ -8,7 +8,7 @@ use super::dependencies::{self, Item};
 use super::names::{self, Found};
 use super::{alter, sequences, storages};
 use crate::schema::keys::TEMPORARY;
-use crate::schema::{Object, Space, Table, storage_span};
+use crate::schema::{Object, Space, Table};
 use crate::txn::{Context, Severity};
 
 /// The item to drop, unless it is a part of another object that cannot go alone.
@@ -138,7 +138,7 @@ pub(crate) async fn before_commit(cx: &mut Context) -> Result<()> {
             }
             Some(OnCommit::DeleteRows) => table
                 .storages()
-                .for_each(|storage| drop(cx.take_writes(&storage_span(storage)))),
+                .for_each(|storage| cx.discard_storage(storage)),
             Some(OnCommit::PreserveRows) | None => {}
         }
     }

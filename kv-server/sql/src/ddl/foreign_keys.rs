@@ -177,7 +177,7 @@ pub(super) async fn add(
         .await?;
     }
     if key.is_valid && !is_new {
-        cx.queue_validation(key.oid, Timing::NotDeferrable);
+        cx.queue_validation(key.oid);
     }
     table.foreign_keys.push(key);
     Ok(())

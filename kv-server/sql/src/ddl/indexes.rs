@@ -215,7 +215,7 @@ pub(super) async fn add_constraint(
         options::parameters(parameters)?,
     );
     if timing.is_deferrable() {
-        cx.queue_validation(index.oid, Timing::NotDeferrable);
+        cx.queue_validation(index.oid);
     }
     index.name = match &constraint.name {
         Some(Name { text, .. }) => {

@@ -1,6 +1,6 @@
 //! The janitor, which erases the storages of dropped, truncated, rewritten and abandoned tables and indexes.
 //!
-//! A storage is *listed* by the commit that retires it, or by the first chunk that fills it. The
+//! A storage is *listed* by the commit that retires it, or ahead of the chunks that fill it. The
 //! commit that gives a filled storage to a descriptor removes it from the list. A filler holds the
 //! storage's lock until its transaction has ended, and the janitor takes the same lock. So a listed
 //! storage that no descriptor names as of the grant will never be used again.

@@ -45,9 +45,8 @@ use flotilla_sql_syntax::ast::{ObjectKind, Statement, StatementKind};
 use flotilla_sql_types::{Error, Result, Type};
 
 pub(crate) use drop::{before_commit, discard_temporary};
-pub(crate) use fill::RowError;
 pub(crate) use load::Load;
-pub(crate) use storages::{Pages, is_new};
+pub(crate) use storages::Pages;
 
 use crate::txn::Context;
 

@@ -29,12 +29,8 @@ pub(super) async fn allocate(cx: &mut Context, schema: u32) -> Result<u32> {
     let storage = new_id(cx, schema).await?;
     let lock = [(LockName::Storage(storage), Mode::Exclusive)];
     cx.lock(&lock, Wait::Queue).await?;
+    cx.add_new_storage(storage);
     Ok(storage)
-}
-
-/// Whether the transaction has created, truncated or rewritten a table, so that nobody else sees its rows.
-pub(crate) fn is_new(cx: &Context, table: &Table) -> bool {
-    cx.holds(LockName::Storage(table.storage), Mode::Exclusive)
 }
 
 /// Gives a table and its indexes new, empty storages.
@@ -51,7 +47,7 @@ pub(super) async fn renew(cx: &mut Context, table: &mut Table) -> Result<()> {
 
 /// Discards the transaction's writes to a storage, and lists it for the janitor as of the commit.
 pub(super) fn retire(cx: &mut Context, storage: u32) -> Result<()> {
-    cx.take_writes(&storage_span(storage));
+    cx.discard_storage(storage);
     if is_temporary(storage) {
         return Ok(());
     }

@@ -88,6 +88,16 @@ pub(crate) fn is_temporary_key(key: &[u8]) -> bool {
     })
 }
 
+/// Whether a key holds statistics, a descriptor or the state of a sequence.
+pub(crate) fn is_schema_key(key: &[u8]) -> bool {
+    key.first_chunk().is_some_and(|storage| {
+        matches!(
+            u32::from_be_bytes(*storage),
+            STATISTICS | DESCRIPTORS | SEQUENCE_STATES
+        )
+    })
+}
+
 /// The least key above all that start with a prefix.
 pub(crate) fn after(mut prefix: Vec<u8>) -> Bytes {
     advance(&mut prefix);

@@ -9,7 +9,7 @@ use super::run::{RESTARTS_MAX, too_many_restarts};
 use crate::txn::{Severity, is_restart};
 use crate::{ddl, write};
 
-const SAVEPOINTS_MAX: usize = 100_000;
+const SAVEPOINTS_MAX: usize = 1_000_000;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Block {
@@ -106,7 +106,7 @@ impl Session {
 
     fn end_block(&mut self, is_committed: bool) {
         self.block = Block::None;
-        self.savepoints.clear();
+        self.savepoints = Vec::new();
         self.end_portals(is_committed);
         self.start_janitor();
         self.schedule_analyze();
@@ -213,6 +213,7 @@ impl Session {
             let text = format!("a transaction can have at most {SAVEPOINTS_MAX} savepoints");
             return Err(Error::new(code::PROGRAM_LIMIT_EXCEEDED, text));
         }
+        self.cx.count_savepoints(self.savepoints.len())?;
         self.savepoints.push((name.to_owned(), self.cx.savepoint()));
         Ok(())
     }

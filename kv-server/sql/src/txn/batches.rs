@@ -8,10 +8,11 @@ use flotilla_sql_store::batch::{self, PAGE_BYTES, Position, Read, Rows, Spans, T
 use flotilla_sql_types::Result;
 
 use super::context::Context;
-use super::reads::{SHORT_ROW_BYTES_MAX, storage_of};
+use super::reads::SHORT_ROW_BYTES_MAX;
 use super::shared::store_error;
-use super::writes::Writes;
-use crate::schema::{is_temporary, system};
+use super::spill::{Buffer, Snapshot, storage_of};
+use super::writes::buffer_of;
+use crate::schema::system;
 
 /// The least page of the store beside many own writes, since it may hold nothing but keys that the transaction has deleted.
 const MERGED_KEYS_MIN: usize = 64;
@@ -37,6 +38,29 @@ pub(super) fn next_in<I: DoubleEndedIterator>(
 }
 
 impl Context {
+    /// Reads a page of the store alone.
+    pub(super) async fn read_stored(
+        &self,
+        read: Read<'_>,
+        spans: &mut Spans,
+        rows: &mut Rows,
+    ) -> Result<()> {
+        let reply = self.connection.read_spans(read, spans, rows);
+        if self
+            .cancel
+            .interruptible(reply, 0)
+            .await?
+            .map_err(store_error)?
+        {
+            return Ok(());
+        }
+        let reply = Box::pin(batch::read_singly(&*self.connection, read, spans, rows));
+        self.cancel
+            .interruptible(reply, 0)
+            .await?
+            .map_err(store_error)
+    }
+
     /// Replaces `rows` with the next page of `spans`, which lie in one storage. The page may be empty although more follows. It has at most
     /// `keys_max` rows, except that an interval of a system table is never divided. The filter may or may not have been applied to each row.
     pub(crate) async fn read_spans(
@@ -53,19 +77,24 @@ impl Context {
         if system::has_storage(storage) {
             return Box::pin(self.read_system(storage, spans, keys_max, rows)).await;
         }
-        let (prefix, own) = (storage.to_be_bytes(), &self.view.writes.map);
-        let from = (Bound::Included(&prefix[..]), Bound::Unbounded);
-        let has_own = !own.is_empty()
-            && (own.range::<[u8], _>(from).next()).is_some_and(|(key, _)| key.starts_with(&prefix));
+        let prefix = storage.to_be_bytes();
+        let (buffer, own) = (
+            &mut self.buffers[buffer_of(&prefix)],
+            &self.view.writes.snapshots[buffer_of(&prefix)],
+        );
+        let has_own = !own.is_empty() && {
+            buffer.sort(own);
+            buffer.next_storage(storage, own) == Some(storage)
+        };
         let start = has_own.then(|| spans.position.clone());
         spans.needs_keys |= has_own;
         if has_own {
             // The first keys of the store may be deleted ones.
             spans.each_max = usize::MAX;
         }
-        if let Some(database) = self.database.filter(|_| !is_temporary(storage)) {
+        if let Some(database) = self.database.filter(|_| !self.is_private(&prefix)) {
             let (at, is_checked) = self.read_timestamp(&prefix);
-            let least = if has_own && own.size() >= 16 {
+            let least = if has_own && self.view.writes.size.keys >= 16 {
                 MERGED_KEYS_MIN
             } else {
                 1
@@ -77,20 +106,17 @@ impl Context {
                 filter,
                 is_checked,
             };
-            let reply = self.connection.read_spans(read, spans, rows);
-            if !self
-                .cancel
-                .interruptible(reply, 0)
-                .await?
-                .map_err(store_error)?
-            {
-                let reply = Box::pin(batch::read_singly(&*self.connection, read, spans, rows));
-                self.cancel
-                    .interruptible(reply, 0)
-                    .await?
-                    .map_err(store_error)?;
+            self.read_stored(read, spans, rows).await?;
+            if is_checked {
+                let keys = if spans.is_done() {
+                    rows.len()
+                } else {
+                    read.keys_max
+                } / rows.checks.len().max(1);
+                rows.checks
+                    .drain(..)
+                    .for_each(|check| self.txn.checks.record(check, keys, &self.spill));
             }
-            rows.checks.drain(..).for_each(|check| self.record(check));
         } else {
             let passed = spans.position.passed + spans.remaining();
             spans.position = Position {
@@ -100,7 +126,14 @@ impl Context {
         }
         if let Some(start) = start {
             let end = std::mem::replace(&mut spans.position, start);
-            *rows = merge(rows, &self.view.writes, spans, &end, keys_max);
+            let at = buffer_of(&prefix);
+            *rows = merge(
+                rows,
+                (&self.buffers[at], &self.view.writes.snapshots[at]),
+                spans,
+                &end,
+                keys_max,
+            )?;
         }
         let is_long = |row| rows.value_range(row).len() > SHORT_ROW_BYTES_MAX;
         if rows.bytes().len() > SHORT_ROW_BYTES_MAX
@@ -116,12 +149,13 @@ impl Context {
 /// Applies the writes to a page of the store that reaches up to `end`, and advances `spans` past the result.
 fn merge(
     stored: &Rows,
-    writes: &Writes,
+    (buffer, snapshot): (&Buffer, &Snapshot),
     spans: &mut Spans,
     end: &Position,
     keys_max: usize,
-) -> Rows {
+) -> Result<Rows> {
     let (direction, mut rows, mut next) = (spans.direction, Rows::default(), 0);
+    let mut own = snapshot.scan(direction);
     let is_full = |rows: &Rows| rows.len() >= keys_max || rows.bytes().len() >= 4 * PAGE_BYTES;
     while let Some(target) = spans
         .peek(0)
@@ -132,8 +166,18 @@ fn merge(
             .as_ref()
             .filter(|_| spans.position.passed == end.passed);
         let target = target.before(limit.map(|limit| &limit[..]), direction);
-        let mut written = writes.map.range::<[u8], _>(bounds(target));
-        let mut own = next_in(&mut written, direction);
+        if target.is_key() {
+            let theirs = (next < stored.len() && stored.span(next) == target.number)
+                .then(|| stored.value(next));
+            next += usize::from(theirs.is_some());
+            let written = buffer.get(target.start, snapshot, &Snapshot::default())?;
+            if let Some(value) = written.as_ref().map_or(theirs, |own| own.value()) {
+                rows.push(target.number, target.start, value);
+            }
+            spans.advance(None);
+            continue;
+        }
+        buffer.open(&mut own, target.start, target.end)?;
         let bound = loop {
             let theirs = (next < stored.len() && stored.span(next) == target.number)
                 .then(|| stored.key(next));
@@ -142,7 +186,12 @@ fn merge(
                     key == other || (key < other) == (direction == Direction::Forward)
                 })
             };
-            match (own.filter(|own| is_first(own.0)), theirs) {
+            match (
+                own.entry()
+                    .map(|own| (own.key, own.value))
+                    .filter(|own| is_first(own.0)),
+                theirs,
+            ) {
                 (None, None) => break limit.cloned(),
                 _ if is_full(&rows) => {
                     break Some(batch::bound_after(rows.key(rows.len() - 1), direction));
@@ -152,7 +201,7 @@ fn merge(
                     value
                         .iter()
                         .for_each(|value| rows.push(target.number, key, value));
-                    own = next_in(&mut written, direction);
+                    own.advance()?;
                 }
                 (None, Some(key)) => {
                     rows.push(target.number, key, stored.value(next));
@@ -160,8 +209,7 @@ fn merge(
                 }
             }
         };
-        drop(written);
         spans.advance(bound);
     }
-    rows
+    Ok(rows)
 }

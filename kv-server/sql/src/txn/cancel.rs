@@ -260,6 +260,12 @@ impl Cancel {
         Ok(())
     }
 
+    /// Declares the call long. Returns whether it is still on a shared thread.
+    pub(super) fn declare_long(&self) -> bool {
+        self.is_long.store(true, Relaxed);
+        self.must_move()
+    }
+
     /// Declares the call long, and waits until the server has moved it.
     pub(crate) async fn leave_shared_thread(&self) -> Result<()> {
         self.is_long.store(true, Relaxed);

@@ -3,26 +3,21 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use bytes::Bytes;
-use flotilla_sql_store::testing::{Bug, bug};
-use flotilla_sql_store::{Check, Commit, Committed, Notification, StoreError, StoreErrorKind};
+use flotilla_sql_store::{Committed, Notification};
 use flotilla_sql_types::{Error, Result, code};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 
-use super::background::Background;
+use super::checks::Checks;
 use super::constraints::Queue;
 use super::context::{Access, Context, Isolation, Severity, State, View};
-use super::reads::{CHECKS_MAX, storage_of, too_many_reads};
 use super::shared::store_error;
-use crate::schema::keys::is_temporary_key;
+use super::writes::PERMANENT;
 
 const CHANNEL_BYTES_MAX: usize = 63;
 const CHANNELS_MAX: usize = 10_000;
 const PAYLOAD_BYTES_MAX: usize = 7999;
 /// The most bytes of notifications that one transaction sends.
 const NOTIFICATION_BYTES_MAX: usize = 1 << 20;
-
-pub(crate) type CommitInFlight = Background<Result<Committed, StoreError>>;
 
 /// A point to which a transaction can roll back.
 pub(crate) struct Savepoint {
@@ -151,6 +146,15 @@ impl Context {
         }
     }
 
+    /// Counts the memory of open savepoints and their names, or fails with 53200.
+    pub(crate) fn count_savepoints(&mut self, count: usize) -> Result<()> {
+        let memory = self
+            .txn
+            .savepoint_memory
+            .get_or_insert_with(|| self.spill.reservation());
+        memory.grow_to(count * (size_of::<Savepoint>() + 96))
+    }
+
     /// `READ ONLY` ends with the savepoint under which it was set.
     pub(crate) fn release(&mut self, savepoint: &Savepoint) {
         self.txn.state.is_read_only = savepoint.state.is_read_only;
@@ -159,10 +163,11 @@ impl Context {
     /// Undoes the writes, settings and notifications since a savepoint, and releases the locks. Its reads still count.
     pub(crate) fn roll_back_to(&mut self, savepoint: &Savepoint) {
         self.txn.state = savepoint.state.clone();
+        self.free_undone_writes();
         self.keep_sequence_states();
         self.apply_settings();
         self.undo_notifications(savepoint.notifications);
-        self.txn.held.retain(|_, (mark, _)| *mark < savepoint.mark);
+        self.txn.held.release_since(savepoint.mark);
         if self.txn.needs_finish {
             self.listed_locks
                 .lists()
@@ -221,64 +226,13 @@ impl Context {
         if self.changes_channels() {
             self.register(&self.txn.state.channels).await?;
         }
-        self.count_temporary()?;
-        let writes: Vec<_> = self
-            .txn
-            .state
-            .writes
-            .shared()
-            .map(|(k, v)| (k.clone(), v.clone()))
-            .collect();
-        let Some(database) = self.database.filter(|_| !writes.is_empty()) else {
-            return Ok(());
-        };
-        self.count_written(&writes);
-        let commit = Commit {
-            writes,
-            checks: Box::pin(self.take_checks()).await?,
-            changes_schema: self.txn.state.changes_schema && !bug(Bug::SchemaChangeWithoutStamp),
-        };
-        if bug(Bug::ReleaseBeforeCommit) {
-            self.connection.release_since(0);
+        match self.has_writes() {
+            true => Box::pin(self.commit_writes()).await,
+            false => Ok(()),
         }
-        let committed = self.connection.commit(database, commit).await;
-        self.trace(&committed.map_err(store_error)?);
-        Ok(())
     }
 
-    fn count_written(&mut self, writes: &[(Bytes, Option<Bytes>)]) {
-        let storages = writes.chunk_by(|a, b| storage_of(&a.0) == storage_of(&b.0));
-        self.written
-            .extend(storages.map(|keys| (storage_of(&keys[0].0), keys.len() as u64)));
-    }
-
-    /// The recorded reads, and the descriptors of their tables: `TRUNCATE` and `DROP` change no key that was read.
-    async fn take_checks(&mut self) -> Result<Vec<Check>> {
-        let checks = std::mem::take(&mut self.txn.checks);
-        let has_checks = !checks.is_empty() && !bug(Bug::ReadsNotChecked);
-        let Some(snapshot) = self.txn.snapshot.filter(|_| has_checks) else {
-            return Ok(Vec::new());
-        };
-        if checks.len() > CHECKS_MAX {
-            return Err(too_many_reads());
-        }
-        let storage = |check: &Check| match check {
-            Check::Key(key, _) => storage_of(key),
-            Check::Span(span, _) => storage_of(&span.start),
-        };
-        let storages: BTreeSet<u32> = checks.iter().map(storage).collect();
-        let tables = storages
-            .iter()
-            .filter_map(|storage| self.catalog().table_by_storage(*storage));
-        let keys: BTreeSet<_> = tables.map(|table| table.descriptor_key()).collect();
-        let keys = Vec::from_iter(keys);
-        let found = self.get_stored(&keys, snapshot.timestamp).await?;
-        let descriptors = keys.into_iter().zip(found);
-        let descriptors = descriptors.map(|(key, found)| Check::Key(key, found.digest));
-        Ok(checks.into_iter().chain(descriptors).collect())
-    }
-
-    fn trace(&mut self, committed: &Committed) {
+    pub(super) fn trace(&mut self, committed: &Committed) {
         if self.settings().is_tracing {
             let range = |(id, leader): &(u64, u64)| format!("{id} (leader {leader:x})");
             let ranges: Vec<_> = committed.ranges.iter().map(range).collect();
@@ -295,14 +249,16 @@ impl Context {
     }
 
     async fn end(&mut self, notifications: Option<Vec<Notification>>) {
+        if self.buffers[PERMANENT].has_files() {
+            // Closing large files takes a while. A cancelled call closes them where it is.
+            let _ = self.cancel.leave_shared_thread().await;
+        }
+        self.end_writes();
         let txn = &mut self.txn;
         let needs_finish = std::mem::take(&mut txn.needs_finish);
         let state = &mut txn.state;
         if std::mem::take(&mut state.changes_schema) {
             state.schema.stamp = None;
-        }
-        if !state.writes.map.is_empty() {
-            state.writes = state.writes.after_commit();
         }
         state.constraints = Queue::default();
         state.current_storages.clear();
@@ -313,76 +269,21 @@ impl Context {
         };
         self.start = state.clone();
         (txn.mark, txn.notification_bytes) = (0, 0);
-        txn.checks.clear();
+        if !txn.checks.is_empty() {
+            txn.checks = Checks::default();
+        }
+        txn.is_size_limited = false;
+        txn.savepoint_memory = None;
         txn.held.clear();
         txn.id = None;
         txn.sequence_states.clear();
         txn.notifications = Vec::new();
         txn.notified.clear();
         self.set_snapshot(None);
-        if self.temporary_memory.is_some() {
-            // It is no more than was charged before.
-            let _ = self.count_temporary();
-        }
         self.apply_settings();
         if needs_finish {
             self.listed_locks.lists().transaction.clear();
             self.connection.finish(notifications).await;
-        }
-    }
-
-    /// Commits sorted writes on their own, while the transaction stays open and keeps its locks. [`Self::get_latest`], and reads after
-    /// [`Self::advance`], see them.
-    pub(crate) async fn commit_apart(&mut self, writes: Vec<(Bytes, Option<Bytes>)>) -> Result<()> {
-        let commit = self.start_commit_apart(writes).await?;
-        self.finish_commit_apart(commit).await
-    }
-
-    /// Starts such a commit, which continues in the background.
-    pub(crate) async fn start_commit_apart(
-        &mut self,
-        mut writes: Vec<(Bytes, Option<Bytes>)>,
-    ) -> Result<Option<CommitInFlight>> {
-        for (key, value) in writes.extract_if(.., |(key, _)| is_temporary_key(key)) {
-            self.write(key, value)?;
-        }
-        if writes.is_empty() {
-            return Ok(None);
-        }
-        let database = self.ensure_database().await?;
-        self.count_written(&writes);
-        let (connection, commit) = (
-            self.connection.clone(),
-            Commit {
-                writes,
-                ..Commit::default()
-            },
-        );
-        let committed = async move { connection.commit(database, commit).await };
-        Ok(Some(Background::start(self.store(), Box::pin(committed))))
-    }
-
-    pub(crate) async fn finish_commit_apart(
-        &mut self,
-        commit: Option<CommitInFlight>,
-    ) -> Result<()> {
-        let Some(commit) = commit else {
-            return Ok(());
-        };
-        let stopped = || {
-            Err(StoreError::new(
-                StoreErrorKind::Closed,
-                "the server is stopping",
-            ))
-        };
-        match commit.await.unwrap_or_else(stopped) {
-            // The client's transaction has not committed, whatever became of this part.
-            Err(mut error) if error.kind == StoreErrorKind::OutcomeUnknown => {
-                error.kind = StoreErrorKind::Unavailable;
-                Err(store_error(error))
-            }
-            Err(error) => Err(store_error(error)),
-            Ok(_) => self.now().await.map(drop),
         }
     }
 

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use flotilla_sql_types::Value;
-use rpds::VectorSync;
+use flotilla_sql_types::{Result, Value};
 
 use super::context::Context;
+use super::spill::Records;
 use crate::schema::{Table, Timing};
 
 /// The reason for a check.
@@ -30,11 +30,14 @@ pub(crate) struct ConstraintCheck {
     pub(crate) values: Vec<Value>,
 }
 
-/// A copy takes constant time between statements, so each savepoint keeps one.
+/// The values of the checks with one constraint and cause.
+pub(crate) type Group = ((u32, Cause), Records);
+
+/// A copy shares the values, so each savepoint keeps one.
 #[derive(Clone, Default)]
 pub(super) struct Queue {
-    immediate: Vec<ConstraintCheck>,
-    deferred: Option<VectorSync<ConstraintCheck>>,
+    immediate: Vec<Group>,
+    deferred: Vec<Group>,
     /// Whether `SET CONSTRAINTS` has deferred a constraint, by its oid; 0 stands for all.
     modes: Option<Arc<BTreeMap<u32, bool>>>,
 }
@@ -45,42 +48,50 @@ impl Context {
         !self.settings().is_replica && !table.is_disabled(constraint)
     }
 
-    pub(crate) fn queue_check(&mut self, check: ConstraintCheck, timing: Timing) {
+    pub(crate) fn queue_check(&mut self, check: ConstraintCheck, timing: Timing) -> Result<()> {
         let queue = &mut self.txn.state.constraints;
         let mode = queue
             .modes
             .as_ref()
             .and_then(|modes| modes.get(&check.constraint).or(modes.get(&0)));
-        if timing.is_deferrable() && mode.copied().unwrap_or(timing == Timing::InitiallyDeferred) {
-            queue.deferred.get_or_insert_default().push_back_mut(check);
-        } else {
-            queue.immediate.push(check);
-        }
+        let groups = match timing.is_deferrable()
+            && mode.copied().unwrap_or(timing == Timing::InitiallyDeferred)
+        {
+            true => &mut queue.deferred,
+            false => &mut queue.immediate,
+        };
+        let name = (check.constraint, check.cause);
+        let at = groups
+            .iter()
+            .rposition(|group| group.0 == name)
+            .unwrap_or_else(|| {
+                groups.push((name, Records::default()));
+                groups.len() - 1
+            });
+        groups[at].1.push_row(&check.values, &self.spill)
     }
 
-    /// Queues a check of all rows, for the end of the statement unless `timing` defers it.
-    pub(crate) fn queue_validation(&mut self, constraint: u32, timing: Timing) {
-        let (cause, values) = (Cause::AllRows, Vec::new());
-        self.queue_check(
-            ConstraintCheck {
-                constraint,
-                cause,
-                values,
-            },
-            timing,
-        );
+    /// Queues a check of all rows, for the end of the statement.
+    pub(crate) fn queue_validation(&mut self, constraint: u32) {
+        let group = ((constraint, Cause::AllRows), Records::default());
+        self.txn.state.constraints.immediate.push(group);
     }
 
     pub(crate) fn has_due_checks(&self) -> bool {
         !self.txn.state.constraints.immediate.is_empty()
     }
 
-    pub(crate) fn take_due_checks(&mut self) -> Vec<ConstraintCheck> {
+    pub(crate) fn take_due_checks(&mut self) -> Vec<Group> {
         std::mem::take(&mut self.txn.state.constraints.immediate)
     }
 
-    pub(crate) fn deferred_checks(&self) -> impl Iterator<Item = &ConstraintCheck> {
-        self.txn.state.constraints.deferred.iter().flatten()
+    pub(crate) fn deferred_checks(&self) -> impl Iterator<Item = (u32, Cause)> {
+        self.txn
+            .state
+            .constraints
+            .deferred
+            .iter()
+            .map(|group| group.0)
     }
 
     /// `SET CONSTRAINTS`, for all if there are no oids. The checks that are no longer deferred become due.
@@ -92,12 +103,10 @@ impl Context {
         }
         modes.extend(oids.iter().map(|oid| (*oid, is_deferred)));
         if !is_deferred {
-            for check in queue.deferred.take().iter().flatten().cloned() {
-                match oids.is_empty() || oids.contains(&check.constraint) {
-                    true => queue.immediate.push(check),
-                    false => queue.deferred.get_or_insert_default().push_back_mut(check),
-                }
-            }
+            let is_due = |((oid, _), _): &mut Group| oids.is_empty() || oids.contains(oid);
+            queue
+                .immediate
+                .extend(queue.deferred.extract_if(.., is_due));
         }
     }
 }

@@ -7,8 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use flotilla_sql_store::{
-    Check, Connection, DatabaseId, Mode, Moment, Name, Notification, Store, StoreErrorKind,
-    Timestamp,
+    Connection, DatabaseId, Mode, Moment, Name, Notification, Store, StoreErrorKind, Timestamp,
 };
 use flotilla_sql_types::calendar::UNIX_EPOCH_US;
 use flotilla_sql_types::{self as types, Error, Result, Value, budget};
@@ -16,11 +15,13 @@ use flotilla_sql_types::{self as types, Error, Result, Value, budget};
 use super::account::{Account, Charge, Ledger};
 use super::cancel::Cancel;
 use super::catalog::Schema;
+use super::checks::Checks;
 use super::constraints::Queue;
+use super::held::Held;
 use super::memory::Reservation;
 use super::settings::Settings;
 use super::shared::{Shared, store_error};
-use super::spill::Spill;
+use super::spill::{Buffer, Spill};
 use super::writes::Writes;
 use crate::schema::{Catalog, Table, is_temporary};
 
@@ -79,6 +80,10 @@ pub(crate) struct View {
 }
 
 impl View {
+    pub(crate) fn hide_own_writes(&mut self) {
+        self.writes = Writes::default();
+    }
+
     pub(crate) fn timestamp(&self) -> Timestamp {
         self.at
     }
@@ -111,9 +116,13 @@ pub(super) struct Transaction {
     pub(super) snapshot: Option<Moment>,
     /// The newest timestamp that the session has received.
     pub(super) latest: Moment,
-    pub(super) checks: BTreeSet<Check>,
-    /// The transaction's locks, each with its mark and the statement that took it.
-    pub(super) held: BTreeMap<(Name, Mode), (u32, u64)>,
+    pub(super) checks: Checks,
+    pub(super) held: Held,
+    /// The storages that it has created.
+    pub(super) new_storages: BTreeSet<u32>,
+    /// The store has said that it has no uploads.
+    pub(super) is_size_limited: bool,
+    pub(super) savepoint_memory: Option<Reservation>,
     pub(super) mark: u32,
     /// The result of `txid_current`.
     pub(super) id: Option<Timestamp>,
@@ -156,8 +165,8 @@ pub(crate) struct Context {
     pub(crate) has_savepoints: bool,
     pub(super) txn: Transaction,
     pub(super) catalog: Arc<Catalog>,
-    /// Accounts for the committed rows of temporary tables.
-    pub(super) temporary_memory: Option<Reservation>,
+    /// The writes of the transaction, and the keys of temporary relations.
+    pub(super) buffers: Box<[Buffer; 2]>,
     /// The state at the start of the transaction.
     pub(super) start: State,
     /// The settings that `RESET` restores.
@@ -230,7 +239,7 @@ impl Context {
                 ..types::Context::new(cancel.clone())
             },
             catalog,
-            temporary_memory: None,
+            buffers: Box::new([Buffer::default(), Buffer::for_temporary_tables()]),
             parameters: Vec::new(),
             scratch: None,
             notices: Vec::new(),
@@ -251,8 +260,11 @@ impl Context {
                 state: state.clone(),
                 snapshot: None,
                 latest: Moment::default(),
-                checks: BTreeSet::new(),
-                held: BTreeMap::new(),
+                checks: Checks::default(),
+                held: Held::default(),
+                new_storages: BTreeSet::new(),
+                is_size_limited: false,
+                savepoint_memory: None,
                 mark: 0,
                 id: None,
                 statement: 0,
@@ -374,6 +386,9 @@ impl Context {
         }
         self.view.at = moment.timestamp;
         self.view.writes = self.save_writes();
+        if self.buffers.iter().any(Buffer::is_due) {
+            Box::pin(self.maintain_buffers()).await?;
+        }
         self.use_schema_of(moment).await
     }
 

@@ -262,7 +262,7 @@ impl Context {
 
     /// The id is a timestamp that no other transaction of the cluster has.
     async fn transaction_id(&mut self, assigns: bool) -> Result<Value> {
-        if self.txn.id.is_none() && (assigns || self.txn.state.writes.shared().next().is_some()) {
+        if self.txn.id.is_none() && (assigns || self.has_writes()) {
             self.ensure_database().await?;
             let now = self.cancel.interruptible(self.connection.now(), 0).await?;
             self.txn.id = Some(now.map_err(store_error)?.timestamp);

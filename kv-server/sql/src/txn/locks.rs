@@ -1,16 +1,22 @@
 //! Locks on tables, rows and keys, and the second read of a row after its lock.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
+use flotilla_sql_store::batch::Spans;
+use flotilla_sql_store::extents::{Extent, Place, PlacedRequest};
 use flotilla_sql_store::testing::{Bug, bug};
-use flotilla_sql_store::{Grant, LockRequest, Mode, Name, Scope, StoreErrorKind, Wait};
+use flotilla_sql_store::{
+    DatabaseId, Direction, Grant, LockRequest, Mode, Name, Scope, StoreErrorKind, Wait,
+};
 use flotilla_sql_types::{Error, Result, code};
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use super::context::{Access, Context, Isolation};
 use super::listed_locks::Target;
+use super::reads::UNSORTED_KEYS_MAX;
 use super::shared::store_error;
 use crate::schema::Table;
-use crate::schema::keys::is_temporary_key;
 
 /// The code of the error that makes the session run a statement again. It never reaches a client.
 const RESTART: &str = "FL001";
@@ -92,7 +98,14 @@ impl Context {
     }
 
     pub(super) async fn request(&mut self, request: LockRequest) -> Result<Option<Grant>> {
-        let reply = self.connection.lock(request);
+        self.request_placed(Arc::new(request.into())).await
+    }
+
+    pub(super) async fn request_placed(
+        &mut self,
+        request: Arc<PlacedRequest>,
+    ) -> Result<Option<Grant>> {
+        let reply = self.connection.lock_placed(request);
         let timeout_ms = self.settings().lock_timeout_ms;
         match self.cancel.interruptible(reply, timeout_ms).await? {
             Ok(grant) => {
@@ -111,62 +124,116 @@ impl Context {
         locks: &[(LockName<'_>, Mode)],
         wait: Wait,
     ) -> Result<Vec<bool>> {
-        self.ensure_database().await?;
-        let mut has = Vec::with_capacity(locks.len());
-        let (mut missing, mut positions) = (Vec::new(), Vec::new());
-        for (position, (name, mode)) in locks.iter().enumerate() {
-            let lock = (self.hash(*name), *mode);
-            // The oracle must see every candidate, to stop at the right one.
-            let is_counted = matches!(wait, Wait::Skip(wanted) if wanted < locks.len());
-            let is_held = !is_counted
-                && (self.txn.held.contains_key(&lock)
-                    || matches!(name, LockName::Key(key) if is_temporary_key(key)))
-                || bug(Bug::OwnWriteNotLocked)
-                    && matches!(name, LockName::Key(key) if self.txn.state.writes.map.contains_key(*key))
-                || bug(Bug::KeyShareNotLocked)
-                    && matches!((name, mode), (LockName::Key(_), Mode::AccessShare));
-            has.push(is_held);
-            if !is_held {
-                missing.push(lock);
-                positions.push(position);
+        let database = self.ensure_database().await?;
+        let mut has = vec![false; locks.len()];
+        // The oracle must see every candidate, to stop at the right one.
+        let is_counted = matches!(wait, Wait::Skip(wanted) if wanted < locks.len());
+        let mut may_escalate = !is_counted;
+        while let Some(request) = self.missing_locks(database, locks, wait, is_counted, &mut has)? {
+            self.txn.needs_finish = true;
+            let has_keys = !request.extents.is_empty();
+            if may_escalate && has_keys && self.wants_intervals(request.locks.len()) {
+                may_escalate = false;
+                if Box::pin(self.escalate(&request)).await? {
+                    has.fill(true);
+                }
+                continue;
             }
+            if wait == Wait::Queue {
+                let first = locks.iter().zip(&has).find(|(_, has)| !**has);
+                self.listed_locks.lists().awaited =
+                    first.map(|((name, mode), _)| (name.target(), *mode));
+            }
+            let reply = self.request_placed(request.clone()).await;
+            self.listed_locks.lists().awaited = None;
+            let is_crowded = has_keys
+                && !is_counted
+                && reply
+                    .as_ref()
+                    .is_err_and(|error| error.code == code::OUT_OF_MEMORY);
+            if is_crowded && !std::mem::replace(&mut self.txn.held.is_crowded, true) {
+                may_escalate = true;
+                continue;
+            }
+            // In a crowded table only an interval would do, and another transaction is in its way.
+            let is_taken = is_crowded && wait == Wait::Never && !self.txn.is_size_limited;
+            if !is_taken && let Some(grant) = reply? {
+                self.note_grant(locks, &request, &grant, &mut has);
+            }
+            break;
+        }
+        Ok(has)
+    }
+
+    /// Marks the locks that the transaction has or does not need, and returns the request for the others.
+    fn missing_locks(
+        &self,
+        database: DatabaseId,
+        locks: &[(LockName<'_>, Mode)],
+        wait: Wait,
+        is_counted: bool,
+        has: &mut [bool],
+    ) -> Result<Option<Arc<PlacedRequest>>> {
+        let (mut missing, mut extents) = (Vec::new(), Vec::new());
+        for (&(name, mode), has) in locks.iter().zip(has).filter(|(_, has)| !**has) {
+            let mut place = None;
+            if let LockName::Key(key) = name {
+                let place = place.insert(Place::new(database, key));
+                *has = !is_counted && (self.is_private(key) || self.txn.held.covers(place, mode))
+                    || bug(Bug::OwnWriteNotLocked) && self.is_written(key)?
+                    || bug(Bug::KeyShareNotLocked) && mode == Mode::AccessShare;
+            }
+            if *has {
+                continue;
+            }
+            let lock = (self.hash(name), mode);
+            *has = !is_counted && self.txn.held.contains(lock);
+            if *has {
+                continue;
+            }
+            if let Some(place) = place {
+                extents.resize(missing.len(), Extent::None);
+                extents.push(Extent::Key(place));
+            }
+            missing.push(lock);
         }
         if missing.is_empty() {
-            return Ok(has);
+            return Ok(None);
         }
-        let mark = self.txn.mark;
-        self.txn.needs_finish = true;
         let request = LockRequest {
-            locks: missing.clone(),
-            scope: Scope::Transaction(mark),
+            locks: missing,
+            scope: Scope::Transaction(self.txn.mark),
             wait,
             is_advisory: matches!(locks[0].0, LockName::Advisory(..)),
         };
-        if wait == Wait::Queue {
-            let (name, mode) = locks[positions[0]];
-            self.listed_locks.lists().awaited = Some((name.target(), mode));
-        }
-        let reply = self.request(request).await;
-        let mut listed = self.listed_locks.lists();
-        listed.awaited = None;
-        let Some(grant) = reply? else {
-            return Ok(has);
-        };
-        let mut granted = grant.granted.iter().peekable();
-        for ((lock, position), i) in missing.into_iter().zip(positions).zip(0..) {
-            if !matches!(wait, Wait::Skip(_)) || granted.next_if_eq(&&i).is_some() {
-                has[position] = true;
+        Ok(Some(Arc::new(PlacedRequest { request, extents })))
+    }
+
+    /// Records the grant of a request from [`Self::missing_locks`].
+    fn note_grant(
+        &mut self,
+        locks: &[(LockName<'_>, Mode)],
+        request: &LockRequest,
+        grant: &Grant,
+        has: &mut [bool],
+    ) {
+        let (mut granted, mark) = (grant.granted.iter().peekable(), self.txn.mark);
+        let missing = locks.iter().zip(has).filter(|(_, has)| !**has);
+        for ((((name, mode), has), lock), i) in missing.zip(&request.locks).zip(0..) {
+            if !matches!(request.wait, Wait::Skip(_)) || granted.next_if_eq(&&i).is_some() {
+                *has = true;
                 if let target @ (Target::Relation(_)
                 | Target::Descriptor(_)
-                | Target::Advisory(..)) = locks[position].0.target()
+                | Target::Advisory(..)) = name.target()
                 {
-                    listed.transaction.push(((target, lock.1), mark));
+                    self.listed_locks
+                        .lists()
+                        .transaction
+                        .push(((target, *mode), mark));
                 }
-                let held = self.txn.held.entry(lock);
-                held.or_insert((mark, self.txn.statement));
+                self.txn.held.insert(*lock, mark, self.txn.statement);
             }
         }
-        Ok(has)
     }
 
     /// Like [`Self::open_view`]. At READ COMMITTED it asks for locks instead of a timestamp, and uses the grant's if all are free.
@@ -187,20 +254,23 @@ impl Context {
 
     /// Whether the transaction has taken a lock in exactly this mode.
     pub(crate) fn holds(&self, name: LockName<'_>, mode: Mode) -> bool {
-        self.txn.held.contains_key(&(self.hash(name), mode))
+        self.txn.held.contains((self.hash(name), mode))
     }
 
-    /// Releases locks that turned out to be needless. It keeps those that an earlier statement took. The caller must not have written the
-    /// keys.
+    /// Exempts a lock from [`Self::unlock`].
+    pub(crate) fn keep_lock(&mut self, name: LockName<'_>, mode: Mode) {
+        self.txn.held.keep((self.hash(name), mode));
+    }
+
+    /// Releases locks that turned out to be needless. It keeps intervals, the locks of written keys, and those that an earlier statement took.
     pub(crate) fn unlock(&mut self, locks: &[(LockName<'_>, Mode)]) {
         let mut needless = Vec::new();
         for (name, mode) in locks {
             let lock = (self.hash(*name), *mode);
-            let is_written =
-                matches!(name, LockName::Key(key) if self.txn.state.writes.map.contains_key(*key));
-            let statement = self.txn.held.get(&lock).map(|(_, statement)| *statement);
-            if !is_written && statement == Some(self.txn.statement) {
-                self.txn.held.remove(&lock);
+            let may_be_written =
+                || matches!(name, LockName::Key(key) if self.is_written(key).unwrap_or(true));
+            if self.txn.held.is_of_statement(lock, self.txn.statement) && !may_be_written() {
+                self.txn.held.remove(lock);
                 if name.target() != Target::Row {
                     self.listed_locks
                         .lists()
@@ -236,8 +306,7 @@ impl Context {
         wait: Wait,
     ) -> Result<Vec<Locked>> {
         self.check_relation_writable(table.oid, "SELECT FOR UPDATE")?;
-        let writer = (self.hash(LockName::Relation(table.oid)), Mode::RowExclusive);
-        if self.txn.held.contains_key(&writer) {
+        if self.holds(LockName::Relation(table.oid), Mode::RowExclusive) {
             self.check_table(table).await?;
         } else {
             self.lock_table(table, Mode::RowShare, Wait::Queue).await?;
@@ -254,10 +323,17 @@ impl Context {
             Wait::Queue | Wait::Never => usize::MAX,
         };
         let mut states = Vec::with_capacity(keys.len());
-        let (mut unsure, mut positions) = (Vec::new(), Vec::new());
+        let (at, mut positions) = (
+            self.read_timestamp(&table.storage.to_be_bytes()).0,
+            Vec::new(),
+        );
+        let may_have_changed = at != self.txn.latest.timestamp && !bug(Bug::NoSecondRead);
         for (key, has) in keys.iter().zip(has) {
-            if has && !self.view.writes.map.contains_key(key) && !bug(Bug::NoSecondRead) {
-                unsure.push(key.clone());
+            if has
+                && may_have_changed
+                && !self.is_private(key)
+                && self.find_write(key, &self.view.writes)?.is_none()
+            {
                 positions.push(states.len());
             }
             states.push(match (has, wanted) {
@@ -267,6 +343,10 @@ impl Context {
             });
             wanted = wanted.saturating_sub(has.into());
         }
+        if positions.len() > self.spill.count(UNSORTED_KEYS_MAX) {
+            Box::pin(self.keep_newer(keys, &mut positions, at)).await?;
+        }
+        let unsure: Vec<_> = positions.iter().map(|at| keys[*at].clone()).collect();
         let changes = self.changes(&unsure).await?;
         let mut gone = Vec::new();
         for (position, change) in positions.into_iter().zip(changes) {
@@ -294,6 +374,48 @@ impl Context {
             }
         }
         Ok(states)
+    }
+
+    /// Keeps the positions of the rows that may have been written between a timestamp at which they existed and the newest grant.
+    async fn keep_newer(
+        &self,
+        keys: &[Bytes],
+        positions: &mut Vec<usize>,
+        since: u64,
+    ) -> Result<()> {
+        let (mut spans, mut is_same) = (Spans::new(Direction::Forward), vec![false; keys.len()]);
+        spans.known_at = since;
+        let at = if bug(Bug::NewerVersionsAsOfView) {
+            since
+        } else {
+            self.txn.latest.timestamp
+        };
+        // A stored row is never empty.
+        let mut see = |position: usize, row: &[u8]| {
+            is_same[position] = row.is_empty();
+            Ok(())
+        };
+        self.read_sorted(keys, positions.clone(), spans, at, &mut see)
+            .await?;
+        positions.retain(|position| !is_same[*position]);
+        Ok(())
+    }
+
+    /// Whether the view's timestamp has any of some keys that are absent as of the newest grant.
+    pub(crate) async fn any_was_deleted(&self, keys: &[Bytes]) -> Result<bool> {
+        let is_unsure = |key: &Bytes| {
+            !self.is_private(key) && self.read_timestamp(key).0 != self.txn.latest.timestamp
+        };
+        let positions: Vec<usize> = (0..keys.len()).filter(|at| is_unsure(&keys[*at])).collect();
+        let (mut spans, mut is_found) = (Spans::new(Direction::Forward), false);
+        spans.needs_values = false;
+        let mut see = |_, _: &[u8]| {
+            is_found = true;
+            Ok(())
+        };
+        self.read_sorted(keys, positions, spans, self.view.at, &mut see)
+            .await?;
+        Ok(is_found)
     }
 
     /// Whether a row's new version equals that of the view in all columns to which a foreign key could refer.

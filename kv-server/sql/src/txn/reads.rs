@@ -1,16 +1,17 @@
 //! Reads that merge the store's keys with the transaction's own writes.
 
 use bytes::Bytes;
-use flotilla_sql_store::batch::{Rows, Spans, Target};
+use flotilla_sql_store::batch::{Read, Rows, Spans, Target};
 use flotilla_sql_store::{Check, Direction, Found, Span, Timestamp};
-use flotilla_sql_types::{Error, Result};
+use flotilla_sql_types::Result;
 
 use super::context::{Context, Isolation};
 use super::shared::store_error;
+use super::spill::storage_of;
 use crate::schema::system;
 
-/// The most keys and pages that a SERIALIZABLE transaction can read if it also writes.
-pub(super) const CHECKS_MAX: usize = 100_000;
+/// More keys than this are read in key order, with one cursor.
+pub(super) const UNSORTED_KEYS_MAX: usize = 8;
 /// A read of many keys stops after this many bytes.
 const READ_BYTES: usize = 1 << 20;
 /// Decoding a longer row can take too long for a thread that serves other clients.
@@ -27,10 +28,8 @@ pub(crate) struct Page {
     pub(crate) rest: Option<Span>,
 }
 
-/// The storage of a key: its first four bytes.
-pub(super) fn storage_of(key: &[u8]) -> u32 {
-    key.first_chunk().map_or(0, |b| u32::from_be_bytes(*b))
-}
+/// Receives the position of a key, and its value.
+type See<'a> = dyn FnMut(usize, &[u8]) -> Result<()> + Send + 'a;
 
 impl Context {
     /// The values of keys of one storage, in the statement's view.
@@ -54,18 +53,32 @@ impl Context {
             return Box::pin(self.get_system(keys)).await;
         }
         let (at, is_checked) = self.read_timestamp(first);
-        let found = self.get_stored_at_least(keys, at, count).await?;
-        let mut values = Vec::with_capacity(keys.len());
-        for (key, found) in keys.iter().zip(found) {
-            values.push(match self.view.writes.map.get(key) {
-                Some(own) => own.clone(),
-                None => {
+        let mut stored = match self.is_private(first) {
+            true => None,
+            false => Some(self.get_stored_at_least(keys, at, count).await?.into_iter()),
+        };
+        let keys = &keys[..stored.as_ref().map_or(keys.len(), ExactSizeIterator::len)];
+        let (mut values, mut own_bytes) = (Vec::with_capacity(keys.len()), 0);
+        for key in keys {
+            let own = self
+                .find_write(key, &self.view.writes)?
+                .map(|own| own.value().map(Bytes::copy_from_slice));
+            values.push(match (own, stored.as_mut().and_then(Iterator::next)) {
+                (None, Some(found)) => {
                     if is_checked {
-                        self.record(Check::Key(key.clone(), found.digest));
+                        self.txn.checks.record(
+                            Check::Key(key.clone(), found.digest),
+                            1,
+                            &self.spill,
+                        );
                     }
                     found.value
                 }
+                (own, _) => own.flatten().inspect(|value| own_bytes += value.len()),
             });
+            if own_bytes > READ_BYTES && values.len() >= count {
+                break;
+            }
         }
         if values.iter().flatten().any(is_long) {
             self.cancel.leave_shared_thread().await?;
@@ -75,14 +88,104 @@ impl Context {
 
     /// The values of keys as of the newest grant or timestamp, with all writes of the transaction, this statement's too. They cannot change
     /// while the transaction holds their locks.
-    pub(crate) async fn get_latest(&mut self, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>> {
-        let own = &self.txn.state.writes.map;
-        if let Some(values) = keys.iter().map(|key| own.get(key).cloned()).collect() {
-            return Ok(values);
+    pub(crate) fn get_latest(
+        &mut self,
+        keys: &[Bytes],
+    ) -> impl Future<Output = Result<Vec<Option<Bytes>>>> {
+        self.read_latest(keys, true)
+    }
+
+    /// Like [`Self::get_latest`]. Unless it `needs_values`, they may be empty.
+    pub(crate) async fn read_latest(
+        &self,
+        keys: &[Bytes],
+        needs_values: bool,
+    ) -> Result<Vec<Option<Bytes>>> {
+        let (mut values, mut unknown, mut memory) =
+            (Vec::with_capacity(keys.len()), Vec::new(), None);
+        let mut copy = |value: &[u8]| match needs_values {
+            true => memory
+                .get_or_insert_with(|| self.reservation())
+                .grow(value.len())
+                .map(|()| Bytes::copy_from_slice(value)),
+            false => Ok(Bytes::new()),
+        };
+        for key in keys {
+            let own = self.find_write(key, &self.txn.state.writes)?;
+            if own.is_none() && !self.is_private(key) {
+                unknown.push(values.len());
+            }
+            values.push(
+                own.as_ref()
+                    .and_then(|own| own.value())
+                    .map(&mut copy)
+                    .transpose()?,
+            );
         }
-        let found = self.get_stored(keys, self.txn.latest.timestamp).await?;
-        let merge = |(key, found): (&Bytes, Found)| own.get(key).cloned().unwrap_or(found.value);
-        Ok(keys.iter().zip(found).map(merge).collect())
+        let at = self.txn.latest.timestamp;
+        if unknown.len() > self.spill.count(UNSORTED_KEYS_MAX) {
+            let mut spans = Spans::new(Direction::Forward);
+            spans.needs_values = needs_values;
+            let mut see = |position: usize, value: &[u8]| {
+                copy(value).map(|value| values[position] = Some(value))
+            };
+            Box::pin(self.read_sorted(keys, unknown, spans, at, &mut see)).await?;
+        } else if !unknown.is_empty() {
+            let some: Option<Vec<_>> = (unknown.len() < keys.len())
+                .then(|| unknown.iter().map(|at| keys[*at].clone()).collect());
+            let found = self.get_stored(some.as_deref().unwrap_or(keys), at).await?;
+            unknown
+                .into_iter()
+                .zip(found)
+                .for_each(|(at, found)| values[at] = found.value);
+        }
+        Ok(values)
+    }
+
+    /// Shows those of the keys at some positions that the store has. `spans` is empty, and says what the caller needs of them.
+    pub(super) async fn read_sorted(
+        &self,
+        keys: &[Bytes],
+        mut positions: Vec<usize>,
+        mut spans: Spans,
+        at: Timestamp,
+        see: &mut See<'_>,
+    ) -> Result<()> {
+        let Some(database) = self.database else {
+            return Ok(());
+        };
+        positions.sort_unstable_by_key(|position| &keys[*position][..]);
+        let (mut rest, mut rows, filter) = (&positions[..], Rows::default(), &Bytes::new());
+        spans.needs_keys = false;
+        // A read of several storages would delay the writers of all keys between them.
+        while let Some(storage) = rest.first().map(|first| storage_of(&keys[*first])) {
+            let part;
+            (part, rest) = rest
+                .split_at(rest.partition_point(|position| storage_of(&keys[*position]) == storage));
+            let equal: Vec<&[usize]> = part.chunk_by(|a, b| keys[*a] == keys[*b]).collect();
+            spans.clear();
+            equal
+                .iter()
+                .for_each(|equal| spans.push_key(&keys[equal[0]]));
+            while !spans.is_done() {
+                let read = Read {
+                    database,
+                    at,
+                    keys_max: equal.len(),
+                    filter,
+                    is_checked: false,
+                };
+                rows.clear();
+                self.read_stored(read, &mut spans, &mut rows).await?;
+                for row in 0..rows.len() {
+                    equal[rows.span(row)]
+                        .iter()
+                        .try_for_each(|position| see(*position, rows.value(row)))?;
+                }
+                self.cancel.pause_if_long().await?;
+            }
+        }
+        Ok(())
     }
 
     pub(crate) fn get_stored(
@@ -149,8 +252,8 @@ impl Context {
         })
     }
 
-    /// Makes the transaction read a storage as of now at every isolation level. This is for storages that it has filled in chunks, and for
-    /// all storages of the table from which it filled them. It must hold a lock that keeps other writers out.
+    /// Makes the transaction read a storage as of now at every isolation level. This is for a table from whose newest rows it has filled
+    /// an index. It must hold a lock that keeps other writers out.
     pub(crate) fn read_as_of_now(&mut self, storage: u32) {
         self.txn.state.current_storages.insert(storage);
     }
@@ -167,19 +270,4 @@ impl Context {
                 .is_some_and(|m| m.timestamp == self.view.at);
         (self.view.at, is_checked)
     }
-
-    /// Past the limit the checks are incomplete, and only a transaction without writes can commit.
-    pub(super) fn record(&mut self, check: Check) {
-        if self.txn.checks.len() <= CHECKS_MAX {
-            self.txn.checks.insert(check);
-        }
-    }
-}
-
-pub(super) fn too_many_reads() -> Error {
-    Error::new("54000", "serializable transaction has read too much")
-        .detail(format!(
-            "A SERIALIZABLE transaction that writes can read {CHECKS_MAX} single keys and pages."
-        ))
-        .hint("Divide the work into several transactions, or use LOCK TABLE at READ COMMITTED.")
 }

@@ -62,8 +62,8 @@ impl Context {
                 continue;
             };
             let key = keys::sample(table.oid);
-            let stored = match self.written(&key) {
-                Some(own) => own.clone(),
+            let stored = match self.written(&key)? {
+                Some(own) => own,
                 None => self.get_stored(&[key], self.view.at).await?.remove(0).value,
             };
             // The transaction's own `ANALYZE` may have replaced the sample that its catalog names.

@@ -134,8 +134,8 @@ impl Context {
     /// `ROLLBACK TO` returns no numbers to the sequences that remain among the transaction's writes.
     pub(super) fn keep_sequence_states(&mut self) {
         for (key, state) in std::mem::take(&mut self.txn.sequence_states) {
-            if matches!(self.written(&key), Some(Some(_))) {
-                // All states have one size, so the transaction does not grow.
+            if matches!(self.txn.state.writes.map.get(&key), Some(Some(_))) {
+                // The write takes effect even if the buffer cannot spill.
                 let _ = self.put_state(key, state);
             }
         }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read, Seek, Write};
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use flotilla_sql_store::{DatabaseId, Name, Store, StoreError, StoreErrorKind};
@@ -72,6 +72,8 @@ pub(crate) struct Shared {
     pub(crate) open_spill: Option<OpenSpill>,
     pub(crate) store: Arc<dyn Store>,
     pub(super) limits: Limits,
+    /// The store is known to have uploads and interval locks.
+    pub(super) accepts_any_size: AtomicBool,
     /// The limit that the server enforces, for `max_connections`.
     pub(crate) sessions_max: AtomicUsize,
     /// In microseconds since 1970.
@@ -111,6 +113,7 @@ impl Shared {
     pub(crate) fn new(store: Arc<dyn Store>, limits: Limits) -> Self {
         Self {
             open_spill: None,
+            accepts_any_size: AtomicBool::new(false),
             sessions_max: AtomicUsize::new(i32::MAX as usize),
             start_us: store.clock_us(),
             store,

@@ -9,9 +9,9 @@ use flotilla_sql_types::{Error, Result, Value, code};
 
 use super::batches::{bounds, next_in};
 use super::context::{Access, Context, EMPTY_TEMPLATE, IMPLICIT_DATABASES, UNFINISHED_PREFIX};
-use super::reads::storage_of;
 use super::settings;
 use super::shared::store_error;
+use super::spill::storage_of;
 use crate::schema::system::{Cell, Contents, DATABASE_OWNER, EXTENSIONS, OWNER, Rows, row};
 use crate::schema::{Locale, Space, Table, storage_span};
 

@@ -1,172 +1,231 @@
 //! The uncommitted writes of a transaction, and the session's temporary relations.
 //!
-//! The keys of temporary relations, their descriptors included, are writes that no commit sends. They pass from each transaction to the next.
+//! The keys of temporary relations, their descriptors included, are in a buffer that no commit sends. It passes from each transaction to
+//! the next.
 
 use bytes::Bytes;
-use flotilla_sql_store::{COMMIT_BYTES_MAX, COMMIT_KEYS_MAX, Span};
-use flotilla_sql_types::{Error, Result};
-use rpds::{ListSync, RedBlackTreeMapSync};
+use flotilla_sql_store::{COMMIT_BYTES_MAX, COMMIT_KEYS_MAX, KEY_BYTES_MAX};
+use flotilla_sql_types::{Error, Result, code};
+use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 
 use super::context::Context;
-use crate::schema::keys::is_temporary_key;
+use super::spill::{Buffer, Snapshot, Written, storage_of};
+use crate::schema::keys::{is_schema_key, is_temporary_key};
 
-/// Keys with their new values; `None` deletes. A copy takes constant time, so statements, portals and savepoints each keep their own.
-#[derive(Clone, Default)]
-pub(crate) struct Writes {
-    pub(super) map: RedBlackTreeMapSync<Bytes, Option<Bytes>>,
-    /// The size of the commit.
-    keys: usize,
-    bytes: usize,
-    /// The memory of the temporary keys, and those of them that the transaction has deleted.
-    temporary_bytes: usize,
-    deleted: ListSync<Bytes>,
+/// The positions of a session's two buffers.
+pub(super) const PERMANENT: usize = 0;
+const TEMPORARY: usize = 1;
+
+/// The buffer of a key.
+pub(super) fn buffer_of(key: &[u8]) -> usize {
+    is_temporary_key(key).into()
 }
 
-/// The memory of an entry of the map besides its content.
-const NODE_BYTES: usize = 160;
+#[derive(Clone, Copy, Default)]
+pub(super) struct Size {
+    pub(super) keys: usize,
+    pub(super) bytes: usize,
+}
+
+impl Size {
+    pub(super) fn exceeds(self, limit: Self) -> bool {
+        self.keys > limit.keys || self.bytes > limit.bytes
+    }
+}
+
+/// The writes up to some point. A copy takes constant time, so statements, portals and savepoints each keep their own.
+#[derive(Clone, Default)]
+pub(crate) struct Writes {
+    pub(super) snapshots: [Snapshot; 2],
+    /// A copy of the descriptors, statistics and states of sequences, which never spills. `None` deletes.
+    pub(super) map: RedBlackTreeMapSync<Bytes, Option<Bytes>>,
+    /// The storages whose writes end with the transaction.
+    pub(super) discarded: RedBlackTreeSetSync<u32>,
+    /// Upper bounds of the writes to storages that others see, and to those that the transaction has created.
+    pub(super) size: Size,
+    pub(super) new_size: Size,
+    has_changed_map: bool,
+}
 
 impl Writes {
-    /// Adds the size of an entry, or with a sign of -1 subtracts it.
-    fn count(&mut self, key: &[u8], value: Option<&Bytes>, sign: isize) {
-        let add = |total: &mut usize, size: usize| {
-            *total = total.wrapping_add_signed(sign * size.cast_signed())
-        };
-        let size = key.len() + value.map_or(0, Bytes::len);
-        if is_temporary_key(key) {
-            add(&mut self.temporary_bytes, size + NODE_BYTES);
-        } else {
-            add(&mut self.keys, 1);
-            add(&mut self.bytes, size);
-        }
-    }
-
-    fn remove(&mut self, key: &Bytes) {
-        if let Some(old) = self.map.get(key).cloned() {
-            self.count(key, old.as_ref(), -1);
-            self.map.remove_mut(key);
-        }
-    }
-
     pub(super) fn has_temporary(&self) -> bool {
-        self.temporary_bytes > 0
-    }
-
-    /// The writes of the commit.
-    pub(super) fn shared(&self) -> impl Iterator<Item = (&Bytes, &Option<Bytes>)> {
-        self.map
-            .iter()
-            .filter(|(key, _)| !is_temporary_key(key))
-            .take(self.keys)
-    }
-
-    /// The writes with which the next transaction starts.
-    pub(super) fn after_commit(&self) -> Self {
-        if !self.has_temporary() {
-            return Self::default();
-        }
-        let mut kept = Self {
-            deleted: ListSync::default(),
-            ..self.clone()
-        };
-        let deleted = self
-            .deleted
-            .iter()
-            .filter(|key| self.map.get(*key) == Some(&None));
-        for key in self.shared().map(|(key, _)| key).chain(deleted) {
-            kept.remove(key);
-        }
-        kept
+        !self.snapshots[TEMPORARY].is_empty()
     }
 }
 
 impl Context {
-    /// Buffers a write, or fails with 54000. The statement's own reads do not see it until [`Self::advance`].
-    pub(crate) fn write(&mut self, key: Bytes, value: Option<Bytes>) -> Result<()> {
-        let writes = &mut self.txn.state.writes;
-        if let Some(old) = writes.map.get(&key).cloned() {
-            writes.count(&key, old.as_ref(), -1);
+    /// Buffers a write. The statement's own reads do not see it until [`Self::advance`]. If spilling fails, the write stays in memory.
+    pub(crate) fn write_slice(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<()> {
+        if key.len() > KEY_BYTES_MAX {
+            let text = format!(
+                "a key has {} bytes, but the limit is {KEY_BYTES_MAX}",
+                key.len()
+            );
+            return Err(Error::new(code::PROGRAM_LIMIT_EXCEEDED, text));
         }
-        writes.count(&key, value.as_ref(), 1);
-        if value.is_none() && is_temporary_key(&key) {
-            writes.deleted.push_front_mut(key.clone());
+        let (writes, at) = (&mut self.txn.state.writes, buffer_of(key));
+        if is_schema_key(key) {
+            writes.map.insert_mut(
+                Bytes::copy_from_slice(key),
+                value.map(Bytes::copy_from_slice),
+            );
+            writes.has_changed_map = true;
         }
-        writes.map.insert_mut(key, value);
-        if writes.bytes > COMMIT_BYTES_MAX || writes.keys > COMMIT_KEYS_MAX {
-            return Err(Error::new("54000", "transaction is too large")
-                .detail(format!(
-                    "A transaction can write {COMMIT_KEYS_MAX} rows and index entries, and {} MiB.",
-                    COMMIT_BYTES_MAX >> 20
-                ))
-                .hint("Divide the work into several transactions."));
+        let buffer = &mut self.buffers[at];
+        let superseded = buffer.insert(&mut writes.snapshots[at], key, value, &self.spill);
+        if at == PERMANENT {
+            let size = match self.txn.new_storages.contains(&storage_of(key)) {
+                true => &mut writes.new_size,
+                false => &mut writes.size,
+            };
+            size.bytes += value.map_or(0, <[u8]>::len);
+            match superseded {
+                Some(bytes) => size.bytes = size.bytes.saturating_sub(bytes),
+                None => (size.keys, size.bytes) = (size.keys + 1, size.bytes + key.len()),
+            }
         }
-        if writes.temporary_bytes > self.shared.limits.session_bytes {
-            return self.count_temporary();
+        // On a thread that serves other clients, the work waits for the next batch or statement.
+        if buffer.is_due() && (!self.cancel.declare_long() || buffer.is_overdue()) {
+            buffer.maintain(&self.spill)?;
         }
         Ok(())
     }
 
-    /// Charges the temporary relations to the session's memory, or fails with 53200.
-    pub(super) fn count_temporary(&mut self) -> Result<()> {
-        self.temporary_memory = None;
-        match self.txn.state.writes.temporary_bytes {
-            0 => Ok(()),
-            bytes => {
-                let memory = self.reservation();
-                self.temporary_memory.insert(memory).grow(bytes)
+    pub(crate) fn write(&mut self, key: Bytes, value: Option<Bytes>) -> Result<()> {
+        self.write_slice(&key, value.as_deref())
+    }
+
+    pub(crate) fn put(&mut self, key: Bytes, value: Bytes) -> Result<()> {
+        self.write_slice(&key, Some(&value))
+    }
+
+    pub(crate) fn delete(&mut self, key: Bytes) -> Result<()> {
+        self.write_slice(&key, None)
+    }
+
+    /// Does the work that earlier statements have left.
+    pub(super) async fn maintain_buffers(&mut self) -> Result<()> {
+        self.cancel.leave_shared_thread().await?;
+        for buffer in &mut *self.buffers {
+            // On a full disk the session must still read, and drop tables. The write that finds no room fails.
+            if let Err(error) = buffer.maintain(&self.spill)
+                && error.code != code::DISK_FULL
+            {
+                return Err(error);
             }
         }
+        Ok(())
     }
 
     pub(crate) fn has_temporary(&self) -> bool {
         self.txn.state.writes.has_temporary()
     }
 
-    pub(crate) fn put(&mut self, key: Bytes, value: Bytes) -> Result<()> {
-        self.write(key, Some(value))
+    /// Whether the commit has anything to write.
+    pub(crate) fn has_writes(&self) -> bool {
+        !self.txn.state.writes.snapshots[PERMANENT].is_empty()
     }
 
-    pub(crate) fn delete(&mut self, key: Bytes) -> Result<()> {
-        self.write(key, None)
+    pub(super) fn find_write(&self, key: &[u8], writes: &Writes) -> Result<Option<Written<'_>>> {
+        let at = buffer_of(key);
+        self.buffers[at].get(key, &writes.snapshots[at], &Snapshot::default())
     }
 
     /// Whether the statement itself has written a key.
-    pub(crate) fn is_written_since_view(&self, key: &[u8]) -> bool {
-        let address = |value: Option<&Option<Bytes>>| value.map(std::ptr::from_ref);
-        address(self.written(key)) != address(self.view.writes.map.get(key))
+    pub(crate) fn is_written_since_view(&self, key: &[u8]) -> Result<bool> {
+        let at = buffer_of(key);
+        let [now, view] =
+            [&self.txn.state.writes, &self.view.writes].map(|writes| &writes.snapshots[at]);
+        Ok(self.buffers[at].get(key, now, view)?.is_some())
+    }
+
+    /// Whether the transaction has written a key.
+    pub(crate) fn is_written(&self, key: &[u8]) -> Result<bool> {
+        Ok(self.find_write(key, &self.txn.state.writes)?.is_some())
     }
 
     /// The transaction's last write of a key, this statement's too.
-    pub(crate) fn written(&self, key: &[u8]) -> Option<&Option<Bytes>> {
-        self.txn.state.writes.map.get(key)
+    pub(crate) fn written(&self, key: &[u8]) -> Result<Option<Option<Bytes>>> {
+        let found = self.find_write(key, &self.txn.state.writes)?;
+        Ok(found.map(|own| own.value().map(Bytes::copy_from_slice)))
     }
 
-    /// The number of keys and bytes that the transaction can still write.
+    /// The keys and bytes that the transaction can write before it outgrows a single request.
     pub(crate) fn room(&self) -> (usize, usize) {
-        let writes = &self.txn.state.writes;
+        let Size { keys, bytes } = self.txn.state.writes.size;
         (
-            COMMIT_KEYS_MAX.saturating_sub(writes.keys),
-            COMMIT_BYTES_MAX.saturating_sub(writes.bytes),
+            COMMIT_KEYS_MAX.saturating_sub(keys),
+            COMMIT_BYTES_MAX.saturating_sub(bytes),
         )
     }
 
-    /// The writes so far, for [`Self::restore_writes`].
+    /// The writes so far.
     pub(crate) fn save_writes(&self) -> Writes {
         self.txn.state.writes.clone()
     }
 
-    /// Undoes the writes since [`Self::save_writes`].
-    pub(crate) fn restore_writes(&mut self, writes: Writes) {
-        self.txn.state.writes = writes;
+    /// Registers a storage that the transaction has created and locked. Nobody else sees it, and the store has none of its keys.
+    pub(crate) fn add_new_storage(&mut self, storage: u32) {
+        self.txn.new_storages.insert(storage);
     }
 
-    /// Removes the buffered writes within a span, and returns them in order.
-    pub(crate) fn take_writes(&mut self, span: &Span) -> Vec<(Bytes, Option<Bytes>)> {
-        let writes = &mut self.txn.state.writes;
-        let within = writes.map.range(span.start.clone()..span.end.clone());
-        let taken: Vec<_> = within.map(|(k, v)| (k.clone(), v.clone())).collect();
-        for (key, _) in &taken {
-            writes.remove(key);
-        }
-        taken
+    pub(crate) fn is_new_storage(&self, storage: u32) -> bool {
+        self.txn.new_storages.contains(&storage)
     }
+
+    /// Whether only this session can have a key, so that it needs neither a lock nor a read of the store.
+    pub(super) fn is_private(&self, key: &[u8]) -> bool {
+        is_temporary_key(key) || self.is_new_storage(storage_of(key))
+    }
+
+    /// Makes the commit drop all writes to a storage, which no later statement of the transaction uses.
+    pub(crate) fn discard_storage(&mut self, storage: u32) {
+        self.txn.state.writes.discarded.insert_mut(storage);
+    }
+
+    /// Frees the writes that the transaction's state no longer has.
+    pub(super) fn free_undone_writes(&mut self) {
+        for (buffer, snapshot) in self
+            .buffers
+            .iter_mut()
+            .zip(&self.txn.state.writes.snapshots)
+        {
+            buffer.roll_back(snapshot);
+        }
+    }
+
+    /// Leaves only the temporary relations, for the next transaction.
+    pub(super) fn end_writes(&mut self) {
+        let old = std::mem::take(&mut self.txn.state.writes);
+        if old.has_temporary() {
+            self.txn.state.writes = keep_temporary(old, &mut self.buffers[TEMPORARY]);
+        }
+        if !self.txn.new_storages.is_empty() {
+            self.txn.new_storages.clear();
+        }
+        self.free_undone_writes();
+    }
+}
+
+#[inline(never)]
+fn keep_temporary(old: Writes, buffer: &mut Buffer) -> Writes {
+    let mut kept = Writes {
+        map: old.map.clone(),
+        ..Writes::default()
+    };
+    if old.has_changed_map {
+        for (key, value) in &old.map {
+            if value.is_none() || !is_temporary_key(key) {
+                kept.map.remove_mut(key);
+            }
+        }
+    }
+    if !kept.map.is_empty() {
+        old.discarded
+            .iter()
+            .for_each(|storage| buffer.remove_storage(*storage));
+        buffer.consider_purge();
+        kept.snapshots[TEMPORARY] = old.snapshots[TEMPORARY].clone();
+    }
+    kept
 }

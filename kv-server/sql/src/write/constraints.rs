@@ -4,7 +4,7 @@
 //! parent `FOR KEY SHARE` and reads it as of that grant. A parent that is deleted, or whose key changes, holds the conflicting lock when it
 //! looks for children. So one of the two transactions sees the other, at every isolation level.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -19,7 +19,7 @@ use crate::ddl::Pages;
 use crate::query::Binder;
 use crate::query::stored::{TableRules, shown};
 use crate::schema::{BY_OID, ForeignKey, Index, Table, Timing, keys};
-use crate::txn::{Cause, ConstraintCheck, Context, LockName};
+use crate::txn::{Cause, ConstraintCheck, Context, LockName, Records};
 
 /// How often a parent may move to another row while a child waits for its lock.
 const LOOKUPS_MAX: usize = 100;
@@ -123,7 +123,7 @@ fn action(key: &ForeignKey, cause: Cause) -> ReferentialAction {
 
 /// Runs the checks that are due, after the actions, which may cause further ones.
 pub(crate) async fn enforce(cx: &mut Context) -> Result<()> {
-    let mut waiting: BTreeMap<(u32, Cause), Vec<Row>> = BTreeMap::new();
+    let mut waiting: BTreeMap<(u32, Cause), Vec<Records>> = BTreeMap::new();
     let acts = |cx: &Context, (oid, cause): (u32, Cause)| {
         let key = cx
             .catalog()
@@ -137,25 +137,23 @@ pub(crate) async fn enforce(cx: &mut Context) -> Result<()> {
         })
     };
     loop {
-        for check in cx.take_due_checks() {
-            waiting
-                .entry((check.constraint, check.cause))
-                .or_default()
-                .push(check.values);
+        for (group, values) in cx.take_due_checks() {
+            waiting.entry(group).or_default().push(values);
         }
         let next = waiting
             .keys()
             .find(|group| acts(cx, **group))
             .or(waiting.keys().next())
             .copied();
-        let Some(((oid, cause), rows)) = next.and_then(|group| waiting.remove_entry(&group)) else {
+        let Some(((oid, cause), mut lists)) = next.and_then(|group| waiting.remove_entry(&group))
+        else {
             return Ok(());
         };
         if cause == Cause::AllRows {
             Box::pin(validate(cx, oid)).await?;
             continue;
         }
-        for rows in rows.chunks(BATCH_ROWS) {
+        while let rows @ [_, ..] = &next_batch(&mut lists, cx)?[..] {
             cx.checkpoint().await?;
             // The transaction may have dropped the constraint.
             let Some(table) = cx.catalog().owner(oid).cloned() else {
@@ -173,6 +171,20 @@ pub(crate) async fn enforce(cx: &mut Context) -> Result<()> {
             }
         }
     }
+}
+
+fn next_batch(lists: &mut [Records], cx: &Context) -> Result<Vec<Row>> {
+    let (mut rows, mut bytes) = (Vec::new(), 0);
+    for list in lists {
+        while rows.len() < BATCH_ROWS
+            && bytes < cx.batch_bytes()
+            && let Some(row) = list.pop_row()?
+        {
+            bytes += row.iter().map(Value::memory_size).sum::<usize>();
+            rows.push(row);
+        }
+    }
+    Ok(rows)
 }
 
 /// Checks all rows. Locks on the tables stand in for those on rows, which could be too many.
@@ -334,20 +346,22 @@ async fn find_parents(
             row_keys = Some(keys.iter().cloned().map(Some).collect());
         }
         if locks {
-            let rows = row_keys
-                .iter()
-                .flatten()
-                .flatten()
-                .filter(|key| cx.written(key).is_none());
-            let mut all = vec![(LockName::Relation(parent.oid), Mode::RowShare)];
-            all.extend(rows.map(|key| (LockName::Key(key), Mode::AccessShare)));
+            let (mut all, mut seen) = (
+                vec![(LockName::Relation(parent.oid), Mode::RowShare)],
+                BTreeSet::new(),
+            );
+            for key in row_keys.iter().flatten().flatten() {
+                if (rows.len() == 1 || seen.insert(key)) && !cx.is_written(key)? {
+                    all.push((LockName::Key(key), Mode::AccessShare));
+                }
+            }
             cx.lock(&all, Wait::Queue).await?;
         }
         cx.advance().await?;
         if cx.catalog().version(parent.oid) != Some(parent.version) {
             continue;
         }
-        let found = cx.get_latest(&keys).await?;
+        let found = cx.read_latest(&keys, !is_primary).await?;
         if locks && !is_primary {
             let entries = keys.iter().zip(&found).map(|(key, value)| {
                 value

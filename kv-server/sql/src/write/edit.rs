@@ -39,8 +39,8 @@ pub(super) struct Claim {
 
 impl Claim {
     /// The key's value now.
-    pub(super) fn value(&self, cx: &Context) -> Option<Bytes> {
-        cx.written(&self.key).unwrap_or(&self.found).clone()
+    pub(super) fn value(&self, cx: &Context) -> Result<Option<Bytes>> {
+        Ok(cx.written(&self.key)?.unwrap_or_else(|| self.found.clone()))
     }
 }
 
@@ -143,7 +143,10 @@ impl Edit {
 
     /// Buffers the writes, unless a unique key is taken. [`lock`] comes first.
     pub(super) async fn write(&mut self, rules: &TableRules, cx: &mut Context) -> Result<()> {
-        if let Some(claim) = self.claims.iter().find(|claim| claim.value(cx).is_some()) {
+        for claim in &self.claims {
+            if claim.value(cx)?.is_none() {
+                continue;
+            }
             if cx.isolation() == Isolation::Serializable {
                 check_visible(&claim.key, cx).await?;
             }
@@ -154,7 +157,7 @@ impl Edit {
         }
         for (check, timing) in self.checks.drain(..) {
             if cx.fires(&rules.table, check.constraint) {
-                cx.queue_check(check, timing);
+                cx.queue_check(check, timing)?;
             }
         }
         Ok(())
@@ -198,12 +201,13 @@ pub(super) async fn lock_with(edits: &mut [Edit], wait: Wait, cx: &mut Context) 
     };
     if cx.isolation() != Isolation::ReadCommitted {
         // A key that was freed after the snapshot would belong to two rows of the transaction's view.
-        let free = keys
-            .iter()
-            .zip(&found)
-            .filter(|(key, found)| found.is_none() && cx.written(key).is_none());
-        let free: Vec<Bytes> = free.map(|(key, _)| key.clone()).collect();
-        if cx.changes(&free).await?.iter().any(Option::is_some) {
+        let mut free = Vec::new();
+        for (key, found) in keys.into_iter().zip(&found) {
+            if found.is_none() && !cx.is_written(&key)? {
+                free.push(key);
+            }
+        }
+        if Box::pin(cx.any_was_deleted(&free)).await? {
             return Err(cx.restart());
         }
     }
@@ -219,7 +223,7 @@ pub(super) async fn lock_with(edits: &mut [Edit], wait: Wait, cx: &mut Context) 
 
 /// Above READ COMMITTED, fails with 40001 if another transaction has written a locked key since the snapshot.
 pub(super) async fn check_visible(key: &Bytes, cx: &mut Context) -> Result<()> {
-    if cx.isolation() == Isolation::ReadCommitted || cx.written(key).is_some() {
+    if cx.isolation() == Isolation::ReadCommitted || cx.is_written(key)? {
         return Ok(());
     }
     let keys = std::slice::from_ref(key);

@@ -5,7 +5,7 @@ use flotilla_sql_types::functions::is_table_function;
 use flotilla_sql_types::{Error, Result, Type, Value, budget, code};
 
 use super::edit::{self, Edit};
-use super::upsert::{Progress, Upsert};
+use super::upsert::Upsert;
 use super::{BATCH_ROWS, Output, Row, bind_value, text_of, why_generated};
 use crate::ddl::Load;
 use crate::query::stored::TableRules;
@@ -284,41 +284,32 @@ impl Insert {
         output: &mut Output<'_>,
         cx: &mut Context,
     ) -> Result<()> {
-        let mut progress = Progress::default();
         let Some(query) = &self.query else {
             for templates in self.templates.chunks(BATCH_ROWS) {
                 let mut rows = Vec::with_capacity(templates.len());
                 for template in templates {
                     rows.push(new_row(template, &[], rules, cx).await?);
                 }
-                self.write(rows, &mut progress, rules, output, cx).await?;
+                self.write(rows, rules, output, cx).await?;
             }
             return Ok(());
         };
-        let (mut cursor, mut load) = (query.start(), Load::new(rules.table.clone()));
+        let (mut cursor, mut load) = (query.start(), Load::new(rules));
         while let Some(mut rows) = cursor.next(cx).await? {
             for row in &mut rows {
                 *row = new_row(&self.templates[0], row, rules, cx).await?;
             }
-            if self.upsert.is_none()
-                && Box::pin(load.take(cx, &mut rows, &[]))
-                    .await
-                    .map_err(|e| e.error)?
-            {
-                for row in &rows {
-                    output.add(row, cx).await?;
-                }
-            } else {
-                self.write(rows, &mut progress, rules, output, cx).await?;
+            if self.upsert.is_none() {
+                Box::pin(load.make_room(cx, &rows)).await?;
             }
+            self.write(rows, load.rules(), output, cx).await?;
         }
-        load.finish(cx).await.map_err(|e| e.error)
+        Ok(())
     }
 
     async fn write(
         &self,
         rows: Vec<Row>,
-        progress: &mut Progress,
         rules: &TableRules,
         output: &mut Output<'_>,
         cx: &mut Context,
@@ -331,7 +322,7 @@ impl Insert {
             edits.push(Edit::new(rules, None, Some(row), cx).await?);
         }
         if let Some(upsert) = &self.upsert {
-            return Box::pin(upsert.write(&mut edits, progress, rules, output, cx)).await;
+            return Box::pin(upsert.write(&mut edits, rules, output, cx)).await;
         }
         edit::lock(&mut edits, cx).await?;
         for edit in &mut edits {

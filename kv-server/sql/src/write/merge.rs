@@ -214,7 +214,7 @@ async fn write(
     edit::lock(&mut edits, cx).await?;
     for (edit, key) in edits.iter_mut().zip(keys) {
         if let Some(key) = key
-            && cx.is_written_since_view(&key)
+            && cx.is_written_since_view(&key)?
         {
             return Err(Error::new(
                 code::CARDINALITY_VIOLATION,

@@ -115,11 +115,13 @@ impl Modify {
                 .as_bytes()
                 .unwrap_or_default()
         };
-        // Another part of a statement with `WITH` may have changed a row.
-        let rows: Vec<_> = rows
-            .iter()
-            .filter(|row| !cx.is_written_since_view(key_of(row)))
-            .collect();
+        // An earlier row of a join, or another part of a statement with `WITH`, may have changed a row.
+        let (all, mut rows) = (rows, Vec::with_capacity(rows.len()));
+        for row in all {
+            if !cx.is_written_since_view(key_of(row))? {
+                rows.push(row);
+            }
+        }
         for expr in self
             .assignments
             .iter()

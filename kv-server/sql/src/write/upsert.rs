@@ -1,7 +1,5 @@
 //! `ON CONFLICT`.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 use flotilla_sql_store::Wait;
 use flotilla_sql_syntax::ast::{self, ConflictAction, ConflictTarget};
@@ -21,14 +19,6 @@ pub(super) struct Upsert {
     arbiters: Vec<Option<usize>>,
     /// The assignments and the condition of `DO UPDATE`, over the existing row and `excluded`.
     update: Option<(Assignments, Option<Expr>)>,
-}
-
-/// The rows that a statement with `DO UPDATE` has handled so far.
-#[derive(Default)]
-pub(super) struct Progress {
-    written: BTreeSet<Bytes>,
-    /// They keep their locks, also if the condition was false.
-    locked: BTreeSet<Bytes>,
 }
 
 fn arbiters(
@@ -144,7 +134,6 @@ impl Upsert {
     pub(super) async fn write(
         &self,
         edits: &mut [Edit],
-        progress: &mut Progress,
         rules: &TableRules,
         output: &mut Output<'_>,
         cx: &mut Context,
@@ -156,13 +145,11 @@ impl Upsert {
                 if !has_all {
                     edit::lock(&mut edits[at..=at], cx).await?;
                 }
-                let blocked = self
-                    .write_row(&mut edits[at], progress, rules, output, cx)
-                    .await?;
+                let blocked = self.write_row(&mut edits[at], rules, output, cx).await?;
                 if !has_all {
-                    progress.unlock_unused(&edits[at..=at], cx);
+                    unlock_unused(&edits[at..=at], cx);
                 } else if blocked.is_some() || at + 1 == edits.len() {
-                    progress.unlock_unused(edits, cx);
+                    unlock_unused(edits, cx);
                     has_all = false;
                 }
                 match blocked {
@@ -182,20 +169,18 @@ impl Upsert {
     async fn write_row(
         &self,
         edit: &mut Edit,
-        progress: &mut Progress,
         rules: &TableRules,
         output: &mut Output<'_>,
         cx: &mut Context,
     ) -> Result<Option<Bytes>> {
-        let mut claims = edit
-            .claims
-            .iter()
-            .filter(|claim| self.arbiters.contains(&claim.index));
-        let Some((claim, value)) = claims.find_map(|claim| Some((claim, claim.value(cx)?))) else {
-            edit.write(rules, cx).await?;
-            if self.update.is_some() {
-                progress.written.insert(edit.key.clone());
+        let mut conflict = None;
+        for claim in &edit.claims {
+            if conflict.is_none() && self.arbiters.contains(&claim.index) {
+                conflict = claim.value(cx)?.map(|value| (claim, value));
             }
+        }
+        let Some((claim, value)) = conflict else {
+            edit.write(rules, cx).await?;
             return output.add(&edit.row, cx).await.map(|()| None);
         };
         check_visible(&claim.key, cx).await?;
@@ -221,12 +206,13 @@ impl Upsert {
             let missing = || Error::new(code::INDEX_CORRUPTED, "an index entry refers to no row");
             (key, stored.ok_or_else(missing)?)
         };
-        if progress.written.contains(&key) {
+        if cx.is_written_since_view(&key)? {
             let text = "ON CONFLICT DO UPDATE command cannot affect row a second time";
             let hint = "Ensure that no rows proposed for insertion within the same command have duplicate constrained values.";
             return Err(Error::new(code::CARDINALITY_VIOLATION, text).hint(hint));
         }
-        progress.locked.insert(key.clone());
+        // The row stays locked even if the condition is false.
+        cx.keep_lock(LockName::Key(&key), KEY_MODE);
         let mut row = rules.table.read_row(&stored)?;
         row.push(Value::Null);
         row.extend_from_slice(&edit.row);
@@ -239,23 +225,14 @@ impl Upsert {
         let mut update = Edit::new(rules, Some((&key, &row)), Some(updated), cx).await?;
         edit::lock(std::slice::from_mut(&mut update), cx).await?;
         update.write(rules, cx).await?;
-        progress.written.insert(update.key);
         output.add(&update.row, cx).await.map(|()| None)
     }
 }
 
-impl Progress {
-    /// Releases the claims that the statement has not written.
-    fn unlock_unused(&self, edits: &[Edit], cx: &mut Context) {
-        let keys = edits
-            .iter()
-            .flat_map(|edit| &edit.claims)
-            .map(|claim| &claim.key);
-        let keys = keys.filter(|key| !self.locked.contains(*key));
-        cx.unlock(
-            &keys
-                .map(|key| (LockName::Key(key), KEY_MODE))
-                .collect::<Vec<_>>(),
-        );
-    }
+/// Releases the claims that the statement has not written.
+fn unlock_unused(edits: &[Edit], cx: &mut Context) {
+    let claims = edits.iter().flat_map(|edit| &edit.claims);
+    cx.unlock(&Vec::from_iter(
+        claims.map(|claim| (LockName::Key(&claim.key), KEY_MODE)),
+    ));
 }

@@ -11,7 +11,7 @@ use futures_lite::future::{block_on, poll_once};
 
 use crate::harness::Member;
 
-/// About 160 of these rows fill a transaction.
+/// About 160 of these rows fill a single request to the store.
 const WIDE_TABLE: &str =
     "CREATE TABLE t (a int PRIMARY KEY, b serial UNIQUE, pad text DEFAULT repeat('x', 100000))";
 const WIDE_COPY: &str = "COPY t (a) FROM STDIN";
@@ -236,8 +236,9 @@ fn binary_data_has_the_layout_of_postgresql_and_damage_is_refused() {
 }
 
 #[test]
-fn large_copy_into_an_empty_table_is_atomic() {
+fn large_copy_into_an_empty_table_is_atomic_during_an_upgrade() {
     let mut copier = Copier::new(WIDE_TABLE);
+    copier.member.store.set_uploads(false);
     let keys = copier.member.store.counts().keys;
     for duplicate in [1, 200, 299] {
         let error = copier.load((1..300).chain([duplicate])).unwrap_err();
@@ -265,8 +266,9 @@ fn large_copy_into_an_empty_table_is_atomic() {
 }
 
 #[test]
-fn large_copy_waits_for_a_writer_and_does_not_replace_its_row() {
+fn large_copy_during_an_upgrade_waits_for_a_writer_and_does_not_replace_its_row() {
     let mut copier = Copier::new(WIDE_TABLE);
+    copier.member.store.set_uploads(false);
     let (member, mut other) = (&copier.member, copier.member.connect());
     member.run(&mut other, "BEGIN; INSERT INTO t VALUES (0)");
     let mut pipe = Pipe::new(&lines(1..300), 100);
@@ -280,8 +282,9 @@ fn large_copy_waits_for_a_writer_and_does_not_replace_its_row() {
 }
 
 #[test]
-fn large_copy_into_a_table_with_rows_needs_parts() {
+fn large_copy_into_a_table_with_rows_needs_parts_during_an_upgrade() {
     let mut copier = Copier::new(&format!("{WIDE_TABLE}; INSERT INTO t VALUES (0)"));
+    copier.member.store.set_uploads(false);
     let hint = |error: Error| format!("{} {}", error.code, error.hint.as_deref().unwrap());
     let refused = hint(copier.load(1..400).unwrap_err());
     assert!(refused.starts_with("54000") && refused.contains("SET flotilla.copy_in_parts = on"));
@@ -292,9 +295,33 @@ fn large_copy_into_a_table_with_rows_needs_parts() {
 
     copier.load(1..400).unwrap();
     assert_eq!(copier.query("SELECT count(*) FROM t WHERE b > 0"), "400");
+    copier.member.store.set_uploads(true);
     let failed = hint(copier.load((400..800).chain([0])).unwrap_err());
     let kept = copier.query("SELECT count(*) FROM t WHERE a >= 400");
     assert!(failed.contains(&format!("the first {kept} rows are committed")));
+}
+
+#[test]
+fn large_copy_is_atomic_beside_another_writer_and_a_part_checks_its_constraints() {
+    let mut copier = Copier::new(&format!("{WIDE_TABLE}; INSERT INTO t VALUES (0)"));
+    let mut other = copier.member.connect();
+    copier
+        .member
+        .run(&mut other, "BEGIN; INSERT INTO t VALUES (-1)");
+    assert_eq!(
+        place(&copier.load((1..200).chain([1])).unwrap_err()),
+        "23505 COPY t, line 200"
+    );
+    copier.load(1..200).unwrap();
+    assert_eq!(
+        copier
+            .member
+            .query(&mut other, "COMMIT; SELECT count(*) FROM t"),
+        "201"
+    );
+    copier.query("SET flotilla.copy_in_parts = on; CREATE TABLE p (a int PRIMARY KEY); ALTER TABLE t ADD FOREIGN KEY (a) REFERENCES p NOT VALID");
+    assert_eq!(copier.load(200..400).unwrap_err().code, "23503");
+    assert_eq!(copier.query("SELECT count(*) FROM t"), "201");
 }
 
 #[test]

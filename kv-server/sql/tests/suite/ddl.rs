@@ -8,8 +8,7 @@ use futures_lite::future::{block_on, poll_once};
 
 use crate::harness::{Member, query};
 
-/// Few of these rows fill a chunk.
-const WIDE_TABLE: &str = "CREATE TABLE t (a int, b int, pad text DEFAULT repeat('x', 100000));
+const WIDE_TABLE: &str = "CREATE TABLE t (a int, b int, pad text DEFAULT repeat('x', 1000));
     INSERT INTO t SELECT i, -i FROM generate_series(1, 50) i";
 /// The keys of that table, its descriptor, and the counter of object ids.
 const WIDE_KEYS: usize = 52;
@@ -26,7 +25,7 @@ const FILLS: [(&str, usize); 4] = [
 ];
 
 fn wide_table() -> (Member, Session) {
-    let member = Member::new();
+    let member = Member::with_thresholds(20);
     let mut session = member.connect();
     member.run(&mut session, WIDE_TABLE);
     assert_eq!(keys_after_sweep(&member), WIDE_KEYS);
@@ -102,12 +101,11 @@ fn janitor_resumes_after_a_restart_without_any_session() {
 }
 
 #[test]
-fn janitor_erases_a_fill_that_was_rolled_back_or_abandoned() {
+fn fill_that_is_rolled_back_or_abandoned_leaves_no_keys() {
     for (fill, _) in FILLS {
         for end in ["ROLLBACK", "ROLLBACK TO s; COMMIT", ""] {
             let (member, mut a) = wide_table();
             member.run(&mut a, &format!("BEGIN; SAVEPOINT s; {fill}; {end}"));
-            assert!(member.store.counts().keys > WIDE_KEYS, "{fill}");
             drop(a);
             assert_eq!(keys_after_sweep(&member), WIDE_KEYS, "{fill}; {end}");
         }
@@ -115,24 +113,49 @@ fn janitor_erases_a_fill_that_was_rolled_back_or_abandoned() {
 }
 
 #[test]
-fn janitor_spares_a_storage_that_an_open_transaction_has_filled() {
-    for (fill, added) in FILLS {
+fn janitor_spares_the_storages_of_a_commit_until_it_is_abandoned() {
+    let reads: String = (0..30)
+        .map(|k| format!("SELECT FROM r WHERE k = {k};"))
+        .collect();
+    for ((fill, added), commits) in FILLS
+        .into_iter()
+        .flat_map(|fill| [(fill, true), (fill, false)])
+    {
         let (member, mut a) = wide_table();
-        let mut b = member.connect();
-        member.run(&mut a, &format!("BEGIN; {fill}"));
+        let (mut b, mut writer) = (member.connect(), member.connect());
+        // After its chunks, the commit waits for the writer of a table that it has read.
+        member.run(
+            &mut writer,
+            "CREATE TABLE r (k int PRIMARY KEY); COMMIT; BEGIN; DELETE FROM r",
+        );
+        member.run(
+            &mut a,
+            &format!("BEGIN ISOLATION LEVEL SERIALIZABLE; {reads} {fill}"),
+        );
+        let mut commit = Box::pin(async move { query(&mut a, "COMMIT").await });
+        assert!(block_on(poll_once(&mut commit)).is_none());
         let keys = member.store.counts().keys;
+        assert!(keys > WIDE_KEYS + 50, "{fill}");
         member.run(&mut b, "VACUUM");
         assert_eq!(keys_after_sweep(&member), keys, "{fill}");
 
-        // This one is waiting for the storage's lock when the transaction commits.
+        // This one is waiting for the storage's lock when the transaction ends.
         member.run(&mut b, "VACUUM");
         let mut janitor = member.store.take_tasks().remove(0);
         for _ in 0..100 {
             assert!(block_on(poll_once(&mut janitor)).is_none());
         }
-        member.run(&mut a, "COMMIT");
+        drop(writer);
+        match commits {
+            true => assert_eq!(member.finish(commit), "COMMIT"),
+            false => drop(commit),
+        }
         member.finish(janitor);
-        assert_eq!(keys_after_sweep(&member), WIDE_KEYS + added, "{fill}");
+        assert_eq!(
+            keys_after_sweep(&member),
+            WIDE_KEYS + 1 + added * usize::from(commits),
+            "{fill}"
+        );
     }
 }
 

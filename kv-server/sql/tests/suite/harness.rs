@@ -29,6 +29,13 @@ impl Member {
         Self { store, engine }
     }
 
+    /// A member at which a transaction with more keys than these spills, locks intervals and uploads.
+    pub(crate) fn with_thresholds(keys: usize) -> Self {
+        let mut limits = Limits::default();
+        limits.large_keys = Some(keys);
+        Self::with_limits(limits)
+    }
+
     pub(crate) fn spilling(limits: Limits, open: fn() -> io::Result<Box<dyn SpillFile>>) -> Self {
         let store = MemoryStore::new();
         let engine = Engine::spilling(Arc::new(store.clone()), limits, Box::new(open));

@@ -252,7 +252,7 @@ fn session_past_a_limit_gets_its_code_and_continues() {
         ),
         (
             "insert into t select repeat('x', 1000000) from generate_series(1, 20)",
-            "54000",
+            "53200",
         ),
     ] {
         assert_eq!(member.query(&mut session, text), code, "{text}");

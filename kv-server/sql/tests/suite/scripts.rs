@@ -13,8 +13,8 @@ use std::fs;
 
 use crate::harness::{Member, Transcript};
 
-fn run(script: &str) -> String {
-    let (member, mut sessions) = (Member::new(), BTreeMap::new());
+fn run(member: &Member, script: &str) -> String {
+    let mut sessions = BTreeMap::new();
     let (mut name, mut text, mut client) = ("a", String::new(), Transcript::default());
     let mut lines = script.split('\n');
     while let Some(line) = lines.next() {
@@ -64,16 +64,28 @@ fn messages(output: &str) -> Vec<String> {
 #[test]
 fn scripts_give_the_answers_of_postgresql() {
     let prefix = std::env::var("SCRIPT").unwrap_or_default();
+    compare(&prefix, Member::new);
+}
+
+#[test]
+fn answers_stay_the_same_if_every_transaction_is_large() {
+    for prefix in flotilla_effort::pick(&["write"][..], &["write", "ddl", "copy", "session"], &[""])
+    {
+        compare(prefix, || Member::with_thresholds(3));
+    }
+}
+
+fn compare(prefix: &str, member: fn() -> Member) {
     let (mut count, mut differences) = (0, String::new());
     for entry in fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/scripts")).unwrap() {
         let path = entry.unwrap().path();
         let name = path.file_name().unwrap().to_str().unwrap();
-        if !name.starts_with(&prefix) || !name.ends_with(".sql") {
+        if !name.starts_with(prefix) || !name.ends_with(".sql") {
             continue;
         }
         count += 1;
         println!("running {name}");
-        let ours = messages(&run(&fs::read_to_string(&path).unwrap()));
+        let ours = messages(&run(&member(), &fs::read_to_string(&path).unwrap()));
         let theirs = messages(&fs::read_to_string(path.with_extension("out")).unwrap());
         for (ours, theirs) in ours.iter().zip(&theirs).filter(|(a, b)| a != b).take(25) {
             differences += &format!(

@@ -109,12 +109,18 @@ impl Piece {
         bytes_max: usize,
         rows: &mut Rows,
     ) -> Result<Progress, Told> {
+        let mut progress = Progress::default();
+        if view.newest().0 < spans.known_at {
+            self.targets(spans)
+                .for_each(|target| Sink::push(rows, spans, target.number, target.start, &[]));
+            progress.position.passed = self.count;
+            return Ok(progress);
+        }
         let is_backward = spans.direction == Direction::Backward;
         let mut reader = view.sorted(self.at);
         if self.count >= SEEKS_MIN && !is_backward {
             reader.ascend_within(&self.hull(spans));
         }
-        let mut progress = Progress::default();
         let mut sink = Sink {
             rows,
             spans,
@@ -141,7 +147,9 @@ impl Piece {
             sink.keys_left -= spare;
             let mut see = |key: &[u8], at, value: &[u8]| sink.add(key, at, value);
             match target.is_key() {
-                true => reader.get(target.start, &mut see),
+                true => reader.get(target.start, &mut |key, at, value| {
+                    see(key, at, if at.0 < spans.known_at { &[] } else { value })
+                }),
                 false => reader.scan((target.start, target.end), is_backward, &mut see),
             }
             .map_err(failed)?;
@@ -175,6 +183,7 @@ impl Piece {
             needs_keys: spans.needs_keys,
             needs_values: spans.needs_values,
             each_max: spans.each_max.try_into().unwrap_or(0),
+            known_at: spans.known_at,
             is_checked: self.is_checked,
             filter: filter.clone(),
             written_since: None,
@@ -288,6 +297,8 @@ pub(in crate::ranged) struct Request {
     needs_keys: bool,
     #[prost(bool, tag = "6")]
     needs_values: bool,
+    #[prost(uint64, tag = "15")]
+    known_at: u64,
     #[prost(bool, tag = "7")]
     is_checked: bool,
     #[prost(bytes = "bytes", tag = "8")]
@@ -311,6 +322,7 @@ impl Request {
         if self.each_max > 0 {
             spans.each_max = self.each_max as usize;
         }
+        spans.known_at = self.known_at;
         for (number, start, end) in self.targets.is_valid().then(|| self.targets.iter())? {
             let target = Target { number, start, end };
             spans

@@ -156,6 +156,10 @@ impl Store for RangedStore {
         self.0.ranges.0.is_short_of_space()
     }
 
+    fn spare_bytes(&self) -> Option<u64> {
+        self.0.ranges.0.disk.engine.room_for_writes()
+    }
+
     fn is_pinned(&self, database: DatabaseId, at: Timestamp) -> bool {
         self.0
             .ranges

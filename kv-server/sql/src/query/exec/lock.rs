@@ -145,6 +145,10 @@ impl Operator for Lock {
             }
             batch = batch.gather(&rows);
             if plan.is_distinct {
+                if self.seen.should_spill(cx) {
+                    // The statement has written those rows, and skips them for that reason.
+                    self.seen = Seen::default();
+                }
                 let key = KeyColumn::new(batch.column(first.key_slot()), Type::BYTEA);
                 batch = batch.gather(&self.seen.insert(&[key], batch.len, cx)?);
             }

@@ -4,10 +4,16 @@ use std::io::{self, Cursor, SeekFrom};
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use flotilla_sql_store::Store;
 use flotilla_sql_types::{Error, Result, budget, code};
 
 use crate::txn::memory::Reservation;
 use crate::txn::shared::{Shared, SpillFile};
+
+/// Temporary files leave this much of the store's spare space to the commits of other sessions.
+const SPARE_BYTES_MIN: u64 = 16 << 20;
+/// A file measures the disk whenever it has grown by this much.
+const MEASURED_BYTES: u64 = 256 << 10;
 
 pub(crate) fn file_error(error: io::Error) -> Error {
     let code = match error.kind() {
@@ -50,23 +56,45 @@ impl Spill {
             .map_or(usual.min(limits.session_bytes / 16), |keys| 32 * keys)
     }
 
+    /// A threshold in keys or locks: the usual one, or that of a test.
+    pub(in crate::txn) fn count(&self, usual: usize) -> usize {
+        self.shared.limits.large_keys.unwrap_or(usual)
+    }
+
+    /// The memory for the filters of a buffer.
+    pub(super) fn filter_bytes(&self) -> usize {
+        self.shared.limits.session_bytes / 3
+    }
+
     pub(super) fn open(&self) -> Result<File> {
-        Ok(File(Mutex::new(match &self.shared.open_spill {
+        let content: Content = match &self.shared.open_spill {
             Some(open) => (open().map_err(file_error)?, None),
             None => (Box::new(Cursor::new(Vec::new())), Some(self.reservation())),
-        })))
+        };
+        Ok(File(Mutex::new(content), self.shared.store.clone()))
     }
 }
 
-/// A temporary file, or its substitute in memory.
-pub(super) struct File(Mutex<(Box<dyn SpillFile>, Option<Reservation>)>);
+/// A file, or its substitute in memory with the reservation for that.
+type Content = (Box<dyn SpillFile>, Option<Reservation>);
+
+/// A temporary file on the disk of a store.
+pub(super) struct File(Mutex<Content>, Arc<dyn Store>);
 
 impl File {
     pub(super) fn write(&self, offset: u64, bytes: &[u8]) -> Result<()> {
         budget::spend(bytes.len())?;
         let (file, memory) = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let length = bytes.len() as u64;
         if let Some(memory) = memory {
-            memory.grow_to(offset as usize + bytes.len())?;
+            memory.grow_to((offset + length) as usize)?;
+        } else if offset % MEASURED_BYTES + length >= MEASURED_BYTES
+            && self
+                .1
+                .spare_bytes()
+                .is_some_and(|spare| spare < SPARE_BYTES_MIN + length)
+        {
+            return Err(file_error(io::ErrorKind::StorageFull.into()));
         }
         file.seek(SeekFrom::Start(offset))
             .and_then(|_| file.write_all(bytes))

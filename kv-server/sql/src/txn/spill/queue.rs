@@ -11,7 +11,7 @@ use super::values::{read_values, write_value};
 use crate::txn::memory::Reservation;
 
 /// The bytes of records that wait for the next write to the file.
-const TAIL_BYTES: usize = 256 << 10;
+const TAIL_BYTES: usize = 1 << 20;
 const READ_BYTES: usize = 64 << 10;
 /// The memory of the rows that a [`RowQueue`] keeps as they are.
 const HEAD_BYTES: usize = 4 << 20;

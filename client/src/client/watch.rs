@@ -79,7 +79,7 @@ impl Watch {
     ///
     /// # Errors
     /// [`ErrorKind::History`] if the next changes have expired; [`ErrorKind::Unavailable`] if the feed has not advanced for
-    /// [`Options::patience`](crate::Options::patience); and a member's other refusals.
+    /// [`Options::patience`](crate::Options::patience); [`ErrorKind::TooLarge`] for a transaction above 256 MiB; and a member's other refusals.
     pub async fn next(&mut self) -> Result<WatchResponse> {
         if let Some(first) = self.first.take() {
             return Ok(first);
@@ -134,6 +134,7 @@ impl Watch {
         };
         let response = stream.message().await.map_err(Error::of_status)?;
         let ended = || Error::new(ErrorKind::Unavailable, "the stream has ended");
-        Ok(fragments.join(response.ok_or_else(ended)?))
+        (fragments.try_join(response.ok_or_else(ended)?))
+            .map_err(|text| Error::new(ErrorKind::TooLarge, text))
     }
 }

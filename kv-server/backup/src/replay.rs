@@ -181,13 +181,18 @@ impl Plan {
             observer(News::Progress(&task, base.progress.0, all));
         }
         let wanted = part.base.at.unwrap_or_default().index..part.at().index;
+        let mut fragmented = None;
         while let Some(record) = tail.next()? {
             let Is::Changes(changes) = record else {
                 return Err(tail.unexpected());
             };
             for transaction in changes.transactions {
+                if changes.fragment {
+                    fragmented = Some(transaction.timestamp);
+                }
+                let is_part = fragmented == Some(transaction.timestamp);
                 if wanted.contains(&transaction.timestamp)
-                    && !ends_erasing(&part.keyspace, &transaction.changes)
+                    && (is_part || !ends_erasing(&part.keyspace, &transaction.changes))
                 {
                     transaction
                         .changes

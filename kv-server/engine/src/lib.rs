@@ -244,6 +244,12 @@ pub trait Engine: Send + Sync + 'static {
         false
     }
 
+    /// True while flushes lag so far that writes will soon have to wait. Bulk work should pause.
+    #[doc(hidden)]
+    fn is_behind(&self) -> bool {
+        false
+    }
+
     /// A lower estimate of the tombstones that a scan of an interval has to pass. It reads no file.
     #[doc(hidden)]
     fn tombstones(&self, from: &[u8], to: &[u8]) -> u64 {

@@ -134,9 +134,22 @@ pub async fn execute<S: Surroundings>(around: &S, request: &Request) -> Result<D
     let copy = Copy { around, request };
     let written = request.operations.iter().filter_map(Operation::writes_from);
     match written.min() {
-        Some(anchor) => Box::pin(copy.write(anchor)).await,
+        Some(anchor) => Box::pin(copy.write(anchor, true)).await,
         None => copy.read().await,
     }
+}
+
+/// Makes one attempt at a request that writes from `anchor` on.
+///
+/// # Errors
+/// As [`execute`]. After [`Refusal::NoLeader`] another attempt may succeed.
+#[doc(hidden)]
+pub async fn execute_once<S: Surroundings>(
+    around: &S,
+    request: &Request,
+    anchor: &Bytes,
+) -> Result<Done, Refusal> {
+    Box::pin(Copy { around, request }.write(anchor, false)).await
 }
 
 /// The holds on all that a plan writes, after an attempt that was refused; none without such an attempt.
@@ -184,7 +197,7 @@ impl<S: Surroundings> Copy<'_, S> {
         self.finish(at, found.whole(), fits, false)
     }
 
-    async fn write(&self, anchor: &Bytes) -> Result<Done, Refusal> {
+    async fn write(&self, anchor: &Bytes, retries: bool) -> Result<Done, Refusal> {
         let (mut attempts, mut refused, mut parts_before) = (0, None, 0);
         loop {
             let plan = Plan::new(&self.around.layout(), &self.request.operations);
@@ -225,7 +238,7 @@ impl<S: Surroundings> Copy<'_, S> {
             }
             // Nothing can complete the former attempt any more.
             attempts += 1;
-            if attempts >= AT_ONCE && !self.around.pause().await {
+            if !retries || (attempts >= AT_ONCE && !self.around.pause().await) {
                 return Err(Refusal::NoLeader);
             }
         }

@@ -15,6 +15,7 @@ use super::latch::Latch;
 use super::lateness::Lateness;
 pub use super::marks::MarkBudget;
 use super::marks::Marks;
+use super::upload;
 use super::{
     Change, Hold, Keys, Operation, OracleMark, RequestName, Sample, Span, Standing, Timestamp,
 };
@@ -64,6 +65,8 @@ enum Round {
 struct Pending {
     /// What it writes.
     keys: Vec<Bytes>,
+    /// It may write any key between those too.
+    is_interval: bool,
     done: Latch,
 }
 
@@ -88,9 +91,10 @@ impl State {
         let written = self.written.range((first.clone(), Timestamp::ZERO)..);
         let written = written.take_while(|(key, _)| keys.contain(key));
         let large = self.large.iter().copied().filter(move |at| {
-            let all = &self.pending[at].keys;
-            let next = all.get(all.partition_point(|key| key < first));
-            next.is_some_and(|key| keys.contain(key))
+            let pending = &self.pending[at];
+            let next = pending.keys.partition_point(|key| key < first);
+            let is_within = pending.is_interval && next > 0;
+            (pending.keys.get(next)).is_some_and(|key| is_within || keys.contain(key))
         });
         written
             .map(|(_, at)| *at)
@@ -208,13 +212,14 @@ impl Gate {
     }
 
     /// Admits what an attempt writes, the first key of its part first, and lets `queue` put its entry into the log. The attempt has to be
-    /// claimed, and to be absent from the state.
+    /// claimed, and to be absent from the state. With `is_interval`, it writes all keys from the first change to the last.
     pub(super) fn admit(
         &self,
         at: Timestamp,
         first: &Bytes,
         since: Option<Timestamp>,
         changes: Vec<Change>,
+        is_interval: bool,
         queue: impl FnOnce(Vec<Change>),
     ) -> Result<(), Barred> {
         self.holds().note_part(at, changes.len());
@@ -228,7 +233,10 @@ impl Gate {
         state.check_bounds(|bounds| changes.iter().all(|one| bounds.contains(&one.key)))?;
         let ends = changes.first().zip(changes.last());
         let is_allowed = ends.is_some_and(|(low, high)| state.marks.spare(&low.key, &high.key, at))
-            || (changes.iter()).all(|change| state.marks.allow(&change.key, at));
+            || match is_interval && !upload::is_on(upload::Bug::AdoptionSkipsMarks) {
+                true => state.marks.allow_all(at),
+                false => (changes.iter()).all(|change| state.marks.allow(&change.key, at)),
+            };
         if !is_allowed || !state.marks.may_come(first, at) {
             if (changes.iter()).any(|change| state.marks.is_scanned(&change.key, at)) {
                 state.lateness.refused();
@@ -243,13 +251,21 @@ impl Gate {
         }
         state.lateness.admitted();
         let keys: Vec<_> = changes.iter().map(|change| change.key.clone()).collect();
-        if keys.len() > INDEXED_KEYS_MAX {
+        let is_interval = is_interval && !upload::is_on(upload::Bug::AdoptionPendsAtEnds);
+        if is_interval || keys.len() > INDEXED_KEYS_MAX {
             state.large.insert(at);
         } else {
             (state.written).extend(keys.iter().map(|key| (key.clone(), at)));
         }
         let done = Latch::default();
-        let before = state.pending.insert(at, Pending { keys, done });
+        let before = state.pending.insert(
+            at,
+            Pending {
+                keys,
+                is_interval,
+                done,
+            },
+        );
         assert!(before.is_none(), "an attempt is claimed, and admitted once");
         drop(state);
         self.holds().end(at);

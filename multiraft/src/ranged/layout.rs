@@ -42,7 +42,9 @@ impl Layout {
     }
 
     /// The ranges that hold keys of an interval, each with its part of that, in order.
-    fn cut(&self, span: &Span) -> Vec<(GroupId, Span)> {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn cut(&self, span: &Span) -> Vec<(GroupId, Span)> {
         let first = self.up_to(&span.start);
         let first = first.map_or(&span.start, |(start, _)| start).clone();
         let mut pieces: Vec<(GroupId, Span)> = Vec::new();

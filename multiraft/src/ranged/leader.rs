@@ -8,6 +8,7 @@ use raft_log::Term;
 use super::evaluate::{Evaluated, Limit, Unable, evaluate};
 use super::gate::{Barred, Claim, Claimed, Gate, MarkBudget};
 use super::recovery::wish_after;
+use super::upload::{self, Adoption};
 use super::{
     Answer, Attempt, Command, Keys, Operation, OracleMark, Outcome, Part, Question, Record,
     RequestId, RequestName, RequestRow, RequestState, Share, Span, StateError, Timestamp, View,
@@ -95,6 +96,12 @@ pub trait Ground: Send + Sync + 'static {
     /// The same for an entry that only cleans up. It may be held back for a moment, so later ones may overtake it.
     fn propose_later(&self, term: Term, command: Command, settled: Settled) {
         self.propose(term, command, settled);
+    }
+
+    /// The same for a `Write` or `Stage` whose changes stand for an upload.
+    #[doc(hidden)]
+    fn propose_adoption(&self, _term: Term, _command: Command, _of: Adoption, settled: Settled) {
+        settled(Fate::Nothing);
     }
 
     /// Does work that may take long where nobody waits for the thread. None when there is no room for it.
@@ -383,11 +390,23 @@ impl<G: Ground> Leader<G> {
     }
 
     /// Takes what a range gets of an attempt. It may come any number of times.
-    pub async fn take(&self, part: Part) -> Taken {
+    pub fn take(&self, part: Part) -> impl Future<Output = Taken> {
+        self.take_with(part, None)
+    }
+
+    /// The term in which this store leads, once the range knows its bounds.
+    #[doc(hidden)]
+    pub async fn serving_term(&self) -> Option<Term> {
+        self.gate().await.map(|gate| gate.term)
+    }
+
+    /// As [`Self::take`], for a part that may commit an upload.
+    #[doc(hidden)]
+    pub async fn take_with(&self, part: Part, adoption: Option<Adoption>) -> Taken {
         let Some(gate) = self.gate().await else {
             return Taken::Nothing;
         };
-        let no = match self.judge(&gate, &part).await {
+        let no = match self.judge(&gate, &part, adoption).await {
             Ok(outcomes) => return Taken::Yes(Some(outcomes)),
             Err(Halt::Told(taken)) => return taken,
             Err(Halt::Nothing) => return Taken::Nothing,
@@ -405,8 +424,18 @@ impl<G: Ground> Leader<G> {
         }
     }
 
-    async fn judge(&self, gate: &Arc<Gate>, part: &Part) -> Result<Vec<Outcome>, Halt> {
+    async fn judge(
+        &self,
+        gate: &Arc<Gate>,
+        part: &Part,
+        adoption: Option<Adoption>,
+    ) -> Result<Vec<Outcome>, Halt> {
         let at = part.at;
+        if adoption.is_some() {
+            // The upload may still belong to an aborted attempt.
+            let first = [Operation::Get(part.first().clone())];
+            Box::pin(self.decided(gate, at, &first)).await?;
+        }
         let attempt = gate.claim(Claimed::Attempt(at)).await;
         let view = self.view_of(part.first()).ok_or(Halt::Nothing)?;
         let is_within = |one: &Operation| one.is_within(&view.standing().bounds);
@@ -423,6 +452,13 @@ impl<G: Ground> Leader<G> {
         if part.share != Share::Whole && view.standing().undecided >= UNDECIDED_MAX {
             gate.bar(part.first(), at)?;
             return Err(Halt::Final(No::Full(Full::Queue)));
+        }
+        if adoption.is_some_and(|adoption| !view.can_adopt(adoption, part.first())) {
+            // An abort or a late piece could make it possible again.
+            if !upload::is_on(upload::Bug::AdoptionRefusedForNow) {
+                gate.bar(part.first(), at)?;
+            }
+            return Err(Halt::Final(No::Moved));
         }
         drop(view);
         if bug(Bug::IdAfterChecks) {
@@ -446,7 +482,7 @@ impl<G: Ground> Leader<G> {
         if evaluated.is_unfit {
             return Err(Halt::Final(No::Unfit(evaluated.outcomes)));
         }
-        self.write(gate, part, evaluated, claims).await
+        self.write(gate, part, evaluated, claims, adoption).await
     }
 
     /// Waits until no other copy of a request is looked at, and looks what became of it: an attempt without a decision gets one.
@@ -498,6 +534,7 @@ impl<G: Ground> Leader<G> {
         part: &Part,
         evaluated: Evaluated,
         claims: Vec<Claim>,
+        adoption: Option<Adoption>,
     ) -> Result<Vec<Outcome>, Halt> {
         let Evaluated {
             outcomes, changes, ..
@@ -536,21 +573,33 @@ impl<G: Ground> Leader<G> {
             Share::Anchor(parts) => Some(Some(record(parts))),
             Share::Further => Some(None),
         };
-        gate.admit(at, part.first(), since, changes, |changes| {
-            let command = match record {
-                None => Command::Write {
-                    at,
-                    changes,
-                    request,
-                },
-                Some(record) => Command::Stage {
-                    attempt,
-                    changes,
-                    record,
-                },
-            };
-            self.ground.propose(gate.term, command, settled);
-        })?;
+        gate.admit(
+            at,
+            part.first(),
+            since,
+            changes,
+            adoption.is_some(),
+            |changes| {
+                let command = match record {
+                    None => Command::Write {
+                        at,
+                        changes,
+                        request,
+                    },
+                    Some(record) => Command::Stage {
+                        attempt,
+                        changes,
+                        record,
+                    },
+                };
+                match adoption {
+                    Some(of) => self
+                        .ground
+                        .propose_adoption(gate.term, command, of, settled),
+                    None => self.ground.propose(gate.term, command, settled),
+                }
+            },
+        )?;
         match fate.await.unwrap_or(Fate::Unknown) {
             Fate::Applied => Ok(outcomes),
             Fate::Nothing | Fate::Unknown => Err(Halt::Nothing),

@@ -169,6 +169,11 @@ impl Marks {
         at > self.firm && self.watched.values().any(is_unread)
     }
 
+    /// Whether any key may be written at a timestamp.
+    pub(super) fn allow_all(&self, at: Timestamp) -> bool {
+        at > self.low && at >= self.newest
+    }
+
     /// Whether a key may be written at a timestamp.
     pub(super) fn allow(&mut self, key: &[u8], at: Timestamp) -> bool {
         at > self.low

@@ -59,9 +59,11 @@ mod split;
 mod state;
 mod timestamp;
 mod together;
+#[doc(hidden)]
+pub mod upload;
 
 pub use attempt::{Answer, Attempt, Part, Question, Record, Share, Undecided, Wish};
-pub use coordinator::{Done, Refusal, Request, Surroundings, execute};
+pub use coordinator::{Done, Refusal, Request, Surroundings, execute, execute_once};
 pub use evaluate::Limit;
 pub use gate::MarkBudget;
 pub use holds::Hold;

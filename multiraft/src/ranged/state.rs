@@ -6,6 +6,7 @@ use std::fmt;
 use bytes::Bytes;
 use raft_log::GroupId;
 
+use super::upload::Adoption;
 use super::{Attempt, Keys, Record, RequestName, RequestRow, Span, Split, Timestamp, Undecided};
 
 /// What an attempt does to a key; without a value it deletes it.
@@ -162,6 +163,12 @@ pub trait View: Send + Sync + 'static {
     /// # Errors
     /// The state cannot be read.
     fn has(&self, key: &Bytes, at: Timestamp) -> Result<bool, StateError>;
+
+    /// Whether an upload is open, starts at a key, and has the expected number of keys.
+    #[doc(hidden)]
+    fn can_adopt(&self, _adoption: Adoption, _first: &[u8]) -> bool {
+        false
+    }
 
     /// What is known of a request.
     ///

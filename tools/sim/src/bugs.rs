@@ -25,6 +25,7 @@
 #[cfg(feature = "seeded-bugs")]
 mod table {
     use flotilla_keyspace::testing as kv;
+    use multiraft::ranged::upload;
     use multiraft::testing as host;
     use raft_log::testing as log;
     use raft_node::testing as node;
@@ -36,6 +37,7 @@ mod table {
         Node(node::Bug),
         Host(host::Bug),
         Kv(kv::Bug),
+        Upload(upload::Bug),
     }
 
     /// Each bug, the seeds within which it must be found, of 60 simulated seconds with three members, and the first that did when this was
@@ -105,9 +107,41 @@ mod table {
         (kv::Bug::FeedIndexStartsEarly, 1),
     ];
 
+    /// The same for uploads.
+    const OF_UPLOADS: &[(upload::Bug, u64)] = &[
+        (upload::Bug::UploadNotCounted, 2),
+        (upload::Bug::AdoptionNotCounted, 2),
+        (upload::Bug::AdoptionSkipsMarks, 2),
+        (upload::Bug::AdoptionPendsAtEnds, 2),
+        (upload::Bug::AdoptionRefusedForNow, 2),
+        (upload::Bug::AdoptionKeepsNewest, 2),
+        (upload::Bug::PieceStoredTwice, 2),
+        (upload::Bug::SettlesAnyUpload, 2),
+        (upload::Bug::DiscardsAdopted, 2),
+        (upload::Bug::ReadSkipsAdopted, 2),
+        (upload::Bug::FoldsUndecided, 2),
+        (upload::Bug::UploadHidesLater, 2),
+        (upload::Bug::UploadRevivesDeleted, 2),
+        (upload::Bug::PartMissesUpload, 2),
+        (upload::Bug::FloorAboveUpload, 2),
+        (upload::Bug::FeedSkipsUpload, 2),
+        (upload::Bug::FeedIndexMissesUpload, 2),
+        (upload::Bug::SplitKeepsPiece, 2),
+        (upload::Bug::SnapshotReopensUploads, 2),
+    ];
+
+    fn ranged() -> impl Iterator<Item = (Bug, u64)> {
+        let of_uploads = OF_UPLOADS
+            .iter()
+            .map(|(bug, seed)| (Bug::Upload(*bug), *seed));
+        OF_RANGES
+            .iter()
+            .map(|(bug, seed)| (Bug::Kv(*bug), *seed))
+            .chain(of_uploads)
+    }
+
     pub(super) fn of_ranges() -> Vec<(String, u64)> {
-        let named = |(bug, seed): &(kv::Bug, u64)| (name(Bug::Kv(*bug)), *seed);
-        OF_RANGES.iter().map(named).collect()
+        ranged().map(|(bug, seed)| (name(bug), seed)).collect()
     }
 
     /// The bugs that only a keyspace of Consul's kind can have.
@@ -129,6 +163,7 @@ mod table {
             Bug::Log(bug) => format!("{bug:?}"),
             Bug::Node(bug) => format!("{bug:?}"),
             Bug::Host(bug) => format!("{bug:?}"),
+            Bug::Upload(bug) => format!("{bug:?}"),
             Bug::Kv(bug) => format!("{bug:?}"),
         }
     }
@@ -146,13 +181,14 @@ mod table {
     }
 
     pub(super) fn with<T>(wanted: &str, work: impl FnOnce() -> T) -> T {
-        let of_ranges = OF_RANGES.iter().map(|(bug, _)| Bug::Kv(*bug));
+        let of_ranges = ranged().map(|(bug, _)| bug);
         let mut all = TABLE.iter().map(|(bug, ..)| *bug).chain(of_ranges);
         match all.find(|bug| name(*bug) == wanted) {
             Some(Bug::Log(bug)) => log::with_bug(bug, work),
             Some(Bug::Node(bug)) => node::with_bug(bug, work),
             Some(Bug::Host(bug)) => host::with_bug(bug, work),
             Some(Bug::Kv(bug)) => kv::with_bug(bug, work),
+            Some(Bug::Upload(bug)) => upload::with_bug(bug, work),
             None => panic!("there is no bug of the name {wanted}"),
         }
     }

@@ -34,7 +34,7 @@ pub struct RangedWatch {
     pending: VecDeque<CommittedTransaction>,
     /// The first timestamp after the pending transactions.
     next: u64,
-    /// None after a failed sync, which ends the watch.
+    /// None after a failed sync or a transaction that is too large, which end the watch.
     barrier: Option<SyncBarrier>,
     shared: Weak<Shared>,
 }
@@ -135,7 +135,10 @@ impl RangedWatch {
         let error = match self.feed.next().await {
             Ok(None) => return Ok(false),
             Ok(Some(response)) => {
-                let response = self.fragments.join(response);
+                let response = self.fragments.try_join(response).map_err(|text| {
+                    self.barrier = None;
+                    Error::new(ErrorKind::TooLarge, text)
+                })?;
                 (self.pending, self.next) = (response.transactions.into(), response.next);
                 if let Some(barrier) = self.barrier.as_mut().filter(|_| !self.pending.is_empty()) {
                     barrier.raise();

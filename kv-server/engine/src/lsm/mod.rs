@@ -406,6 +406,10 @@ impl Engine for LsmEngine {
         }
     }
 
+    fn is_behind(&self) -> bool {
+        self.shared.lock().sealed.len() >= SEALED_MAX
+    }
+
     fn tombstones(&self, from: &[u8], to: &[u8]) -> u64 {
         let view = self.shared.view.load();
         let runs = (view.base.main().iter()).filter(|run| run.size.tombstones > 0 && from < to);

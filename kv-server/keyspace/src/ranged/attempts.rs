@@ -8,8 +8,8 @@ use bytes::Bytes;
 use multiraft::ranged::{Attempt, RequestName, RequestRow, RequestState, Timestamp};
 use rpds::RedBlackTreeMapSync;
 
-use super::codec;
-use super::home::Rows;
+use super::codec::{self, RangeMeta};
+use super::uploads::Uploads;
 use super::versions::Versions;
 use crate::state::buffer::RowBuffer as Changes;
 use crate::state::codec::Keys;
@@ -24,19 +24,30 @@ pub(super) type Parts = RedBlackTreeMapSync<(Timestamp, Bytes), Undecided>;
 #[derive(Clone, Default)]
 pub(super) struct Attempts {
     pub(super) parts: Parts,
+    pub(super) uploads: Uploads,
     records: BTreeMap<Attempt, Record>,
 }
 
 impl Attempts {
-    pub(super) fn read(snapshot: &Arc<dyn Snapshot>, rows: Rows<'_>) -> Result<Self, EngineError> {
+    pub(super) fn read(
+        snapshot: &Arc<dyn Snapshot>,
+        meta: &RangeMeta,
+    ) -> Result<Self, EngineError> {
+        let (rows, uploads) = (meta.rows(), Uploads::read(snapshot, meta)?);
         let parts = codec::all_undecided(snapshot, rows).collect::<Result<_, _>>()?;
         let records = codec::all_records(snapshot, rows).collect::<Result<_, _>>()?;
-        Ok(Self { parts, records })
+        Ok(Self {
+            parts,
+            uploads,
+            records,
+        })
     }
 
     /// How many parts have no decision.
     pub(super) fn undecided(&self) -> u32 {
-        u32::try_from(self.parts.size()).unwrap_or(u32::MAX)
+        u32::try_from(self.parts.size())
+            .unwrap_or(u32::MAX)
+            .saturating_add(self.uploads.undecided())
     }
 
     /// The undecided keys of the attempt at a timestamp.
@@ -132,6 +143,7 @@ impl Attempts {
         is_committed: bool,
         mut versions: Versions<'_>,
     ) -> Result<(), EngineError> {
+        self.uploads.settle(at, is_committed);
         let (keys, parts) = (versions.keys, self.parts.clone());
         for (name, part) in parts.range((at, Bytes::new())..(at.plus(1), Bytes::new())) {
             self.parts.remove_mut(name);

@@ -25,6 +25,8 @@ use flotilla_proto::range::{Record, Split, Undecided};
 /// Bytes of an escaped key and a number beside the key itself. Zeros in the key take more.
 const NUMBERED_BYTES: usize = PREFIX + 10;
 const TOMBSTONE: u8 = 1;
+/// A flag of the meta record.
+const HAS_UPLOADS: u8 = 8;
 /// By its place: what became of a request.
 const REQUEST_STATES: [RequestState; 3] =
     [RequestState::Done, RequestState::Failed, RequestState::Open];
@@ -46,6 +48,8 @@ pub(crate) struct RangeMeta {
     /// The entry of the newest split.
     pub(super) split_at: Index,
     pub(super) membership: Option<(Index, Membership)>,
+    /// The encoded states of its uploads; empty if all are open.
+    pub(super) uploads: Bytes,
 }
 
 impl RangeMeta {
@@ -109,8 +113,12 @@ impl RangeMeta {
             out.put_u32_le(u32::try_from(field.len()).expect("keys are short"));
             out.put_slice(field);
         }
-        out.put_u8(u8::from(*has_begun));
+        out.put_u8(u8::from(*has_begun) | (HAS_UPLOADS * u8::from(!self.uploads.is_empty())));
         out.put_u32_le(*undecided);
+        if !self.uploads.is_empty() {
+            out.put_u32_le(u32::try_from(self.uploads.len()).expect("a range has few uploads"));
+            out.put_slice(&self.uploads);
+        }
         put_membership(&mut out, self.membership.as_ref());
         out.freeze()
     }
@@ -134,7 +142,8 @@ impl RangeMeta {
         let open = Some(fields.bytes()?).filter(|open| !open.is_empty());
         let open = open.map(Split::decode).transpose();
         let open = open.map_err(|_| damaged("a split cannot be decoded"))?;
-        let (has_begun, undecided) = (fields.u8()? != 0, fields.u32()?);
+        let (flags, undecided) = (fields.u8()?, fields.u32()?);
+        let has_begun = flags & 1 != 0;
         Ok(Self {
             index,
             term,
@@ -152,11 +161,15 @@ impl RangeMeta {
             newest,
             edge,
             membership: None,
+            uploads: match flags & HAS_UPLOADS {
+                0 => Bytes::new(),
+                _ => fields.bytes()?,
+            },
         })
     }
 }
 
-fn numbered(keys: Keys, table: u8, key: &[u8], number: u64) -> Bytes {
+pub(super) fn numbered(keys: Keys, table: u8, key: &[u8], number: u64) -> Bytes {
     let zeros = key.iter().filter(|byte| **byte == 0).count();
     let mut out = BytesMut::with_capacity(NUMBERED_BYTES + key.len() + zeros);
     put_numbered(&mut out, keys, table, key, number);

@@ -2,18 +2,20 @@
 //!
 //! It covers only what all replicas have at the same entry, however far each has trimmed and wherever its rows lie: the bounds and
 //! thresholds, all versions above the floor, each key's newest version up to the floor unless that is a deletion, the requests that are not
-//! forgotten, the write intents and the transaction records. Members of different versions compare it, so a change needs a protocol level.
+//! forgotten, the write intents, the transaction records and the uploads. Members of different versions compare it, so a change
+//! needs a protocol level.
 
 use std::sync::Arc;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::codec::{self, RangeMeta};
+use super::extents::Extent;
 use super::versions::{self, Live};
 use crate::mvcc::read::Read as _;
 use crate::state::codec::{
-    PREFIX, RANGE_ATTEMPT, RANGE_LIVE, RANGE_REQUEST, RANGE_UNDECIDED, RANGE_VERSION,
-    are_of_one_key,
+    PREFIX, RANGE_ATTEMPT, RANGE_EXTENT, RANGE_LIVE, RANGE_PIECE, RANGE_REQUEST, RANGE_UNDECIDED,
+    RANGE_VERSION, are_of_one_key,
 };
 use flotilla_engine::{EngineError, Snapshot};
 
@@ -37,6 +39,9 @@ pub(super) fn of(snapshot: &Arc<dyn Snapshot>, meta: &RangeMeta) -> Result<u64, 
     sum.add(META, b"floor", &standing.floor.0.to_le_bytes());
     sum.add(META, b"forgotten", &standing.forgotten.0.to_le_bytes());
     sum.add(META, b"edge", &meta.edge.0.to_le_bytes());
+    if !meta.uploads.is_empty() {
+        sum.add(META, b"uploads", &meta.uploads);
+    }
     // The versions of a key come newest first.
     let mut at_floor = bytes::Bytes::new();
     for pair in versions::canonical(snapshot, rows) {
@@ -49,7 +54,14 @@ pub(super) fn of(snapshot: &Arc<dyn Snapshot>, meta: &RangeMeta) -> Result<u64, 
         }
         sum.add(RANGE_VERSION, &row[PREFIX..], &record);
     }
-    for table in [RANGE_REQUEST, RANGE_UNDECIDED, RANGE_ATTEMPT, RANGE_LIVE] {
+    for table in [
+        RANGE_REQUEST,
+        RANGE_UNDECIDED,
+        RANGE_ATTEMPT,
+        RANGE_LIVE,
+        RANGE_PIECE,
+        RANGE_EXTENT,
+    ] {
         let (from, to) = rows.of(table);
         for pair in snapshot.scan(&from, &to) {
             let (row, record) = pair?;
@@ -57,6 +69,7 @@ pub(super) fn of(snapshot: &Arc<dyn Snapshot>, meta: &RangeMeta) -> Result<u64, 
             match table {
                 RANGE_REQUEST
                     if codec::decode_request(record.clone())?.at <= standing.forgotten => {}
+                RANGE_EXTENT if !Extent::decode(&(row.clone(), record.clone()))?.is_piece() => {}
                 // Reads find a long value through its live row, which the versions above do not cover.
                 RANGE_LIVE => sum.add(table, key, &Live::decode(&record)?.at.0.to_le_bytes()),
                 _ => sum.add(table, key, &record),

@@ -8,18 +8,20 @@ use bytes::{Bytes, BytesMut};
 use multiraft::ranged::Span;
 
 use crate::state::codec::{
-    Keys, RANGE_ATTEMPT, RANGE_LIVE, RANGE_PAST, RANGE_REQUEST, RANGE_UNDECIDED, RANGE_WRITTEN,
-    escape,
+    Keys, RANGE_ATTEMPT, RANGE_EXTENT, RANGE_LIVE, RANGE_PAST, RANGE_PIECE, RANGE_REQUEST,
+    RANGE_UNDECIDED, RANGE_WRITTEN, escape,
 };
 
 /// The tables of a range in the engine.
-pub(super) const STORED: [u8; 6] = [
+pub(super) const STORED: [u8; 8] = [
+    RANGE_PIECE,
     RANGE_REQUEST,
     RANGE_WRITTEN,
     RANGE_UNDECIDED,
     RANGE_ATTEMPT,
     RANGE_LIVE,
     RANGE_PAST,
+    RANGE_EXTENT,
 ];
 
 /// Engine keys from the first on, up to the second.

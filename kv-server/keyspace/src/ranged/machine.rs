@@ -1,5 +1,7 @@
 //! The state machine of a range: the only writer of its state. Driven by the host thread.
 
+mod bulk;
+mod expiry;
 mod large;
 
 use std::fmt;
@@ -7,6 +9,7 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use multiraft::ranged::upload;
 use multiraft::ranged::{
     Keys, RequestName, RequestRow, RequestState, Span, Split, Standing, Timestamp,
 };
@@ -16,15 +19,15 @@ use raft_log::{GroupId, SnapshotRef};
 use raft_node::core::Membership;
 use raft_node::{Applied, ApplyError, Entry, EntryKind, Index, Pause, StateMachine, TickContext};
 
+use self::expiry::Expiry;
 use self::large::Large;
 use super::attempts::{self, Attempts, to_attempt};
 use super::codec::{self, RangeMeta};
-use super::entry::to_split;
+use super::entry::{Bulk, to_split};
 use super::gaps::Gaps;
 use super::home::Rows;
 use super::store::RangeStore;
-use super::sweep::{Incoming, Sweep};
-use super::trim::Trimming;
+use super::sweep::Incoming;
 use super::versions::{self, Live, Splitter, Versions};
 use super::{AFTER_SPLIT, MAP_GROUP};
 use crate::key_readers::KeyReaders;
@@ -43,8 +46,6 @@ use crate::testing::{Bug, bug};
 use flotilla_engine::{Change, Encoded, Engine, EngineError, Snapshot, Trouble};
 use flotilla_proto::range::{self as pb, Command, Request, command::Op};
 
-/// Engine keys that one step of upkeep looks at.
-const STEP_KEYS: usize = 256;
 /// A write with fewer keys looks each of them up. A search of its interval may have to pass many tombstones.
 const BULK_KEYS_MIN: usize = if cfg!(test) { 2 } else { 1_024 };
 /// About what the rows of a new key take beside the key and its value.
@@ -61,7 +62,7 @@ pub struct RangeMachine {
     attempts: Attempts,
     store: Arc<RangeStore>,
     readers: Arc<KeyReaders>,
-    trimming: Option<Trimming>,
+    trimming: Option<Expiry>,
     /// The engine key at which the erase of the next entry continues.
     erase_from: Option<Bytes>,
     install: Option<Install>,
@@ -102,10 +103,11 @@ impl Cut for RangeCut {
             // A member would get the left half without the right one, which may not be on a majority's disks yet.
             return Err(io::Error::other("the range is being split"));
         }
-        let meta = RangeMeta {
-            home: (GroupId(0), 0),
-            ..self.meta.clone()
-        };
+        let mut meta = self.meta.clone();
+        meta.home = (GroupId(0), 0);
+        if upload::is_on(upload::Bug::SnapshotReopensUploads) {
+            meta.uploads.clear();
+        }
         let (mut pairs, rows) = (Pairs::begin_with(&meta.encode(), out)?, self.meta.rows());
         for (table, _) in RANGE_TABLES {
             let (from, to) = rows.of(table);
@@ -146,12 +148,8 @@ impl RangeMachine {
             .map(RangeMeta::decode)
             .transpose()?
             .unwrap_or_else(|| RangeMeta::new(group));
-        let attempts = Attempts::read(&snapshot, meta.rows())?;
-        let store = Arc::new(RangeStore::new(
-            Arc::clone(&engine),
-            group,
-            attempts.parts.clone(),
-        ));
+        let attempts = Attempts::read(&snapshot, &meta)?;
+        let store = Arc::new(RangeStore::new(Arc::clone(&engine), group, &attempts));
         store.deletions().forget(meta.newest);
         store.schema_writes().forget(meta.newest);
         let machine = Self {
@@ -159,7 +157,7 @@ impl RangeMachine {
             engine,
             group,
             // A crash may have cut a walk short.
-            trimming: (meta.standing.floor > Timestamp::ZERO).then(Trimming::default),
+            trimming: (meta.standing.floor > Timestamp::ZERO).then(Expiry::default),
             meta,
             store: Arc::clone(&store),
             readers: Arc::default(),
@@ -218,9 +216,10 @@ impl RangeMachine {
 
     fn publish(&mut self, rows: Encoded) -> Result<(), EngineError> {
         self.meta.standing.undecided = self.attempts.undecided();
+        self.meta.uploads = self.attempts.uploads.encode_states();
         let mark = Some(self.meta.mark(self.group));
         let write = || self.engine.write_encoded(rows, mark);
-        self.store.publish(&self.attempts.parts, write)
+        self.store.publish(&self.attempts, write)
     }
 
     /// Gives the right half a mark of its own. A batch has one mark, so it takes three, and a crash may come after each:
@@ -230,10 +229,13 @@ impl RangeMachine {
     /// 3. the mark of the left half, with the caller's batch. The right half begins only once that is durable.
     fn split(&mut self, split: &Split, changes: &mut Changes) -> Result<(), EngineError> {
         self.attempts.cut_at(self.meta.keys(), &split.key, changes);
+        self.cut_extents_at(&split.key, changes)?;
         self.write(std::mem::take(changes))?;
         self.attempts.keep_below(&split.key);
         let mut standing = self.meta.standing.divide(split);
         standing.undecided -= self.attempts.undecided();
+        let uploads = self.attempts.uploads.split_off(&split.key);
+        standing.undecided += uploads.undecided();
         self.meta.split_at = self.meta.index.next();
         let (index, term) = AFTER_SPLIT;
         let right = RangeMeta {
@@ -242,6 +244,7 @@ impl RangeMachine {
             standing,
             split_at: Index::ZERO,
             membership: None,
+            uploads: uploads.encode_states(),
             ..self.meta
         };
         if let (_, Some(known)) = self.engine.snapshot_of(split.range) {
@@ -321,10 +324,11 @@ impl RangeMachine {
             }
             Op::Trim(trim) => {
                 let standing = &mut self.meta.standing;
-                standing.floor = standing.floor.max(Timestamp(trim.floor));
+                let floor = Timestamp(trim.floor).min(self.attempts.uploads.floor_max());
+                standing.floor = standing.floor.max(floor);
                 standing.forgotten = standing.forgotten.max(Timestamp(trim.forgotten));
                 self.store.deletions().forget(standing.floor);
-                self.trimming = Some(Trimming::default());
+                self.trimming = Some(Expiry::default());
             }
             Op::Reserve(edge) => self.meta.edge = self.meta.edge.max(Timestamp(edge)),
             Op::Split(split) if !self.meta.standing.may_split(&split.key) => return Ok(false),
@@ -356,7 +360,8 @@ impl RangeMachine {
             &Keys::Span(span.clone()),
             Timestamp::MAX,
         );
-        if span.is_empty() || !bounds.covers(span) || *given_up < floor || !intents.is_empty() {
+        let is_written = !intents.is_empty() || self.attempts.uploads.write_within(span);
+        if span.is_empty() || !bounds.covers(span) || *given_up < floor || is_written {
             return Ok(false);
         }
         self.write(std::mem::take(changes))?;
@@ -450,20 +455,6 @@ impl RangeMachine {
         Ok(())
     }
 
-    /// One bounded step of removing what was given up.
-    fn trim_step(&mut self) -> Result<(), EngineError> {
-        let Some(trimming) = &mut self.trimming else {
-            return Ok(());
-        };
-        let snapshot = self.engine.snapshot();
-        let step = trimming.step(&snapshot, self.meta.keys(), &self.meta.standing, STEP_KEYS)?;
-        self.has_removed |= !step.deletes.is_empty();
-        Sweep::remove(self.engine.as_ref(), step.deletes)?;
-        self.trimming = step.next;
-        self.reclaim();
-        Ok(())
-    }
-
     fn reclaim(&mut self) {
         if self.has_removed {
             self.has_removed = self.trimming.is_some();
@@ -480,13 +471,13 @@ impl RangeMachine {
             self.install = Some(install);
             return Ok(false);
         }
-        self.attempts = Attempts::read(&self.engine.snapshot(), install.meta.rows())?;
+        self.attempts = Attempts::read(&self.engine.snapshot(), &install.meta)?;
         self.meta = install.meta;
         *self.store.gaps() = Gaps::default();
         self.store.deletions().forget(self.meta.newest);
         self.store.schema_writes().forget(self.meta.newest);
         self.write(Changes::new())?;
-        self.trimming = Some(Trimming::default());
+        self.trimming = Some(Expiry::default());
         self.store.tell();
         Ok(true)
     }
@@ -593,7 +584,7 @@ impl StateMachine for RangeMachine {
             return Ok(rows.unwrap_or(0));
         }
         self.read_ahead(entries, self.large.keys_max);
-        let (mut changes, mut keys) = (Changes::new(), 0);
+        let (mut changes, mut keys, mut bulk_rows) = (Changes::new(), 0, 0);
         let (split_at, mut has_written) = (self.meta.split_at, false);
         for entry in entries {
             assert_eq!(
@@ -618,6 +609,25 @@ impl StateMachine for RangeMachine {
                 // Its leader judged by what it knew in that term.
                 let is_in_time = command.term == entry.term.0 || bug(Bug::OtherTermApplies);
                 keys += command.op.as_ref().map_or(0, |op| self.keys_of(op));
+                let bulk = command
+                    .op
+                    .is_none()
+                    .then(|| Bulk::decode(entry.payload.clone()).ok()?.op);
+                if let Some(op) = bulk.flatten() {
+                    if keys + bulk_rows > self.large.keys_max {
+                        break;
+                    }
+                    // It reads the engine, and so may the next entry, so it gets a batch of its own.
+                    if !changes.is_empty() {
+                        self.write(std::mem::take(&mut changes)).map_err(failed)?;
+                    }
+                    did = is_in_time && self.apply_bulk(op, &mut changes).map_err(failed)?;
+                    (self.meta.index, self.meta.term) = (entry.index, entry.term);
+                    outputs.push(Ok(CommandResult::Range(did)));
+                    bulk_rows += changes.len();
+                    self.write(std::mem::take(&mut changes)).map_err(failed)?;
+                    continue;
+                }
                 did = match command.op {
                     Some(op) if is_in_time && keys > self.large.keys_max => {
                         if entry.index != entries[0].index {
@@ -659,7 +669,7 @@ impl StateMachine for RangeMachine {
         }
         has_written |= !changes.is_empty();
         let is_told = split_at != self.meta.split_at || (self.group == MAP_GROUP && has_written);
-        let rows = changes.len();
+        let rows = changes.len() + bulk_rows;
         self.write(changes).map_err(failed)?;
         self.reclaim();
         if is_told {

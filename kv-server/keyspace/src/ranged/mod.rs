@@ -12,6 +12,7 @@ mod attempts;
 mod codec;
 mod deletions;
 mod entry;
+mod extents;
 mod feed;
 mod gaps;
 mod hash;
@@ -19,6 +20,7 @@ mod home;
 mod keyspaces;
 mod machine;
 pub mod marks;
+mod piece;
 mod reading;
 pub(crate) mod salvage;
 mod schema_writes;
@@ -28,6 +30,7 @@ mod sweep;
 mod tests;
 mod transactions;
 mod trim;
+mod uploads;
 mod versions;
 pub mod wire;
 
@@ -36,7 +39,7 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use raft_log::{Index, Term};
 
-use crate::state::codec::{RANGE_PAST, RANGE_VERSION};
+use crate::state::codec::{RANGE_EXTENT, RANGE_PIECE};
 
 pub use crate::state::groups::{FIRST_RANGE, MAP_GROUP, is_range};
 pub use admin::RangedAdmin;
@@ -52,13 +55,19 @@ pub use store::{RangeStore, RangeView};
 pub use sweep::{Incoming, Sweep};
 pub use transactions::{RangedBackend, RangedSource, RangedTransactions};
 pub use versions::convert;
+#[doc(hidden)]
+pub use {
+    entry::BulkOp,
+    piece::{Piece, PieceBuilder, key_after},
+    uploads::{Upload, UploadState, Uploads},
+};
 
 /// The key of the map that counts the keyspaces that were dropped.
 pub const DROPS: Bytes = Bytes::from_static(b"gone");
 
 /// The first bytes of the engine keys that belong to ranges.
 #[doc(hidden)]
-pub const TABLES: RangeInclusive<u8> = RANGE_VERSION..=RANGE_PAST;
+pub const TABLES: RangeInclusive<u8> = RANGE_PIECE..=RANGE_EXTENT;
 
 /// The entry at which the state of the right half of a split stands when it is made. No log has that entry.
 pub const AFTER_SPLIT: (Index, Term) = (Index(1), Term(1));

@@ -1,5 +1,6 @@
 //! Reads the versions of a range as of just before a timestamp.
 
+mod overlay;
 mod sorted;
 
 use std::ops::{Bound, ControlFlow};
@@ -21,6 +22,7 @@ use crate::state::codec::{
 };
 use flotilla_engine::{EngineError, Snapshot};
 
+pub(super) use overlay::Overlay;
 pub use sorted::SortedReader;
 
 /// Versions of one key that a search passes one by one before it seeks the next key.
@@ -38,6 +40,8 @@ pub(super) struct Reading<'a> {
     /// The applied index of the snapshot.
     pub(super) applied: Index,
     pub(super) at: Timestamp,
+    /// None if the range has no uploads.
+    pub(super) overlay: Option<&'a Overlay>,
 }
 
 /// The share of one version in a digest.
@@ -67,6 +71,12 @@ impl<'a> Reading<'a> {
 
     /// Whether a key has a version at exactly the timestamp.
     pub(super) fn has(&self, key: &[u8]) -> Result<bool, EngineError> {
+        if self
+            .overlay
+            .is_some_and(|overlay| overlay.uploads.has(key, self.at))
+        {
+            return Ok(true);
+        }
         let live = self.live(key)?;
         let newest = live.as_deref().map(Live::decode).transpose()?;
         if let Some(newest) = newest.filter(|newest| newest.at <= self.at) {
@@ -78,6 +88,9 @@ impl<'a> Reading<'a> {
 
     /// The version of a key at exactly the timestamp, if there is one. A deletion has no value.
     pub(super) fn exact(&self, key: &[u8]) -> Result<Option<Option<Bytes>>, EngineError> {
+        if let Some((_, value)) = self.uploaded(key, self.at..self.at.plus(1))? {
+            return Ok(Some(value));
+        }
         if let Some(record) = self.live(key)?
             && let Live {
                 at,
@@ -112,6 +125,13 @@ impl<'a> Reading<'a> {
     }
 
     pub(super) fn get(&self, key: &Bytes) -> Result<Option<Version>, EngineError> {
+        Ok(self
+            .find(key)?
+            .map(|(at, value)| version(key.clone(), at, value)))
+    }
+
+    #[inline]
+    fn find(&self, key: &[u8]) -> Result<Option<(Timestamp, Bytes)>, EngineError> {
         let found = match self.live(key)? {
             Some(record) => match Live::decode(&record)? {
                 Live {
@@ -122,7 +142,10 @@ impl<'a> Reading<'a> {
             },
             None => self.deleted_version(key)?,
         };
-        Ok(found.map(|(at, value)| version(key.clone(), at, value)))
+        match self.overlay {
+            Some(_) => self.get_overlaid(key, found),
+            None => Ok(found),
+        }
     }
 
     /// The version of a key that has no live row.
@@ -196,7 +219,20 @@ impl<'a> Reading<'a> {
         })
     }
 
+    #[inline]
     fn visit(
+        &self,
+        span: &Span,
+        is_backward: bool,
+        see: &mut impl FnMut(&[u8], Timestamp, &[u8]) -> bool,
+    ) -> Result<(), EngineError> {
+        match self.overlay.is_some() && self.meets_upload(&span.start, &span.end) {
+            true => self.visit_overlaid(span, is_backward, see),
+            false => self.visit_stored(span, is_backward, see),
+        }
+    }
+
+    fn visit_stored(
         &self,
         span: &Span,
         is_backward: bool,

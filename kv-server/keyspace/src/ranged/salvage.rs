@@ -1,13 +1,18 @@
 //! Makes a range consistent after it has lost rows, so that no older version takes the place of a lost one.
 
 use bytes::Bytes;
+use multiraft::ranged::Timestamp;
 
 use super::codec::{self, RangeMeta};
+use super::extents;
+use super::piece::Piece;
+use super::uploads::Uploads;
 use super::versions::Live;
 use crate::mvcc::read::Read as _;
+use crate::state::buffer::RowBuffer;
 use crate::state::codec::{
-    PREFIX, RANGE_ATTEMPT, RANGE_LIVE, RANGE_PAST, RANGE_REQUEST, RANGE_UNDECIDED, RANGE_WRITTEN,
-    are_of_one_key,
+    PREFIX, RANGE_ATTEMPT, RANGE_EXTENT, RANGE_LIVE, RANGE_PAST, RANGE_PIECE, RANGE_REQUEST,
+    RANGE_UNDECIDED, RANGE_WRITTEN, are_of_one_key, read_numbered,
 };
 use crate::state::repair::{Loss, Repair};
 use flotilla_engine::{Change, EngineError, Mark};
@@ -16,7 +21,13 @@ pub(crate) fn repair(repair: &mut Repair<'_>, mark: Mark) -> Result<(), EngineEr
     let mut meta = RangeMeta::decode(mark.record)?;
     let (keys, rows) = (meta.keys(), meta.rows());
     let lacks = |tables: &[u8]| tables.iter().any(|table| repair.has_hole(&rows.of(*table)));
-    let lacks_versions = lacks(&[RANGE_LIVE, RANGE_PAST, RANGE_WRITTEN]);
+    let lacks_versions = lacks(&[
+        RANGE_LIVE,
+        RANGE_PAST,
+        RANGE_WRITTEN,
+        RANGE_EXTENT,
+        RANGE_PIECE,
+    ]);
     let lacks_records = lacks(&[RANGE_REQUEST, RANGE_UNDECIDED, RANGE_ATTEMPT]);
     if !meta.standing.has_begun || !(lacks_versions || lacks_records) {
         return Ok(());
@@ -25,6 +36,7 @@ pub(crate) fn repair(repair: &mut Repair<'_>, mark: Mark) -> Result<(), EngineEr
         let what = "transaction records may be lost: one that was in flight may be applied in part, and a retried one twice";
         repair.lost.push(Loss::of(what));
     }
+    let uploads = repair_uploads(repair, &meta)?;
     let (engine, snapshot) = (repair.engine, repair.engine.snapshot());
     let scan = |table| snapshot.scan(&rows.of(table).0, &rows.of(table).1);
     repair.list_holes(&keys.first(RANGE_LIVE), &rows.of(RANGE_LIVE));
@@ -51,7 +63,7 @@ pub(crate) fn repair(repair: &mut Repair<'_>, mark: Mark) -> Result<(), EngineEr
         }
     }
     // The floor stays below all transactions in flight.
-    let (mut floor, mut undecided) = (meta.newest, 0);
+    let (mut floor, mut undecided) = (meta.newest.min(uploads.floor_max()), uploads.undecided());
     for part in codec::all_undecided(&snapshot, rows) {
         let ((at, _), part) = part?;
         (floor, undecided) = (floor.min(at.before()), undecided + 1);
@@ -67,7 +79,7 @@ pub(crate) fn repair(repair: &mut Repair<'_>, mark: Mark) -> Result<(), EngineEr
     for record in codec::all_records(&snapshot, rows) {
         floor = floor.min(record?.0.at.before());
     }
-    meta.standing.undecided = undecided;
+    (meta.standing.undecided, meta.uploads) = (undecided, uploads.encode_states());
     if lacks_versions {
         meta.standing.floor = meta.standing.floor.max(floor);
         repair.lost.push(Loss::of(format!(
@@ -76,4 +88,52 @@ pub(crate) fn repair(repair: &mut Repair<'_>, mark: Mark) -> Result<(), EngineEr
         )));
     }
     repair.flush(Some(meta.mark(mark.group)))
+}
+
+/// Rebuilds the lost headers of pieces, and removes the headers of lost pieces.
+fn repair_uploads(repair: &mut Repair<'_>, meta: &RangeMeta) -> Result<Uploads, EngineError> {
+    let (engine, keys, rows) = (repair.engine, meta.keys(), meta.rows());
+    let (snapshot, pieces) = (engine.snapshot(), rows.of(RANGE_PIECE));
+    let known = Uploads::read(&snapshot, meta)?;
+    if !meta.uploads.is_empty()
+        && repair.has_hole(&pieces)
+        && repair.has_hole(&rows.of(RANGE_EXTENT))
+    {
+        repair.lost.push(Loss::of(
+            "a large transaction may be applied in part, so any of its keys may be outdated",
+        ));
+    }
+    for header in extents::all(&snapshot, rows) {
+        let header = header?;
+        if header.is_piece() && !engine.get_with(&header.row(keys, RANGE_PIECE), &mut |_| ())? {
+            repair.set(&header.row(keys, RANGE_EXTENT), Change::Delete)?;
+            if known
+                .get(header.number)
+                .is_some_and(|upload| upload.at().is_some())
+            {
+                let what = "the writes of a large transaction are lost, so these may be outdated";
+                repair
+                    .lost
+                    .push(Loss::of_keys(&header.start, &header.record.end, what));
+            }
+        }
+    }
+    for pair in snapshot.scan(&pieces.0, &pieces.1) {
+        let (row, record) = pair?;
+        let (first, id) = read_numbered(&row)?;
+        let header = codec::numbered(keys, RANGE_EXTENT, &first, id);
+        if engine.get(&header)?.is_none() {
+            let mut rebuilt = RowBuffer::new();
+            Uploads::default().add(
+                (Timestamp(id), 0),
+                &Piece::decode(record)?,
+                keys,
+                &mut rebuilt,
+            );
+            let record = rebuilt.get(&header).flatten();
+            repair.set(&header, record.map_or(Change::Delete, Change::Put))?;
+        }
+    }
+    repair.flush(None)?;
+    Uploads::read(&engine.snapshot(), meta)
 }

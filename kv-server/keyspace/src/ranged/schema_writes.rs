@@ -35,6 +35,13 @@ impl SchemaWrites {
         }
     }
 
+    /// Records a write of unknown keys from one on.
+    pub(super) fn add_from(&self, first: &[u8], at: Timestamp) {
+        if first < END {
+            self.forget(at);
+        }
+    }
+
     /// Declares the writes up to a timestamp unknown.
     pub(super) fn forget(&self, up_to: Timestamp) {
         self.keys().forget(up_to);

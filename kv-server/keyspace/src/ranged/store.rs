@@ -7,20 +7,22 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
 
 use bytes::Bytes;
 use multiraft::HostError;
+use multiraft::ranged::upload::Adoption;
 use multiraft::ranged::{
     Attempt, Full, Record, RequestName, RequestRow, Span, Standing, StateError, Timestamp,
     Undecided, Version, View,
 };
 use raft_log::{GroupId, Index};
 
-use super::attempts::Parts;
+use super::attempts::{Attempts, Parts};
 use super::codec::RangeMeta;
 use super::deletions::Deletions;
 use super::gaps::Gaps;
 use super::keyspaces::RangedError;
-use super::reading::{Reading, SortedReader};
+use super::reading::{Overlay, Reading, SortedReader};
 use super::schema_writes::SchemaWrites;
 use super::sweep::Incoming;
+use super::uploads::Uploads;
 use super::{attempts, codec, hash};
 use crate::mvcc::read::Read as _;
 use crate::state::admission::{SMALL_BYTES, delete_cost};
@@ -54,10 +56,11 @@ pub struct RangeStore {
     engine: Arc<dyn Engine>,
     group: GroupId,
     /// Those of the newest batch of the engine.
-    parts: RwLock<Parts>,
+    parts: RwLock<(Parts, Uploads)>,
     recent: Arc<Recent>,
     changed: OnceLock<Box<dyn Fn() + Send + Sync>>,
     checked: OnceLock<Box<dyn Fn(RangeView) + Send + Sync>>,
+    uploaded: OnceLock<Box<dyn Fn() + Send + Sync>>,
     incoming: Mutex<Option<Incoming>>,
 }
 
@@ -74,7 +77,7 @@ fn unreadable(error: EngineError) -> StateError {
 }
 
 impl RangeStore {
-    pub(super) fn new(engine: Arc<dyn Engine>, group: GroupId, parts: Parts) -> Self {
+    pub(super) fn new(engine: Arc<dyn Engine>, group: GroupId, attempts: &Attempts) -> Self {
         let recent = Recent {
             engine: Arc::clone(&engine),
             deletions: Mutex::default(),
@@ -85,10 +88,11 @@ impl RangeStore {
         Self {
             engine,
             group,
-            parts: RwLock::new(parts),
+            parts: RwLock::new((attempts.parts.clone(), attempts.uploads.clone())),
             recent: Arc::new(recent),
             changed: OnceLock::new(),
             checked: OnceLock::new(),
+            uploaded: OnceLock::new(),
             incoming: Mutex::default(),
         }
     }
@@ -104,6 +108,19 @@ impl RangeStore {
     #[doc(hidden)]
     pub fn on_check(&self, checked: Box<dyn Fn(RangeView) + Send + Sync>) {
         drop(self.checked.set(checked));
+    }
+
+    /// Calls `uploaded` whenever the range gets its first upload, on the same terms as [`Self::on_change`].
+    #[doc(hidden)]
+    pub fn on_upload(&self, uploaded: Box<dyn Fn() + Send + Sync>) {
+        drop(self.uploaded.set(uploaded));
+    }
+
+    /// The uploads as of the newest batch.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn uploads(&self) -> Uploads {
+        (self.parts.read().unwrap_or_else(PoisonError::into_inner).1).clone()
     }
 
     pub(super) fn check(&self) -> Result<(), StateError> {
@@ -163,19 +180,24 @@ impl RangeStore {
         }
     }
 
-    /// Lets `write` make a batch visible, together with the parts that have no decision after it.
+    /// Lets `write` make a batch visible, together with the uploads, and the parts that have no decision after it.
     pub(super) fn publish(
         &self,
-        parts: &Parts,
+        Attempts { parts, uploads, .. }: &Attempts,
         write: impl FnOnce() -> Result<(), EngineError>,
     ) -> Result<(), EngineError> {
-        let is_same = |known: &Parts| known.ptr_eq(parts);
+        let is_same = |known: &(Parts, Uploads)| known.0.ptr_eq(parts) && known.1.is_same(uploads);
         if is_same(&self.parts.read().unwrap_or_else(PoisonError::into_inner)) {
             return write();
         }
         let mut known = self.parts.write().unwrap_or_else(PoisonError::into_inner);
         write()?;
-        *known = parts.clone();
+        let is_first = known.1.is_empty() && !uploads.is_empty();
+        *known = (parts.clone(), uploads.clone());
+        drop(known);
+        if let Some(uploaded) = self.uploaded.get().filter(|_| is_first) {
+            uploaded();
+        }
         Ok(())
     }
 
@@ -222,7 +244,7 @@ impl RangeStore {
         let current = self.parts.read();
         let current = current.unwrap_or_else(PoisonError::into_inner);
         let (snapshot, record) = self.engine.snapshot_of(self.group);
-        let parts = current.clone();
+        let (parts, overlay) = (current.0.clone(), Overlay::of(&current.1));
         drop(current);
         let decode = |record| RangeMeta::decode_standing(&mut Fields::of(record)?);
         let meta = record.map(decode).transpose().map_err(unreadable)?;
@@ -232,6 +254,7 @@ impl RangeStore {
             keys: meta.keys(),
             meta,
             parts,
+            overlay,
             recent: Arc::clone(&self.recent),
         })
     }
@@ -243,6 +266,7 @@ pub struct RangeView {
     keys: Keys,
     meta: RangeMeta,
     parts: Parts,
+    overlay: Option<Box<Overlay>>,
     recent: Arc<Recent>,
 }
 
@@ -292,7 +316,8 @@ impl RangeView {
         hash::of(&self.snapshot, &self.meta)
     }
 
-    /// Visits the key and timestamp of each version of an interval that is above the floor, and of some older ones, in key order.
+    /// Visits the key and timestamp of each version of an interval that is above the floor, and of some older ones, in key order. It omits
+    /// those of [`Self::visit_bulk_versions`].
     ///
     /// # Errors
     /// The engine's.
@@ -303,6 +328,34 @@ impl RangeView {
         see: &mut dyn FnMut(&[u8], Timestamp) -> ControlFlow<()>,
     ) -> Result<(), StateError> {
         (self.reading(Timestamp::MAX).written(span, see)).map_err(|error| self.failed(error))
+    }
+
+    /// Visits the versions of uploads and dense writes, perhaps with other keys, from a timestamp and key on and below `to`. If `see` returns
+    /// false, it needs no later timestamp, and no later key of that one.
+    ///
+    /// # Errors
+    /// The engine's.
+    #[doc(hidden)]
+    pub fn visit_bulk_versions(
+        &self,
+        span: &Span,
+        from: &(Timestamp, Bytes),
+        to: Timestamp,
+        see: &mut dyn FnMut(Timestamp, &[u8]) -> bool,
+    ) -> Result<(), StateError> {
+        let reading = Reading {
+            at: to,
+            ..self.reading(Timestamp::ZERO)
+        };
+        (reading.written_in_bulk(self.meta.rows(), span, from, see))
+            .map_err(|error| self.failed(error))
+    }
+
+    /// Its uploads, if it has any.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn uploads(&self) -> Option<&Uploads> {
+        self.overlay.as_ref().map(|overlay| &overlay.uploads)
     }
 
     /// The change of a key at exactly a timestamp above the floor: its new value, or none for a deletion. Deleting an absent key is no
@@ -354,6 +407,7 @@ impl RangeView {
             deletions: (at <= self.meta.newest).then_some(&self.recent.deletions),
             gaps: &self.recent.gaps,
             applied: self.meta.index,
+            overlay: self.overlay.as_deref(),
             at,
         }
     }
@@ -398,6 +452,11 @@ impl View for RangeView {
             .map_err(|error| self.failed(error))
     }
 
+    fn can_adopt(&self, adoption: Adoption, first: &[u8]) -> bool {
+        self.uploads()
+            .is_some_and(|uploads| uploads.can_adopt(adoption, first))
+    }
+
     fn request(&self, name: &RequestName) -> Result<Option<RequestRow>, StateError> {
         let found = self.snapshot.get(&codec::request(self.keys, name));
         let row = found.and_then(|record| record.map(codec::decode_request).transpose());
@@ -411,7 +470,11 @@ impl View for RangeView {
         keys: &multiraft::ranged::Keys,
         below: Timestamp,
     ) -> Result<BTreeSet<Undecided>, StateError> {
-        Ok(attempts::met(&self.parts, keys, below))
+        let mut met = attempts::met(&self.parts, keys, below);
+        if let Some(uploads) = self.uploads() {
+            met.extend(uploads.met(keys, below));
+        }
+        Ok(met)
     }
 
     fn record(&self, attempt: &Attempt) -> Result<Option<Record>, StateError> {

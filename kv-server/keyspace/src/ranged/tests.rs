@@ -4,6 +4,7 @@ mod hash;
 mod large;
 mod rows;
 mod split;
+mod uploads;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -2,79 +2,159 @@
 //!
 //! Each member does it at its own pace, in a walk over what was written lately: the oldest of a key first.
 
-use std::collections::BTreeSet;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use multiraft::ranged::{Standing, Timestamp};
 
 use super::codec;
+use super::extents::Extent;
 use super::home::Rows;
+use super::versions::Live;
 use crate::mistakes::{Mistake, is_made};
 use crate::mvcc::read::Read as _;
-use crate::state::codec::{Keys, RANGE_REQUEST, RANGE_WRITTEN};
-use flotilla_engine::{EngineError, Snapshot};
+use crate::state::buffer::RowBuffer as Changes;
+use crate::state::codec::{
+    Keys, RANGE_EXTENT, RANGE_LIVE, RANGE_PAST, RANGE_REQUEST, RANGE_WRITTEN, are_of_one_key,
+};
+use flotilla_engine::lsm::BulkRead;
+use flotilla_engine::{Encoded, EngineError, Snapshot};
 
-/// A walk, and where it is.
+/// The tables of a walk, in its order.
+const TABLES: [u8; 3] = [RANGE_WRITTEN, RANGE_EXTENT, RANGE_REQUEST];
+
+/// A walk at one floor, and where it is.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Trimming {
-    /// It has come to the requests.
-    is_in_requests: bool,
+    /// A position in [`TABLES`].
+    table: usize,
     /// The next key; none for the first of the table.
     next: Option<Bytes>,
+    /// The scans of dense writes have passed the table of the past up to here, so overlapping ones cost no more than one.
+    scanned_to: Bytes,
 }
 
-/// What one step found.
+/// What one step found. Those rows stay useless whatever the range applies later.
 pub(super) struct Step {
-    pub(super) deletes: BTreeSet<Bytes>,
+    pub(super) deletes: Option<Encoded>,
     /// The rest of the walk; none at its end.
     pub(super) next: Option<Trimming>,
 }
 
 impl Trimming {
-    /// Looks at so many rows.
+    /// Looks at about so many rows. Any thread may call it.
     pub(super) fn step(
-        &self,
+        mut self,
         snapshot: &Arc<dyn Snapshot>,
-        keys: Keys,
+        home: Keys,
         standing: &Standing,
-        rows_max: usize,
+        mut left: usize,
     ) -> Result<Step, EngineError> {
-        let table = match self.is_in_requests {
-            true => RANGE_REQUEST,
-            false => RANGE_WRITTEN,
-        };
-        let (home, bounds) = (keys, &standing.bounds);
-        let (first, end) = Rows { home, bounds }.of(table);
-        let from = self.next.clone().unwrap_or(first);
-        let mut deletes = BTreeSet::new();
-        for (count, pair) in snapshot.scan(&from, &end).enumerate() {
-            let (key, record) = pair?;
-            if count == rows_max {
-                let next = Some(Self {
-                    next: Some(key),
-                    ..*self
-                });
-                return Ok(Step { deletes, next });
+        let (_uncached, mut deletes) = (BulkRead::start(), Changes::new());
+        while let Some(&table) = TABLES.get(self.table).filter(|_| left > 0) {
+            let (first, end) = Rows {
+                home,
+                bounds: &standing.bounds,
             }
-            if self.is_in_requests {
-                if codec::decode_request(record)?.at <= standing.forgotten {
-                    deletes.insert(key);
+            .of(table);
+            for pair in snapshot.scan(&self.next.take().unwrap_or(first), &end) {
+                let pair = pair?;
+                let is_expired = left > 0
+                    && match table {
+                        RANGE_REQUEST => {
+                            codec::decode_request(pair.1.clone())?.at <= standing.forgotten
+                        }
+                        RANGE_WRITTEN => {
+                            let (key, at) = codec::split_written(&pair.0)?;
+                            if at <= standing.floor {
+                                hidden_by(snapshot, home, &key, at, &mut deletes)?;
+                            }
+                            at <= standing.floor
+                        }
+                        _ => {
+                            let extent = Extent::decode(&pair)?;
+                            let rows = Rows {
+                                home,
+                                bounds: &extent.span(),
+                            };
+                            !extent.is_piece()
+                                && extent.number <= standing.floor
+                                && self.scan(
+                                    snapshot,
+                                    rows,
+                                    standing.floor,
+                                    &mut left,
+                                    &mut deletes,
+                                )?
+                        }
+                    };
+                if is_expired {
+                    deletes.set((&pair.0, None));
+                } else if left == 0 {
+                    self.next = Some(Bytes::copy_from_slice(&pair.0));
+                    break;
                 }
-                continue;
+                left = left.saturating_sub(1);
             }
-            let (written, at) = codec::split_written(&key)?;
-            if at > standing.floor {
-                continue;
-            }
-            deletes.insert(key);
-            hidden_by(snapshot, keys, &written, at, &mut deletes)?;
+            self.table += usize::from(self.next.is_none());
         }
-        let next = (!self.is_in_requests).then(|| Self {
-            is_in_requests: true,
-            next: None,
-        });
-        Ok(Step { deletes, next })
+        Ok(Step {
+            deletes: (!deletes.is_empty())
+                .then(|| deletes.encode())
+                .transpose()?,
+            next: (self.table < TABLES.len()).then_some(self),
+        })
+    }
+
+    /// Finds the useless versions of an interval. False if it has stopped early. It stops only between two keys, so that no deletion goes
+    /// before the versions that it hides.
+    fn scan(
+        &mut self,
+        snapshot: &Arc<dyn Snapshot>,
+        rows: Rows<'_>,
+        floor: Timestamp,
+        left: &mut usize,
+        deletes: &mut Changes,
+    ) -> Result<bool, EngineError> {
+        let ((from, to), live) = (rows.of(RANGE_PAST), rows.of(RANGE_LIVE));
+        if to <= self.scanned_to {
+            return Ok(true);
+        }
+        let from = from.max(std::mem::replace(&mut self.scanned_to, to.clone()));
+        let (mut live, mut last, mut are_hidden) =
+            (snapshot.seeker(&live.0, &live.1), Vec::new(), false);
+        snapshot.visit(&from, &to, &mut |row, record| {
+            if !are_of_one_key(row, &last) {
+                if *left == 0 {
+                    self.scanned_to = Bytes::copy_from_slice(&row[..row.len() - 8]);
+                    return Ok(ControlFlow::Break(()));
+                }
+                row.clone_into(&mut last);
+                are_hidden = false;
+            }
+            *left = left.saturating_sub(1);
+            let mut is_useless = are_hidden;
+            if !are_hidden
+                && let (key, at) = codec::read_version(row)?
+                && at <= floor
+            {
+                (are_hidden, is_useless) = (true, codec::decode_value(record)?.is_none());
+                if !is_useless {
+                    let mut newest = Ok(at);
+                    let see =
+                        &mut |record: &[u8]| newest = Live::decode(record).map(|live| live.at);
+                    rows.home
+                        .with_key(RANGE_LIVE, &key, |row| live.get(row, see))?;
+                    is_useless = (at.plus(1)..=floor).contains(&newest?);
+                }
+            }
+            if is_useless {
+                deletes.set((row, None));
+            }
+            Ok(ControlFlow::Continue(()))
+        })?;
+        Ok(self.scanned_to == to)
     }
 }
 
@@ -84,19 +164,22 @@ fn hidden_by(
     keys: Keys,
     key: &[u8],
     at: Timestamp,
-    deletes: &mut BTreeSet<Bytes>,
+    deletes: &mut Changes,
 ) -> Result<(), EngineError> {
     let (from, to) = (codec::version(keys, key, at), codec::version_end(keys, key));
     for pair in snapshot.scan(&from, &to) {
         let (version, record) = pair?;
         let is_hidden = version != from || codec::decode_value(&record)?.is_none();
         if is_hidden && version == from && is_made(Mistake::DeletionTrimmedAlone) {
-            deletes.insert(version);
+            deletes.set((&version, None));
             break;
         }
-        if is_hidden && !deletes.insert(version) {
+        if is_hidden && deletes.get(&version).is_some() {
             // So are all older ones.
             break;
+        }
+        if is_hidden {
+            deletes.set((&version, None));
         }
     }
     Ok(())

@@ -35,7 +35,9 @@ impl SpaceClaims {
         self.claimed.load(Ordering::Relaxed)
     }
 
-    pub(super) fn peer_room(&self) -> u64 {
+    /// The free bytes of the fullest other member.
+    #[must_use]
+    pub fn peer_room(&self) -> u64 {
         match self.peer_room.load(Ordering::Relaxed) {
             0 => u64::MAX,
             room => room,

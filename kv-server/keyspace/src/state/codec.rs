@@ -74,6 +74,10 @@ pub(crate) const RANGE_ATTEMPT: u8 = 20;
 /// Only in the engine, in place of [`RANGE_VERSION`].
 pub(crate) const RANGE_LIVE: u8 = 21;
 pub(crate) const RANGE_PAST: u8 = 22;
+/// The pieces of uploads.
+pub(crate) const RANGE_PIECE: u8 = 15;
+/// The headers of those pieces, and the intervals that dense writes have in place of rows in [`RANGE_WRITTEN`].
+pub(crate) const RANGE_EXTENT: u8 = 23;
 
 /// What the rows of a table are about. It decides which of them a member counts, how members compare them, and whether a new
 /// cluster takes them out of a backup.
@@ -111,12 +115,14 @@ pub(crate) const TABLES: [(u8, TableKind); 16] = [
 ];
 
 /// The tables of a range's snapshot.
-pub(crate) const RANGE_TABLES: [(u8, TableKind); 5] = [
+pub(crate) const RANGE_TABLES: [(u8, TableKind); 7] = [
     (RANGE_VERSION, TableKind::History),
     (RANGE_REQUEST, TableKind::Cluster),
     (RANGE_WRITTEN, TableKind::History),
     (RANGE_UNDECIDED, TableKind::Cluster),
     (RANGE_ATTEMPT, TableKind::Cluster),
+    (RANGE_EXTENT, TableKind::History),
+    (RANGE_PIECE, TableKind::Data),
 ];
 
 impl TableKind {

@@ -1,14 +1,44 @@
 //! Decides at a range's leader whether a write fits on the disk. A full disk still accepts the writes that lead to free space.
 
 use flotilla_keyspace::mvcc::{SpaceClaim, is_short_of_space, range::MAP_GROUP, write_fits};
+use flotilla_keyspace::ranged::Piece;
 use flotilla_sql_store::FIRST_STORAGE;
 use multiraft::ranged::{Change, Full};
-use raft_log::Space;
+use raft_log::{GroupId, Space};
 
 use super::ground::Place;
 use super::{Inner, map};
 
+/// A deletion becomes three rows: the former version, the deletion, and the tombstone of the live row.
+const ROWS_PER_DELETE: u64 = 3;
+
 impl Inner {
+    /// Whether the disk has room to store a piece, and then to fold all uploads: nobody can refuse that after a commit.
+    pub(super) fn piece_fits(&self, range: GroupId, piece: &Piece) -> bool {
+        let (engine, held) = (&self.disk.engine, self.held_uploads());
+        let stored = held.iter().flat_map(|(_, uploads)| uploads.iter());
+        let needed =
+            2 * piece.fold_bytes() + stored.map(|(_, upload)| upload.fold_bytes()).sum::<u64>();
+        let first_row = FIRST_STORAGE.to_be_bytes();
+        if !piece
+            .writes()
+            .any(|(key, value)| value.is_some() && *key >= first_row[..])
+        {
+            return engine
+                .room_for_deletes()
+                .is_none_or(|room| ROWS_PER_DELETE * needed <= room);
+        }
+        // Only the fullest of all other members is known.
+        let is_everywhere = || {
+            (self.handle.status(range))
+                .is_some_and(|status| status.voters.len() >= self.disk.member.stores().len())
+        };
+        engine.room_for_writes().is_none_or(|room| needed <= room)
+            && !engine.out_of_space()
+            && self.disk.log.space() == Space::Available
+            && (needed <= self.disk.member.space().peer_room() || !is_everywhere())
+    }
+
     /// Whether the disk of this member, or of another, is full or nearly.
     pub(super) fn is_short_of_space(&self) -> bool {
         is_short_of_space(self.disk.engine.as_ref())

@@ -60,7 +60,7 @@ impl Ranges {
         }
     }
 
-    /// The metric that tells whether this member is the timestamp oracle.
+    /// The metric that tells whether this member is the timestamp oracle, and those of uploads.
     #[doc(hidden)]
     #[must_use]
     pub fn oracle_series(&self) -> SeriesSource {
@@ -68,7 +68,14 @@ impl Ranges {
         Box::new(move || {
             let directory = weak.upgrade().and_then(|ranges| ranges.held(MAP_GROUP));
             let series = directory.map(|held| Series { name: "flotilla_ranged_is_oracle", help: "1 if this member leads the range directory, and so allocates timestamps and holds the SQL locks.", value: Value::Gauge(held.ground().place.leads().into()) });
-            series.into_iter().collect()
+            let uploads = weak
+                .upgrade()
+                .filter(|_| series.is_some())
+                .map(|ranges| ranges.upload_series());
+            series
+                .into_iter()
+                .chain(uploads.into_iter().flatten())
+                .collect()
         })
     }
 

@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
+use multiraft::ranged::upload::Adoption;
 use multiraft::ranged::{
     Answer, Command, Fate, Full, Ground, Numbers, Oracle, OracleMark, Question, Settled, Source,
     Span, StateError, Timestamp,
@@ -16,11 +17,13 @@ use super::cleaning::Cleaning;
 use super::feed::recent::RecentWrites;
 use super::seam::Runtime;
 use super::size::Measured;
+use crate::levels::Level;
 use flotilla_keyspace::mvcc::range::{
     MAP_GROUP, RangeStore, RangeView, encode, encode_check, encode_erase, encode_reservation,
     is_range,
 };
 use flotilla_keyspace::mvcc::{CommandOutput, CommandResult, KvStateMachine};
+use flotilla_keyspace::ranged::BulkOp;
 
 /// Between two looks at values that have no decision yet: the first pause, which doubles, and the longest.
 const PAUSE: Duration = Duration::from_millis(1);
@@ -74,9 +77,14 @@ impl Place {
     }
 
     async fn commit(&self, payload: bytes::Bytes) -> bool {
+        self.submit(payload).await == Ok(Fate::Applied)
+    }
+
+    /// Proposes an entry that the gate need not know.
+    pub(super) fn submit(&self, payload: bytes::Bytes) -> reply::Receiver<Fate> {
         let (sender, fate) = reply::channel();
         self.propose(payload, Box::new(|fate| sender.send(fate)));
-        fate.await == Ok(Fate::Applied)
+        fate
     }
 
     fn propose(&self, payload: bytes::Bytes, settled: Settled) {
@@ -142,6 +150,24 @@ pub(super) struct RangePlace {
     pub(super) measured: Mutex<Option<Measured>>,
     /// All ranges of this store.
     pub(super) ranges: Weak<Inner>,
+}
+
+impl RangePlace {
+    /// The cheaper form of a write of many keys, once all members know it.
+    fn pack(&self, command: &Command) -> Option<BulkOp> {
+        let Command::Write {
+            at,
+            changes,
+            request: None,
+        } = command
+        else {
+            return None;
+        };
+        let packs = BulkOp::packs(changes.len())
+            && self.place.group != MAP_GROUP
+            && self.ranges.upgrade()?.disk.member.has_level(Level::UPLOADS);
+        packs.then(|| BulkOp::pack(*at, changes))?
+    }
 }
 
 impl Ground for RangePlace {
@@ -219,7 +245,10 @@ impl Ground for RangePlace {
             }
         }
         self.recent.record(&command);
-        let payload = encode(term, command);
+        let payload = match self.pack(&command) {
+            Some(packed) => packed.in_term(term),
+            None => encode(term, command),
+        };
         if self.cleaning.is_empty() {
             return self.place.propose(payload, settled);
         }
@@ -227,6 +256,12 @@ impl Ground for RangePlace {
             self.cleaning.let_go();
             self.place.propose(payload, settled);
         });
+    }
+
+    fn propose_adoption(&self, term: Term, command: Command, of: Adoption, settled: Settled) {
+        self.recent.record_upload(&command);
+        self.place
+            .propose(BulkOp::adopt(of, command).in_term(term), settled);
     }
 
     fn propose_later(&self, term: Term, command: Command, settled: Settled) {

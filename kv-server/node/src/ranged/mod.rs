@@ -34,6 +34,7 @@ mod start;
 mod survivor;
 mod turns;
 mod upgrade;
+mod uploads;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -64,7 +65,7 @@ pub(crate) use executor::Executor;
 #[doc(hidden)]
 pub use keyspaces::cut::{Cut, CutError};
 pub(crate) use locks::LockOp;
-pub use seam::{Beginning, Member, Runtime, Store, Task, Timing};
+pub use seam::{Beginning, Member, Runtime, Store, Task, Timing, UploadPace};
 pub(crate) use survivor::missing_ranges;
 
 /// A range on this store. It serves while the store leads it.
@@ -92,6 +93,7 @@ struct Inner {
     pins: Pins,
     backup_pins: BackupPins,
     feeds: Feeds,
+    uploading: uploads::state::Uploading,
     /// Set once this member runs SQL.
     decode_filter: std::sync::OnceLock<flotilla_sql_store::DecodeFilter>,
     /// Ranges that may have an open split, for each of which a task runs.

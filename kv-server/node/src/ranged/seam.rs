@@ -181,6 +181,16 @@ pub trait Member: Send + Sync + 'static {
     #[doc(hidden)]
     fn place_large_entries(&self, _machine: &mut RangeMachine) {}
 
+    /// The sizes and times of uploads.
+    #[doc(hidden)]
+    fn upload_pace(&self) -> UploadPace {
+        UploadPace {
+            piece_keys: flotilla_sql_store::upload::UPLOAD_KEYS,
+            fold_pause: Duration::ZERO,
+            patience: Duration::from_secs(30),
+        }
+    }
+
     /// The disk space that deletions have claimed.
     #[doc(hidden)]
     fn space(&self) -> Arc<SpaceClaims> {
@@ -203,6 +213,18 @@ pub trait Member: Send + Sync + 'static {
 
     /// The member cannot go on.
     fn fail(&self, reason: String);
+}
+
+/// The settings of uploads that a simulator changes.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub struct UploadPace {
+    /// The most keys of a piece.
+    pub piece_keys: usize,
+    /// The delay of each round of folding and discarding.
+    pub fold_pause: Duration,
+    /// A leader discards the upload of a coordinator that is unreachable for this long.
+    pub patience: Duration,
 }
 
 /// How long things take.

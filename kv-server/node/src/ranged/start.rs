@@ -21,6 +21,7 @@ use super::placement::{balance, holding, moves, sweeping, zones};
 use super::routing::ahead::Ahead;
 use super::routing::leaders::Leaders;
 use super::routing::wire;
+use super::uploads::{state::Uploading, upkeep};
 use super::{Disk, Inner, Ranges, Runtime, Timing, counts, history, locks, turns};
 use flotilla_keyspace::mvcc::KvStateMachine;
 use flotilla_keyspace::mvcc::range::{MAP_GROUP, RangeStore};
@@ -57,6 +58,7 @@ impl Inner {
         drop(held);
         if group != MAP_GROUP {
             Ranges(Arc::clone(self)).follow_splits(group, &place.store);
+            upkeep::follow(self, group, &place.store);
         }
         if self.held(MAP_GROUP).is_some() {
             self.look_at_map();
@@ -152,6 +154,7 @@ impl Ranges {
             pins: Pins::default(),
             backup_pins: BackupPins::default(),
             feeds: Feeds::default(),
+            uploading: Uploading::default(),
             decode_filter: std::sync::OnceLock::new(),
             splitting: Mutex::default(),
             reshaping: Reshaping::default(),

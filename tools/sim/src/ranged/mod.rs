@@ -8,6 +8,7 @@
 //! - `workload`: clients. - `operator`: splits, moves and the like. - `faults`: the trouble, and when it comes.
 //! - `history`: the checkers *order*, *bank* and *requests*. - `votes`: one vote and one leader in a term. - `rest`: the state in the end.
 //! - `feeds`: readers of the change feed, and their checker. - `corruption`: replicas that differ, and the checker of false alarms.
+//! - `uploads`: requests that commit as large transactions do.
 //! - `cuts`: the cuts of backups, with two etcd keyspaces beside the ranged ones.
 //! - `partitions`: liveness under partial partitions. - `mesh`: its network, with relays.
 //! - `scenarios`: tests of restores and of the expiry of history, on the same stores. - `sql`: tests of SQL sessions on them.
@@ -38,6 +39,7 @@ mod settings;
 mod sql;
 mod store;
 mod transfers;
+mod uploads;
 mod votes;
 mod workload;
 mod world;
@@ -107,7 +109,15 @@ impl fmt::Display for Failure {
 pub fn run(plan: &Plan, tell: bool) -> Result<Report, Failure> {
     // Outside of the panic: a world that ends while one unwinds would abort the process at a second one.
     let mut stage = None;
-    let mut whole = || stage.insert(World::new(plan, tell)).play();
+    let mut whole = || {
+        stage
+            .insert(World::with_uploads(
+                plan,
+                tell,
+                uploads::is_in_run(plan.seed),
+            ))
+            .play()
+    };
     let outcome = catch_unwind(AssertUnwindSafe(|| match &plan.bug {
         Some(bug) => bugs::with(bug, whole),
         None => whole(),

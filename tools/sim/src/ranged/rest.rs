@@ -1,6 +1,6 @@
 //! The checker *rest*: the state that a cluster has to reach once clients and faults have ended.
 //!
-//! No range has an undecided value, a record, an open split or a move. Each store holds the groups that the map gives it, and nothing of any
+//! No range has an undecided value, an upload, a record, an open split or a move. Each store holds the groups that the map gives it, and nothing of any
 //! other: no log, snapshot or row. The replicas of a range have the same rows.
 //!
 //! Rows are read by the layout of `docs/internals/format.md`, and given to ranges by their keys. So the claims that the product keeps have no say.
@@ -144,6 +144,7 @@ fn check_replica(store: &Store, group: GroupId, map: &Map) -> Result<(), String>
         undecided.is_empty() && standing.undecided == 0,
         "{replica} has undecided values: {undecided:?}"
     );
+    require!(view.uploads().is_none(), "{replica} has uploads");
     let records = view.attempts().expect("an engine in memory can be read");
     require!(records.is_empty(), "{replica} has records: {records:?}");
     let Some(Placed { bounds, row, .. }) = map.get(&group) else {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use flotilla_node::ranged::Timing;
+use flotilla_node::ranged::{Timing, UploadPace};
 use multiraft::TICK_MS;
 use raft_log::vfs::sim::Rng;
 use raft_log::{GroupId, NodeId};
@@ -53,6 +53,9 @@ pub(super) struct Settings {
     pub(super) check_ms: Option<u64>,
     /// The groups of etcd keyspaces, which all stores hold too.
     pub(super) linear: Vec<GroupId>,
+    /// Clients send most writes as uploads.
+    pub(super) has_uploads: bool,
+    pub(super) upload_pace: UploadPace,
     balance_ms: u64,
     dead_ms: u64,
 }
@@ -92,6 +95,12 @@ impl Settings {
             history_ms: pick(rng, &[3, 10, SECOND]),
             check_ms: None,
             linear: Vec::new(),
+            has_uploads: false,
+            upload_pace: UploadPace {
+                piece_keys: 3,
+                fold_pause: Duration::from_millis(20),
+                patience: Duration::from_secs(2),
+            },
             balance_ms: pick(rng, &[300, SECOND, 5 * SECOND]),
             dead_ms: pick(rng, &[SECOND, 300 * SECOND]),
         }
@@ -102,6 +111,16 @@ impl Settings {
         Self {
             check_ms: Some(SECOND),
             balance_ms: 300,
+            ..self
+        }
+    }
+
+    /// Turns uploads on. Some leaders fold slowly, and some discard the uploads of live coordinators.
+    pub(super) fn uploading(mut self, rng: &mut Rng) -> Self {
+        self.upload_pace.fold_pause = Duration::from_millis(pick(rng, &[0, 5, 50, 400]));
+        self.upload_pace.patience = Duration::from_millis(pick(rng, &[0, 600, 600]));
+        Self {
+            has_uploads: true,
             ..self
         }
     }

@@ -92,6 +92,10 @@ impl Member for Cluster {
         }
     }
 
+    fn upload_pace(&self) -> ranged::UploadPace {
+        self.settings.upload_pace
+    }
+
     fn id(&self) -> NodeId {
         self.id
     }

@@ -15,11 +15,11 @@ use flotilla_node::ranged::Ranges;
 use multiraft::ranged::{Done, Expected, Keys, Operation, Outcome, RequestId, Span, Timestamp};
 use raft_log::vfs::sim::Rng;
 
-use super::SECOND;
 use super::history::{History, Request};
 use super::settings::pick;
 use super::store::Process;
-use super::world::{Event, World};
+use super::world::{Event, Tally, World};
+use super::{SECOND, uploads};
 use crate::oracle::Shared;
 
 /// The keyspace that the checkers judge.
@@ -64,6 +64,8 @@ struct Client {
     rng: Rng,
     /// Coordinators may be dropped, and requests be sent again.
     has_trouble: bool,
+    has_uploads: bool,
+    tally: Tally,
 }
 
 impl Client {
@@ -113,14 +115,15 @@ impl Client {
         (0..count).map(one).collect()
     }
 
-    /// Writes the cells of up to three letters.
+    /// Writes the cells of up to three letters, or of more in a run with uploads.
     fn writes(&mut self) -> Vec<Operation> {
-        let count = 1 + self.rng.below(3);
+        let count = 1 + self.rng.below(if self.has_uploads { 16 } else { 3 });
         let mut cells: Vec<_> = (0..count).map(|_| self.cell()).collect();
         cells.sort_unstable();
         cells.dedup_by_key(|cell| cell[0]);
         let one = |cell: Bytes| match self.rng.below(8) {
             0 => Operation::Delete(cell),
+            1 if count > 3 => Operation::Delete(cell),
             1 => Operation::DeleteSpan(Span {
                 start: key(cell[0], "+"),
                 end: key(cell[0], "/"),
@@ -207,7 +210,8 @@ impl Client {
             operations.push(Operation::Put(receipt, Bytes::from_static(b"x")));
             let mut transaction = transaction(operations, Timestamp::ZERO);
             let since = history.newest_timestamp();
-            if since > Timestamp::ZERO && self.rng.chance(2, 3) {
+            if since > Timestamp::ZERO && self.rng.chance(2, if self.has_uploads { 10 } else { 3 })
+            {
                 let (id, hash) = ((number as u128).to_be_bytes(), number as u64);
                 transaction.id = Some(RequestId { id, hash, since });
                 for _ in 0..pick(&mut self.rng, &[0, 1, 1, 2]) * u64::from(self.has_trouble) {
@@ -227,8 +231,23 @@ impl Client {
             true => 1 + self.rng.below(POLLS_MAX),
             false => u64::MAX,
         };
-        let answer = mortal(self.ranges.execute(transaction), polls).await?;
-        let answer = answer.map(|(done, _)| done);
+        let answer = if self.has_uploads && uploads::suits(&transaction) {
+            let answer = mortal(
+                uploads::execute(&self.ranges, transaction),
+                polls.saturating_mul(2),
+            )
+            .await?;
+            self.tally.count(if answer.is_ok() {
+                "uploads"
+            } else {
+                "uploads refused"
+            });
+            answer
+        } else {
+            mortal(self.ranges.execute(transaction), polls)
+                .await?
+                .map(|(done, _)| done)
+        };
         self.history.get().end(number, copy, answer.clone());
         answer.ok()
     }
@@ -282,6 +301,7 @@ impl World {
     {
         let (history, rng, has_trouble) =
             (self.history.clone(), self.rng.split(), self.has_trouble);
+        let (has_uploads, tally) = (self.settings.has_uploads && has_trouble, self.tally.clone());
         let process: Option<&Process> = match store {
             Some(store) => self.stores[store].up.as_ref(),
             None => self.any_process(),
@@ -294,6 +314,8 @@ impl World {
             history,
             rng,
             has_trouble,
+            has_uploads,
+            tally,
         });
         process
             .executor
@@ -306,7 +328,13 @@ impl World {
         for _ in 0..pick(&mut self.rng, &[1, 1, 1, 4]) {
             self.with_client(None, Client::work);
         }
-        let ms = 1 + self.rng.below(self.settings.request_ms_max);
+        // An upload takes several round trips, so only later requests can meet its commit.
+        let is_burst = self.settings.has_uploads && self.rng.chance(2, 3);
+        let ms = 1 + self.rng.below(if is_burst {
+            30
+        } else {
+            self.settings.request_ms_max
+        });
         self.at(self.now + ms, Event::Clients);
     }
 

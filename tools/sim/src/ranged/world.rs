@@ -89,11 +89,19 @@ pub(super) struct World {
 }
 
 impl World {
+    #[cfg(test)]
     pub(super) fn new(plan: &Plan, tell: bool) -> Self {
+        Self::with_uploads(plan, tell, false)
+    }
+
+    pub(super) fn with_uploads(plan: &Plan, tell: bool, has_uploads: bool) -> Self {
         let mut rng = Rng::new(plan.seed);
         let (mut settings, corruption) = (Settings::draw(&mut rng), corruption::in_run(plan.seed));
         if corruption.is_some() {
             settings = settings.checked();
+        }
+        if has_uploads {
+            settings = settings.uploading(&mut rng);
         }
         let mut world = Self::with_settings(settings, rng, tell);
         world.corruption = corruption.unwrap_or(Corruption::Never);

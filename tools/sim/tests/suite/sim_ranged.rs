@@ -35,6 +35,8 @@ fn runs_under_faults_pass_all_checkers_and_reach_splits_moves_and_snapshots() {
         "requests in conflict",
         "requests below the floor",
         "requests that lost their coordinator",
+        "uploads",
+        "uploads refused",
         "changes in feeds",
         "fragments in feeds",
         "feeds below the floor",

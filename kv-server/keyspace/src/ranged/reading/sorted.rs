@@ -56,6 +56,12 @@ impl<'a> SortedReader<'a> {
         see: &mut impl FnMut(&[u8], Timestamp, &[u8]) -> bool,
     ) -> Result<(), EngineError> {
         let (reading, mut failure) = (&self.reading, None);
+        if reading.overlay.is_some() && reading.may_be_uploaded(key) {
+            if let Some((at, value)) = reading.find(key)? {
+                see(key, at, &value);
+            }
+            return Ok(());
+        }
         let mut show = |record: &[u8]| failure = reading.show(key, record, see).err();
         let is_live = match &mut self.seeker {
             Some(seeker) => seeker.get(engine_key(&mut self.bounds[0], key), &mut show)?,
@@ -83,10 +89,11 @@ impl<'a> SortedReader<'a> {
             let next = deleted.get(deleted.partition_point(|key| &key[..] < start));
             next.is_none_or(|key| &key[..] >= end)
         });
+        let is_uploaded = self.reading.overlay.is_some() && self.reading.meets_upload(start, end);
         let Some(seeker) = self
             .seeker
             .as_mut()
-            .filter(|_| is_all_live && !end.is_empty())
+            .filter(|_| is_all_live && !is_uploaded && !end.is_empty())
         else {
             let [start, end] = [start, end].map(Bytes::copy_from_slice);
             return self.reading.visit(&Span { start, end }, is_backward, see);

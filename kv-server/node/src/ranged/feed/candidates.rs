@@ -57,8 +57,9 @@ impl Candidates {
         if (at, key) >= (self.end.0, &self.end.1[..]) {
             return false;
         }
-        if (at, key) >= (self.from.0, &self.from.1[..]) {
-            self.positions.insert((at, Bytes::copy_from_slice(key)));
+        if (at, key) >= (self.from.0, &self.from.1[..])
+            && self.positions.insert((at, Bytes::copy_from_slice(key)))
+        {
             self.bytes += size(key, None);
         }
         while self.bytes > self.bytes_max && self.positions.len() > 1 {
@@ -74,8 +75,17 @@ impl Candidates {
         view: &RangeView,
         versions_max: u64,
     ) -> Result<Bytes, StateError> {
+        let (mut span, from) = (self.span.clone(), self.from.clone());
+        view.visit_bulk_versions(&span, &from, self.end.0, &mut |at, key| self.offer(at, key))?;
+        // While the page is within one transaction, no other keys matter.
+        if self.end.0 == from.0 {
+            span.start = span.start.max(from.1);
+        }
         let (mut count, mut last, mut unread) = (0, Vec::new(), Bytes::new());
-        view.visit_versions(&self.span.clone(), &mut |key, at| {
+        view.visit_versions(&span, &mut |key, at| {
+            if self.end.0 == from.0 && *key >= self.end.1 {
+                return ControlFlow::Break(());
+            }
             count += 1;
             if count == versions_max {
                 last = key.to_vec();
@@ -86,6 +96,8 @@ impl Candidates {
             self.offer(at, key);
             ControlFlow::Continue(())
         })?;
+        self.positions
+            .retain(|(_, key)| unread.is_empty() || *key < unread);
         Ok(unread)
     }
 

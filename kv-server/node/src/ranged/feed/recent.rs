@@ -8,7 +8,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use multiraft::ranged::{Command, Timestamp};
+use multiraft::ranged::upload::{Bug, is_on};
+use multiraft::ranged::{Attempt, Command, Timestamp};
 use raft_log::Term;
 
 use super::candidates::{Candidates, Position, size};
@@ -124,6 +125,20 @@ impl RecentWrites {
         };
         if let Some(index) = &mut *self.lock() {
             changes.iter().for_each(|change| index.add(at, &change.key));
+        }
+    }
+
+    /// The same for an entry that commits an upload, whose keys the index does not list.
+    pub(in crate::ranged) fn record_upload(&self, command: &Command) {
+        if let Command::Write { at, .. }
+        | Command::Stage {
+            attempt: Attempt { at, .. },
+            ..
+        } = command
+            && let Some(index) = &mut *self.lock()
+            && !is_on(Bug::FeedIndexMissesUpload)
+        {
+            index.dropped = index.dropped.max(*at);
         }
     }
 

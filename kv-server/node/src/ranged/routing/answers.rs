@@ -10,6 +10,7 @@ use prost::Message;
 use raft_log::{GroupId, Index, NodeId};
 
 use super::batches::BatchCall;
+use super::uploads::UploadCall;
 use super::wire;
 use crate::ranged::advance::AdvanceCall;
 use crate::ranged::locks::LockCall;
@@ -62,6 +63,9 @@ impl Calls for Ranges {
             }) = CheckCall::decode(payload.clone())
             {
                 return self.answer_check(GroupId(range), op, reply);
+            }
+            if let Ok(call @ UploadCall { op: Some(_), .. }) = UploadCall::decode(payload.clone()) {
+                return self.0.answer_upload(group, payload, call, reply);
             }
             if let Ok(PeerCall { op: Some(op) }) = PeerCall::decode(payload.clone()) {
                 return self.answer_backup(group, op, reply);

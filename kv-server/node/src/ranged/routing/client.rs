@@ -15,6 +15,7 @@ use super::damage::Damage;
 use super::{Fence, PATIENCE, wire};
 use crate::ranged::Inner;
 use crate::ranged::map::{Map, Row};
+use crate::ranged::uploads::state::Stock;
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
 use flotilla_proto::peer::range_call::Op;
 
@@ -48,6 +49,8 @@ pub(in crate::ranged) struct Terms<'a> {
     pub(in crate::ranged) fence: Option<&'a dyn Fence>,
     /// For a large commit: the name of its first holds, and the pauses that readers make for its holds.
     pub(in crate::ranged) holds: Option<(Timestamp, u32)>,
+    /// The upload that its writes stand for, and what each range has of it.
+    pub(in crate::ranged) upload: Option<(Timestamp, &'a [Stock])>,
     /// Added to the time that the request has.
     pub(in crate::ranged) patience: Duration,
 }
@@ -148,9 +151,10 @@ impl Surroundings for Client<'_> {
     }
 
     async fn take(&self, range: GroupId, part: Part) -> Option<Taken> {
-        let taken = match self.ranges.serving(range) {
-            Some(leader) => leader.take(part).await,
-            None => wire::to_taken(
+        let taken = match (self.terms.upload, self.ranges.serving(range)) {
+            (Some(upload), _) => Box::pin(self.ranges.adopt(range, part, upload)).await?,
+            (None, Some(leader)) => leader.take(part).await,
+            (None, None) => wire::to_taken(
                 Box::pin(self.ranges.call(range, Op::Take(wire::part(&part)))).await?,
             ),
         };

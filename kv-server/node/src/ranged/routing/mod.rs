@@ -8,6 +8,7 @@ mod damage;
 pub(super) mod hashed;
 pub(super) mod leaders;
 mod pages;
+pub(super) mod uploads;
 mod way;
 pub(super) mod wire;
 

@@ -47,7 +47,7 @@ pub(super) struct Data {
     pub(super) ranges: Ranges,
     /// The latest timestamp that the oracle is known to have allocated.
     newest: AtomicU64,
-    stalls: Arc<Stalls>,
+    pub(super) stalls: Arc<Stalls>,
 }
 
 impl Data {
@@ -319,12 +319,7 @@ impl Data {
             Some(value) => Operation::Put(key, value),
             None => Operation::Delete(key),
         });
-        let checks = commit.checks.into_iter().map(|check| match check {
-            Check::Key(key, digest) => Operation::Check(Keys::One(key), Expected::Digest(digest)),
-            Check::Span(span, digest) => {
-                Operation::Check(Keys::Span(of_span(span)), Expected::Digest(digest))
-            }
-        });
+        let checks = commit.checks.into_iter().map(of_check);
         let request = Request {
             operations: writes.chain(checks).collect(),
             id: None,
@@ -332,7 +327,22 @@ impl Data {
         };
         let executed = pin!(execute(&client, &request));
         let done = self.stalls.guard(&self.ranges.0, executed).await;
-        let done = done.ok_or_else(stalled)?;
+        self.conclude(
+            &client,
+            fence,
+            &request.operations,
+            done.ok_or_else(stalled)?,
+        )
+    }
+
+    /// Translates the outcome of a commit with these operations.
+    pub(super) fn conclude(
+        &self,
+        client: &Client<'_>,
+        fence: &dyn Fence,
+        operations: &[Operation],
+        done: Result<ranged::Done, Refusal>,
+    ) -> Result<Committed, StoreError> {
         self.ranges.0.counts.ended(&done);
         let done = match done {
             Ok(done) if done.is_committed => done,
@@ -342,11 +352,11 @@ impl Data {
                 let text = "the transaction lost its locks, because this member was out of contact with the cluster";
                 return Err(StoreError::new(Kind::LocksLost, text));
             }
-            Err(refusal) => return Err(self.refused(&client, refusal)),
+            Err(refusal) => return Err(self.refused(client, refusal)),
         };
         self.saw(done.at.0);
         let (layout, mut ranges) = (client.layout(), BTreeSet::new());
-        for operation in &*request.operations {
+        for operation in operations {
             match operation.is_about_many() {
                 true => ranges.extend(layout.pieces(operation).iter().map(|piece| piece.range)),
                 false => ranges.extend(layout.holder(operation.key())),
@@ -364,32 +374,55 @@ impl Data {
 fn check_writes(writes: &[(Bytes, Option<Bytes>)]) -> Result<usize, StoreError> {
     let is_ascending = writes.is_sorted_by(|one, next| one.0 < next.0);
     if !is_ascending || writes.first().is_some_and(|(key, _)| key.is_empty()) {
-        let text = "the keys of a commit must be distinct, in ascending order, and not empty";
-        return Err(StoreError::new(Kind::Invalid, text));
+        return Err(disordered());
     }
-    let (mut bytes, mut key_bytes, mut value_bytes) = (0, 0, 0);
+    let mut bytes = 0;
     for (key, value) in writes {
-        let value = value.as_ref().map_or(0, Bytes::len);
-        (key_bytes, value_bytes) = (key_bytes.max(key.len()), value_bytes.max(value));
-        bytes += key.len() + value;
+        check_lengths(key, value.as_deref())?;
+        bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
     }
-    for (count, limit, subject, unit) in [
-        (key_bytes, KEY_BYTES_MAX, "a key has", "bytes"),
-        (value_bytes, VALUE_BYTES_MAX, "a row has", "bytes"),
-        (
-            writes.len(),
-            COMMIT_KEYS_MAX,
-            "the transaction writes",
-            "keys",
-        ),
-        (bytes, COMMIT_BYTES_MAX, "the transaction writes", "bytes"),
-    ] {
-        if count > limit {
-            let text = format!("{subject} {count} {unit}, but the limit is {limit}");
-            return Err(StoreError::new(Kind::TooLarge, text));
+    check_limit(
+        writes.len(),
+        COMMIT_KEYS_MAX,
+        "the transaction writes",
+        "keys",
+    )?;
+    check_limit(bytes, COMMIT_BYTES_MAX, "the transaction writes", "bytes")?;
+    Ok(bytes)
+}
+
+pub(super) fn disordered() -> StoreError {
+    let text = "the keys of a commit must be distinct, in ascending order, and not empty";
+    StoreError::new(Kind::Invalid, text)
+}
+
+#[inline]
+pub(super) fn check_lengths(key: &[u8], value: Option<&[u8]>) -> Result<(), StoreError> {
+    check_limit(key.len(), KEY_BYTES_MAX, "a key has", "bytes")?;
+    check_limit(
+        value.map_or(0, <[u8]>::len),
+        VALUE_BYTES_MAX,
+        "a row has",
+        "bytes",
+    )
+}
+
+#[inline]
+fn check_limit(count: usize, limit: usize, subject: &str, unit: &str) -> Result<(), StoreError> {
+    if count <= limit {
+        return Ok(());
+    }
+    let text = format!("{subject} {count} {unit}, but the limit is {limit}");
+    Err(StoreError::new(Kind::TooLarge, text))
+}
+
+pub(super) fn of_check(check: Check) -> Operation {
+    match check {
+        Check::Key(key, digest) => Operation::Check(Keys::One(key), Expected::Digest(digest)),
+        Check::Span(span, digest) => {
+            Operation::Check(Keys::Span(of_span(span)), Expected::Digest(digest))
         }
     }
-    Ok(bytes)
 }
 
 fn of_span(Span { start, end }: Span) -> ranged::Span {

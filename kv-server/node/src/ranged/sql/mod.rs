@@ -7,6 +7,7 @@ mod data;
 mod databases;
 mod errors;
 mod stalls;
+mod upload;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -29,6 +30,7 @@ use flotilla_keyspace::ranged::RangedAdmin as _;
 use flotilla_proto::v1::ConfigureRequest;
 use flotilla_sql_store::batch::{Read, Rows, Spans};
 use flotilla_sql_store::extents::PlacedRequest;
+use flotilla_sql_store::upload::Upload;
 use flotilla_sql_store::{
     Block, Commit, Committed, Connection, DatabaseId, DecodeFilter, Direction, Event, Found, Grant,
     LockRequest, Mode, Moment, Name, Notification, Page, Pending, Range, Reply, Scope, Span, Store,
@@ -251,6 +253,16 @@ struct RangedConnection {
     pin: Arc<Pin>,
 }
 
+impl RangedConnection {
+    fn fence(&self, changes_schema: bool) -> CommitFence {
+        CommitFence {
+            locks: self.locks.fence(),
+            changes_schema,
+            is_broken: AtomicBool::new(false),
+        }
+    }
+}
+
 impl Connection for RangedConnection {
     fn now(&self) -> Reply<'_, Moment> {
         Box::pin(async {
@@ -328,12 +340,12 @@ impl Connection for RangedConnection {
     }
 
     fn commit(&self, database: DatabaseId, commit: Commit) -> Reply<'_, Committed> {
-        let fence = CommitFence {
-            locks: self.locks.fence(),
-            changes_schema: commit.changes_schema,
-            is_broken: AtomicBool::new(false),
-        };
+        let fence = self.fence(commit.changes_schema);
         Box::pin(async move { self.data.commit(database, commit, &fence).await })
+    }
+
+    fn upload(&self, database: DatabaseId) -> Reply<'_, Option<Box<dyn Upload + '_>>> {
+        Box::pin(self.start_upload(database))
     }
 
     fn lock(&self, request: LockRequest) -> Reply<'_, Grant> {

@@ -1,0 +1,175 @@
+//! The calls about uploads, and how a member serves them.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use multiraft::forward::CallReply;
+use multiraft::ranged::upload::Adoption;
+use multiraft::ranged::{
+    Fate, Full, Ground as _, No, Operation, Part, Span, Taken, Timestamp, View as _,
+};
+use prost::Message;
+use raft_log::{GroupId, NodeId};
+
+use super::wire::{self, Heard};
+use crate::ranged::uploads::state::Stock;
+use crate::ranged::{Held, Inner, history};
+use flotilla_keyspace::ranged::{BulkOp, Piece};
+use flotilla_proto::peer::range_answer::Kind;
+use flotilla_proto::peer::{RangeCall, RangePart};
+use flotilla_proto::range as pb;
+
+/// A range with so many committed uploads delays new ones, because each read has to merge them all.
+const UNFOLDED_MAX: usize = 8;
+
+/// From the level `UPLOADS` on.
+#[derive(Clone, PartialEq, Message)]
+pub(in crate::ranged) struct UploadCall {
+    #[prost(uint64, tag = "110")]
+    id: u64,
+    /// The coordinator for a piece, and the number of keys for an adoption.
+    #[prost(uint64, tag = "111")]
+    number: u64,
+    #[prost(oneof = "Op", tags = "112, 113, 114, 115")]
+    pub(super) op: Option<Op>,
+}
+
+#[derive(Clone, PartialEq, prost::Oneof)]
+pub(in crate::ranged) enum Op {
+    #[prost(bytes = "bytes", tag = "112")]
+    Piece(Bytes),
+    /// Asks for the [`Stock`] of a range that holds this interval.
+    #[prost(message, tag = "113")]
+    Count(pb::Span),
+    #[prost(message, tag = "114")]
+    Adopt(RangePart),
+    /// Asks a member whether it still coordinates the upload.
+    #[prost(bool, tag = "115")]
+    IsActive(bool),
+}
+
+impl UploadCall {
+    pub(in crate::ranged) fn new(id: Timestamp, number: u64, op: Op) -> Self {
+        Self {
+            id: id.0,
+            number,
+            op: Some(op),
+        }
+    }
+}
+
+fn plain(kind: Kind) -> Bytes {
+    wire::plain(kind).encode_to_vec().into()
+}
+
+impl Inner {
+    /// Calls the leader of a range. None when nobody responds.
+    pub(in crate::ranged) async fn call_upload(
+        self: &Arc<Self>,
+        range: GroupId,
+        call: UploadCall,
+    ) -> Option<Heard> {
+        match self.led(range) {
+            Some(leader) => wire::hear(self.serve_upload(&leader, call).await?),
+            None => self.call_encoded(range, call.encode_to_vec().into()).await,
+        }
+    }
+
+    /// Sends a part whose writes are the ends of one of the sorted `stocks`.
+    pub(super) async fn adopt(
+        self: &Arc<Self>,
+        range: GroupId,
+        part: Part,
+        (id, stocks): (Timestamp, &[Stock]),
+    ) -> Option<Taken> {
+        let written = || part.operations.iter().filter_map(Operation::writes_from);
+        let (first, last) = (written().min()?, written().max()?);
+        let stock = stocks.get(stocks.partition_point(|stock| stock.first < first));
+        let Some(stock) = stock.filter(|stock| stock.first == first && stock.last == last) else {
+            // The ranges have changed since the count, so no copy of this part is ever sent.
+            return Some(Taken::No(No::Moved));
+        };
+        let call = UploadCall::new(id, stock.keys, Op::Adopt(wire::part(&part)));
+        self.call_upload(range, call).await.map(wire::to_taken)
+    }
+
+    async fn serve_upload(self: &Arc<Self>, leader: &Held, call: UploadCall) -> Option<Bytes> {
+        let (id, place) = (Timestamp(call.id), &leader.ground().place);
+        history::begin(self);
+        let term = leader.serving_term().await?;
+        Some(match call.op? {
+            Op::Piece(piece) => {
+                let (piece, uploads) = (Piece::decode(piece).ok()?, place.store.uploads());
+                if !self.piece_fits(place.group, &piece) {
+                    return Some(plain(Kind::FullDisk));
+                }
+                let is_crowded =
+                    uploads.get(id).is_none() && uploads.committed().count() >= UNFOLDED_MAX;
+                if is_crowded || self.disk.engine.is_behind() {
+                    return Some(plain(if self.disk.engine.out_of_space() {
+                        Kind::FullDisk
+                    } else {
+                        Kind::Lags
+                    }));
+                }
+                let entry = BulkOp::upload(id, NodeId(call.number), &piece).in_term(term);
+                plain(match place.submit(entry).await.ok()? {
+                    Fate::Applied => Kind::Yes,
+                    Fate::Full(Full::Disk) => Kind::FullDisk,
+                    _ => Kind::Nothing,
+                })
+            }
+            Op::Count(pb::Span { start, end }) => {
+                leader.ground().confirm(term).await.then_some(())?;
+                let view = place.store.view().ok()?;
+                view.standing()
+                    .bounds
+                    .covers(&Span { start, end })
+                    .then_some(())?;
+                let stock = view.uploads().and_then(|all| all.get(id)).map(|upload| {
+                    let ([first, last], keys) = (upload.ends(), upload.keys);
+                    Stock { first, last, keys }
+                });
+                [
+                    &plain(Kind::Yes)[..],
+                    &stock.unwrap_or_default().encode_to_vec(),
+                ]
+                .concat()
+                .into()
+            }
+            Op::Adopt(part) => {
+                let adoption = Some(Adoption {
+                    id,
+                    keys: call.number,
+                });
+                wire::taken(leader.take_with(wire::to_part(part)?, adoption).await)
+                    .encode_to_vec()
+                    .into()
+            }
+            Op::IsActive(_) => return None,
+        })
+    }
+
+    /// Responds to another member. `payload` is the encoded call.
+    pub(super) fn answer_upload(
+        self: &Arc<Self>,
+        group: GroupId,
+        payload: Bytes,
+        call: UploadCall,
+        reply: CallReply,
+    ) {
+        if let Some(Op::IsActive(_)) = call.op {
+            let is_active = self.uploading.state().active.contains(&Timestamp(call.id));
+            return reply(Some(plain(if is_active { Kind::Yes } else { Kind::No })));
+        }
+        let range = RangeCall::decode(payload).map_or(0, |call| call.range);
+        let Some(leader) = self.led(if range == 0 { group } else { GroupId(range) }) else {
+            return reply((range != 0).then(|| plain(Kind::Elsewhere)));
+        };
+        let ranges = Arc::clone(self);
+        self.runtime.spawn(Box::pin(async move {
+            let response = ranges.serve_upload(&leader, call).await;
+            reply(Some(response.unwrap_or_else(|| plain(Kind::Nothing))));
+        }));
+    }
+}

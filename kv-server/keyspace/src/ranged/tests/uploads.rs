@@ -6,8 +6,10 @@ use std::ops::ControlFlow;
 use multiraft::ranged::Split;
 use multiraft::ranged::upload::Adoption;
 use raft_log::NodeId;
+use raft_log::vfs::sim::SimFs;
 
 use super::*;
+use crate::state::rig::small_engine;
 
 const TERM: Term = Term(1);
 
@@ -355,7 +357,7 @@ fn begun(engine: Arc<dyn Engine>) -> Range {
 
 fn run(seed: u64) {
     let engine: Arc<dyn Engine> = match seed % 4 {
-        3 => ENGINE,
+        3 => small_engine(&SimFs::new(seed)),
         _ => Arc::new(MemoryEngine::new()),
     };
     let mut world = World {

@@ -24,8 +24,8 @@ pub(crate) struct KeyspaceQuorums {
 pub(crate) struct RangedCondition {
     /// The keyspaces that have reached their quota.
     pub(crate) full: Vec<String>,
-    /// The longest time for which a replica here has made no progress with its committed uploads, and its range.
-    pub(crate) slowest_fold: Option<(std::time::Duration, raft_log::GroupId)>,
+    /// The disk space that large transactions will still take on this member.
+    pub(crate) fold_bytes: u64,
     /// Of the members that have one.
     pub(crate) zones: BTreeMap<NodeId, String>,
     /// The ranges whose replicas differ: a name for each, and the members that a majority has outvoted. Without a majority there are none.

@@ -85,7 +85,14 @@ impl Range {
 
     /// Lets it remove all that it may.
     fn rest(&mut self) {
+        self.rest_with(&|| ());
+    }
+
+    /// The same for a machine with tasks.
+    fn rest_with(&mut self, run_tasks: &dyn Fn()) {
         while let Some(next) = self.machine.next_deadline() {
+            assert!(next < 100_000, "the walk does not end");
+            run_tasks();
             self.tick = next;
             let context = TickContext {
                 tick: self.tick,

@@ -394,6 +394,7 @@ pub(super) fn watchers(look: &Look<'_>) -> Vec<Measured> {
 
 pub(super) fn disk(look: &Look<'_>) -> Vec<Measured> {
     let measured = look.sample.disk.map(|(free, all)| {
+        let free = free.saturating_sub(look.sample.ranged.fold_bytes);
         let is_so = free < DISK_MIN || free < all / 10;
         Measured::is(look.me(), is_so, bytes(free))
     });

@@ -15,10 +15,10 @@ const ROWS_PER_DELETE: u64 = 3;
 impl Inner {
     /// Whether the disk has room to store a piece, and then to fold all uploads: nobody can refuse that after a commit.
     pub(super) fn piece_fits(&self, range: GroupId, piece: &Piece) -> bool {
-        let (engine, held) = (&self.disk.engine, self.held_uploads());
-        let stored = held.iter().flat_map(|(_, uploads)| uploads.iter());
-        let needed =
-            2 * piece.fold_bytes() + stored.map(|(_, upload)| upload.fold_bytes()).sum::<u64>();
+        let (engine, needed) = (
+            &self.disk.engine,
+            2 * piece.fold_bytes() + self.fold_bytes(),
+        );
         let first_row = FIRST_STORAGE.to_be_bytes();
         if !piece
             .writes()

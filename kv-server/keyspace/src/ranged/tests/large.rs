@@ -143,7 +143,7 @@ fn drive(range: &mut Range, entries: &[Entry], after_turn: &dyn Fn(&Range)) -> u
         if is_large {
             let before = range.hash();
             queue.run_all();
-            range.rest();
+            range.rest_with(&|| queue.run_all());
             assert_eq!(range.hash(), before, "visible too early");
             tasks += 1;
         }
@@ -163,7 +163,7 @@ fn drive(range: &mut Range, entries: &[Entry], after_turn: &dyn Fn(&Range)) -> u
         );
         after_turn(range);
     }
-    range.rest();
+    range.rest_with(&|| queue.run_all());
     tasks
 }
 

@@ -22,7 +22,7 @@ impl Ranges {
         });
         RangedCondition {
             mismatches: mismatches.collect(),
-            slowest_fold: self.0.slowest_fold(),
+            fold_bytes: self.0.fold_bytes(),
             zones: map.zones.clone(),
             full: full
                 .map(|(name, row)| backup_name(name, row.database.as_deref()))

@@ -24,8 +24,6 @@ pub(in crate::ranged) struct State {
     pub(super) replicas: BTreeSet<GroupId>,
     /// The coordinators of the open uploads in the ranges that this member leads.
     pub(super) owners: BTreeMap<Timestamp, Owner>,
-    /// For each replica with committed uploads: their keys, and when that number last changed.
-    pub(super) backlogs: BTreeMap<GroupId, (u64, Instant)>,
 }
 
 pub(super) struct Owner {

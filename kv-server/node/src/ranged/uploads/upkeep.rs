@@ -70,7 +70,10 @@ async fn run(ranges: Arc<Inner>) {
             let _ = engine.request_reclaim();
             freed = 0;
         }
-        ranges.note_backlogs(&all);
+        let is_led = |id| {
+            (all.iter()).any(|(held, uploads)| uploads.get(id).is_some() && held.ground().leads())
+        };
+        ranges.uploading.state().owners.retain(|id, _| is_led(*id));
         if all.is_empty() {
             continue;
         }
@@ -88,7 +91,7 @@ async fn run(ranges: Arc<Inner>) {
 
 impl Inner {
     /// The replicas on this store that hold uploads.
-    pub(in crate::ranged) fn held_uploads(&self) -> Vec<(Held, Uploads)> {
+    fn held_uploads(&self) -> Vec<(Held, Uploads)> {
         let mut all = Vec::new();
         self.uploading.state().replicas.retain(|range| {
             let found = self
@@ -102,35 +105,11 @@ impl Inner {
         all
     }
 
-    fn note_backlogs(&self, all: &[(Held, Uploads)]) {
-        let mut state = self.uploading.state();
-        let known = std::mem::take(&mut state.backlogs);
-        for (held, uploads) in all {
-            let (range, keys) = (
-                held.ground().place.group,
-                uploads.committed().map(|(_, one)| one.keys).sum(),
-            );
-            if keys > 0 {
-                let same = known.get(&range).filter(|(before, _)| *before == keys);
-                state
-                    .backlogs
-                    .insert(range, same.copied().unwrap_or((keys, self.runtime.now())));
-            }
-        }
-        let is_led = |id| {
-            (all.iter()).any(|(held, uploads)| uploads.get(id).is_some() && held.ground().leads())
-        };
-        state.owners.retain(|id, _| is_led(*id));
-    }
-
-    /// The longest time for which a replica has not folded any of its committed uploads, and its range.
-    pub(in crate::ranged) fn slowest_fold(&self) -> Option<(Duration, GroupId)> {
-        let state = self.uploading.state();
-        (state
-            .backlogs
-            .iter()
-            .map(|(range, (_, since))| (self.runtime.since(*since), *range)))
-        .max()
+    /// About the disk space that folding all uploads on this store will take.
+    pub(in crate::ranged) fn fold_bytes(&self) -> u64 {
+        let held = self.held_uploads();
+        let all = held.iter().flat_map(|(_, uploads)| uploads.iter());
+        all.map(|(_, upload)| upload.fold_bytes()).sum()
     }
 
     pub(in crate::ranged) fn upload_series(&self) -> [Series; 2] {

@@ -261,3 +261,76 @@ UPDATE project SET stars = (SELECT count(*) FROM issue WHERE project_id = projec
 
 -- delete-by-subquery unnamed: 200 + n
 DELETE FROM note WHERE issue_id IN (SELECT id FROM issue WHERE author_id = $1)
+
+-- admin-search text: '%r' || n || '7%'
+SELECT count(*) FROM (SELECT DISTINCT a.* FROM account a LEFT JOIN membership m ON m.account_id = a.id LEFT JOIN project p ON p.id =
+    m.project_id WHERE upper(a.login::text) LIKE upper($1) OR upper(p.name::text) LIKE upper($1)) found
+
+-- admin-facets text: 10 + n
+SELECT count(id) FILTER (WHERE state = 'open'), count(id) FILTER (WHERE due IS NULL) FROM (SELECT DISTINCT i.* FROM issue i JOIN issue_label
+    x ON x.issue_id = i.id WHERE x.label_id = $1) found
+
+-- admin-months text
+SELECT DISTINCT date_trunc('month', joined AT TIME ZONE 'Europe/Oslo') FROM account WHERE joined IS NOT NULL ORDER BY 1
+
+-- exists-or-flag text: 20 + n
+SELECT a.id FROM account a WHERE a.id < 5000 AND (EXISTS (SELECT 1 FROM project p LEFT JOIN membership m ON m.project_id = p.id WHERE p.id =
+    $1 AND (m.account_id = a.id OR p.owner_id = a.id) LIMIT 1) OR NOT a.is_active)
+
+-- exclude-through text: 10 + n, 'label1'
+SELECT id FROM issue i WHERE project_id = $1 AND NOT EXISTS (SELECT 1 FROM issue_label x JOIN label l ON l.id = x.label_id WHERE l.name = $2
+    AND x.issue_id = i.id LIMIT 1)
+
+-- count-annotated text
+SELECT count(*) FROM (SELECT a.id FROM account a LEFT JOIN membership m ON m.account_id = a.id GROUP BY 1 HAVING count(m.project_id) > 1) found
+
+-- bulk-update text: n, n + 200, n + 400
+UPDATE project SET stars = (CASE WHEN id = $1 THEN 1 WHEN id = $2 THEN 2 WHEN id = $3 THEN 3 END)::int WHERE id IN ($1, $2, $3)
+
+-- eager-page prepared: n % 3, 20
+SELECT DISTINCT a.login, a.id FROM account a LEFT JOIN membership m ON m.account_id = a.id WHERE m.role = $1 OR m.role IS NULL ORDER BY
+    a.login LIMIT $2
+
+-- eager-count prepared: 10 + n, 1
+SELECT count(DISTINCT i.id) FROM issue i LEFT JOIN note c ON c.issue_id = i.id WHERE i.project_id = $1 AND (c.kind = $2 OR c.kind IS NULL)
+
+-- first-missing prepared: 1
+SELECT a.* FROM account a LEFT JOIN note c ON c.author_id = a.id WHERE c.id IS NULL ORDER BY a.id LIMIT $1
+
+-- update-limited prepared: n % 5, 20
+UPDATE note SET kind = 9 WHERE id IN (SELECT id FROM note WHERE kind = $1 ORDER BY id LIMIT $2)
+
+-- cache-version prepared: n
+SELECT count(*), max(created) FROM issue WHERE project_id = $1
+
+-- stale-counters unnamed: 2
+SELECT id FROM project p WHERE stars = (SELECT count(*) FROM membership WHERE project_id = p.id AND role <> $1)
+
+-- labels-by-count unnamed: 10 + n, 1, 2
+SELECT count(*) FROM issue i WHERE project_id = $1 AND 1 = (SELECT count(*) FROM issue_label WHERE issue_id = i.id AND label_id IN ($2)) AND
+    0 = (SELECT count(*) FROM issue_label WHERE issue_id = i.id AND label_id IN ($3))
+
+-- search-with-children unnamed: 10 + n, '%AB%'
+SELECT id FROM issue WHERE project_id = $1 AND (upper(title) LIKE $2 OR id IN (SELECT issue_id FROM note WHERE kind = 0 AND issue_id IN
+    (SELECT id FROM issue WHERE project_id = $1) AND upper(body) LIKE $2)) ORDER BY created DESC, id DESC LIMIT 20
+
+-- visible-assigned unnamed: n, false
+SELECT i.id FROM issue i JOIN project p ON p.id = i.project_id WHERE (i.project_id = 3 OR i.project_id IN (SELECT id FROM project WHERE
+    is_private = $2)) AND assignee_id = $1 ORDER BY created DESC, i.id DESC LIMIT 20
+
+-- latest-per-group unnamed: 200 + n
+SELECT count(*) FROM issue WHERE id IN (SELECT issue_id FROM note WHERE author_id = $1 AND id IN (SELECT max(id) FROM note WHERE kind IN (5,
+    6) GROUP BY issue_id, author_id))
+
+-- accessible unnamed: 20 + n
+SELECT id, name FROM project WHERE owner_id = $1 OR (owner_id <> $1 AND (id IN (SELECT project_id FROM membership WHERE account_id = $1) OR
+    (NOT is_private AND parent_id IN (SELECT p.id FROM project p JOIN membership m ON m.project_id = p.id WHERE m.account_id = $1)))) ORDER
+    BY name LIMIT 30
+
+-- heat-map unnamed: 100 + n
+SELECT id / 900 * 900 AS period, count(*) FROM issue WHERE author_id = $1 AND author_id IN (SELECT id FROM account WHERE is_active) AND
+    project_id IN (SELECT id FROM project WHERE NOT is_private AND owner_id NOT IN (SELECT id FROM account WHERE country = 'nz')) GROUP BY
+    period ORDER BY period
+
+-- counts-of-page unnamed: n, n + 300, n + 700
+SELECT issue_id, kind, count(id) FROM note WHERE issue_id IN ($1, $2, $3) GROUP BY issue_id, kind ORDER BY issue_id, kind

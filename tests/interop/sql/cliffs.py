@@ -54,6 +54,9 @@ def rows_read(plan: dict[str, Any]) -> int:
     # PostgreSQL reads a whole index for a condition on its second column, and does not show the entries that it rejects.
     if (index := re.fullmatch(r"t(\d)_(\w)_\w+_idx", plan.get("Index Name", ""))) and "Index Cond" in plan:
         own += 0 if f"({index[2]} " in plan["Index Cond"] else ROWS[int(index[1])] * plan["Actual Loops"]
+        # For `min` and `max` it stops at the first entry that passes, so a run without a row has read them all.
+        if f"(({index[2]} IS NOT NULL) AND" in plan["Index Cond"] and plan["Index Cond"].count(f"({index[2]} ") == 1 and not rows:
+            own += ROWS[int(index[1])] * min(plan["Actual Loops"], 1)
     return int(own) + sum(map(rows_read, plan.get("Plans", [])))
 
 

@@ -5,6 +5,7 @@ Files `*.slt.gz` have PostgreSQL's recorded answers. Files `*.test` are the orig
 
 import gzip
 import hashlib
+import itertools
 import os
 from pathlib import Path
 
@@ -62,14 +63,15 @@ def check(postgres: Server, server: Server, varies_rewrites: bool = False) -> st
         postgres.psql("CREATE DATABASE corpus")
         server.psql("CREATE DATABASE corpus")
         with Session(server, "corpus") as session, Session(postgres, "corpus") as reference:
-            variants = rewrites.variants(session) if varies_rewrites else []
             for record in text.split("\n\n"):
                 if lines := [line for line in record.splitlines() if line and not line.startswith(("#", "hash-threshold"))]:
                     head, body = lines[0].split(), lines[1:]
                     if head[0] not in ("statement", "query"):
                         raise Failed(f"{path.name}: records of the kind {head[0]!r} are not supported")
                     queries += head[0] == "query"
-                    for setting in rewrites.each(session, variants) if variants and head[0] == "query" else [""]:
+                    query = "\n".join(itertools.takewhile("----".__ne__, body))
+                    varies = varies_rewrites and head[0] == "query" and not session.attempt(f"EXPLAIN {query}").code
+                    for setting in itertools.chain([""], rewrites.each(session, query) if varies else []):
                         if found := difference(session, head, body) if is_recorded else live_difference(session, reference, body):
                             differences.append(f"{path.name}: {setting} {record}\nFlotilla: {found}")
         postgres.psql("DROP DATABASE corpus")

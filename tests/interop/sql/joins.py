@@ -66,6 +66,10 @@ class Generator:
                 source, inner = self.source(0)
                 call = self.pick("count", "min", "max", "sum")
                 return f"(SELECT {call}({self.column(inner)}) FROM {source} WHERE {self.link(inner, scope)})"
+            case 4 if self.chance(0.3):
+                source, inner = self.source(0)
+                order = f"{self.column(inner)} {self.pick('', 'DESC')}, {inner[0]}.id"
+                return f"(SELECT {self.column(inner + scope)} FROM {source} WHERE {self.link(inner, scope)} ORDER BY {order} LIMIT 1)"
         return self.column(scope)
 
     def link(self, left: list[str], right: list[str]) -> str:
@@ -118,7 +122,8 @@ class Generator:
         if kind in (3, 4, 5):
             calls = [f"{self.pick('count(', 'count(DISTINCT ', 'sum(', 'min(', 'max(')}{self.column(scope)})" for _ in range(2)]
             numbers, text = [self.column(scope) if kind > 3 else "count(*)", *calls, "count(*)"], f"max({text})"
-            tail = " GROUP BY 1" * (kind > 3) + self.pick("", "", " HAVING count(*) > 1")
+            keys = self.pick("1", "1", "1", "1", "ROLLUP (1)", f"1, CUBE ({self.column(scope)})")
+            tail = f" GROUP BY {keys}" * (kind > 3) + self.pick("", "", " HAVING count(*) > 1")
         elif kind == 6:
             frame = self.pick("", "RANGE BETWEEN 1 PRECEDING AND 2 FOLLOWING", "GROUPS 1 PRECEDING", "RANGE UNBOUNDED PRECEDING EXCLUDE TIES")
             call = self.pick("rank()", "dense_rank()", "count(*)", f"sum({self.column(scope)})")
@@ -136,12 +141,14 @@ class Generator:
             f"DELETE FROM {self.table()} t WHERE id = {self.small()} AND {test}",
             f"DELETE FROM {self.table()} t USING {source} WHERE t.id = {self.column(scope)} AND t.id > 4",
             f"UPDATE {self.table()} t SET {self.pick('a', 'up')} = {self.small()} WHERE {test}",
+            f"MERGE INTO {self.table()} t USING (SELECT DISTINCT {self.column(scope)} k FROM {source}) m ON t.id = k WHEN MATCHED AND {test}"
+            " THEN UPDATE SET a = k WHEN MATCHED AND k > 7 THEN DELETE WHEN NOT MATCHED AND k < 15 THEN INSERT VALUES (k, 1, 2)",
             f"UPDATE {self.table()} t SET id = id + 20 WHERE id < 20 AND id = {self.small()}",
             f"INSERT INTO {self.table()} VALUES ({self.random.randrange(15)}, 1, 2, {self.small()}) ON CONFLICT (id) DO UPDATE SET up = excluded.up",
         )
 
 
-def play_round(pair: Pair, seed: int, variants: list[str]) -> None:
+def play_round(pair: Pair, seed: int, varies: bool) -> None:
     generator = Generator(seed)
     pair.history = [f"-- round {seed}"]
     for statement in ["DROP SCHEMA public CASCADE", "CREATE SCHEMA public", *generator.schema()]:
@@ -154,10 +161,10 @@ def play_round(pair: Pair, seed: int, variants: list[str]) -> None:
             continue
         query = generator.query(generator.random.choice((1, 2, 2)))
         # A condition above the query gives the rewrites something to pass down.
-        test = f" WHERE {generator.condition(['q'], 1)}" if variants and generator.chance(0.5) else ""
+        test = f" WHERE {generator.condition(['q'], 1)}" if varies and generator.chance(0.5) else ""
         wanted = pair.agree(statement := f"SELECT * FROM ({query}) q{test} ORDER BY 1, 2, 3, 4, 5")
-        if variants and wanted and not wanted.code:
-            for setting in rewrites.each(pair.sessions[1], variants):
+        if varies and wanted and not wanted.code:
+            for setting in rewrites.each(pair.sessions[1], statement):
                 if (found := pair.sessions[1].attempt(statement)) != wanted:
                     lines = [f"{setting};", f"{statement};", f"  expected: {wanted}"[:500], f"  found: {found} {found.message}"[:500]]
                     pair.differences.append("\n".join(pair.history + lines))
@@ -174,13 +181,13 @@ def check(reference: Server, subject: Server, cases: int, seed: int, varies_rewr
     for server in reference, subject:
         server.psql(f"CREATE DATABASE {name}")
     with Session(reference, name) as first, Session(subject, name) as second:
-        pair, variants = Pair(first, second), rewrites.variants(second) if varies_rewrites else []
+        pair = Pair(first, second)
         for round_ in range(seed, seed + cases // CASES_PER_ROUND):
             if len(pair.differences) < REPORTED_MAX:
-                play_round(pair, round_, variants)
+                play_round(pair, round_, varies_rewrites)
     if pair.differences:
         hint = f"to repeat a round: tests/interop/sql/run {name} --queries {CASES_PER_ROUND} --seed ROUND"
         raise Failed("\n\n".join([*pair.differences[:REPORTED_MAX], f"{len(pair.differences)} statements differ; {hint}"]))
     if pair.errors > cases // 10:
         raise Failed(f"{pair.errors} of {cases} cases are errors on both servers")
-    return f"{cases} cases from seed {seed} agree, {pair.errors} of them errors" + f", also under {len(variants)} settings of rewrites" * varies_rewrites
+    return f"{cases} cases from seed {seed} agree, {pair.errors} of them errors" + ", also with each rewrite off" * varies_rewrites

@@ -16,6 +16,8 @@ pub(super) struct Explain {
     options: Options,
     has_summary: bool,
     planning_us: i64,
+    /// They take the place of the plan.
+    rewrites: Option<Vec<&'static str>>,
 }
 
 fn format(option: &NamedOption) -> Result<Format> {
@@ -32,7 +34,12 @@ fn format(option: &NamedOption) -> Result<Format> {
 }
 
 impl Explain {
-    pub(super) fn new(list: &[NamedOption], action: Action, planning_us: i64) -> Result<Self> {
+    pub(super) fn new(
+        list: &[NamedOption],
+        action: Action,
+        rewrites: Option<Vec<&'static str>>,
+        planning_us: i64,
+    ) -> Result<Self> {
         let mut chosen = Options {
             has_costs: true,
             ..Options::default()
@@ -47,8 +54,11 @@ impl Explain {
                 "timing" => flag.map(|is_on| timing = Some(is_on)),
                 "summary" => flag.map(|is_on| summary = Some(is_on)),
                 "format" => format(option).map(|format| chosen.format = format),
+                "rewrites" if list.len() > 1 => Err(Error::unsupported(
+                    "EXPLAIN with REWRITES and another option",
+                )),
                 // The plan has nothing to add for these.
-                "settings" | "buffers" | "wal" => flag.map(drop),
+                "settings" | "rewrites" | "buffers" | "wal" => flag.map(drop),
                 name => Err(Error::new(
                     code::SYNTAX_ERROR,
                     format!("unrecognized EXPLAIN option \"{name}\""),
@@ -62,7 +72,12 @@ impl Explain {
             options: chosen,
             has_summary: summary.unwrap_or(chosen.executes),
             planning_us,
+            rewrites,
         })
+    }
+
+    pub(super) fn lists_rewrites(list: &[NamedOption]) -> bool {
+        matches!(list, [only] if only.name.text == "rewrites" && matches!(options::flag(only), Ok(true)))
     }
 
     pub(super) fn columns(list: &[NamedOption]) -> Arc<[Column]> {
@@ -97,6 +112,9 @@ impl Explain {
     }
 
     pub(super) async fn run(&self, cx: &mut Context) -> Result<Vec<Vec<Value>>> {
+        if let Some(names) = &self.rewrites {
+            return Ok(names.iter().map(|name| vec![Value::text(name)]).collect());
+        }
         let subject = match &self.action {
             Action::Query(plan) => Subject::Query(plan),
             Action::Write(write) => write.explain(),

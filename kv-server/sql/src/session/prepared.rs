@@ -526,8 +526,14 @@ fn bind(
         StatementKind::Declare(declare) => &declare.query,
         StatementKind::Explain { options, statement } => {
             let start_us = cx.store().clock_us();
+            *binder.rewrites() = Explain::lists_rewrites(options).then(Vec::new);
             let action = bind(&statement.kind, binder, cx)?.0;
-            let explain = Explain::new(options, action, cx.store().clock_us() - start_us)?;
+            let explain = Explain::new(
+                options,
+                action,
+                binder.rewrites().take(),
+                cx.store().clock_us() - start_us,
+            )?;
             let columns = Explain::columns(options);
             return Ok((Action::Explain(Box::new(explain)), Some(columns)));
         }

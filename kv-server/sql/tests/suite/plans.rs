@@ -55,6 +55,16 @@ fn each_rewrite_changes_the_plan_and_keeps_the_rows() {
                 lines(disabled, &format!("explain (costs off) {query}")).join("\n")
             });
             assert_ne!(with, without, "{name} does not change {query}");
+            let applied = lines("", &format!("explain (rewrites) {query}"));
+            assert!(applied.iter().any(|it| it == name), "{query}: {applied:?}");
+            let idle: Vec<_> = names
+                .split(", ")
+                .filter(|name| applied.iter().all(|it| it != name))
+                .collect();
+            assert_eq!(
+                lines(&idle.join(","), &format!("explain (costs off) {query}")).join("\n"),
+                with
+            );
             parts.push(format!(
                 "> {query}\n{with}\n\n-- without the rewrite\n{without}\n"
             ));

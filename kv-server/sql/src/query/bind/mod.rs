@@ -284,6 +284,11 @@ impl<'a> Binder<'a> {
         self.facts.take_premises()
     }
 
+    /// While this has a list, the planner adds the name of each rewrite that changes a query.
+    pub(crate) fn rewrites(&mut self) -> &mut Option<Vec<&'static str>> {
+        &mut self.statement.rewrites
+    }
+
     fn planner(&mut self) -> Planner<'_> {
         Planner {
             statement: &mut self.statement,

@@ -28,6 +28,8 @@ pub(crate) struct Statement {
     pub(crate) copies: usize,
     /// How often each subquery has become a join, by its id.
     pub(crate) unnested: BTreeMap<usize, usize>,
+    /// The rewrites that have changed a query, if `EXPLAIN` asks for them.
+    pub(crate) rewrites: Option<Vec<&'static str>>,
     last_id: usize,
 }
 

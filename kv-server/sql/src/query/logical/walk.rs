@@ -188,6 +188,37 @@ impl Select {
         visit_all(&mut self.outputs, visit);
     }
 
+    fn for_each_select(&mut self, visit: &mut dyn FnMut(&mut Self)) {
+        visit(self);
+        self.group.for_each_item(&mut |item| {
+            if let Item::Derived(derived) = item {
+                derived.query.for_each_select(visit);
+            }
+        });
+    }
+
+    /// Its expressions, and numbers that describe its structure. A rewrite that changes the query changes these.
+    pub(crate) fn outline(&mut self) -> (Vec<Expr>, Vec<usize>) {
+        let (mut exprs, mut numbers) = (Vec::new(), Vec::new());
+        self.for_each_select(&mut |select| {
+            select.for_each_expr(&mut |expr| exprs.push(expr.copy()));
+            numbers.extend([
+                exprs.len(),
+                select.aggregates.len(),
+                select.windows.iter().map(|it| it.calls.len()).sum(),
+            ]);
+            select.group.for_each_group(&mut |group| {
+                numbers.extend([group.items.len(), group.conditions.len()]);
+                numbers.extend(group.items.iter().map(|item| match item {
+                    Item::Join(kind, _) => *kind as usize,
+                    Item::Derived(derived) => matches!(derived.query, Query::Common(_)).into(),
+                    Item::Table(_) | Item::Full(..) => usize::MAX,
+                }));
+            });
+        });
+        (exprs, numbers)
+    }
+
     /// For each slot, the number of references to it.
     pub(crate) fn uses(&mut self) -> Vec<usize> {
         let mut uses = vec![0; self.width];
@@ -202,23 +233,18 @@ impl Select {
 impl Query {
     /// A clone that counts against the statement's memory. Beyond the limit it is empty, and the planning fails.
     pub(crate) fn copy(&self) -> Self {
-        let mut copy = self.clone();
-        budget::allocate(copy.bytes()).map_or(Self::EMPTY, |()| copy)
+        let (mut copy, mut bytes) = (self.clone(), 0);
+        copy.for_each_select(&mut |select| {
+            bytes += size_of::<Select>();
+            select.for_each_expr(&mut |expr| bytes += expr.nodes() * size_of::<Expr>());
+        });
+        budget::allocate(bytes).map_or(Self::EMPTY, |()| copy)
     }
 
-    /// About the memory that a clone takes, with the queries in its `FROM`.
-    fn bytes(&mut self) -> usize {
+    /// Visits its `SELECT`s, and those in their `FROM`.
+    fn for_each_select(&mut self, visit: &mut dyn FnMut(&mut Select)) {
         let parts = match self {
-            Self::Select(select) => {
-                let mut bytes = size_of::<Select>();
-                select.for_each_expr(&mut |expr| bytes += expr.nodes() * size_of::<Expr>());
-                select.group.for_each_item(&mut |item| {
-                    if let Item::Derived(derived) = item {
-                        bytes += derived.query.bytes();
-                    }
-                });
-                return bytes;
-            }
+            Self::Select(select) => return select.for_each_select(visit),
             Self::With(_, query) => std::slice::from_mut(&mut **query),
             Self::Append(parts) => parts,
             Self::SetOperation { sides: parts, .. } | Self::Recursive { terms: parts, .. } => {
@@ -226,6 +252,8 @@ impl Query {
             }
             Self::Values(_) | Self::Function(_) | Self::Common(_) | Self::WorkTable(_) => &mut [],
         };
-        parts.iter_mut().map(Self::bytes).sum()
+        parts
+            .iter_mut()
+            .for_each(|part| part.for_each_select(visit));
     }
 }

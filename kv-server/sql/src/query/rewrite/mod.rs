@@ -70,7 +70,20 @@ pub(super) fn rewrite(
     let mut apply = |rewrites: &[Rewrite]| {
         for (name, rewrite) in rewrites {
             if !disabled.contains(name) && !disabled.contains(&"all") {
+                let before = rewriter
+                    .statement
+                    .rewrites
+                    .as_ref()
+                    .filter(|known| !known.contains(name))
+                    .map(|_| select.outline());
                 rewrite(select, &mut rewriter);
+                if before.is_some_and(|before| before != select.outline()) {
+                    rewriter
+                        .statement
+                        .rewrites
+                        .get_or_insert_default()
+                        .push(name);
+                }
                 budget::take_failure()?;
             }
         }

@@ -1,5 +1,6 @@
 //! Time zones: those of the IANA database, which is part of the binary, and fixed offsets.
 
+use std::cell::RefCell;
 use std::sync::Arc;
 
 use crate::calendar::{self, CYCLE_DAYS, DAY_US, SECOND_US, UNIX_EPOCH_US};
@@ -12,6 +13,7 @@ use crate::types::NO_MODIFIER;
 const DAY_SECONDS: i64 = DAY_US / SECOND_US;
 /// Offsets are shorter than a week.
 const OFFSET_SECONDS_MAX: i64 = 7 * DAY_SECONDS - 1;
+const KEPT_NAME_BYTES_MAX: usize = 64;
 
 /// Abbreviations by their minutes east of UTC, with the most frequent first. The meanings are PostgreSQL's defaults.
 #[rustfmt::skip]
@@ -107,6 +109,19 @@ impl TimeZone {
 
     /// Finds the zone of `AT TIME ZONE`: an abbreviation, a name or a POSIX zone. Fails with 22023.
     pub fn lookup(text: &str) -> Result<Self> {
+        thread_local! {
+            /// A statement asks for the same zone in each row.
+            static LAST: RefCell<Option<(String, TimeZone)>> = const { RefCell::new(None) };
+        }
+        LAST.with_borrow_mut(|last| match last {
+            Some((known, zone)) if known == text => Ok(zone.clone()),
+            _ => Self::search(text).inspect(|zone| {
+                *last = (text.len() <= KEPT_NAME_BYTES_MAX).then(|| (text.to_owned(), zone.clone()))
+            }),
+        })
+    }
+
+    fn search(text: &str) -> Result<Self> {
         let lower = text.to_ascii_lowercase();
         let lists = |names: &str| names.split(' ').any(|name| name == lower);
         let known = ABBREVIATIONS.iter().find(|known| lists(known.1));

@@ -75,6 +75,7 @@ fn ten_times_the_sessions_memory_passes_through_each_operator() {
         "select count(s) from (select s from t order by s offset 0) q",
         "select sum(n) from (select count(*) n from t group by s) q",
         "select count(distinct s) from t",
+        "select sum(n)::int / 2 from (select count(*) n from t group by rollup (s)) q",
         "select count(s order by -i) from t",
         "select count(*) from t a join t b using (s)",
         "select sum((s in (select s from t))::int) from t",

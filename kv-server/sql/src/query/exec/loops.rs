@@ -258,7 +258,7 @@ impl NestedLoop {
                 .as_ref()
                 .is_some_and(|it| it.1.inner_keys.is_empty())
             {
-                ahead = ahead.min(TRIAL_ROWS + self.work);
+                ahead = ahead.min(TRIAL_ROWS + 4 * self.work);
             }
             self.results = None;
             let Some(mut batch) = self.input.next(cx, ahead).await? else {

@@ -9,7 +9,7 @@ use flotilla_sql_types::{Result, Value, budget};
 
 use super::columns::{Batch, Column, Columns, all_rows, capture_in, capture_slot};
 use super::vector::{self, is_supported};
-use super::{scratch_mut, subquery};
+use super::{scratch, scratch_mut, subquery};
 use crate::query::plan::{Expr, Op};
 use crate::txn::Context;
 
@@ -88,6 +88,11 @@ impl Loader {
     }
 }
 
+/// The results of uncorrelated subqueries, and the hashed lists. A new one may be all that [`vector`] has lacked.
+fn shared_results(cx: &Context) -> usize {
+    scratch(cx).map_or(0, |it| it.outcomes.len() + it.lists.len())
+}
+
 fn can_retry(expr: &Expr) -> bool {
     !expr.is_volatile() && !expr.may_wait()
 }
@@ -143,8 +148,9 @@ async fn filter_rows(
         Vec::new(),
     );
     loader.columns.count(cx)?;
+    let shared = shared_results(cx);
     'rows: for (at, number) in rows.into_iter().enumerate() {
-        if passed.len() >= want {
+        if passed.len() >= want || shared_results(cx) > shared {
             return Ok((passed, number as usize));
         }
         let row = loader.load(at, cx);
@@ -232,7 +238,8 @@ async fn project_rows(
         seed,
     )?;
     let (mut columns, mut done, mut bytes) = (vec![Column::default(); items.len()], 0, 0);
-    'rows: while done < batch.len && bytes < cx.batch_bytes() {
+    let shared = shared_results(cx);
+    'rows: while done < batch.len && shared_results(cx) <= shared && bytes < cx.batch_bytes() {
         let row = loader.load(done, cx);
         for &at in &missing {
             let guard = items[at].guard.map(|guard| {

@@ -6,6 +6,11 @@ use super::{Access, Estimate, Expr, JoinKind, Key, Node, Op, Probe, Scan, Step};
 
 /// A run that costs more reads whole batches by itself.
 const BATCHED_COST_MAX: f64 = 500.0;
+/// Below a limit, a run reads all matches of each outer row of its joins.
+const LIMITED_MATCHES_MAX: f64 = 64.0;
+
+/// An incremental sort reads the whole input of each run.
+const SORTED_COST_MAX: f64 = 10.0;
 
 impl Access {
     /// The values of the first parts, and then the bounds.
@@ -178,7 +183,7 @@ impl Node {
             // Only the first scan of a run can stop early.
             Step::NestedLoop(plan) => {
                 let is_filter = matches!(plan.kind, JoinKind::Semi | JoinKind::Anti);
-                (!is_limited || is_filter || plan.inner.estimate.rows < 16.0)
+                (!is_limited || is_filter || plan.inner.estimate.rows <= LIMITED_MATCHES_MAX)
                     && plan.outer.can_batch(is_limited)
                     && plan.inner.can_batch(is_filter)
             }
@@ -201,7 +206,7 @@ impl Node {
                     && plan.outer.can_batch(is_limited)
             }
             Step::Sort(plan) => {
-                (plan.presorted == 0 || plan.input.estimate.total <= BATCHED_COST_MAX / 50.0)
+                (plan.presorted == 0 || plan.input.estimate.total <= SORTED_COST_MAX)
                     && plan.input.can_batch(false)
             }
             Step::Aggregate(plan) => match &plan.input.step {

@@ -426,6 +426,24 @@ impl<S: StateMachine> HostHandle<S> {
         self.groups.with(group, Published::term)
     }
 
+    /// A term after which this member has neither voted nor campaigned: the host publishes a term before it sends anything in it. None
+    /// while the member may have forgotten a vote.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn voting_term(&self, group: GroupId) -> Option<Term> {
+        self.groups.with(group, Published::voting_term)?
+    }
+
+    /// Whether this member leads in a term, and forms a majority with one other. If that is the other's [`Self::voting_term`], no later
+    /// leader existed when the other read it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn leads_with(&self, group: GroupId, member: NodeId, term: Term) -> bool {
+        self.groups
+            .with(group, |published| published.leads_with(member, term))
+            == Some(true)
+    }
+
     /// The group as last published.
     #[must_use]
     pub fn status(&self, group: GroupId) -> Option<GroupStatus> {

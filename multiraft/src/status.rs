@@ -141,6 +141,21 @@ impl Published {
         status.voters.contains(&member) || former.contains(&member)
     }
 
+    pub(crate) fn voting_term(&self) -> Option<Term> {
+        let (status, _) = &*lock(&self.status);
+        (!status.guarded).then_some(status.term)
+    }
+
+    pub(crate) fn leads_with(&self, member: NodeId, term: Term) -> bool {
+        let (status, former) = &*lock(&self.status);
+        let GroupStatus { node, voters, .. } = status;
+        let is_majority = voters.len() <= 3
+            && voters.contains(node)
+            && voters.contains(&member)
+            && member != *node;
+        status.leader == Some(*node) && status.term == term && former.is_empty() && is_majority
+    }
+
     pub(crate) fn elected_by(&self) -> Vec<NodeId> {
         lock(&self.elected_by).clone()
     }

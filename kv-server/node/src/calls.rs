@@ -37,7 +37,7 @@ struct PeerCall {
     measure: u64,
     #[prost(uint64, tag = "32")]
     hand_over: u64,
-    #[prost(oneof = "LockOp", tags = "33, 34, 35")]
+    #[prost(oneof = "LockOp", tags = "33, 34, 35, 37, 38")]
     lock: Option<LockOp>,
     #[prost(oneof = "flotilla_proto::peer::database_call::Op", tags = "40, 41, 42")]
     database: Option<flotilla_proto::peer::database_call::Op>,

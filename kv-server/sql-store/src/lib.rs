@@ -22,4 +22,6 @@ pub mod upload;
 
 pub use error::{StoreError, StoreErrorKind};
 pub use messages::*;
+#[doc(hidden)]
+pub use traits::{Confirmation, ConnectionId, Responder};
 pub use traits::{Connection, DecodeFilter, Filter, Pending, Reply, Store};

@@ -274,6 +274,34 @@ impl<O: Ord + Copy> Table<O> {
         self.resolved.pop_front()
     }
 
+    /// The owners that hold the lock for which one waits, or are ahead of it in the queue, in a conflicting mode.
+    pub(crate) fn blockers(&self, owner: O) -> Vec<O> {
+        let Some(waiter) = self.waiters.get(&owner) else {
+            return Vec::new();
+        };
+        let ((name, mode), mut found) = (waiter.request.locks[waiter.next], BTreeSet::new());
+        let ticket = if waiter.passes_queue {
+            0
+        } else {
+            waiter.ticket
+        };
+        for name in self.overlapping(name) {
+            let holders = self
+                .holders_of(name)
+                .map(|holder| (holder.owner, holder.mode));
+            let all = holders.chain(
+                self.queues
+                    .range((name, 0)..(name, ticket))
+                    .map(|(_, ahead)| *ahead),
+            );
+            found.extend(
+                all.filter(|other| other.0 != owner && conflicts(mode, other.1))
+                    .map(|other| other.0),
+            );
+        }
+        found.into_iter().collect()
+    }
+
     pub(crate) fn holds_any(&self, owner: O) -> bool {
         self.grants.get(&owner).is_some_and(|all| !all.is_empty())
     }

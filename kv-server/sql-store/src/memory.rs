@@ -276,6 +276,14 @@ impl Store for MemoryStore {
         done(Ok(self.state().names.clone().into_iter().collect()))
     }
 
+    fn blockers(
+        &self,
+        (member, waiter): crate::ConnectionId,
+    ) -> Reply<'_, Vec<crate::ConnectionId>> {
+        let blockers = self.state().locks.blockers(waiter);
+        done(Ok(blockers.into_iter().map(|id| (member, id)).collect()))
+    }
+
     fn may_have_databases(&self) -> bool {
         !self.state().names.is_empty()
     }
@@ -642,6 +650,10 @@ impl Connection for MemoryConnection {
             owner.waker.take().into_iter().for_each(Waker::wake);
         }
         done(())
+    }
+
+    fn id(&self) -> crate::ConnectionId {
+        (0, self.id)
     }
 
     fn next_number(&self, counter: Name, takes: bool) -> Reply<'_, Option<i64>> {

@@ -143,6 +143,21 @@ pub enum Mode {
     AccessExclusive,
 }
 
+impl Mode {
+    /// By their discriminants, which members exchange.
+    #[doc(hidden)]
+    pub const ALL: [Self; 8] = [
+        Self::AccessShare,
+        Self::RowShare,
+        Self::RowExclusive,
+        Self::ShareUpdateExclusive,
+        Self::Share,
+        Self::ShareRowExclusive,
+        Self::Exclusive,
+        Self::AccessExclusive,
+    ];
+}
+
 /// The lifetime of a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {

@@ -1,6 +1,6 @@
 //! The lock service of a cluster, as two state machines without IO: the [`Server`] at the oracle, and each member's [`Client`].
 //!
-//! A client has one [`Request`] in flight. It carries the commands of all sessions and asks for their timestamps. Commands, and the
+//! A [`Request`] carries the commands of all sessions and asks for their timestamps. Commands, and the
 //! messages that return in the [`Response`], are numbered within the oracle's term and the member's epoch. Both sides repeat them until
 //! they are acknowledged, and apply each once, in order. When the server has a message for a member that is not asking, it prompts it.
 //!
@@ -9,7 +9,7 @@
 //! - The *epoch rows*, replicated in the oracle's group and changed in one order. A member writes its row, with a number that was never
 //!   used before, before its first command, and deletes it when it has been idle for a while. The oracle uses compare-and-swap.
 //! - One server for each term, created from the rows as of that term.
-//! - A quorum round between [`Server::serve`] and the delivery of its response, so that a deposed oracle gives none.
+//! - For a request that needs it, proof from a quorum that the oracle had no successor when the client made the request.
 //! - [`TICKS_PER_ELECTION`] ticks in an election timeout. A server may get fewer.
 //!
 //! # Why no update is lost
@@ -22,7 +22,7 @@
 //!
 //! Advisory locks guard things outside the database, so they do need time. A client ends the sessions that hold one when its newest
 //! confirmed request is four election timeouts old. The row of a silent member stays *revoked* for five, and while there is such a row
-//! the server withholds all advisory grants.
+//! the server withholds the advisory locks that the member may hold.
 
 mod client;
 mod codec;
@@ -32,5 +32,7 @@ mod server;
 mod simulation;
 
 pub use client::{Action, Client, Completion, Fence};
+#[doc(hidden)]
+pub use protocol::{Delivery, NUMBERS_MAX};
 pub use protocol::{EpochRow, Request, Response, TICKS_PER_ELECTION};
 pub use server::{RowChange, Server};

@@ -34,6 +34,32 @@ pub enum Bug {
     NotificationSentAgain,
     /// Listeners are not told that a lost member may have committed.
     SilentCommitOfLostMember,
+    /// A call completes before a quorum has confirmed the oracle.
+    CallWithoutRound,
+    /// A round confirms calls that started after it.
+    RoundCoversLaterCalls,
+    /// A response without a round renews the member's advisory locks.
+    LeaseWithoutRound,
+    /// A round of a new oracle confirms the timestamps of the former one.
+    TimestampSurvivesTerm,
+    /// The oracle applies a command that has overtaken another.
+    CommandOvertakes,
+    /// A counter advances by one number for a whole batch.
+    BatchTakesOneNumber,
+    /// A session gets an advisory lock before its bucket is durable.
+    BucketNotAnnounced,
+    /// The request of a member that does not vote confirms the oracle, and so does that of one voter among five.
+    AnyRequestConfirms,
+    /// A commit takes the timestamp of a grant in an earlier statement.
+    GrantOutlivesStatement,
+    /// A statement relies on the round of an earlier one.
+    RoundOutlivesStatement,
+    /// Any lookup by key in a transaction that has written skips its round.
+    LookupWithoutRound,
+    /// A statement keeps the rows that it has computed for an older schema.
+    EarlyRowsSurviveSchema,
+    /// A batch of rows relies on parents that it has not locked.
+    EarlyParentNotLocked,
     /// An interval lock does not conflict with the keys that were locked before it.
     IntervalIgnoresEarlierKeys,
     /// The lock of a key does not conflict with intervals.

@@ -28,6 +28,25 @@ pub type Filter = Box<dyn Fn(&[u8], &mut Vec<u8>) -> bool + Send + Sync>;
 /// Reads the filter of [`Connection::scan_filtered`]; `None` if it does not understand it.
 pub type DecodeFilter = fn(&[u8]) -> Option<Filter>;
 
+/// A connection in the cluster: the id of its member, and its number there.
+pub type ConnectionId = (u64, u64);
+
+/// Responds to [`Store::ask_members`].
+pub type Responder = Box<dyn Fn(&[u8]) -> Vec<u8> + Send + Sync>;
+
+/// Which calls of a connection wait until a quorum has confirmed the oracle.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Confirmation {
+    /// All of them.
+    #[default]
+    Each,
+    /// The next one. Later locks, numbers and commits belong to the same statement, and need only follow its start.
+    /// [`Connection::now`] and advisory locks always wait.
+    Once,
+    /// Like `Once`, and a commit may take the timestamp of the last grant. Readers of its keys are then more likely to make it retry.
+    OnceForNewKeys,
+}
+
 /// The databases of a cluster as one member reaches them, and that member's clock and executor.
 pub trait Store: Send + Sync {
     /// All databases, sorted by name, as of now. This changes nothing on disk.
@@ -116,6 +135,22 @@ pub trait Store: Send + Sync {
     /// Registers the receiver of the cancel keys that other members forward. It must not block.
     fn on_cancel(&self, receiver: Box<dyn Fn(u64) + Send + Sync>);
 
+    /// Sends a request to the responders of all other members. Returns each member's id, and its response unless it gives none in time.
+    #[doc(hidden)]
+    fn ask_members(&self, _request: Bytes) -> Pending<'_, Vec<(u64, Option<Bytes>)>> {
+        Box::pin(ready(Vec::new()))
+    }
+
+    /// Registers a responder. A member concatenates the responses of all of them.
+    #[doc(hidden)]
+    fn respond_with(&self, _responder: Responder) {}
+
+    /// The connections that hold, or are ahead in the queue of, the lock for which one waits.
+    #[doc(hidden)]
+    fn blockers(&self, _waiter: ConnectionId) -> Reply<'_, Vec<ConnectionId>> {
+        Box::pin(ready(Ok(Vec::new())))
+    }
+
     /// Lets this member apply the filters of scans to the ranges that it leads.
     fn decode_filters_with(&self, decode: DecodeFilter);
 
@@ -137,6 +172,22 @@ pub trait Store: Send + Sync {
 pub trait Connection: Send + Sync {
     /// Allocates a timestamp.
     fn now(&self) -> Reply<'_, Moment>;
+
+    /// Like [`Self::now`], but the oracle may be a deposed one. This is for a statement that reads no stored row.
+    #[doc(hidden)]
+    fn now_unconfirmed(&self) -> Reply<'_, Moment> {
+        self.now()
+    }
+
+    /// Applies to the calls from now on.
+    #[doc(hidden)]
+    fn set_confirmation(&self, _confirmation: Confirmation) {}
+
+    /// Its name in [`Store::blockers`].
+    #[doc(hidden)]
+    fn id(&self) -> ConnectionId {
+        (0, 0)
+    }
 
     /// Reads any number of keys, in their order. Fails with `Invalid` for a timestamp in the future.
     fn get<'a>(
@@ -249,6 +300,17 @@ pub trait Connection: Send + Sync {
 
     /// The next number of a counter, which only a call that `takes` it uses up; `None` if the counter is empty.
     fn next_number(&self, counter: Name, takes: bool) -> Reply<'_, Option<i64>>;
+
+    /// Takes between one and `_count` consecutive numbers, and returns the first with their count; `None` if the counter is empty.
+    #[doc(hidden)]
+    fn next_numbers(&self, counter: Name, _count: u32) -> Reply<'_, Option<(i64, u32)>> {
+        Box::pin(async move {
+            Ok(self
+                .next_number(counter, true)
+                .await?
+                .map(|first| (first, 1)))
+        })
+    }
 
     /// Replaces the numbers of a counter; `None` empties it. The caller holds the sequence's lock.
     fn set_counter(&self, counter: Name, block: Option<Block>) -> Reply<'_, ()>;

@@ -71,7 +71,7 @@ pub trait Ground: Send + Sync + 'static {
     /// Draws a timestamp; none when nobody gives one.
     fn draw(&self) -> impl Future<Output = Option<Timestamp>> + Send;
 
-    /// The [mark](super::Oracle::mark) of this store's oracle, if it has passed a timestamp.
+    /// A [mark](super::Oracle::mark) that the oracle had after it had passed a timestamp, if this store knows one.
     #[doc(hidden)]
     fn oracle_mark(&self, passed: Timestamp) -> Option<OracleMark> {
         let _ = passed;
@@ -312,7 +312,7 @@ impl<G: Ground> Leader<G> {
 
     /// The response to a read at a timestamp, once no other leader can have written below it.
     ///
-    /// A round of the group proves that. A leader beside the oracle can skip it. Its successor would write only above a timestamp that it draws
+    /// A round of the group proves that. The leader can often skip it. Its successor would write only above a timestamp that it draws
     /// after its election, and that draw changes the oracle's mark. So if the mark is still that from before the last round, each successor
     /// starts above all timestamps that the oracle has passed.
     pub(super) async fn confirmed(

@@ -124,8 +124,8 @@ struct State {
 
 /// It stays the same while an oracle gives out no timestamp with which a range's leader could start its term.
 #[doc(hidden)]
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct OracleMark(Term, u64);
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct OracleMark(pub Term, pub u64);
 
 impl<S: Source> Oracle<S> {
     /// For a store.
@@ -181,12 +181,17 @@ impl<S: Source> Oracle<S> {
     /// The current mark, if all timestamps that are drawn from now on are above `passed`. Only [`Self::allocate`] leaves the mark as it is.
     #[doc(hidden)]
     pub fn mark(&self, passed: Timestamp) -> Option<OracleMark> {
+        self.position()
+            .filter(|(_, next)| passed < *next)
+            .map(|(mark, _)| mark)
+    }
+
+    /// The current mark, and the least timestamp that can be drawn from now on.
+    #[doc(hidden)]
+    pub fn position(&self) -> Option<(OracleMark, Timestamp)> {
         let state = self.state();
-        let window = state
-            .window
-            .as_ref()
-            .filter(|window| passed < window.next)?;
-        Some(OracleMark(window.term, state.draws))
+        let window = state.window.as_ref()?;
+        Some((OracleMark(window.term, state.draws), window.next))
     }
 
     /// Reserves numbers for [`Self::allocate`], and returns their term. None while this store does not lead.

@@ -65,7 +65,10 @@ impl Inner {
         let fits = write_fits(self.disk.engine.as_ref(), bytes)
             && self.disk.log.space() == Space::Available;
         if place.group == MAP_GROUP {
-            let passes = fits || puts().all(|(key, _)| map::is_needed_on_full_disk(key));
+            let passes = fits
+                || puts().all(|(key, _)| {
+                    map::is_needed_on_full_disk(key) || key.starts_with(super::locks::BUCKETS)
+                });
             return passes.then_some(None).ok_or(Full::Disk);
         }
         // `DROP TABLE` and `TRUNCATE` put rows into the schema and the janitor's list.

@@ -1,7 +1,7 @@
 //! The groups of this store as the protocol uses them.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use multiraft::ranged::upload::Adoption;
@@ -10,6 +10,7 @@ use multiraft::ranged::{
     Span, StateError, Timestamp,
 };
 use multiraft::{HostError, HostHandle, reply};
+use prost::Message;
 use raft_log::{GroupId, Term};
 
 use super::Inner;
@@ -125,9 +126,64 @@ pub(super) struct Draws {
     pub(super) oracle: Arc<OnceLock<Arc<Oracle<MapPlace>>>>,
     /// How many keyspaces were dropped before the newest timestamp that came from another store.
     pub(super) drops: Arc<AtomicU64>,
+    /// The newest mark that came from another store.
+    pub(super) heard: Arc<Mutex<Option<Mark>>>,
 }
 
+/// A [position](Oracle::position) of the oracle. It travels with timestamps, so that the leader of a range can skip the round of a read.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Message)]
+pub(super) struct Mark {
+    #[prost(uint64, tag = "1")]
+    term: u64,
+    #[prost(uint64, tag = "2")]
+    draws: u64,
+    #[prost(fixed64, tag = "3")]
+    next: u64,
+}
+
+/// A field that any call may have. Older members ignore it.
+#[derive(Clone, PartialEq, Message)]
+struct MarkedCall {
+    #[prost(message, optional, tag = "44")]
+    mark: Option<Mark>,
+}
+
+/// A longer call is not copied to add the mark.
+const MARKED_BYTES_MAX: usize = 256 << 10;
+
 impl Draws {
+    fn heard(&self) -> MutexGuard<'_, Option<Mark>> {
+        self.heard.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The newest mark that this store knows.
+    pub(super) fn mark(&self) -> Option<Mark> {
+        let own = self.oracle.get().and_then(|oracle| oracle.position());
+        let own =
+            own.map(|(OracleMark(Term(term), draws), Timestamp(next))| Mark { term, draws, next });
+        own.max(*self.heard())
+    }
+
+    pub(super) fn hear(&self, mark: Option<Mark>) {
+        let mut heard = self.heard();
+        *heard = mark.max(*heard);
+    }
+
+    pub(super) fn with_mark(&self, call: bytes::Bytes) -> bytes::Bytes {
+        if call.len() > MARKED_BYTES_MAX {
+            return call;
+        }
+        let mark = self.mark();
+        [&call[..], &MarkedCall { mark }.encode_to_vec()]
+            .concat()
+            .into()
+    }
+
+    pub(super) fn hear_call(&self, call: &[u8]) {
+        self.hear(MarkedCall::decode(call).ok().and_then(|call| call.mark));
+    }
+
+    /// A timestamp above which a range's leader may start to accept writes. It changes the oracle's mark, which costs every range a round.
     pub(super) async fn draw(&self) -> Option<Timestamp> {
         // A member alone need not ask anybody.
         match self.oracle.get().and_then(|oracle| oracle.draw_now()) {
@@ -194,7 +250,10 @@ impl Ground for RangePlace {
     }
 
     fn oracle_mark(&self, passed: Timestamp) -> Option<OracleMark> {
-        self.draws.oracle.get()?.mark(passed)
+        self.draws.oracle.get()?.mark(passed).or_else(|| {
+            let Mark { term, draws, next } = (*self.draws.heard())?;
+            (passed.0 < next).then_some(OracleMark(Term(term), draws))
+        })
     }
 
     fn bounds(&self) -> Option<Span> {

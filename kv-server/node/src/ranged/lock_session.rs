@@ -1,7 +1,7 @@
 //! One session's handle on the lock service. Its methods are those of [`flotilla_sql_store::Connection`].
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU8, Ordering};
 use std::task::{Context, Poll};
 
 use super::Inner;
@@ -20,7 +20,15 @@ pub(super) struct LockSession(Arc<Owner>);
 struct Owner {
     ranges: Arc<Inner>,
     id: u64,
+    /// One of the three constants below.
+    round: AtomicU8,
 }
+
+/// Each call waits for its own round.
+const OWN_ROUNDS: u8 = 0;
+/// The calls of the current statement share a round, which is yet to come.
+const ROUND_DUE: u8 = 1;
+const ROUND_DONE: u8 = 2;
 
 impl Drop for Owner {
     fn drop(&mut self) {
@@ -52,7 +60,7 @@ impl Drop for CancelOnDrop<'_> {
     }
 }
 
-async fn outcome(started: Started) -> Outcome {
+pub(super) async fn outcome(started: Started) -> Outcome {
     let stopped = |_| {
         Err(StoreError::new(
             StoreErrorKind::Closed,
@@ -70,7 +78,11 @@ impl Inner {
     pub(super) fn lock_session(self: &Arc<Self>) -> LockSession {
         let id = self.locks.last_session.fetch_add(1, Ordering::Relaxed) + 1;
         let ranges = Arc::clone(self);
-        LockSession(Arc::new(Owner { ranges, id }))
+        LockSession(Arc::new(Owner {
+            ranges,
+            id,
+            round: AtomicU8::new(OWN_ROUNDS),
+        }))
     }
 }
 
@@ -79,30 +91,79 @@ impl LockSession {
         self.0.ranges.start_call(|client| start(client, self.0.id))
     }
 
-    pub(super) async fn now(&self) -> Result<Moment, StoreError> {
-        let (_, started) = self.start(|client, _| client.now());
-        Ok(outcome(started).await?.moment)
+    pub(super) fn id(&self) -> u64 {
+        self.0.id
+    }
+
+    /// Sets whether the locks, numbers and commits from now on share one round.
+    pub(super) fn share_round(&self, shares: bool) {
+        self.0.round.store(
+            if shares { ROUND_DUE } else { OWN_ROUNDS },
+            Ordering::Relaxed,
+        );
+    }
+
+    fn has_round(&self) -> bool {
+        self.0.round.load(Ordering::Relaxed) == ROUND_DONE
+    }
+
+    /// Notes that a call has completed after its round. Only the session's own task changes the value.
+    fn note_round(&self) {
+        if self.0.round.load(Ordering::Relaxed) == ROUND_DUE {
+            self.0.round.store(ROUND_DONE, Ordering::Relaxed);
+        }
+    }
+
+    pub(super) async fn now(&self, is_confirmed: bool) -> Result<Moment, StoreError> {
+        let (_, started) = self.start(|client, _| client.waiving(!is_confirmed, Client::now));
+        let moment = outcome(started).await?.moment;
+        if is_confirmed {
+            self.note_round();
+        }
+        Ok(moment)
+    }
+
+    pub(super) async fn next_numbers(
+        &self,
+        counter: Name,
+        count: u32,
+    ) -> Result<Option<(i64, u32)>, StoreError> {
+        let (_, started) = self.start(|client, id| {
+            client.waiving(self.has_round(), |client| {
+                client.next_numbers(id, counter, count)
+            })
+        });
+        let taken = outcome(started).await?;
+        self.note_round();
+        Ok(taken
+            .number
+            .map(|first| (first, taken.granted.first().copied().unwrap_or(1))))
     }
 
     pub(super) async fn lock(&self, request: Arc<PlacedRequest>) -> Result<Grant, StoreError> {
-        let (call, started) = self.start(|client, id| client.lock_placed(id, request));
+        let is_waived = self.has_round() && !request.is_advisory;
+        let (call, started) = self.start(|client, id| {
+            client.waiving(is_waived, |client| client.lock_placed(id, request))
+        });
         let (owner, call) = (&*self.0, Some(call));
         let mut guard = CancelOnDrop { owner, call };
         let completion = outcome(started).await;
         guard.call.take();
-        completion.map(|completion| Grant {
-            moment: completion.moment,
-            granted: completion.granted,
-        })
+        completion
+            .inspect(|_| self.note_round())
+            .map(|completion| Grant {
+                moment: completion.moment,
+                granted: completion.granted,
+            })
     }
 
     pub(super) fn unlock(&self, locks: Vec<(Name, Mode)>, scope: Scope) {
-        let Owner { ranges, id } = &*self.0;
+        let Owner { ranges, id, .. } = &*self.0;
         ranges.change_locks(|state| state.client.unlock(*id, locks, scope));
     }
 
     pub(super) fn release_since(&self, mark: u32) {
-        let Owner { ranges, id } = &*self.0;
+        let Owner { ranges, id, .. } = &*self.0;
         ranges.change_locks(|state| state.client.release_since(*id, mark));
     }
 
@@ -113,15 +174,6 @@ impl LockSession {
     ) -> impl Future<Output = ()> + use<> {
         let (_, started) = self.start(|client, id| client.finish(id, notifications));
         async { drop(outcome(started).await) }
-    }
-
-    pub(super) async fn next_number(
-        &self,
-        counter: Name,
-        takes: bool,
-    ) -> Result<Option<i64>, StoreError> {
-        let (_, started) = self.start(|client, id| client.next_number(id, counter, takes));
-        Ok(outcome(started).await?.number)
     }
 
     pub(super) async fn set_counter(
@@ -143,7 +195,7 @@ impl LockSession {
     }
 
     pub(super) fn poll_event(&self, cx: &mut Context<'_>) -> Poll<Event> {
-        let Owner { ranges, id } = &*self.0;
+        let Owner { ranges, id, .. } = &*self.0;
         ranges.locks.state().client.poll_event(*id, cx.waker())
     }
 
@@ -156,10 +208,24 @@ impl LockSession {
 }
 
 impl Fence {
+    /// Whether the session is known to have lost or released a lock.
+    pub(super) fn is_broken(&self) -> bool {
+        self.session
+            .0
+            .ranges
+            .locks
+            .state()
+            .client
+            .is_broken(self.fence)
+    }
+
     /// The timestamp of one attempt. `LocksLost` is final.
     pub(super) async fn draw(&self, changes_schema: bool) -> Result<u64, StoreError> {
-        let (_, started) =
-            (self.session).start(|client, _| client.draw(self.fence, changes_schema));
+        let (_, started) = (self.session).start(|client, _| {
+            client.waiving(self.session.has_round(), |client| {
+                client.draw(self.fence, changes_schema)
+            })
+        });
         Ok(outcome(started).await?.moment.timestamp)
     }
 }

@@ -4,37 +4,42 @@
 //! here sends or stores anything until a session asks for it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 use std::time::Duration;
 
 use bytes::Bytes;
 use multiraft::forward::CallReply;
-use multiraft::ranged::{Full, Refusal, Source as _, Surroundings as _, Timestamp};
+use multiraft::ranged::{
+    Full, Operation, Refusal, Source as _, Surroundings as _, Timestamp, View as _,
+};
 use multiraft::reply;
 use prost::Message;
 use raft_log::{NodeId, Term};
 
 use super::chore::Chore;
+use super::oracle_calls::CallOptions;
 use super::routing::{self, PATIENCE};
 use super::seam::Timing;
+use super::session_calls::Receivers;
 use super::{Inner, Ranges, map};
+use crate::levels::Level;
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
 use flotilla_sql_store::service::{
-    Action, Client, Completion, EpochRow, Request, Response, RowChange, Server, TICKS_PER_ELECTION,
+    Action, Client, Completion, Delivery, EpochRow, Request, RowChange, Server, TICKS_PER_ELECTION,
 };
 use flotilla_sql_store::{Pending, StoreError, StoreErrorKind as Kind};
 
 pub(super) use super::lock_session::{Fence, LockSession};
 
-/// Before a request that got no response is sent again.
-const RETRY_AFTER: Duration = Duration::from_millis(20);
+/// The directory's row `v/MEMBER` has an epoch of the member, and the buckets of its advisory locks in that epoch.
+pub(super) const BUCKETS: &[u8] = b"v/";
 
 /// A call between members, from the level `SQL` on. No field has the number of one of the calls in `peer.proto`.
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub(crate) enum LockOp {
-    /// An encoded [`Request`], for the oracle. The response is the number of dropped keyspaces, as 8 bytes, and an encoded [`Response`].
+    /// An encoded [`Request`], for the oracle.
     #[prost(bytes = "bytes", tag = "33")]
     Request(Bytes),
     /// The oracle has a message for the member.
@@ -43,24 +48,53 @@ pub(crate) enum LockOp {
     /// The key of a SQL client's cancel request.
     #[prost(fixed64, tag = "35")]
     Cancel(u64),
+    /// A request for the member's SQL engines. This call and the next need the level `COMBINED_CALLS`.
+    #[prost(bytes = "bytes", tag = "37")]
+    Sessions(Bytes),
+    /// Asks the oracle for whom a connection waits.
+    #[prost(bytes = "bytes", tag = "38")]
+    Blockers(Bytes),
 }
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct LockCall {
-    #[prost(oneof = "LockOp", tags = "33, 34, 35")]
+    #[prost(oneof = "LockOp", tags = "33, 34, 35, 37, 38")]
     pub(super) op: Option<LockOp>,
     /// The extents of the locks in a request.
     #[prost(bytes = "bytes", tag = "39")]
     pub(super) extents: Bytes,
+    #[prost(message, optional, tag = "36")]
+    pub(super) options: Option<CallOptions>,
 }
 
-fn encode(op: LockOp) -> Bytes {
-    let (op, extents) = (Some(op), Bytes::new());
-    LockCall { op, extents }.encode_to_vec().into()
+pub(super) fn encode(op: LockOp) -> Bytes {
+    LockCall {
+        op: Some(op),
+        ..LockCall::default()
+    }
+    .encode_to_vec()
+    .into()
+}
+
+fn buckets_key(member: u64) -> Bytes {
+    [BUCKETS, &member.to_be_bytes()].concat().into()
+}
+
+fn put_buckets(member: u64, epoch: u64, buckets: u64) -> Operation {
+    Operation::Put(
+        buckets_key(member),
+        [epoch, buckets].map(u64::to_be_bytes).concat().into(),
+    )
+}
+
+fn row_error(refusal: &Refusal) -> StoreError {
+    match refusal {
+        Refusal::Full(Full::Disk) => StoreError::new(Kind::NoSpace, "the disk is full"),
+        _ => StoreError::new(Kind::Unavailable, "the timestamp oracle has no leader"),
+    }
 }
 
 pub(super) type Outcome = Result<Completion, StoreError>;
-type CancelReceiver = Box<dyn Fn(u64) + Send + Sync>;
 
 /// The state of a call once its caller has done all that it can.
 pub(super) enum Started {
@@ -74,12 +108,16 @@ pub(super) struct Locks {
     state: Mutex<State>,
     pub(super) last_session: AtomicU64,
     following: Chore,
-    cancel_receivers: Mutex<Vec<CancelReceiver>>,
+    pub(super) receivers: Receivers,
+    /// All members are known to serve the requests of a client.
+    pub(super) is_served: AtomicBool,
 }
 
 pub(super) struct State {
     pub(super) client: Client,
-    server: Option<Server>,
+    pub(super) server: Option<Server>,
+    /// The shortest recent duration of a call of the oracle.
+    pub(super) round_trip: Duration,
     pub(super) waiters: BTreeMap<u64, reply::Sender<Outcome>>,
     is_ticking: bool,
     /// Members whose rows the server is changing.
@@ -87,16 +125,18 @@ pub(super) struct State {
 }
 
 /// Work that must wait until the state is unlocked.
-enum Effect {
+pub(super) enum Effect {
     Complete(reply::Sender<Outcome>, Outcome),
     Wake(Waker),
-    Send(Request),
-    /// This member's own server has responded in a term, which a round has yet to confirm.
-    Confirm(Term, Response),
+    Send(Request, Delivery),
+    /// This member's own server has responded to the request with this number in a term, which a round has yet to confirm.
+    Confirm(Term, u64),
     Prompt(NodeId),
     WriteRow,
     DeleteRow,
     Reserve,
+    /// An epoch and its buckets.
+    WriteBuckets(u64, u64),
     Tick,
 }
 
@@ -110,6 +150,7 @@ impl Locks {
         let state = State {
             client: Client::new(me.0, patience as u64),
             server: None,
+            round_trip: Duration::from_secs(1),
             waiters: BTreeMap::new(),
             is_ticking: false,
             changing: BTreeSet::new(),
@@ -118,16 +159,13 @@ impl Locks {
             state: Mutex::new(state),
             last_session: AtomicU64::new(0),
             following: Chore::default(),
-            cancel_receivers: Mutex::default(),
+            receivers: Receivers::default(),
+            is_served: AtomicBool::new(false),
         }
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn cancel_receivers(&self) -> MutexGuard<'_, Vec<CancelReceiver>> {
-        (self.cancel_receivers.lock()).unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -231,34 +269,17 @@ impl Inner {
         (call, started)
     }
 
-    /// Passes a cancel key to the other members, which must have the level `SQL`.
-    pub(super) fn forward_cancel(&self, key: u64) {
-        let members = self.disk.member.stores().into_iter().map(|store| store.id);
-        for member in members.filter(|id| *id != self.me && self.is_heard(*id)) {
-            drop(self.call_store(member, encode(LockOp::Cancel(key))));
-        }
-    }
-
-    /// Registers a receiver of the keys that other members forward. It must not block.
-    pub(super) fn on_cancel(&self, receiver: CancelReceiver) {
-        self.locks.cancel_receivers().push(receiver);
-    }
-
     /// Responds to another member, or to this one by way of the host.
-    pub(super) fn answer_lock_call(self: &Arc<Self>, op: LockOp, extents: Bytes, reply: CallReply) {
-        match op {
-            LockOp::Request(request) => {
-                let ranges = Arc::clone(self);
-                return self.runtime.spawn(Box::pin(async move {
-                    reply(ranges.serve_member(&request, &extents).await);
-                }));
+    pub(super) fn answer_lock_call(self: &Arc<Self>, call: LockCall, reply: CallReply) {
+        match call.op {
+            Some(LockOp::Request(request)) => {
+                return self.serve_member(request, call.extents, call.options, reply);
             }
-            LockOp::Prompt(_) => self.change_locks(|state| state.client.prompt()),
-            LockOp::Cancel(key) => self
-                .locks
-                .cancel_receivers()
-                .iter()
-                .for_each(|one| one(key)),
+            Some(LockOp::Sessions(request)) => return self.answer_sessions(request, reply),
+            Some(LockOp::Blockers(waiter)) => return reply(self.answer_blockers(&waiter)),
+            Some(LockOp::Prompt(_)) => self.change_locks(|state| state.client.prompt()),
+            Some(LockOp::Cancel(key)) => self.locks.receivers.cancel(key),
+            None => return reply(None),
         }
         reply(Some(Bytes::new()));
     }
@@ -293,6 +314,9 @@ impl Inner {
                 None => break,
             }
         }
+        if let Some((epoch, buckets)) = state.client.pop_buckets() {
+            effects.push(Effect::WriteBuckets(epoch, buckets));
+        }
         if !state.is_ticking && !state.is_idle() {
             state.is_ticking = true;
             effects.push(Effect::Tick);
@@ -300,20 +324,31 @@ impl Inner {
         result
     }
 
-    fn perform(self: &Arc<Self>, effects: Vec<Effect>) {
+    pub(super) fn perform(self: &Arc<Self>, effects: Vec<Effect>) {
         for effect in effects {
             let ranges = Arc::clone(self);
             match effect {
                 Effect::Complete(waiter, outcome) => waiter.send(outcome),
                 Effect::Wake(waker) => waker.wake(),
-                Effect::Send(request) => self.send_request(&request),
-                Effect::Confirm(term, response) => self.confirm_response(term, response),
+                Effect::Send(request, delivery) => self.send_request(&request, delivery),
+                Effect::Confirm(term, number) => self.confirm_response(term, number),
                 Effect::Prompt(member) => {
                     drop(self.call_store(member, encode(LockOp::Prompt(true))))
                 }
                 Effect::WriteRow => self.runtime.spawn(Box::pin(async move {
-                    let epoch = ranges.write_row().await;
-                    ranges.change_locks(|state| state.client.row_written(epoch));
+                    let has_buckets = !ranges.handle.read_now(MAP_GROUP)
+                        && ranges.all_have(Level::COMBINED_CALLS);
+                    let epoch = ranges.write_row(has_buckets).await;
+                    ranges.change_locks(|state| {
+                        state.client.row_written(epoch);
+                        if has_buckets {
+                            state.client.clear_buckets();
+                        }
+                    });
+                })),
+                Effect::WriteBuckets(epoch, buckets) => self.runtime.spawn(Box::pin(async move {
+                    let written = ranges.write_buckets(epoch, buckets).await;
+                    ranges.change_locks(|state| state.client.buckets_written(epoch, written));
                 })),
                 Effect::DeleteRow => self.runtime.spawn(Box::pin(async move {
                     if !ranges.disk.member.is_read_only() {
@@ -333,72 +368,12 @@ impl Inner {
         }
     }
 
-    fn send_request(self: &Arc<Self>, request: &Request) {
-        let (ranges, mut encoded) = (Arc::downgrade(self), Vec::new());
-        request.encode(&mut encoded);
-        let answered = move |answer: Result<Bytes, _>| {
-            let Some(ranges) = ranges.upgrade() else {
-                return;
-            };
-            let response = answer.ok().and_then(|answer| {
-                let (drops, response) = answer.split_first_chunk()?;
-                (ranges.draws.drops).fetch_max(u64::from_be_bytes(*drops), Ordering::AcqRel);
-                Response::decode(response)
-            });
-            ranges.deliver(response);
-        };
-        let (op, extents) = (
-            Some(LockOp::Request(encoded.into())),
-            request.encode_extents().into(),
-        );
-        let call = LockCall { op, extents }.encode_to_vec().into();
-        self.handle.call_leader(MAP_GROUP, call, Box::new(answered));
+    pub(super) fn all_have(&self, level: Level) -> bool {
+        self.disk.member.has_level(level) || self.disk.member.all_support(level)
     }
 
-    /// Passes the oracle's response to the client. Without one, the client retries after a pause.
-    fn deliver(self: Arc<Self>, response: Option<Response>) {
-        if response.is_some() {
-            return self.change_locks(|state| state.client.receive(response));
-        }
-        Arc::clone(&self.runtime).spawn(Box::pin(async move {
-            if self.runtime.sleep(RETRY_AFTER).await {
-                self.change_locks(|state| state.client.receive(None));
-            }
-        }));
-    }
-
-    /// Serves a request of this member's client in place, if this member is the oracle and has timestamps reserved.
-    fn serve_or_send(&self, state: &mut State, request: Request, effects: &mut Vec<Effect>) {
-        let term = state.server.as_ref().map(|server| Term(server.term()));
-        if let Some((term, oracle)) = term.zip(self.draws.oracle.get()) {
-            // The request exists already, so a confirmation before it is served is as good as one afterwards.
-            let is_alone = oracle.source().confirm_now(term);
-            if (is_alone || self.is_oracle_in(term))
-                && let Some(response) = self.serve(state, term, &request, effects)
-            {
-                return match is_alone {
-                    true => state.client.receive(Some(response)),
-                    false => effects.push(Effect::Confirm(term, response)),
-                };
-            }
-        }
-        effects.push(Effect::Send(request));
-    }
-
-    fn is_oracle_in(&self, term: Term) -> bool {
+    pub(super) fn is_oracle_in(&self, term: Term) -> bool {
         self.handle.term(MAP_GROUP) == Some(term) && self.led(MAP_GROUP).is_some()
-    }
-
-    fn confirm_response(self: &Arc<Self>, term: Term, response: Response) {
-        self.has_drawn.store(true, Ordering::Relaxed);
-        let ranges = Arc::downgrade(self);
-        let confirmed = move |round: Result<(), _>| {
-            if let Some(ranges) = ranges.upgrade() {
-                let is_confirmed = round.is_ok() && ranges.is_oracle_in(term);
-                ranges.deliver(is_confirmed.then_some(response));
-            }
-        };
-        self.handle.read_barrier(MAP_GROUP, Box::new(confirmed));
     }
 
     /// The schema stamp as of now, if this member is the oracle and decides alone.
@@ -416,46 +391,6 @@ impl Inner {
             .then_some(stamp)
     }
 
-    async fn serve_member(self: &Arc<Self>, request: &[u8], extents: &[u8]) -> Option<Bytes> {
-        let (oracle, request) = (
-            self.draws.oracle.get()?,
-            Request::decode(request)?.with_extents(extents)?,
-        );
-        let term = oracle.prepare().await?;
-        self.has_drawn.store(true, Ordering::Relaxed);
-        // `prepare` has just reserved ahead, so there is no further effect.
-        let response =
-            self.change_locks(|state| self.serve(state, term, &request, &mut Vec::new()))?;
-        if !oracle.source().confirm(term).await {
-            return None;
-        }
-        let mut encoded = self.applied_map().ok()?.drops.to_be_bytes().to_vec();
-        response.encode(&mut encoded);
-        Some(encoded.into())
-    }
-
-    /// The oracle must have been prepared in this term: then the applied rows include those of all earlier terms.
-    fn serve(
-        &self,
-        state: &mut State,
-        term: Term,
-        request: &Request,
-        effects: &mut Vec<Effect>,
-    ) -> Option<Response> {
-        let (oracle, map) = (self.draws.oracle.get()?, self.applied_map().ok()?);
-        state.server.take_if(|server| server.term() < term.0);
-        let server = (state.server).get_or_insert_with(|| Server::new(term.0, &map.epochs));
-        if server.term() != term.0 {
-            return None;
-        }
-        server.set_rows(&map.epochs);
-        server.serve(request, |count| {
-            let (first, is_low) = oracle.allocate(term, count)?;
-            effects.extend(is_low.then_some(Effect::Reserve));
-            Some(first.0)
-        })
-    }
-
     /// The state is locked while the rows are read, so the server never sees older ones after newer ones.
     fn follow_rows(&self, state: &mut State) {
         let Ok(map) = self.applied_map() else {
@@ -464,6 +399,24 @@ impl Inner {
         state.client.see_row(map.epochs.contains_key(&self.me.0));
         if let Some(server) = &mut state.server {
             server.set_rows(&map.epochs);
+        }
+        self.follow_buckets(state);
+    }
+
+    /// The buckets of a revoked epoch no longer change.
+    fn follow_buckets(&self, state: &mut State) {
+        if let Some(server) = &mut state.server {
+            server.set_buckets(&|member, epoch| {
+                let row = self
+                    .view(MAP_GROUP)?
+                    .get(&buckets_key(member), Timestamp::MAX)
+                    .ok()??;
+                row.value
+                    .strip_prefix(&epoch.to_be_bytes())?
+                    .try_into()
+                    .ok()
+                    .map(u64::from_be_bytes)
+            });
         }
     }
 
@@ -477,6 +430,7 @@ impl Inner {
         let (changes, is_ticking) = self.change_locks(|state| {
             state.client.tick(ticks);
             state.server.take_if(|server| server.term() < term.0);
+            self.follow_buckets(state);
             let changes = state.server.as_mut().map(|one| one.tick(is_unreachable));
             let mut changes = changes.unwrap_or_default();
             changes.retain(|change| state.changing.insert(change.member));
@@ -502,27 +456,51 @@ impl Inner {
     }
 
     /// Gives this member a new epoch. It is a timestamp, so no other epoch has its number.
-    async fn write_row(self: &Arc<Self>) -> Result<u64, StoreError> {
+    async fn write_row(self: &Arc<Self>, has_buckets: bool) -> Result<u64, StoreError> {
         let usable = Ranges(Arc::clone(self)).check_usable(true);
         usable.map_err(|error| StoreError::new(Kind::NotReady, error.to_string()))?;
-        let unavailable =
-            || StoreError::new(Kind::Unavailable, "the timestamp oracle has no leader");
         let client = self.client(None);
         let epoch = loop {
             match client.draw().await {
                 Some(drawn) => break drawn.0,
                 None if client.pause().await => {}
-                None => return Err(unavailable()),
+                None => return Err(row_error(&Refusal::NoLeader)),
             }
         };
         let is_revoked = false;
-        let put = map::set_epoch(self.me.0, Some(EpochRow { epoch, is_revoked }));
-        match client.change_map(vec![put]).await {
-            Ok(_) => Ok(epoch),
-            Err(Refusal::Full(Full::Disk)) => {
-                Err(StoreError::new(Kind::NoSpace, "the disk is full"))
-            }
-            Err(_) => Err(unavailable()),
+        let mut puts = vec![map::set_epoch(
+            self.me.0,
+            Some(EpochRow { epoch, is_revoked }),
+        )];
+        puts.extend(has_buckets.then(|| put_buckets(self.me.0, epoch, 0)));
+        client
+            .change_map(puts)
+            .await
+            .map(|_| epoch)
+            .map_err(|refusal| row_error(&refusal))
+    }
+
+    /// It also rewrites the epoch row, so that it cannot take effect after a revocation, not even with an earlier timestamp.
+    async fn write_buckets(self: &Arc<Self>, epoch: u64, buckets: u64) -> Result<u64, StoreError> {
+        let (me, row) = (
+            self.me.0,
+            Some(EpochRow {
+                epoch,
+                is_revoked: false,
+            }),
+        );
+        let swap = vec![
+            map::has_epoch(me, row),
+            map::set_epoch(me, row),
+            put_buckets(me, epoch, buckets),
+        ];
+        match self.client(None).change_map(swap).await {
+            Ok(done) if done.is_committed => Ok(buckets),
+            Ok(_) => Err(StoreError::new(
+                Kind::LocksLost,
+                "this member was out of contact with the cluster",
+            )),
+            Err(refusal) => Err(row_error(&refusal)),
         }
     }
 }

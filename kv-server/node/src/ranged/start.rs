@@ -144,6 +144,7 @@ impl Ranges {
             draws: Draws {
                 numbers: Arc::new(Numbers::new(Box::new(ask))),
                 oracle: Arc::new(OnceLock::new()),
+                heard: Arc::default(),
                 drops,
             },
             budget: MarkBudget::new(MARKED_RANGES),

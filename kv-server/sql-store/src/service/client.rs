@@ -1,13 +1,16 @@
 //! A member's side of the lock service: its epoch, the calls of its sessions, and a copy of their grants for the next oracle.
 
 mod exchange;
+mod flights;
 mod session;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::task::{Poll, Waker};
 
-use super::protocol::{Command, NOTIFICATION_BYTES_MAX, Request, granted_locks};
+use super::protocol::{
+    Command, Delivery, NOTIFICATION_BYTES_MAX, NUMBERS_MAX, Request, granted_locks,
+};
 use crate::error::{StoreError, StoreErrorKind as Kind};
 use crate::extents::PlacedRequest;
 use crate::messages::{
@@ -24,7 +27,7 @@ const COMMANDS_MAX: usize = 100_000;
 pub struct Completion {
     /// Of a timestamp or a grant.
     pub moment: Moment,
-    /// As [`Grant::granted`](crate::Grant::granted).
+    /// As [`Grant::granted`](crate::Grant::granted). For several numbers of a counter, their count.
     pub granted: Vec<u32>,
     /// Of a counter.
     pub number: Option<i64>,
@@ -65,6 +68,8 @@ struct Call {
     session: u64,
     command: Command,
     since: u64,
+    /// It completes once [`Rounds::covered`] has reached this.
+    needs: u64,
     /// False for a `Finish` whose caller has stopped waiting, while its notifications are still owed.
     is_awaited: bool,
 }
@@ -74,16 +79,45 @@ struct Draw {
     /// `None` once it has failed.
     call: Option<u64>,
     since: u64,
+    /// As [`Call::needs`].
+    needs: u64,
     fence: Option<Fence>,
     changes_schema: bool,
+    moment: Moment,
 }
 
-/// The request in flight.
+/// A request that waits for its response, or for its round.
 struct Flight {
+    delivery: Delivery,
     sent: u64,
     epoch: u64,
     term: u64,
+    /// The newest call that had started before it.
+    last_call: u64,
+    /// The number of commands up to its last one.
+    end: u64,
+    has_response: bool,
     draws: Vec<Draw>,
+}
+
+/// The progress of quorum rounds, in ids of calls.
+#[derive(Default)]
+struct Rounds {
+    /// The newest call that needs a round.
+    wanted: u64,
+    /// A round has started after this call.
+    started: u64,
+    /// Such a round has succeeded.
+    covered: u64,
+}
+
+/// The buckets of advisory locks in this epoch, as bits.
+#[derive(Default)]
+struct Buckets {
+    wanted: u64,
+    /// Every oracle assumes that the member may hold these.
+    announced: u64,
+    is_announcing: bool,
 }
 
 /// The lock service as one member uses it. The driver chooses the ids of sessions. After each call it takes all [`Self::pop_action`]s.
@@ -106,12 +140,29 @@ pub struct Client {
     last_call: u64,
     calls: BTreeMap<u64, Call>,
     draws: Vec<Draw>,
-    flight: Option<Flight>,
+    /// Oldest first.
+    flights: Vec<Flight>,
+    flights_max: usize,
+    last_flight: u64,
+    /// The requests up to this one left before the client last went back to the unacknowledged commands.
+    rewound: u64,
+    /// A message is missing.
+    has_gap: bool,
+    rounds: Rounds,
+    /// The call that is starting needs no round.
+    is_waived: bool,
+    /// Timestamps of this term that wait for their round.
+    drawn: Vec<Draw>,
+    /// The results of calls in this term and epoch that cannot complete yet.
+    replies: Vec<(u64, Result<Completion, Kind>)>,
+    buckets: Buckets,
     /// A request is due even without commands.
     is_due: bool,
     /// The number of commands that the oracle has acknowledged; `commands` has the others.
     acknowledged: u64,
     commands: VecDeque<(u64, Command)>,
+    /// How many of those are in flight.
+    sent: usize,
     received: u64,
     is_subscribed: bool,
     sessions: BTreeMap<u64, Session>,
@@ -140,6 +191,15 @@ impl Client {
         self.start_draw(None, false)
     }
 
+    /// Starts a call that needs no round if `is_waived`. Its result may come from a deposed oracle, but from none before the newest confirmed one.
+    #[doc(hidden)]
+    pub fn waiving(&mut self, is_waived: bool, start: impl FnOnce(&mut Self) -> u64) -> u64 {
+        self.is_waived = is_waived;
+        let call = start(self);
+        self.is_waived = false;
+        call
+    }
+
     /// Starts a commit.
     pub fn fence(&self, session: u64) -> Fence {
         let releases = self.sessions.get(&session).map_or(0, |one| one.releases);
@@ -147,7 +207,8 @@ impl Client {
     }
 
     /// Whether the session has lost or released a lock that the commit relies on.
-    fn is_broken(&self, fence: Fence) -> bool {
+    #[doc(hidden)]
+    pub fn is_broken(&self, fence: Fence) -> bool {
         self.sessions.get(&fence.session).is_some_and(|session| {
             let has_released = session.releases != fence.releases && !bug(Bug::CommitAfterRelease);
             (session.is_lost || has_released) && !bug(Bug::CommitIgnoresEpoch)
@@ -222,16 +283,31 @@ impl Client {
         if command.size() > NOTIFICATION_BYTES_MAX || self.calls.len() >= COMMANDS_MAX {
             command.lose_notifications();
         }
-        self.queue(id, call, command);
-        call
+        // The member declares no released lock to a successor, so a deposed oracle's word is enough.
+        self.waiving(is_silent, |client| {
+            client.queue(id, call, command);
+            call
+        })
     }
 
     /// As [`Connection::next_number`](crate::Connection::next_number).
     pub fn next_number(&mut self, session: u64, counter: Name, takes: bool) -> u64 {
+        self.next_numbers(session, counter, takes.into())
+    }
+
+    /// As [`Connection::next_numbers`](crate::Connection::next_numbers).
+    #[doc(hidden)]
+    pub fn next_numbers(&mut self, session: u64, counter: Name, count: u32) -> u64 {
+        // The count travels as one byte, whose greatest value stands for the limit.
+        let count = if count < NUMBERS_MAX {
+            count.min(u32::from(u8::MAX) - 1)
+        } else {
+            NUMBERS_MAX
+        };
         self.start(session, |call| Command::NextNumber {
             call,
             counter,
-            takes,
+            count,
         })
     }
 
@@ -275,8 +351,8 @@ impl Client {
         if session.is_known {
             self.send(id, Command::Close);
         }
-        let flight = self.flight.iter_mut().flat_map(|flight| &mut flight.draws);
-        for draw in flight.chain(&mut self.draws) {
+        let flight = self.flights.iter_mut().flat_map(|flight| &mut flight.draws);
+        for draw in flight.chain(&mut self.draws).chain(&mut self.drawn) {
             if draw.fence.is_some_and(|fence| fence.session == id) {
                 draw.call = None;
             }
@@ -290,6 +366,15 @@ impl Client {
     fn next_call(&mut self) -> u64 {
         self.last_call += 1;
         self.last_call
+    }
+
+    /// Asks for a round after a new call, unless that is waived. Returns [`Call::needs`].
+    fn need_round(&mut self, call: u64) -> u64 {
+        if self.is_waived {
+            return 0;
+        }
+        self.rounds.wanted = call;
+        if bug(Bug::CallWithoutRound) { 0 } else { call }
     }
 
     fn complete(&mut self, call: u64, result: Result<Completion, StoreError>) {
@@ -307,7 +392,10 @@ impl Client {
             return self.complete_at_once(Err(error(Kind::Closed)));
         }
         let call = self.next_call();
+        let needs = self.need_round(call);
         self.draws.push(Draw {
+            needs,
+            moment: Moment::default(),
             call: Some(call),
             since: self.now,
             fence,
@@ -335,6 +423,7 @@ impl Client {
             session,
             command,
             since: self.now,
+            needs: self.need_round(call),
             is_awaited: true,
         };
         self.calls.insert(call, new);
@@ -344,6 +433,7 @@ impl Client {
     fn send(&mut self, session: u64, command: Command) {
         if let Epoch::Held(_) = self.epoch {
             self.is_subscribed |= matches!(command, Command::Listen { .. });
+            self.buckets.wanted |= command.buckets();
             self.commands.push_back((session, command));
         }
     }

@@ -7,22 +7,11 @@ use std::sync::Arc;
 
 use bytes::Buf;
 
-use super::protocol::{Command, Message, Request, Response};
+use super::protocol::{Command, Message, NUMBERS_MAX, Request, Response};
 use crate::error::StoreErrorKind as Kind;
 use crate::extents::{Extent, Place};
 use crate::messages::{Block, DatabaseId, LockRequest, Mode, Name, Notification, Scope, Wait};
 
-/// By their tags.
-const MODES: [Mode; 8] = [
-    Mode::AccessShare,
-    Mode::RowShare,
-    Mode::RowExclusive,
-    Mode::ShareUpdateExclusive,
-    Mode::Share,
-    Mode::ShareRowExclusive,
-    Mode::Exclusive,
-    Mode::AccessExclusive,
-];
 /// The failures of the lock table, by their tags.
 const FAILURES: [Kind; 4] = [
     Kind::Invalid,
@@ -137,8 +126,12 @@ impl Writer<'_> {
             Command::NextNumber {
                 call,
                 counter,
-                takes,
-            } => self.u8(8).u64(*call).name(*counter).u8((*takes).into()),
+                count,
+            } => self
+                .u8(8)
+                .u64(*call)
+                .name(*counter)
+                .u8(u8::try_from(*count).unwrap_or(u8::MAX)),
             Command::SetCounter {
                 call,
                 counter,
@@ -171,6 +164,9 @@ impl Writer<'_> {
             }
             Message::Notification(one) => self.u8(4).notification(one),
             Message::NotificationsLost => self.u8(5),
+            Message::Numbers(call, first, count) => {
+                self.u8(6).u64(*call).u64(first.cast_unsigned()).u32(*count)
+            }
         }
     }
 }
@@ -219,7 +215,7 @@ impl Reader<'_> {
     }
 
     fn lock(&mut self) -> Option<(Name, Mode)> {
-        Some((self.name()?, *MODES.get(usize::from(self.u8()?))?))
+        Some((self.name()?, *Mode::ALL.get(usize::from(self.u8()?))?))
     }
 
     fn place(&mut self) -> Option<Place> {
@@ -301,7 +297,10 @@ impl Reader<'_> {
             8 => Command::NextNumber {
                 call: self.u64()?,
                 counter: self.name()?,
-                takes: self.u8()? != 0,
+                count: match self.u8()? {
+                    u8::MAX => NUMBERS_MAX,
+                    count => count.into(),
+                },
             },
             9 => Command::SetCounter {
                 call: self.u64()?,
@@ -322,6 +321,7 @@ impl Reader<'_> {
             3 => Message::Number(self.u64()?, self.option(Self::i64)?),
             4 => Message::Notification(self.notification()?),
             5 => Message::NotificationsLost,
+            6 => Message::Numbers(self.u64()?, self.i64()?, self.u32()?),
             _ => return None,
         })
     }

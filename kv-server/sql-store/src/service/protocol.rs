@@ -15,6 +15,27 @@ pub(super) const LEASE_TICKS: u32 = 4 * TICKS_PER_ELECTION;
 /// A listener that is further behind loses its notifications.
 pub(super) const NOTIFICATION_BYTES_MAX: usize = 8 << 20;
 
+/// The most numbers that one call takes from a counter.
+pub const NUMBERS_MAX: u32 = 256;
+
+/// The names of advisory locks fall into 64 buckets. Returns those of a request as bits.
+pub(super) fn advisory_buckets(request: &LockRequest) -> u64 {
+    let locks = request.locks.iter().take_while(|_| request.is_advisory);
+    // The lowest bits of a name are its kind.
+    locks.fold(0, |all, (name, _)| all | 1 << ((name >> 3) % 64))
+}
+
+/// How the driver has to treat a request.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Delivery {
+    /// Identifies the request at its client.
+    pub number: u64,
+    /// A quorum must confirm the oracle.
+    pub needs_round: bool,
+    /// Other responses are on their way, so this one need not repeat their messages.
+    pub follows: bool,
+}
+
 pub(super) fn size_of_notification(notification: &Notification) -> usize {
     size_of::<Notification>() + notification.channel.len() + notification.payload.len()
 }
@@ -53,6 +74,14 @@ pub struct Request {
     pub(super) timestamps: u32,
     /// Timestamps for commits that change the schema.
     pub(super) schema_timestamps: u32,
+}
+
+impl Request {
+    /// The member that has made it, whichever others have relayed it.
+    #[doc(hidden)]
+    pub fn member(&self) -> u64 {
+        self.member
+    }
 }
 
 /// The oracle's response to a [`Request`].
@@ -96,7 +125,8 @@ pub(super) enum Command {
     NextNumber {
         call: u64,
         counter: Name,
-        takes: bool,
+        /// 0 only reads the next number. An older oracle takes one at most.
+        count: u32,
     },
     SetCounter {
         call: u64,
@@ -126,6 +156,14 @@ impl Command {
         }
     }
 
+    /// The buckets of the advisory locks that it requests.
+    pub(super) fn buckets(&self) -> u64 {
+        match self {
+            Self::Lock { request, .. } => advisory_buckets(request),
+            _ => 0,
+        }
+    }
+
     /// Whether it is a `Finish` that listeners must learn of.
     pub(super) fn notifies(&self) -> bool {
         matches!(self, Self::Finish { notifications, .. } if notifications.as_ref().is_none_or(|all| !all.is_empty()))
@@ -146,6 +184,8 @@ pub(super) enum Message {
     Failed(u64, StoreErrorKind),
     Done(u64),
     Number(u64, Option<i64>),
+    /// The first of several numbers, and their count.
+    Numbers(u64, i64, u32),
     Notification(Notification),
     NotificationsLost,
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::protocol::{
     Command, EpochRow, LEASE_TICKS, Message, NOTIFICATION_BYTES_MAX, Request, Response,
-    TICKS_PER_ELECTION, granted_locks, size_of_notification,
+    TICKS_PER_ELECTION, advisory_buckets, granted_locks, size_of_notification,
 };
 use crate::extents::PlacedRequest;
 use crate::locks::{CAPACITY, Outcome, Table};
@@ -42,9 +42,15 @@ struct Peer {
     is_awaited: bool,
     /// Since its last request, or since its row was revoked if it had declared its locks.
     ticks: u32,
+    /// Since its declaration last advanced. Its requests may arrive while all responses are lost.
+    stalled_ticks: u32,
+    /// The buckets of the advisory locks that it may hold.
+    buckets: u64,
     applied: u64,
     /// The number of messages that it has acknowledged; `outbox` has the others.
     acknowledged: u64,
+    /// The number of messages that responses have carried.
+    sent: u64,
     outbox: VecDeque<Message>,
     notification_bytes: usize,
     is_listening: bool,
@@ -71,8 +77,8 @@ pub struct Server {
     peers: BTreeMap<u64, Peer>,
     /// Requests that wait for declarations, one for each session at most.
     deferred: Vec<(Owner, Arc<PlacedRequest>)>,
-    /// Advisory grants that wait for the end of revoked rows, one for each session at most.
-    withheld: Vec<(Owner, Message)>,
+    /// Advisory grants that wait for the end of revoked rows, with their buckets; one for each session at most.
+    withheld: Vec<(Owner, u64, Message)>,
     counters: BTreeMap<Name, Block>,
     prompts: Vec<u64>,
 }
@@ -83,6 +89,9 @@ impl Peer {
             row,
             is_awaited: is_awaited && !row.is_revoked,
             ticks: 0,
+            stalled_ticks: 0,
+            buckets: u64::MAX,
+            sent: 0,
             applied: 0,
             acknowledged: 0,
             outbox: VecDeque::new(),
@@ -169,12 +178,32 @@ impl Server {
         self.resume();
     }
 
+    /// Narrows the advisory locks that revoked rows keep from others. `announced` returns the durable buckets of a member and an epoch.
+    #[doc(hidden)]
+    pub fn set_buckets(&mut self, announced: &dyn Fn(u64, u64) -> Option<u64>) {
+        for (member, peer) in self
+            .peers
+            .iter_mut()
+            .filter(|(_, peer)| peer.row.is_revoked)
+        {
+            peer.buckets = announced(*member, peer.row.epoch).unwrap_or(u64::MAX);
+        }
+        self.resume();
+    }
+
+    /// The sessions for which a session waits, each with its member.
+    #[doc(hidden)]
+    pub fn blockers(&self, owner: (u64, u64)) -> Vec<(u64, u64)> {
+        self.table.blockers(owner)
+    }
+
     /// Counts time, and returns the changes of rows that are due. `is_unreachable` says whether nothing at all has been heard from a
     /// member for an election timeout.
     pub fn tick(&mut self, is_unreachable: impl Fn(u64) -> bool) -> Vec<RowChange> {
         let mut changes = Vec::new();
         for (&member, peer) in &mut self.peers {
             peer.ticks = peer.ticks.saturating_add(1);
+            peer.stalled_ticks = peer.stalled_ticks.saturating_add(1);
             let is_revoked = true;
             let revoked = EpochRow {
                 is_revoked,
@@ -187,7 +216,7 @@ impl Server {
                 }
                 false => (SILENCE_TICKS, Some(revoked)),
             };
-            if peer.ticks > limit {
+            if peer.ticks > limit || (peer.is_awaited && peer.stalled_ticks > limit) {
                 let old = Some(peer.row);
                 changes.push(RowChange { member, old, new });
             }
@@ -208,6 +237,17 @@ impl Server {
     pub fn serve(
         &mut self,
         request: &Request,
+        allocate: impl FnOnce(u32) -> Option<Timestamp>,
+    ) -> Option<Response> {
+        self.serve_next(request, false, allocate)
+    }
+
+    /// Like [`Self::serve`], given [`Delivery::follows`](super::Delivery::follows).
+    #[doc(hidden)]
+    pub fn serve_next(
+        &mut self,
+        request: &Request,
+        follows: bool,
         allocate: impl FnOnce(u32) -> Option<Timestamp>,
     ) -> Option<Response> {
         let row = EpochRow {
@@ -233,15 +273,30 @@ impl Server {
             peer.is_prompted = true;
             let mut applied = peer.applied;
             for (number, (session, command)) in (request.skipped..).zip(&request.commands) {
-                if number == applied || bug(Bug::CommandAppliedTwice) {
+                if number == applied
+                    || bug(if number < applied {
+                        Bug::CommandAppliedTwice
+                    } else {
+                        Bug::CommandOvertakes
+                    })
+                {
                     applied = applied.max(number + 1);
                     self.apply((request.member, *session), command);
                 }
             }
             let peer = self.peer(request.member);
+            if applied > peer.applied {
+                peer.stalled_ticks = 0;
+            }
             (peer.applied, peer.is_prompted) = (applied, false);
-            (response.applied, response.skipped) = (applied, peer.acknowledged);
-            response.messages = peer.outbox.iter().cloned().collect();
+            let omitted = if follows {
+                peer.sent.saturating_sub(peer.acknowledged)
+            } else {
+                0
+            };
+            (response.applied, response.skipped) = (applied, peer.acknowledged + omitted);
+            response.messages = peer.outbox.range(omitted as usize..).cloned().collect();
+            peer.sent = peer.acknowledged + peer.outbox.len() as u64;
         }
         let count = u32::try_from(response.messages.len()).ok()?;
         let count = count.checked_add(request.timestamps)?;
@@ -330,13 +385,13 @@ impl Server {
             Command::NextNumber {
                 call,
                 counter,
-                takes,
+                count,
             } => {
-                let number = match takes {
-                    true => self.next_number(*counter),
-                    false => self.counters.get(counter).map(|block| block.first),
+                let message = match self.take_numbers(*counter, *count) {
+                    Some((first, count @ 2..)) => Message::Numbers(*call, first, count),
+                    taken => Message::Number(*call, taken.map(|(first, _)| first)),
                 };
-                self.send(member, Message::Number(*call, number));
+                self.send(member, message);
             }
             Command::SetCounter {
                 call,
@@ -359,8 +414,13 @@ impl Server {
         self.peers.values().any(|peer| peer.is_awaited) && !bug(Bug::GrantBeforeDeclarations)
     }
 
-    fn withholds_advisory_grants(&self) -> bool {
-        self.peers.values().any(|peer| peer.row.is_revoked) && !bug(Bug::AdvisoryGrantAtOnce)
+    /// Sends a grant, unless it has an advisory lock that a revoked member may still believe to hold.
+    fn send_grant(&mut self, owner: Owner, buckets: u64, message: Message) {
+        let may_hold = |peer: &Peer| peer.row.is_revoked && peer.buckets & buckets != 0;
+        match buckets != 0 && self.peers.values().any(may_hold) && !bug(Bug::AdvisoryGrantAtOnce) {
+            true => self.withheld.push((owner, buckets, message)),
+            false => self.send(owner.0, message),
+        }
     }
 
     /// Continues the requests that waited for other members' rows.
@@ -371,10 +431,8 @@ impl Server {
             }
         }
         self.deliver_resolved();
-        if !self.withholds_advisory_grants() {
-            for (owner, message) in std::mem::take(&mut self.withheld) {
-                self.send(owner.0, message);
-            }
+        for (owner, buckets, message) in std::mem::take(&mut self.withheld) {
+            self.send_grant(owner, buckets, message);
         }
     }
 
@@ -392,24 +450,23 @@ impl Server {
     fn deliver(&mut self, owner: Owner, outcome: Outcome) {
         let newest = self.newest(owner);
         let call = newest.call;
-        let is_advisory = newest.request.as_ref().is_some_and(|one| one.is_advisory);
+        let buckets = newest
+            .request
+            .as_ref()
+            .map_or(0, |one| advisory_buckets(one));
         match outcome {
             Outcome::Waiting => {}
             Outcome::Failed(kind) => self.send(owner.0, Message::Failed(call, kind)),
             Outcome::Granted(positions) => {
                 newest.granted = Some(positions.clone());
-                let message = Message::Granted(call, positions);
-                match is_advisory && self.withholds_advisory_grants() {
-                    true => self.withheld.push((owner, message)),
-                    false => self.send(owner.0, message),
-                }
+                self.send_grant(owner, buckets, Message::Granted(call, positions));
             }
         }
     }
 
     fn forget_request(&mut self, owner: Owner) {
         self.deferred.retain(|(other, _)| *other != owner);
-        self.withheld.retain(|(other, _)| *other != owner);
+        self.withheld.retain(|(other, ..)| *other != owner);
         self.table.cancel(owner);
     }
 
@@ -443,15 +500,21 @@ impl Server {
         }
     }
 
-    fn next_number(&mut self, counter: Name) -> Option<i64> {
+    /// The first number, and how many it has taken.
+    fn take_numbers(&mut self, counter: Name, wanted: u32) -> Option<(i64, u32)> {
         let block = self.counters.get_mut(&counter)?;
-        let number = block.first;
-        block.first = number.wrapping_add(block.step);
-        block.count -= 1;
+        let (first, count) = (block.first, wanted.min(block.count));
+        let steps = if bug(Bug::BatchTakesOneNumber) {
+            count.min(1)
+        } else {
+            count
+        };
+        block.first = first.wrapping_add(block.step.wrapping_mul(steps.into()));
+        block.count -= count;
         if block.count == 0 {
             self.counters.remove(&counter);
         }
-        Some(number)
+        Some((first, count))
     }
 
     fn set_counter(&mut self, counter: Name, block: Option<Block>) {
@@ -469,6 +532,23 @@ impl Server {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::service::{Action, Client};
+
+    #[test]
+    fn member_that_receives_no_response_cannot_delay_grants_for_ever() {
+        let (epoch, is_revoked) = (7, false);
+        let mut server = Server::new(2, &BTreeMap::from([(1, EpochRow { epoch, is_revoked })]));
+        let mut client = Client::new(1, 100);
+        client.row_written(Ok(epoch));
+        let Some(Action::Send(request)) = client.pop_action() else {
+            panic!("the client does not declare its locks")
+        };
+        let ticks = (0..100).position(|_| {
+            server.serve(&request, |_| Some(1)).unwrap();
+            !server.tick(|_| false).is_empty()
+        });
+        assert_eq!(ticks, Some(SILENCE_TICKS as usize));
+    }
 
     #[test]
     fn member_that_never_declares_delays_advisory_locks_by_one_lease() {

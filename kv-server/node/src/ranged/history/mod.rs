@@ -69,7 +69,7 @@ async fn run(ranges: &Arc<Inner>) {
     let mut aged_at = ranges.runtime.now();
     while ranges.runtime.sleep(ranges.timing.note_every).await {
         round += 1;
-        let drawn = ranges.draws.draw().await;
+        let drawn = ranges.timestamp().await;
         let now = ranges.runtime.now();
         notes.pass(now.saturating_duration_since(std::mem::replace(&mut aged_at, now)));
         if let Some(drawn) = drawn {

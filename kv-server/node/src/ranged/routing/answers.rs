@@ -25,6 +25,7 @@ use flotilla_proto::peer::{
 
 impl Calls for Ranges {
     fn call(&self, group: GroupId, payload: Bytes, reply: CallReply) {
+        self.0.draws.hear_call(&payload);
         let Ok(RangeCall {
             op: Some(op),
             range,
@@ -43,12 +44,8 @@ impl Calls for Ranges {
                     None => self.answer_database_call(group, range, op, reply),
                 };
             }
-            if let Ok(LockCall {
-                op: Some(op),
-                extents,
-            }) = LockCall::decode(payload.clone())
-            {
-                return self.0.answer_lock_call(op, extents, reply);
+            if let Ok(call @ LockCall { op: Some(_), .. }) = LockCall::decode(payload.clone()) {
+                return self.0.answer_lock_call(call, reply);
             }
             if let Ok(ChangesCall {
                 read: Some(read),

@@ -108,7 +108,7 @@ impl Surroundings for Client<'_> {
         let drawn = match (self.terms.known, self.terms.fence) {
             (Some(known), _) => known,
             (None, Some(fence)) => fence.draw().await?,
-            (None, None) => self.ranges.draws.draw().await?,
+            (None, None) => self.ranges.timestamp().await?,
         };
         if self.keyspace.is_none() {
             return Some(drawn);

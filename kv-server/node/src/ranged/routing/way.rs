@@ -92,6 +92,7 @@ impl Inner {
         range: GroupId,
         call: Bytes,
     ) -> Option<Heard> {
+        let call = self.draws.with_mark(call);
         let began = self.runtime.now();
         loop {
             if range == MAP_GROUP || self.handle.leader(range).is_some() {

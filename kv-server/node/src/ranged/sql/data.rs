@@ -32,7 +32,9 @@ const VALUE_BYTES_MAX: usize = 8 << 20;
 const IN_PLACE_GETS: usize = 64;
 /// The gets of one request otherwise. On a single node, up to this many are read in place, in several requests.
 const BATCH_GETS: usize = 1_024;
-/// A commit with more keys or bytes holds its keys from the first attempt on. Each such amount lets readers wait one pause longer.
+/// A commit of this size holds its keys from the first attempt on, which costs three more calls.
+const LARGE_SIZE: usize = 4;
+/// The units of that size. Each lets readers wait one pause longer.
 const LARGE_KEYS: usize = 256;
 const LARGE_BYTES: usize = 128 << 10;
 /// The pauses that readers make for any large commit: about half a second.
@@ -310,7 +312,7 @@ impl Data {
         let mut client = self.client(database);
         client.terms.fence = Some(fence);
         let size = (commit.writes.len() + commit.checks.len()) / LARGE_KEYS + bytes / LARGE_BYTES;
-        if writes && size > 0 {
+        if writes && size >= LARGE_SIZE {
             let pauses = LARGE_PAUSES + u32::from(u16::try_from(size).unwrap_or(u16::MAX));
             client.terms.holds = Some((self.draw().await?, pauses));
             client.terms.patience += PATIENCE_PER_PAUSE * pauses;

@@ -6,11 +6,12 @@ mod batches;
 mod data;
 mod databases;
 mod errors;
+mod last_grant;
 mod stalls;
 mod upload;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -32,10 +33,11 @@ use flotilla_sql_store::batch::{Read, Rows, Spans};
 use flotilla_sql_store::extents::PlacedRequest;
 use flotilla_sql_store::upload::Upload;
 use flotilla_sql_store::{
-    Block, Commit, Committed, Connection, DatabaseId, DecodeFilter, Direction, Event, Found, Grant,
-    LockRequest, Mode, Moment, Name, Notification, Page, Pending, Range, Reply, Scope, Span, Store,
-    StoreError, StoreErrorKind as Kind, Timestamp,
+    Block, Commit, Committed, Confirmation, Connection, ConnectionId, DatabaseId, DecodeFilter,
+    Direction, Event, Found, Grant, LockRequest, Mode, Moment, Name, Notification, Page, Pending,
+    Range, Reply, Responder, Scope, Span, Store, StoreError, StoreErrorKind as Kind, Timestamp,
 };
+use last_grant::LastGrant;
 
 /// The runtime keeps a timer until it is due, even if nobody waits any more. So a long sleep is a series of short ones.
 const TIMER_MAX: Duration = Duration::from_secs(1);
@@ -176,7 +178,12 @@ impl Store for RangedStore {
     fn connect(&self) -> Box<dyn Connection> {
         let (data, locks) = (Arc::clone(&self.0), self.0.ranges.0.lock_session());
         let pin = data.ranges.0.pins.add();
-        Box::new(RangedConnection { data, locks, pin })
+        Box::new(RangedConnection {
+            data,
+            locks,
+            pin,
+            last_grant: LastGrant::default(),
+        })
     }
 
     fn forward_cancel(&self, key: u64) {
@@ -188,7 +195,25 @@ impl Store for RangedStore {
     }
 
     fn on_cancel(&self, receiver: Box<dyn Fn(u64) + Send + Sync>) {
-        self.0.ranges.0.on_cancel(receiver);
+        self.0.ranges.0.locks.receivers.on_cancel(receiver);
+    }
+
+    fn ask_members(&self, request: Bytes) -> Pending<'_, Vec<(u64, Option<Bytes>)>> {
+        Box::pin(self.0.ranges.0.ask_members(request))
+    }
+
+    fn respond_with(&self, responder: Responder) {
+        self.0.ranges.0.locks.receivers.respond_with(responder);
+    }
+
+    fn blockers(&self, waiter: ConnectionId) -> Reply<'_, Vec<ConnectionId>> {
+        let silence = || {
+            StoreError::new(
+                Kind::Unavailable,
+                "the timestamp oracle does not respond, or runs an older version",
+            )
+        };
+        Box::pin(async move { self.0.ranges.0.blockers(waiter).await.ok_or_else(silence) })
     }
 
     fn decode_filters_with(&self, decode: DecodeFilter) {
@@ -225,12 +250,20 @@ impl Store for RangedStore {
 struct CommitFence {
     locks: locks::Fence,
     changes_schema: bool,
+    /// The timestamp for the first attempt, or 0.
+    first: AtomicU64,
     is_broken: AtomicBool,
 }
 
 impl Fence for CommitFence {
     fn draw(&self) -> Pending<'_, Option<protocol::Timestamp>> {
         Box::pin(async {
+            if let first @ 1.. = self.first.swap(0, Ordering::Relaxed)
+                && !self.changes_schema
+                && !self.locks.is_broken()
+            {
+                return Some(protocol::Timestamp(first));
+            }
             let drawn = self.locks.draw(self.changes_schema).await;
             if drawn
                 .as_ref()
@@ -251,13 +284,22 @@ struct RangedConnection {
     data: Arc<Data>,
     locks: LockSession,
     pin: Arc<Pin>,
+    last_grant: LastGrant,
 }
 
 impl RangedConnection {
+    async fn moment(&self, is_confirmed: bool) -> Result<Moment, StoreError> {
+        self.last_grant.take(&self.data.ranges.0);
+        let moment = self.locks.now(is_confirmed).await?;
+        self.data.saw(moment.timestamp);
+        Ok(moment)
+    }
+
     fn fence(&self, changes_schema: bool) -> CommitFence {
         CommitFence {
             locks: self.locks.fence(),
             changes_schema,
+            first: AtomicU64::new(0),
             is_broken: AtomicBool::new(false),
         }
     }
@@ -265,11 +307,30 @@ impl RangedConnection {
 
 impl Connection for RangedConnection {
     fn now(&self) -> Reply<'_, Moment> {
-        Box::pin(async {
-            let moment = self.locks.now().await?;
-            self.data.saw(moment.timestamp);
-            Ok(moment)
-        })
+        Box::pin(self.moment(true))
+    }
+
+    fn now_unconfirmed(&self) -> Reply<'_, Moment> {
+        Box::pin(self.moment(false))
+    }
+
+    fn set_confirmation(&self, confirmation: Confirmation) {
+        self.locks.share_round(confirmation != Confirmation::Each);
+        // At the oracle a new timestamp costs nothing.
+        let is_remote = || {
+            self.data
+                .ranges
+                .0
+                .handle
+                .leader(MAP_GROUP)
+                .is_some_and(|(_, is_here)| !is_here)
+        };
+        self.last_grant
+            .reset(confirmation == Confirmation::OnceForNewKeys && is_remote());
+    }
+
+    fn id(&self) -> ConnectionId {
+        (self.data.ranges.0.me.0, self.locks.id())
     }
 
     fn get<'a>(
@@ -340,7 +401,12 @@ impl Connection for RangedConnection {
     }
 
     fn commit(&self, database: DatabaseId, commit: Commit) -> Reply<'_, Committed> {
-        let fence = self.fence(commit.changes_schema);
+        let mut fence = self.fence(commit.changes_schema);
+        fence.first = self
+            .last_grant
+            .take(&self.data.ranges.0)
+            .unwrap_or(0)
+            .into();
         Box::pin(async move { self.data.commit(database, commit, &fence).await })
     }
 
@@ -357,6 +423,8 @@ impl Connection for RangedConnection {
         Box::pin(async {
             let grant = granted.await?;
             self.data.saw(grant.moment.timestamp);
+            self.last_grant
+                .set(&self.data.ranges.0, grant.moment.timestamp);
             Ok(grant)
         })
     }
@@ -374,7 +442,16 @@ impl Connection for RangedConnection {
     }
 
     fn next_number(&self, counter: Name, takes: bool) -> Reply<'_, Option<i64>> {
-        Box::pin(self.locks.next_number(counter, takes))
+        Box::pin(async move {
+            Ok(self
+                .next_numbers(counter, takes.into())
+                .await?
+                .map(|(first, _)| first))
+        })
+    }
+
+    fn next_numbers(&self, counter: Name, count: u32) -> Reply<'_, Option<(i64, u32)>> {
+        Box::pin(self.locks.next_numbers(counter, count))
     }
 
     fn set_counter(&self, counter: Name, block: Option<Block>) -> Reply<'_, ()> {

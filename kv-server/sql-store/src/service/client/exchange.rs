@@ -1,19 +1,15 @@
-//! The driver's side of a [`Client`]: requests and responses, the member's row, and time.
+//! The driver's side of a [`Client`]: its actions, the member's row, and time.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::{Action, Call, Client, Completion, Epoch, Flight, error};
+use super::{Action, Buckets, Call, Client, Completion, Epoch, Rounds, error};
 use crate::error::{StoreError, StoreErrorKind as Kind};
 use crate::messages::Moment;
-use crate::service::protocol::{
-    Command, LEASE_TICKS, Message, Request, Response, TICKS_PER_ELECTION,
-};
+use crate::service::protocol::{Command, LEASE_TICKS, Message, TICKS_PER_ELECTION};
 use crate::testing::{Bug, bug};
 
 /// A member that has used no lock, counter or channel for so long gives up its epoch, and sends nothing more.
 const IDLE_TICKS: u64 = 60 * TICKS_PER_ELECTION as u64;
-/// A request takes no further command beyond this size.
-const REQUEST_BYTES: usize = 1 << 20;
 /// The grants in one `Declare`.
 const DECLARED_MAX: usize = 10_000;
 
@@ -37,7 +33,17 @@ impl Client {
             last_call: 0,
             calls: BTreeMap::new(),
             draws: Vec::new(),
-            flight: None,
+            flights: Vec::new(),
+            flights_max: 1,
+            last_flight: 0,
+            rewound: 0,
+            has_gap: false,
+            rounds: Rounds::default(),
+            is_waived: false,
+            drawn: Vec::new(),
+            replies: Vec::new(),
+            buckets: Buckets::default(),
+            sent: 0,
             is_due: false,
             acknowledged: 0,
             commands: VecDeque::new(),
@@ -52,7 +58,7 @@ impl Client {
     /// Whether it needs no ticks.
     pub fn is_idle(&self) -> bool {
         let has_calls = !self.calls.is_empty() || !self.draws.is_empty();
-        self.is_stopped || (self.epoch == Epoch::None && !has_calls && self.flight.is_none())
+        self.is_stopped || (self.epoch == Epoch::None && !has_calls && self.flights.is_empty())
     }
 
     /// The next thing to do.
@@ -68,73 +74,7 @@ impl Client {
                 false => Action::WriteRow,
             });
         }
-        let is_due = self.is_due || !self.commands.is_empty() || !self.draws.is_empty();
-        (is_due && self.flight.is_none()).then(|| Action::Send(self.request()))
-    }
-
-    /// Ends the request in flight; `None` if it got no response. The next one may follow at once, so the driver pauses before a `None`.
-    pub fn receive(&mut self, response: Option<Response>) {
-        let Some(flight) = self.flight.take() else {
-            return;
-        };
-        // An advisory grant in a late response might have been revoked already.
-        let is_late = flight.epoch != 0 && self.has_expired(flight.sent);
-        let Some(response) = response.filter(|one| one.term >= self.term && !is_late) else {
-            let waiting = flight.draws.into_iter().filter(|draw| draw.call.is_some());
-            self.draws.splice(..0, waiting);
-            self.is_due |= self.epoch == Epoch::Held(flight.epoch);
-            return;
-        };
-        if self.epoch == Epoch::Held(flight.epoch) {
-            match response.has_epoch {
-                true => self.confirmed = flight.sent,
-                false => self.lose_epoch(),
-            }
-        }
-        let (stamp, term) = (response.stamp, response.term);
-        let moment = |offset| Moment {
-            timestamp: response.first + offset,
-            stamp,
-            term,
-        };
-        let plain = flight.draws.iter().filter(|draw| !draw.changes_schema);
-        let plain = plain.count() as u64;
-        let (mut next_plain, mut next_schema) = (0, plain + response.messages.len() as u64);
-        for draw in flight.draws {
-            let next = match draw.changes_schema {
-                true => &mut next_schema,
-                false => &mut next_plain,
-            };
-            let completion = Completion {
-                moment: moment(*next),
-                ..Completion::default()
-            };
-            *next += 1;
-            let result = match draw.fence.is_some_and(|fence| self.is_broken(fence)) {
-                true => Err(error(Kind::LocksLost)),
-                false => Ok(completion),
-            };
-            if let Some(call) = draw.call {
-                self.complete(call, result);
-            }
-        }
-        if term > self.term {
-            self.term = term;
-            if !bug(Bug::ListenerSurvivesTerm) {
-                self.end_listeners(NOTIFICATION_LOST);
-            }
-            self.restart();
-        } else if flight.term == term && self.epoch == Epoch::Held(flight.epoch) {
-            while self.acknowledged < response.applied && self.commands.pop_front().is_some() {
-                self.acknowledged += 1;
-            }
-            for (offset, message) in (0..).zip(response.messages) {
-                if response.skipped + offset == self.received {
-                    self.received += 1;
-                    self.apply(message, moment(plain + offset));
-                }
-            }
-        }
+        self.next_request().map(Action::Send)
     }
 
     /// The oracle has a message for this member.
@@ -152,6 +92,10 @@ impl Client {
         match epoch {
             Ok(epoch) => {
                 (self.epoch, self.confirmed, self.used) = (Epoch::Held(epoch), self.now, self.now);
+                self.buckets = Buckets {
+                    announced: u64::MAX,
+                    ..Buckets::default()
+                };
                 self.restart();
             }
             Err(error) => {
@@ -159,6 +103,48 @@ impl Client {
                 self.fail_calls(&error, |_| true);
             }
         }
+    }
+
+    /// Says that the row was written with an empty set of buckets. Otherwise the oracle assumes that the member uses all of them.
+    #[doc(hidden)]
+    pub fn clear_buckets(&mut self) {
+        self.buckets.announced = 0;
+    }
+
+    /// An epoch and its buckets of advisory locks. The driver stores them, unless the epoch is revoked, and calls [`Self::buckets_written`].
+    #[doc(hidden)]
+    pub fn pop_buckets(&mut self) -> Option<(u64, u64)> {
+        let Buckets {
+            wanted,
+            announced,
+            is_announcing,
+        } = &mut self.buckets;
+        match self.epoch {
+            Epoch::Held(epoch)
+                if *wanted & !*announced != 0 && !std::mem::replace(is_announcing, true) =>
+            {
+                Some((epoch, *wanted))
+            }
+            _ => None,
+        }
+    }
+
+    /// Ends [`Self::pop_buckets`] with the buckets, or with the error for the calls that needed them.
+    #[doc(hidden)]
+    pub fn buckets_written(&mut self, epoch: u64, buckets: Result<u64, StoreError>) {
+        if self.epoch != Epoch::Held(epoch) {
+            return;
+        }
+        self.buckets.is_announcing = false;
+        let announced = self.buckets.announced;
+        match buckets {
+            Ok(buckets) => self.buckets.announced = buckets,
+            Err(error) => {
+                self.buckets.wanted = announced;
+                self.fail_calls(&error, |call| call.command.buckets() & !announced != 0);
+            }
+        }
+        self.complete_ready();
     }
 
     /// Ends [`Action::DeleteRow`]. If the row is still there, the oracle removes it.
@@ -192,8 +178,10 @@ impl Client {
         if holds || self.is_subscribed || !self.calls.is_empty() || !self.commands.is_empty() {
             self.used = now;
         }
-        self.is_due = now - self.used <= IDLE_TICKS;
-        if !self.is_due {
+        if now - self.used <= IDLE_TICKS {
+            // The round renews the lease.
+            self.rounds.wanted = self.next_call();
+        } else {
             (self.epoch, self.has_row) = (Epoch::None, true);
         }
     }
@@ -206,50 +194,34 @@ impl Client {
         self.fail_calls(&closed, |_| true);
         self.end_advisory_holders("the server is stopping");
         self.end_listeners("the server is stopping");
-        (self.epoch, self.flight) = (Epoch::None, None);
+        (self.epoch, self.flights) = (Epoch::None, Vec::new());
     }
 
-    fn has_expired(&self, sent: u64) -> bool {
+    pub(super) fn has_expired(&self, sent: u64) -> bool {
         self.now - sent >= u64::from(LEASE_TICKS)
     }
 
-    fn request(&mut self) -> Request {
-        let epoch = match self.epoch {
-            Epoch::Held(epoch) => epoch,
-            Epoch::None | Epoch::Changing => 0,
-        };
-        let mut bytes = 0;
-        let commands = self.commands.iter().take_while(|(_, command)| {
-            let before = bytes;
-            bytes += command.size();
-            before < REQUEST_BYTES
-        });
-        let draws = std::mem::take(&mut self.draws);
-        let for_schema = draws.iter().filter(|draw| draw.changes_schema).count();
-        let count = |count| u32::try_from(count).expect("each draw has a task that waits");
-        let request = Request {
-            member: self.member,
-            epoch,
-            term: self.term,
-            received: self.received,
-            skipped: self.acknowledged,
-            commands: commands.cloned().collect(),
-            timestamps: count(draws.len() - for_schema),
-            schema_timestamps: count(for_schema),
-        };
-        self.is_due = false;
-        self.flight = Some(Flight {
-            sent: self.now,
-            epoch,
-            term: self.term,
-            draws,
-        });
-        request
+    /// Forgets all that the former oracle has said and no session has received.
+    pub(super) fn enter_term(&mut self, term: u64) {
+        self.term = term;
+        if !bug(Bug::TimestampSurvivesTerm) {
+            self.draws.append(&mut self.drawn);
+        }
+        if !bug(Bug::ListenerSurvivesTerm) {
+            self.end_listeners(NOTIFICATION_LOST);
+        }
+        self.restart();
+    }
+
+    fn forget_commands(&mut self) {
+        self.commands.clear();
+        self.replies.clear();
+        self.sent = 0;
     }
 
     /// Starts the numbering of a new term or epoch: declares the grants, and repeats the calls.
     fn restart(&mut self) {
-        self.commands.clear();
+        self.forget_commands();
         (self.acknowledged, self.received, self.is_subscribed) = (0, 0, false);
         let mut commands = Vec::new();
         for (&id, session) in &mut self.sessions {
@@ -268,9 +240,9 @@ impl Client {
         }
     }
 
-    fn lose_epoch(&mut self) {
+    pub(super) fn lose_epoch(&mut self) {
         (self.epoch, self.has_row, self.is_due) = (Epoch::None, true, false);
-        self.commands.clear();
+        self.forget_commands();
         self.end_advisory_holders(OUT_OF_CONTACT);
         self.end_listeners(OUT_OF_CONTACT);
         let mut lost = BTreeSet::new();
@@ -292,14 +264,15 @@ impl Client {
     }
 
     fn fail_draws(&mut self, error: &StoreError, is_over: impl Fn(u64) -> bool) {
-        let flight = self.flight.iter_mut().flat_map(|flight| &mut flight.draws);
-        for draw in flight.chain(&mut self.draws) {
+        let flight = self.flights.iter_mut().flat_map(|flight| &mut flight.draws);
+        for draw in flight.chain(&mut self.draws).chain(&mut self.drawn) {
             if let Some(call) = draw.call.take_if(|_| is_over(draw.since)) {
                 let failed = Action::Complete(call, Err(error.clone()));
                 self.actions.push_back(failed);
             }
         }
         self.draws.retain(|draw| draw.call.is_some());
+        self.drawn.retain(|draw| draw.call.is_some());
     }
 
     /// A `Finish` completes instead, and stays if listeners must still learn of it.
@@ -336,7 +309,7 @@ impl Client {
         }
     }
 
-    fn apply(&mut self, message: Message, moment: Moment) {
+    pub(super) fn apply(&mut self, message: Message, moment: Moment) {
         let mut completion = Completion {
             moment,
             ..Completion::default()
@@ -348,6 +321,10 @@ impl Client {
             }
             Message::Number(id, number) => {
                 completion.number = number;
+                (id, None)
+            }
+            Message::Numbers(id, first, count) => {
+                (completion.number, completion.granted) = (Some(first), vec![count]);
                 (id, None)
             }
             Message::Done(id) => (id, None),
@@ -363,23 +340,36 @@ impl Client {
                 return;
             }
         };
-        let Some(call) = self.calls.remove(&id).filter(|call| call.is_awaited) else {
+
+        self.settle(id, failure.map_or(Ok(completion), Err));
+    }
+
+    /// Completes a call with the oracle's result, or keeps that for [`Self::complete_ready`].
+    pub(super) fn settle(&mut self, id: u64, result: Result<Completion, Kind>) {
+        let Some(call) = self.calls.remove(&id) else {
             return;
         };
-        if let Some(kind) = failure {
-            return self.complete(id, Err(error(kind)));
-        }
-        match (call.command, self.sessions.get_mut(&call.session)) {
-            (Command::Lock { request, .. }, Some(session)) => {
-                session.grant(request, completion.granted.clone());
+        let buckets = call.command.buckets();
+        let is_announced = buckets & !self.buckets.announced == 0 || bug(Bug::BucketNotAnnounced);
+        let is_ready = call.needs <= self.rounds.covered
+            && (buckets == 0 || (is_announced && !self.has_expired(self.confirmed)));
+        match (&call.command, self.sessions.get_mut(&call.session), &result) {
+            (Command::Lock { request, .. }, Some(session), Ok(grant)) if is_ready => {
+                session.grant(request.clone(), grant.granted.clone())
             }
-            (Command::Listen { .. }, Some(session)) => {
+            // The next message may concern it already.
+            (Command::Listen { .. }, Some(session), Ok(_)) => {
                 session.confirm_channels();
                 self.listeners
                     .extend(session.is_listening().then_some(call.session));
             }
             _ => {}
         }
-        self.complete(id, Ok(completion));
+        if !is_ready {
+            self.calls.insert(id, call);
+            self.replies.push((id, result));
+        } else if call.is_awaited {
+            self.complete(id, result.map_err(error));
+        }
     }
 }

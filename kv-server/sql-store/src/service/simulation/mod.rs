@@ -2,7 +2,7 @@
 //!
 //! Sessions on three members increment counters in several ranges, change and cache the schema, take numbers of a sequence, hold an
 //! advisory lock, notify and listen, while faults occur. Then the faults stop, and the history is checked. `LOCK_SEEDS=10000` runs more
-//! seeds than the default.
+//! seeds than the default, and `LOCK_BUG` looks for one bug alone.
 
 mod sessions;
 mod world;
@@ -243,6 +243,7 @@ fn members_without_sessions_delete_their_rows_and_go_idle() {
 fn each_seeded_bug_is_found() {
     let lost_update = "an update is lost";
     let two_holders = "two sessions hold an advisory lock";
+    let old_timestamp = "a timestamp is not new";
     let stale = "a cached schema is stale";
     let silent_loss = "a notification is lost silently";
     // Each search starts at a seed that found the bug before, which keeps it short.
@@ -261,7 +262,17 @@ fn each_seeded_bug_is_found() {
         (Bug::ListenerSurvivesTerm, 0, silent_loss),
         (Bug::NotificationSentAgain, 81, "a notification came twice"),
         (Bug::SilentCommitOfLostMember, 10, silent_loss),
+        (Bug::CallWithoutRound, 0, old_timestamp),
+        (Bug::RoundCoversLaterCalls, 0, old_timestamp),
+        (Bug::LeaseWithoutRound, 0, two_holders),
+        (Bug::TimestampSurvivesTerm, 0, old_timestamp),
+        (Bug::CommandOvertakes, 0, "the work does not end"),
+        (Bug::BatchTakesOneNumber, 0, "numbers do not ascend"),
+        (Bug::BucketNotAnnounced, 0, two_holders),
     ] {
+        if std::env::var("LOCK_BUG").is_ok_and(|only| only != format!("{bug:?}")) {
+            continue;
+        }
         let finds = |seed: &u64| with_bug(bug, || run(*seed).err()) == Some(violation);
         let found = (first..first + 3_000).find(finds);
         println!("{bug:?}: seed {found:?}");

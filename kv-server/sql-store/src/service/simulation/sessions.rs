@@ -169,8 +169,13 @@ impl Session {
             self.pause(30).await;
         }
         loop {
-            let drawn = self.timed(u64::MAX, |client| client.draw(fence, changes_schema));
-            let at = drawn.await?.moment.timestamp;
+            // The commit of a single statement shares the round of its locks.
+            let draw = |client: &mut Client| client.draw(fence, changes_schema);
+            let drawn = match self.below(2) {
+                0 => self.call(|client| client.waiving(true, draw)).await,
+                _ => self.timed(u64::MAX, draw).await,
+            };
+            let at = drawn?.moment.timestamp;
             let attempt = self.world().attempt(at, writes);
             if let Some(notifier) = notifier {
                 self.history().notifiers[notifier].attempt = Some(attempt);
@@ -250,13 +255,18 @@ impl Session {
 
     /// Returns false if the counter is empty.
     async fn take_number(&self) -> Result<bool, Kind> {
+        let count = 1 + self.below(3) as u32;
         let greatest = self.history().numbers.last().copied();
-        let taken = self.call(|client| client.next_number(self.id, SEQUENCE.into(), true));
-        let Some(number) = taken.await?.number else {
+        let taken = self
+            .call(|client| client.next_numbers(self.id, SEQUENCE.into(), count))
+            .await?;
+        let Some(first) = taken.number else {
             return Ok(false);
         };
-        let is_new = self.history().numbers.insert(number);
-        self.require(is_new && Some(number) > greatest, "numbers do not ascend");
+        for number in (first..).take(taken.granted.first().map_or(1, |count| *count as usize)) {
+            let is_new = self.history().numbers.insert(number);
+            self.require(is_new && Some(number) > greatest, "numbers do not ascend");
+        }
         Ok(true)
     }
 

@@ -6,7 +6,8 @@ use std::task::{Poll, Waker};
 use crate::error::{StoreError, StoreErrorKind};
 use crate::messages::{Event, Timestamp};
 use crate::service::{
-    Action, Client, Completion, EpochRow, Request, Response, RowChange, Server, TICKS_PER_ELECTION,
+    Action, Client, Completion, Delivery, EpochRow, Request, Response, RowChange, Server,
+    TICKS_PER_ELECTION,
 };
 
 pub(super) const MEMBERS: u64 = 3;
@@ -27,12 +28,22 @@ pub(super) enum Faults {
 }
 
 #[derive(Clone)]
+struct Flight {
+    delivery: Delivery,
+    request: Vec<u8>,
+    /// The newest term when it was made. A quorum can confirm that oracle, even after the next election.
+    term: usize,
+}
+
+#[derive(Clone)]
 enum Packet {
-    /// With the number of the flight.
-    Request(Process, u64, Vec<u8>),
-    /// A response in its quorum round, with its term.
-    Confirm(Process, u64, Vec<u8>, u64),
-    Response(Process, u64, Vec<u8>),
+    Request(Process, Flight),
+    /// A response, and whether a round has confirmed it.
+    Response(Process, Delivery, Vec<u8>, bool),
+    /// The end of a round at the oracle's own member, and whether it has succeeded.
+    Round(Process, u64, bool),
+    /// An epoch and its buckets.
+    Buckets(Process, u64, u64),
     Prompt(u64),
     WriteRow(Process),
     DeleteRow(Process),
@@ -47,7 +58,9 @@ pub(super) struct Member {
     pub(super) results: BTreeMap<u64, Result<Completion, StoreError>>,
     /// The stamp and the schema that it has cached.
     pub(super) cache: Option<(Timestamp, i64)>,
-    flight: Option<(u64, Vec<u8>)>,
+    flights: BTreeMap<u64, Flight>,
+    /// The term in which it takes itself for the oracle.
+    leads: Option<usize>,
     cut_off_until: u64,
     suspended_until: u64,
     missed_ticks: u64,
@@ -72,7 +85,9 @@ pub(super) struct World {
     pub(super) faults: Faults,
     pub(super) members: Vec<Member>,
     pub(super) rows: BTreeMap<u64, EpochRow>,
-    /// By term, from 1. Only the last one can finish a quorum round.
+    /// By epoch.
+    buckets: BTreeMap<u64, u64>,
+    /// By term, from 1.
     oracles: Vec<Oracle>,
     packets: BTreeMap<(u64, u64), Packet>,
     last_number: u64,
@@ -91,7 +106,8 @@ impl Member {
             process,
             results: BTreeMap::new(),
             cache: None,
-            flight: None,
+            flights: BTreeMap::new(),
+            leads: None,
             cut_off_until: 0,
             suspended_until: 0,
             missed_ticks: 0,
@@ -107,6 +123,7 @@ impl World {
             faults,
             members: (0..MEMBERS).map(|id| Member::new(id, 0)).collect(),
             rows: BTreeMap::new(),
+            buckets: BTreeMap::new(),
             oracles: Vec::new(),
             packets: BTreeMap::new(),
             last_number: 0,
@@ -213,6 +230,10 @@ impl World {
         let term = self.oracles.len() as u64 + 1;
         let (server, next) = (Server::new(term, &self.rows), term << 32);
         self.oracles.push(Oracle { server, next });
+        let id = self.below(MEMBERS);
+        if self.is_reachable(id) {
+            self.member(id).leads = Some(term as usize);
+        }
     }
 
     fn inject_faults(&mut self) {
@@ -233,6 +254,9 @@ impl World {
             1 => self.member(id).suspended_until = until,
             _ => self.member(id).cut_off_until = until,
         }
+        if Some(self.oracles.len()) == self.member(id).leads && self.below(2) == 0 {
+            self.elect();
+        }
     }
 
     fn is_reachable(&self, id: u64) -> bool {
@@ -242,16 +266,26 @@ impl World {
     fn tick(&mut self) {
         for id in 0..MEMBERS {
             let (step, gives_up) = (self.step, self.happens(Faults::Network, 8));
+            let (term, steps_down) = (
+                self.oracles.len(),
+                self.is_reachable(id) && self.below(2) == 0,
+            );
+            let flights_max = [1, 2, 16][self.below(3) as usize];
             let member = self.member(id);
             member.missed_ticks += 1;
             if member.suspended_until > step {
                 continue;
             }
             member.client.tick(std::mem::take(&mut member.missed_ticks));
-            if gives_up && member.flight.take().is_some() {
-                member.client.receive(None);
+            member.client.set_flights_max(flights_max);
+            member.leads.take_if(|own| *own < term && steps_down);
+            if gives_up && let Some((number, _)) = member.flights.pop_first() {
+                member.client.fail(number);
             }
-            self.send_flight(id);
+            let process = (id, member.process);
+            for flight in member.flights.clone().into_values() {
+                self.send(id, Packet::Request(process, flight));
+            }
         }
         let reachable: Vec<_> = (0..MEMBERS).map(|id| self.is_reachable(id)).collect();
         for change in self.oracle().server.tick(|id| !reachable[id as usize]) {
@@ -282,15 +316,49 @@ impl World {
         }
     }
 
-    fn send_flight(&mut self, id: u64) {
-        let process = (id, self.member(id).process);
-        if let Some((flight, request)) = self.member(id).flight.clone() {
-            self.send(id, Packet::Request(process, flight, request));
+    fn serve(&mut self, term: usize, flight: &Flight) -> Vec<u8> {
+        let Oracle { server, next } = &mut self.oracles[term - 1];
+        let allocate = |count| Some(std::mem::replace(next, *next + u64::from(count)));
+        let response = server.serve_next(
+            &Request::decode(&flight.request).unwrap(),
+            flight.delivery.follows,
+            allocate,
+        );
+        let mut bytes = Vec::new();
+        response.as_ref().unwrap().encode(&mut bytes);
+        assert_eq!(Response::decode(&bytes), response);
+        bytes
+    }
+
+    fn start_flight(&mut self, process: Process, request: Vec<u8>) {
+        let (id, term) = (process.0, self.oracles.len());
+        let delivery = self.member(id).client.delivery();
+        let flight = Flight {
+            delivery,
+            request,
+            term,
+        };
+        let Some(own) = self.member(id).leads else {
+            self.member(id)
+                .flights
+                .insert(delivery.number, flight.clone());
+            return self.send(id, Packet::Request(process, flight));
+        };
+        let response = Response::decode(&self.serve(own, &flight)).unwrap();
+
+        self.member(id)
+            .client
+            .respond(delivery.number, response, false);
+        if delivery.needs_round {
+            self.schedule(Packet::Round(process, delivery.number, own == term));
         }
     }
 
     fn drive(&mut self, id: u64) {
         let process = (id, self.member(id).process);
+        if let Some((epoch, buckets)) = self.member(id).client.pop_buckets() {
+            self.schedule(Packet::Buckets(process, epoch, buckets));
+        }
         while let Some(action) = self.member(id).client.pop_action() {
             match action {
                 Action::Send(request) => {
@@ -298,8 +366,7 @@ impl World {
                     request.encode(&mut bytes);
                     assert_eq!(Request::decode(&bytes), Some(request));
                     assert_eq!(Request::decode(&bytes[..bytes.len() - 1]), None);
-                    self.member(id).flight = Some((self.unique(), bytes));
-                    self.send_flight(id);
+                    self.start_flight(process, bytes);
                 }
                 Action::WriteRow => self.schedule(Packet::WriteRow(process)),
                 Action::DeleteRow => self.schedule(Packet::DeleteRow(process)),
@@ -321,6 +388,10 @@ impl World {
     fn announce_rows(&mut self) {
         let rows = self.rows.clone();
         self.oracle().server.set_rows(&rows);
+        let buckets = self.buckets.clone();
+        self.oracle()
+            .server
+            .set_buckets(&|_, epoch| buckets.get(&epoch).copied());
         for id in 0..MEMBERS {
             if self.is_reachable(id) {
                 self.member(id).client.see_row(rows.contains_key(&id));
@@ -330,28 +401,52 @@ impl World {
 
     fn deliver(&mut self, packet: Packet) {
         match packet {
-            Packet::Request(process, flight, bytes) => {
-                let is_deposed = self.happens(Faults::Network, 30) && self.oracles.len() > 1;
+            Packet::Request(process, flight) => {
+                let is_deposed = self.happens(Faults::Network, 5) && self.oracles.len() > 1;
                 let term = self.oracles.len() - usize::from(is_deposed);
-                let Oracle { server, next } = &mut self.oracles[term - 1];
-                let allocate = |count| Some(std::mem::replace(next, *next + u64::from(count)));
-                let response = server.serve(&Request::decode(&bytes).unwrap(), allocate);
-                let mut bytes = Vec::new();
-                response.as_ref().unwrap().encode(&mut bytes);
-                assert_eq!(Response::decode(&bytes), response);
-                self.schedule(Packet::Confirm(process, flight, bytes, term as u64));
-            }
-            Packet::Confirm(process, flight, bytes, term) => {
-                if term == self.oracles.len() as u64 {
-                    self.send(process.0, Packet::Response(process, flight, bytes));
+                let (bytes, needs_round) = (self.serve(term, &flight), flight.delivery.needs_round);
+                // The member cannot know whether its notification was published.
+                let commands = Request::decode(&flight.request).unwrap().commands;
+                if commands.iter().any(|(_, command)| command.notifies())
+                    && self.happens(Faults::Members, 30)
+                {
+                    self.member(process.0).cut_off_until =
+                        self.step + 6 * u64::from(TICKS_PER_ELECTION) * STEPS_PER_TICK;
+                }
+                if !needs_round || term >= flight.term {
+                    self.send(
+                        process.0,
+                        Packet::Response(process, flight.delivery, bytes, needs_round),
+                    );
                 }
             }
-            Packet::Response((id, _), flight, bytes) => {
-                let is_running = self.is_running(id);
-                let member = self.member(id);
-                if (member.flight.take_if(|open| is_running && open.0 == flight)).is_some() {
-                    member.client.receive(Response::decode(&bytes));
+            Packet::Response(process, Delivery { number, .. }, bytes, is_confirmed) => {
+                let (is_running, response) = (
+                    self.is_alive(process) && self.is_running(process.0),
+                    Response::decode(&bytes).unwrap(),
+                );
+                let member = self.member(process.0);
+                if is_running && member.flights.remove(&number).is_some() {
+                    member.leads.take_if(|own| response.term > *own as u64);
+                    member.client.respond(number, response, is_confirmed);
                 }
+            }
+            Packet::Round(process, number, has_succeeded) if self.is_alive(process) => {
+                match has_succeeded {
+                    true => self.member(process.0).client.confirm(number),
+                    false => self.member(process.0).client.fail(number),
+                }
+            }
+            Packet::Buckets(process, epoch, buckets) if self.is_alive(process) => {
+                let (id, is_revoked) = (process.0, false);
+                let is_written = self.is_reachable(id)
+                    && self.rows.get(&id) == Some(&EpochRow { epoch, is_revoked })
+                    && !self.happens(Faults::Members, 3);
+                self.buckets.extend(is_written.then_some((epoch, buckets)));
+                let silence = StoreError::new(StoreErrorKind::Unavailable, "no response");
+                self.member(id)
+                    .client
+                    .buckets_written(epoch, is_written.then_some(buckets).ok_or(silence));
             }
             Packet::Prompt(id) => self.member(id).client.prompt(),
             Packet::WriteRow(process) if self.is_alive(process) => {
@@ -365,6 +460,8 @@ impl World {
                     false => Err(StoreError::new(StoreErrorKind::Unavailable, "no response")),
                 };
                 self.member(id).client.row_written(result);
+                self.buckets.insert(epoch, 0);
+                self.member(id).client.clear_buckets();
             }
             Packet::DeleteRow(process) if self.is_alive(process) => {
                 if self.is_reachable(process.0) {
@@ -372,7 +469,10 @@ impl World {
                 }
                 self.member(process.0).client.row_deleted();
             }
-            Packet::WriteRow(_) | Packet::DeleteRow(_) => {}
+            Packet::WriteRow(_)
+            | Packet::DeleteRow(_)
+            | Packet::Round(..)
+            | Packet::Buckets(..) => {}
             Packet::Swap(RowChange { member, old, new }) => {
                 if self.rows.get(&member) == old.as_ref() {
                     self.set_row(member, new);

@@ -149,6 +149,41 @@ impl Reader<'_> {
 
     /// Reads rows until the batch is full. Returns false at the end of the data.
     async fn fill(&mut self, cx: &mut Context, batch: &mut Batch) -> Result<bool> {
+        let (rules, mut sequences) = (self.rules, Vec::new());
+        self.omitted
+            .iter()
+            .filter_map(|at| rules.default_of(*at))
+            .for_each(|default| default.sequences(cx, &mut sequences));
+        // The defaults that may use a sequence wait until the number of rows is known.
+        let waits = |at: &&usize| {
+            !sequences.is_empty()
+                && rules
+                    .default_of(**at)
+                    .is_some_and(|default| default.may_wait())
+        };
+        let (late, early): (Vec<usize>, Vec<usize>) = self.omitted.iter().partition(waits);
+        let has_more = self.read_rows(cx, &early, batch).await;
+        cx.expect_numbers(&sequences, batch.rows.len());
+        for row in 0..batch.rows.len() {
+            for &position in &late {
+                match rules.default(position, cx).await {
+                    Ok(value) => batch.rows[row][position] = value,
+                    Err(error) => {
+                        batch.rows.truncate(row);
+                        return Err(located(error, &rules.table, batch.lines[row], None, None));
+                    }
+                }
+            }
+        }
+        has_more
+    }
+
+    async fn read_rows(
+        &mut self,
+        cx: &mut Context,
+        defaults: &[usize],
+        batch: &mut Batch,
+    ) -> Result<bool> {
         let table = &self.rules.table;
         while batch.rows.len() * (1 + table.indexes.len()) < BATCH_KEYS && batch.bytes < BATCH_BYTES
         {
@@ -171,7 +206,7 @@ impl Reader<'_> {
                 row[*position] =
                     checked.map_err(|e| located(e, table, self.input.line, column, None))?;
             }
-            for &position in &self.omitted {
+            for &position in defaults {
                 let default = self.rules.default(position, cx).await;
                 row[position] = default.map_err(|error| self.at_line(error))?;
             }

@@ -119,6 +119,21 @@ impl TableRules {
         self.defaults[position].is_some()
     }
 
+    pub(crate) fn default_of(&self, position: usize) -> Option<&Expr> {
+        self.defaults[position].as_ref()
+    }
+
+    /// Whether completing a row, or computing its keys, may read or have effects.
+    pub(crate) fn may_wait(&self) -> bool {
+        let keys = self
+            .indexes
+            .iter()
+            .flat_map(|index| index.parts.iter().chain(&index.predicate));
+        keys.chain(&self.checks)
+            .chain(self.generated.iter().map(|column| &column.1))
+            .any(Expr::may_wait)
+    }
+
     /// The value of a column that a statement leaves out.
     pub(crate) async fn default(&self, position: usize, cx: &mut Context) -> Result<Value> {
         match &self.defaults[position] {

@@ -35,6 +35,7 @@ impl Session {
     fn fail_boxed(&mut self) -> Pending<'_, ()> {
         Box::pin(async move {
             self.cx.notices.clear();
+            self.cx.expect_execute(false);
             match self.block {
                 Block::None => self.end_portals(false),
                 Block::Implicit => self.roll_back().await,

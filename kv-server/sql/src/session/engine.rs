@@ -13,7 +13,7 @@ use super::Session;
 use super::block::Block;
 use crate::ddl::{analyze, janitor, recovery};
 use crate::query::decode_filter;
-use crate::txn::{Access, Context, Limits, OpenSpill, Shared};
+use crate::txn::{Access, Context, Limits, OpenSpill, Shared, serve_members};
 
 /// The janitor's pauses before its retries. After the last one it waits for the next change of schema, or the next new session.
 const JANITOR_PAUSES: [Duration; 3] = [
@@ -56,7 +56,7 @@ impl Engine {
     /// This reads and writes nothing.
     pub fn new(store: Arc<dyn Store>, limits: Limits) -> Self {
         store.decode_filters_with(decode_filter);
-        Self(Arc::new(Shared::new(store, limits)))
+        Self(serve_members(Shared::new(store, limits)))
     }
 
     /// Like [`Self::new`], for an engine whose large sorts and hash tables spill to the files that `open` creates.
@@ -64,7 +64,7 @@ impl Engine {
         store.decode_filters_with(decode_filter);
         let mut shared = Shared::new(store, limits);
         shared.open_spill = Some(open);
-        Self(Arc::new(shared))
+        Self(serve_members(shared))
     }
 
     /// Sets the value of `max_connections`. The caller enforces it.

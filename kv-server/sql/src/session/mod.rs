@@ -12,6 +12,7 @@ mod portal;
 mod prepared;
 mod recent;
 mod run;
+mod view;
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -317,6 +318,7 @@ impl Session {
                 has_others: false,
             };
             let result = self.run(&mut portal, call, client).await;
+            self.cx.expect_execute(false);
             self.send_notices(client);
             if result.is_err() {
                 portal.state = PortalState::Failed;
@@ -452,6 +454,18 @@ impl Session {
         changed
             .map(|(_, (name, value))| (*name, value.clone()))
             .collect()
+    }
+
+    /// Says before a `Parse` that `Bind` and `Execute` have arrived behind it, and come next.
+    #[doc(hidden)]
+    pub fn expect_execute(&mut self) {
+        self.cx.expect_execute(true);
+    }
+
+    /// The values of `tcp_keepalives_idle`, `tcp_keepalives_interval`, `tcp_keepalives_count` and `tcp_user_timeout`.
+    #[doc(hidden)]
+    pub fn tcp_settings(&self) -> [u32; 4] {
+        self.cx.settings().tcp
     }
 
     /// How long the client may now stay silent, and the error that then ends the session.

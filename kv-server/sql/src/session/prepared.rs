@@ -183,7 +183,9 @@ impl Prepared {
         let (parameters, columns) = match statement.as_ref().map(|statement| &statement.kind) {
             Some(kind) if has_plan(kind) => {
                 cx.check_access(Access::Read)?;
-                cx.catalog_for_parse().await?;
+                if !types.is_empty() || !super::view::is_constant(kind) {
+                    cx.catalog_for_parse().await?;
+                }
                 let (planned, parameters) = cx
                     .cancel
                     .compute(|| Planned::new(kind, types.clone(), false, cx))
@@ -341,7 +343,7 @@ impl Prepared {
     /// Whether preparing its text now would give the same description.
     pub(super) async fn is_current(&self, cx: &mut Context) -> Result<bool> {
         cx.check_access(Access::Read)?;
-        if !cx.has_current_schema() {
+        if !cx.has_current_schema() && !self.kind().is_some_and(super::view::is_constant) {
             cx.catalog_for_parse().await?;
         }
         Ok(self.is_described_for(cx))

@@ -351,26 +351,7 @@ impl Session {
         kind: &StatementKind,
     ) -> Result<Outcome> {
         let cx = &mut self.cx;
-        // A plan for the last known schema names locks that can come with the timestamp. Only the plan for the view's schema runs.
-        let is_write = matches!(
-            kind,
-            StatementKind::Insert(_) | StatementKind::Update(_) | StatementKind::Delete(_)
-        );
-        // A label of an enum is no key yet.
-        let is_write = is_write
-            && !prepared
-                .description
-                .parameters
-                .iter()
-                .any(|ty| ty.needs_catalog());
-        let guess = is_write
-            .then(|| cx.cancel.attempt(|| prepared.plan(kind, cx).ok())?)
-            .flatten();
-        match guess.as_ref().map(|plan| &plan.action) {
-            Some(Action::Write(write)) => write.open_view(cx).await?,
-            _ => cx.open_view().await?,
-        }
-        drop(guess);
+        let early = super::view::open(prepared, kind, cx).await?;
         let mut planned = cx.cancel.compute(|| prepared.plan(kind, cx)).await?;
         let columns = planned.columns.clone();
         for (ty, value) in prepared
@@ -406,7 +387,7 @@ impl Session {
                 Outcome::Rows(rows)
             }
             Action::Write(write) => {
-                let written = Box::pin(write.run(cx)).await?;
+                let written = Box::pin(write.run_with(early, cx)).await?;
                 let command = match write.command() {
                     "INSERT" => "INSERT 0",
                     command => command,

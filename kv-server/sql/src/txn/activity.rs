@@ -1,4 +1,4 @@
-//! The activity of a member's sessions, for `pg_stat_activity`, `pg_cancel_backend` and `pg_terminate_backend`.
+//! The activity of sessions, for `pg_stat_activity`, `pg_cancel_backend` and `pg_terminate_backend`.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -6,11 +6,13 @@ use flotilla_sql_types::{Error, Result, Value, code};
 
 use super::cancel::Cancel;
 use super::context::{Access, Context, Severity};
+use super::listed_sessions::Listed;
 use super::settings::Settings;
 use crate::schema::system::{OWNER, Rows, row};
 
 /// The part of a session that other sessions see.
 pub(crate) struct Activity {
+    connection: flotilla_sql_store::ConnectionId,
     process_id: i32,
     user: String,
     database: String,
@@ -30,6 +32,37 @@ struct Current {
 }
 
 impl Activity {
+    pub(super) fn list(&self) -> Listed {
+        let current = self.current().clone();
+        Listed {
+            connection: self.connection,
+            process_id: self.process_id,
+            start_us: self.start_us,
+            transaction_us: current.transaction_us,
+            statement_us: current.statement_us,
+            user: self.user.clone(),
+            database: self.database.clone(),
+            application: current
+                .settings
+                .as_deref()
+                .map_or("", Settings::application_name)
+                .to_owned(),
+            state: current.state.to_owned(),
+            query: current.query.as_deref().unwrap_or("").to_owned(),
+            locks: self.locks.list(),
+        }
+    }
+
+    /// Cancels the statement or ends the session, if this is the one with that connection and process id.
+    pub(super) fn signal(&self, connection: u64, process_id: i32, ends: bool) -> bool {
+        match ends {
+            _ if (connection, process_id) != (self.connection.1, self.process_id) => return false,
+            true => self.cancel.end_session(),
+            false => self.cancel.cancel(),
+        }
+        true
+    }
+
     fn current(&self) -> MutexGuard<'_, Current> {
         self.current.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -49,6 +82,7 @@ impl Context {
             ..Current::default()
         });
         let activity = Arc::new(Activity {
+            connection: self.connection.id(),
             process_id: self.process_id,
             user,
             database,
@@ -90,45 +124,37 @@ impl Context {
         }
     }
 
-    fn sessions(&self) -> Vec<Arc<Activity>> {
-        self.shared
-            .caches()
-            .sessions
-            .iter()
-            .filter_map(std::sync::Weak::upgrade)
-            .collect()
-    }
-
     /// The number of this member's sessions in a database.
     pub(crate) fn sessions_in(&self, database: &str) -> usize {
-        self.sessions()
+        self.shared
+            .sessions()
             .iter()
             .filter(|session| session.database == database)
             .count()
     }
 
     /// A user sees the locks in the databases that it may read.
-    pub(super) fn list_locks(&self, rows: &mut Rows) -> Result<()> {
-        for session in self.sessions() {
+    pub(super) async fn list_locks(&mut self, rows: &mut Rows) -> Result<()> {
+        for session in self.all_sessions().await? {
             if self.access_of(OWNER, &session.database) >= Access::Read {
-                session.locks.describe(
-                    session.process_id,
-                    super::system::database_oid(&session.database),
-                    rows,
-                )?;
+                session.describe_locks(super::system::database_oid(&session.database), rows)?;
             }
         }
         Ok(())
     }
 
     /// Only root sees the sessions of other users.
-    pub(super) fn list_sessions(&self, rows: &mut Rows) -> Result<()> {
+    pub(super) async fn list_sessions(&mut self, rows: &mut Rows) -> Result<()> {
         for session in self
-            .sessions()
+            .all_sessions()
+            .await?
             .iter()
             .filter(|other| other.user == self.user || self.access == Access::Root)
         {
-            let current = session.current().clone();
+            let wait = session
+                .awaited()
+                .map(|target| ("Lock", target.kind()))
+                .or((session.state != "active").then_some(("Client", "ClientRead")));
             let time = |micros: i64| (micros != 0).then_some(Value::Timestamp(micros));
             row!(
                 rows,
@@ -138,32 +164,32 @@ impl Context {
                 pid = session.process_id,
                 leader_pid = Value::Null,
                 usename = &session.user,
-                application_name = current
-                    .settings
-                    .as_ref()
-                    .map_or("", |settings| settings.application_name()),
+                application_name = &session.application,
+                wait_event_type = wait.map(|wait| wait.0),
+                wait_event = wait.map(|wait| wait.1),
                 backend_start = time(session.start_us),
-                xact_start = time(current.transaction_us),
-                query_start = time(current.statement_us),
-                state = current.state,
-                query = current.query.as_deref().unwrap_or(""),
+                xact_start = time(session.transaction_us),
+                query_start = time(session.statement_us),
+                state = &session.state,
+                query = &session.query,
                 backend_type = "client backend"
             );
         }
         Ok(())
     }
 
-    /// Cancels the statement of a session of this member, or ends the session. False if there is none with this process id.
-    pub(super) fn signal(&mut self, process_id: i64, terminates: bool) -> Result<bool> {
+    /// Cancels the statement of a session, or ends the session. False if there is none with this process id.
+    pub(super) async fn signal(&mut self, process_id: i64, terminates: bool) -> Result<bool> {
         let Some(session) = self
-            .sessions()
+            .all_sessions()
+            .await?
             .into_iter()
             .find(|session| i64::from(session.process_id) == process_id)
         else {
             self.notice(
                 Severity::Warning,
                 code::WARNING,
-                format!("PID {process_id} is not a session of this member"),
+                format!("PID {process_id} is not a PostgreSQL backend process"),
             );
             return Ok(false);
         };
@@ -173,10 +199,6 @@ impl Context {
                 "only root can signal the session of another user",
             ));
         }
-        match terminates {
-            true => session.cancel.end_session(),
-            false => session.cancel.cancel(),
-        }
-        Ok(true)
+        self.send_signal(&session, terminates).await
     }
 }

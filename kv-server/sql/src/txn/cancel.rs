@@ -30,6 +30,7 @@ pub struct Cancel {
     pub(super) store: Arc<dyn Store>,
     is_cancelled: AtomicBool,
     is_terminated: AtomicBool,
+    blocks_others: AtomicBool,
     /// The end of `statement_timeout`; 0 if there is none.
     deadline_us: AtomicI64,
     waker: Mutex<Option<Waker>>,
@@ -54,6 +55,7 @@ impl Cancel {
             store,
             is_cancelled: AtomicBool::new(false),
             is_terminated: AtomicBool::new(false),
+            blocks_others: AtomicBool::new(false),
             deadline_us: AtomicI64::new(0),
             waker: Mutex::new(None),
             on_end: OnceLock::new(),
@@ -83,6 +85,16 @@ impl Cancel {
     /// Sets the function that closes the connection when another session terminates this one.
     pub fn on_end(&self, close: Box<dyn Fn(Error) + Send + Sync>) {
         self.on_end.get_or_init(|| close);
+    }
+
+    /// Whether the session may hold a lock that is stronger than `ACCESS SHARE`.
+    #[doc(hidden)]
+    pub fn blocks_others(&self) -> bool {
+        self.blocks_others.load(Relaxed)
+    }
+
+    pub(super) fn set_blocks_others(&self, blocks: bool) {
+        self.blocks_others.store(blocks, Relaxed);
     }
 
     /// Suspends `bytea_output = escape` until the result is dropped.

@@ -280,6 +280,9 @@ impl Context {
         txn.notifications = Vec::new();
         txn.notified.clear();
         self.set_snapshot(None);
+        self.expect_execute(false);
+        self.listed_sessions = None;
+        self.cancel.set_blocks_others(!self.advisory.is_empty());
         self.apply_settings();
         if needs_finish {
             self.listed_locks.lists().transaction.clear();

@@ -176,6 +176,10 @@ pub(crate) struct Context {
     /// The last number that the session took from each sequence, and the oid of the last of them.
     pub(super) sequence_values: BTreeMap<u32, i64>,
     pub(super) last_sequence: Option<u32>,
+    pub(super) numbers: Vec<super::sequences::Numbers>,
+    pub(super) rounds: super::rounds::Rounds,
+    /// The sessions of the cluster, with the number and the timestamp of the statement that has asked for them.
+    pub(super) listed_sessions: Option<((u64, Timestamp), super::listed_sessions::Sessions)>,
     pub(super) listed_locks: Arc<super::listed_locks::ListedLocks>,
     pub(crate) spill: Spill,
     pub(crate) ledger: Ledger,
@@ -280,6 +284,9 @@ impl Context {
             advisory: BTreeMap::new(),
             sequence_values: BTreeMap::new(),
             last_sequence: None,
+            numbers: Vec::new(),
+            rounds: super::rounds::Rounds::default(),
+            listed_sessions: None,
             listed_locks: Arc::default(),
             ledger: Ledger::new(Charge::new(account)),
             slice_start_us: 0,
@@ -335,6 +342,7 @@ impl Context {
     /// Forgets earlier cancel requests, and starts the timeout of a call from the client. [`Cancel::run`] follows.
     pub(crate) fn start_call(&self) -> Arc<Cancel> {
         self.cancel.forget_requests();
+        self.end_shared_round();
         self.cancel
             .start_timeout(self.settings().statement_timeout_ms);
         self.cancel.clone()
@@ -345,6 +353,8 @@ impl Context {
         let now = self.store().clock_us();
         (self.types.statement_us, self.slice_start_us) = (now + UNIX_EPOCH_US, now);
         self.txn.statement += 1;
+        self.end_shared_round();
+        self.numbers.clear();
         self.cancel
             .start_timeout(self.settings().statement_timeout_ms);
         budget::release();

@@ -42,6 +42,7 @@ pub(crate) enum SessionFunction {
     StartTime,
     /// Whether it ends the session.
     Signal(bool),
+    BlockingPids,
     /// Whether the rows count, and whether the indexes do.
     RelationSize(bool, bool),
     DatabaseSize,
@@ -93,6 +94,7 @@ pub(crate) fn session_function(name: &str, arguments: &[Type]) -> Option<Result<
         "pg_indexes_size" => (F::RelationSize(false, true), RELATION, Type::INT8),
         "pg_total_relation_size" => (F::RelationSize(true, true), RELATION, Type::INT8),
         "pg_database_size" => (F::DatabaseSize, &[&[Type::NAME], &[Type::OID]], Type::INT8),
+        "pg_blocking_pids" => (F::BlockingPids, &[&[Type::INT4]], Type::INT4.array()?),
         "pg_cancel_backend" => (F::Signal(false), &[&[Type::INT4]], Type::BOOL),
         "pg_terminate_backend" => (F::Signal(true), &[&[Type::INT4]], Type::BOOL),
         "pg_advisory_lock" => (F::Lock(Exclusive, false, true), KEY, Type::VOID),
@@ -205,7 +207,8 @@ impl Context {
                     Value::Null
                 }
             }
-            F::Signal(terminates) => Value::Bool(self.signal(number, terminates)?),
+            F::Signal(terminates) => Value::Bool(Box::pin(self.signal(number, terminates)).await?),
+            F::BlockingPids => Box::pin(self.blocking_pids(number)).await?,
             F::RelationSize(rows, indexes) => {
                 Box::pin(self.relation_size(number as u32, rows, indexes)).await?
             }

@@ -8,6 +8,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use flotilla_sql_store::Mode;
 use flotilla_sql_types::{Result, Value};
 
+use super::listed_sessions::Listed;
 use crate::schema::system::{Rows, row};
 
 const PG_CLASS: i64 = 1259;
@@ -38,29 +39,45 @@ impl ListedLocks {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn describe(&self, process_id: i32, database: u32, rows: &mut Rows) -> Result<()> {
+    /// As [`Listed::locks`].
+    pub(super) fn list(&self) -> Vec<(Target, Mode, bool)> {
         let Lists {
             transaction,
             session: mut held,
             awaited,
         } = self.lists().clone();
         held.extend(transaction.iter().map(|lock| lock.0));
-        for (at, &(target, mode)) in held.iter().chain(&awaited).enumerate() {
-            let (kind, relation, key) = match target {
-                Target::Relation(oid) => ("relation", Some(oid), None),
-                Target::Advisory(key, is_pair) => {
-                    ("advisory", None, Some((key, 1 + i32::from(is_pair))))
-                }
-                Target::Row => ("tuple", None, None),
-                Target::Descriptor(oid) => {
-                    ("object", None, Some((PG_CLASS << 32 | i64::from(oid), 0)))
-                }
-                Target::Name => ("object", None, None),
+        let all = held.iter().chain(&awaited).enumerate();
+        all.map(|(at, &(target, mode))| (target, mode, at < held.len()))
+            .collect()
+    }
+}
+
+impl Target {
+    /// Its `locktype`, which is also the name of the wait for it.
+    pub(super) fn kind(self) -> &'static str {
+        match self {
+            Self::Relation(_) => "relation",
+            Self::Advisory(..) => "advisory",
+            Self::Row => "tuple",
+            Self::Descriptor(_) | Self::Name => "object",
+        }
+    }
+}
+
+impl Listed {
+    pub(super) fn describe_locks(&self, database: u32, rows: &mut Rows) -> Result<()> {
+        for &(target, mode, is_granted) in &self.locks {
+            let (relation, key) = match target {
+                Target::Relation(oid) => (Some(oid), None),
+                Target::Advisory(key, is_pair) => (None, Some((key, 1 + i32::from(is_pair)))),
+                Target::Descriptor(oid) => (None, Some((PG_CLASS << 32 | i64::from(oid), 0))),
+                Target::Row | Target::Name => (None, None),
             };
             row!(
                 rows,
                 pg_locks,
-                locktype = kind,
+                locktype = target.kind(),
                 database = database,
                 relation = relation,
                 page = Value::Null,
@@ -69,9 +86,9 @@ impl ListedLocks {
                 classid = key.map(|key| (key.0 >> 32) as u32),
                 objid = key.map(|key| key.0 as u32),
                 objsubid = key.map(|key| key.1),
-                pid = process_id,
+                pid = self.process_id,
                 mode = format!("{mode:?}Lock"),
-                granted = at < held.len()
+                granted = is_granted
             );
         }
         Ok(())

@@ -12,7 +12,7 @@ use flotilla_sql_store::{
 use flotilla_sql_types::{Error, Result, code};
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
-use super::context::{Access, Context, Isolation};
+use super::context::{Context, Isolation};
 use super::listed_locks::Target;
 use super::reads::UNSORTED_KEYS_MAX;
 use super::shared::store_error;
@@ -105,6 +105,9 @@ impl Context {
         &mut self,
         request: Arc<PlacedRequest>,
     ) -> Result<Option<Grant>> {
+        if request.locks.iter().any(|lock| lock.1 != Mode::AccessShare) {
+            self.cancel.set_blocks_others(true);
+        }
         let reply = self.connection.lock_placed(request);
         let timeout_ms = self.settings().lock_timeout_ms;
         match self.cancel.interruptible(reply, timeout_ms).await? {
@@ -233,22 +236,6 @@ impl Context {
                 }
                 self.txn.held.insert(*lock, mark, self.txn.statement);
             }
-        }
-    }
-
-    /// Like [`Self::open_view`]. At READ COMMITTED it asks for locks instead of a timestamp, and uses the grant's if all are free.
-    pub(crate) async fn open_view_with(&mut self, locks: &[(LockName<'_>, Mode)]) -> Result<()> {
-        let before = self.txn.latest;
-        if self.isolation() == Isolation::ReadCommitted
-            && self.database.is_some()
-            && self.access >= Access::Write
-            && !self.is_read_only()
-        {
-            self.lock(locks, Wait::Never).await?;
-        }
-        match self.txn.latest {
-            moment if moment == before => self.open_view().await,
-            moment => self.open_view_at(moment).await,
         }
     }
 

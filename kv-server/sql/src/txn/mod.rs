@@ -17,10 +17,12 @@ mod context;
 mod functions;
 mod held;
 mod listed_locks;
+mod listed_sessions;
 mod locks;
 mod memory;
 mod privileges;
 mod reads;
+mod rounds;
 mod samples;
 mod send;
 mod sequences;
@@ -42,6 +44,7 @@ pub(crate) use context::{
     Context, EMPTY_TEMPLATE, IMPLICIT_DATABASES, Isolation, UNFINISHED_PREFIX, View,
 };
 pub(crate) use functions::{SessionFunction, session_function};
+pub(crate) use listed_sessions::serve_members;
 pub(crate) use locks::{LockName, Locked, is_restart};
 pub(crate) use memory::{Reservation, output_size};
 pub(crate) use privileges::Permissions;

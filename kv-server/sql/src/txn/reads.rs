@@ -1,8 +1,10 @@
 //! Reads that merge the store's keys with the transaction's own writes.
 
+use std::task::Poll;
+
 use bytes::Bytes;
 use flotilla_sql_store::batch::{Read, Rows, Spans, Target};
-use flotilla_sql_store::{Check, Direction, Found, Span, Timestamp};
+use flotilla_sql_store::{Check, Direction, Found, Pending, Span, Timestamp};
 use flotilla_sql_types::Result;
 
 use super::context::{Context, Isolation};
@@ -16,6 +18,26 @@ pub(super) const UNSORTED_KEYS_MAX: usize = 8;
 const READ_BYTES: usize = 1 << 20;
 /// Decoding a longer row can take too long for a thread that serves other clients.
 pub(super) const SHORT_ROW_BYTES_MAX: usize = 64 << 10;
+
+/// The storages that one read of many keys asks side by side.
+const STORAGES_AT_ONCE: usize = 8;
+
+/// Runs tasks side by side, up to the first error.
+async fn try_join(mut tasks: Vec<Pending<'_, Result<()>>>) -> Result<()> {
+    std::future::poll_fn(|context| {
+        for at in (0..tasks.len()).rev() {
+            if tasks[at].as_mut().poll(context)?.is_ready() {
+                drop(tasks.remove(at));
+            }
+        }
+        if tasks.is_empty() {
+            Poll::Ready(Ok(()))
+        } else {
+            Poll::Pending
+        }
+    })
+    .await
+}
 
 fn is_long(row: &Bytes) -> bool {
     row.len() > SHORT_ROW_BYTES_MAX
@@ -53,7 +75,8 @@ impl Context {
             return Box::pin(self.get_system(keys)).await;
         }
         let (at, is_checked) = self.read_timestamp(first);
-        let mut stored = match self.is_private(first) {
+        let is_own = keys.len() == 1 && self.find_write(first, &self.view.writes)?.is_some();
+        let mut stored = match is_own || self.is_private(first) {
             true => None,
             false => Some(self.get_stored_at_least(keys, at, count).await?.into_iter()),
         };
@@ -155,19 +178,22 @@ impl Context {
             return Ok(());
         };
         positions.sort_unstable_by_key(|position| &keys[*position][..]);
-        let (mut rest, mut rows, filter) = (&positions[..], Rows::default(), &Bytes::new());
         spans.needs_keys = false;
-        // A read of several storages would delay the writers of all keys between them.
-        while let Some(storage) = rest.first().map(|first| storage_of(&keys[*first])) {
-            let part;
-            (part, rest) = rest
-                .split_at(rest.partition_point(|position| storage_of(&keys[*position]) == storage));
-            let equal: Vec<&[usize]> = part.chunk_by(|a, b| keys[*a] == keys[*b]).collect();
-            spans.clear();
+        let (mut parts, filter) = (Vec::new(), &Bytes::new());
+        // One read of several storages would delay the writers of all keys between them.
+        for part in positions.chunk_by(|a, b| storage_of(&keys[*a]) == storage_of(&keys[*b])) {
+            let (equal, mut spans): (Vec<&[usize]>, _) = (
+                part.chunk_by(|a, b| keys[*a] == keys[*b]).collect(),
+                spans.clone(),
+            );
             equal
                 .iter()
                 .for_each(|equal| spans.push_key(&keys[equal[0]]));
-            while !spans.is_done() {
+            parts.push((equal, spans, Rows::default()));
+        }
+        while !parts.is_empty() {
+            let mut reads: Vec<Pending<'_, _>> = Vec::new();
+            for (equal, spans, rows) in parts.iter_mut().take(STORAGES_AT_ONCE) {
                 let read = Read {
                     database,
                     at,
@@ -176,14 +202,18 @@ impl Context {
                     is_checked: false,
                 };
                 rows.clear();
-                self.read_stored(read, &mut spans, &mut rows).await?;
+                reads.push(Box::pin(self.read_stored(read, spans, rows)));
+            }
+            try_join(reads).await?;
+            for (equal, _, rows) in &parts {
                 for row in 0..rows.len() {
                     equal[rows.span(row)]
                         .iter()
                         .try_for_each(|position| see(*position, rows.value(row)))?;
                 }
-                self.cancel.pause_if_long().await?;
             }
+            parts.retain(|(_, spans, _)| !spans.is_done());
+            self.cancel.pause_if_long().await?;
         }
         Ok(())
     }

@@ -13,10 +13,20 @@ use super::locks::LockName;
 use super::shared::store_error;
 use crate::schema::{Sequence, SequenceState};
 
+/// A block lasts for at least so many calls of the oracle, within its limit.
 const BLOCK_MIN: u32 = 32;
 const BLOCK_MAX: u32 = 8192;
 /// The next block is twice as large if one lasted less than this.
-const BLOCK_LIFE_US: i64 = 100_000;
+const BLOCK_LIFE_US: i64 = 2_000_000;
+
+/// The numbers of a sequence for the current batch of rows.
+pub(super) struct Numbers {
+    oid: u32,
+    /// How many the batch will still use.
+    expected: u32,
+    /// The first of those that the oracle has given, and their count.
+    taken: (i64, u32),
+}
 
 fn encode(last: i64, is_called: bool) -> Bytes {
     SequenceState { last, is_called }.encode()
@@ -46,6 +56,54 @@ fn following(sequence: &Sequence, state: Option<Bytes>) -> Result<(i64, i128)> {
 }
 
 impl Context {
+    /// Announces that each of so many rows will call `nextval` once for each oid.
+    pub(crate) fn expect_numbers(&mut self, oids: &[u32], rows: usize) {
+        let rows = u32::try_from(rows).unwrap_or(0);
+        for numbers in self
+            .numbers
+            .iter_mut()
+            .filter(|numbers| oids.contains(&numbers.oid))
+        {
+            numbers.expected = 0;
+        }
+        for &oid in oids {
+            match self.numbers.iter_mut().find(|numbers| numbers.oid == oid) {
+                Some(numbers) => numbers.expected = numbers.expected.saturating_add(rows),
+                None => self.numbers.push(Numbers {
+                    oid,
+                    expected: rows,
+                    taken: (0, 0),
+                }),
+            }
+        }
+    }
+
+    /// The next number of the batch, or of the oracle.
+    async fn take_number(&mut self, sequence: &Sequence, key: &Bytes) -> Result<i64> {
+        let batch = self
+            .numbers
+            .iter()
+            .position(|numbers| numbers.oid == sequence.oid);
+        let (wanted, taken) = batch.map_or((1, (0, 0)), |at| {
+            (self.numbers[at].expected.max(1), self.numbers[at].taken)
+        });
+        let (first, count) = if taken.1 > 0 {
+            taken
+        } else if let Some(taken) = self.next_numbers(key, wanted).await? {
+            taken
+        } else {
+            self.lock_state(key).await?;
+            let taken = Box::pin(self.reserve(sequence, key, wanted)).await;
+            self.unlock_state(key);
+            taken?
+        };
+        if let Some(numbers) = batch.map(|at| &mut self.numbers[at]) {
+            (numbers.expected, numbers.taken) =
+                (wanted - 1, (first.wrapping_add(sequence.step), count - 1));
+        }
+        Ok(first)
+    }
+
     /// `nextval`.
     pub(crate) async fn next_value(&mut self, sequence: &Sequence) -> Result<i64> {
         self.check_relation_writable(sequence.oid, "nextval()")?;
@@ -54,13 +112,8 @@ impl Context {
             let (value, _) = following(sequence, state.clone())?;
             self.put_state(key, encode(value, true))?;
             value
-        } else if let Some(value) = self.next_number(&key, true).await? {
-            value
         } else {
-            self.lock_state(&key).await?;
-            let value = Box::pin(self.reserve(sequence, &key)).await;
-            self.unlock_state(&key);
-            value?
+            self.take_number(sequence, &key).await?
         };
         if sequence.oid != 0 {
             self.sequence_values.insert(sequence.oid, value);
@@ -77,6 +130,7 @@ impl Context {
         is_called: bool,
     ) -> Result<()> {
         self.check_relation_writable(sequence.oid, "setval()")?;
+        self.numbers.retain(|numbers| numbers.oid != sequence.oid);
         let Sequence { name, min, max, .. } = sequence;
         if !(*min..=*max).contains(&value) {
             let text = format!(
@@ -110,7 +164,7 @@ impl Context {
     pub(crate) async fn sequence_state(&mut self, sequence: &Sequence) -> Result<SequenceState> {
         let key = sequence.state_key();
         if !self.txn.state.writes.map.contains_key(&key)
-            && let Some(next) = self.next_number(&key, false).await?
+            && let Some(next) = self.peek_number(&key).await?
         {
             let (last, is_called) = (next.wrapping_sub(sequence.step), true);
             return Ok(SequenceState { last, is_called });
@@ -162,10 +216,20 @@ impl Context {
         }
     }
 
-    async fn next_number(&self, key: &[u8], takes: bool) -> Result<Option<i64>> {
+    async fn next_numbers(&self, key: &[u8], count: u32) -> Result<Option<(i64, u32)>> {
         let reply = self
             .connection
-            .next_number(self.hash(LockName::Key(key)), takes);
+            .next_numbers(self.hash(LockName::Key(key)), count);
+        self.cancel
+            .interruptible(reply, 0)
+            .await?
+            .map_err(store_error)
+    }
+
+    async fn peek_number(&self, key: &[u8]) -> Result<Option<i64>> {
+        let reply = self
+            .connection
+            .next_number(self.hash(LockName::Key(key)), false);
         let reply = self.cancel.interruptible(reply, 0).await?;
         reply.map_err(store_error)
     }
@@ -185,11 +249,16 @@ impl Context {
         self.connection.unlock(vec![lock], Scope::Session);
     }
 
-    /// Takes a number under the state's lock, from a new block unless another session has just reserved one.
-    async fn reserve(&mut self, sequence: &Sequence, key: &Bytes) -> Result<i64> {
+    /// Takes up to `wanted` numbers under the state's lock, from a new block unless another session has just reserved one.
+    async fn reserve(
+        &mut self,
+        sequence: &Sequence,
+        key: &Bytes,
+        wanted: u32,
+    ) -> Result<(i64, u32)> {
         let term = self.txn.latest.term;
-        if let Some(value) = self.next_number(key, true).await? {
-            return Ok(value);
+        if let Some(taken) = self.next_numbers(key, wanted).await? {
+            return Ok(taken);
         }
         let state = self.get_latest(std::slice::from_ref(key)).await?.remove(0);
         let (first, left) = following(sequence, state)?;
@@ -198,24 +267,30 @@ impl Context {
             let mut caches = self.shared.caches();
             caches.blocks.retain(|_, (_, at)| now - *at < BLOCK_LIFE_US);
             let last = caches.blocks.get(&counter);
-            let size = last.map_or(BLOCK_MIN, |(size, _)| (size * 2).min(BLOCK_MAX));
+            let size = last
+                .map_or(0, |(size, _)| size * 2)
+                .max(wanted.saturating_mul(BLOCK_MIN))
+                .min(BLOCK_MAX);
             caches.blocks.insert(counter, (size, now));
             size
         };
-        let rest = u32::try_from(left).unwrap_or(size).min(size) - 1;
-        let last = first.wrapping_add(sequence.step.wrapping_mul(rest.into()));
+        let size = u32::try_from(left).unwrap_or(size).min(size);
+        let (count, after) = (wanted.min(size), |count: u32| {
+            first.wrapping_add(sequence.step.wrapping_mul(count.into()))
+        });
+        let last = after(size - 1);
         let write = (key.clone(), Some(encode(last, true)));
         if !bug(Bug::BlockNotReserved) || sequence.oid == 0 {
             self.commit_apart(vec![write]).await?;
         }
         let block = Block {
-            first: first.wrapping_add(sequence.step),
+            first: after(count),
             step: sequence.step,
-            count: rest,
+            count: size - count,
             term,
         };
         let reply = self.connection.set_counter(counter, Some(block)).await;
         reply.map_err(store_error)?;
-        Ok(first)
+        Ok((first, count))
     }
 }

@@ -27,8 +27,18 @@ enum Kind {
     Only(&'static [&'static str]),
     Zone,
     Path,
+    /// By its position in [`TCP`].
+    Tcp(usize),
 }
-use Kind::{Choice, Cost, Fixed, Flag, Integer, Memory, Milliseconds, Only, Path, Text, Zone};
+use Kind::{Choice, Cost, Fixed, Flag, Integer, Memory, Milliseconds, Only, Path, Tcp, Text, Zone};
+
+/// The default, the unit and Linux's limit of a socket's idle time, interval and count of probes, and user timeout.
+const TCP: [(u32, &str, u64); 4] = [
+    (10, "s", 32_767),
+    (3, "s", 32_767),
+    (6, "", 127),
+    (0, "ms", i32::MAX as u64),
+];
 
 const LEVELS: &[&str] = &[
     "read committed",
@@ -129,6 +139,10 @@ const KNOWN: &[(&str, &str, Kind)] = &[
     ("superuser_reserved_connections", "0", Fixed),
     ("synchronize_seqscans", "on", Flag),
     ("synchronous_commit", "on", Choice(SYNC)),
+    ("tcp_keepalives_count", "6", Tcp(2)),
+    ("tcp_keepalives_idle", "10", Tcp(0)),
+    ("tcp_keepalives_interval", "3", Tcp(1)),
+    ("tcp_user_timeout", "0", Tcp(3)),
     ("TimeZone", "UTC", Zone),
     ("track_activities", "on", Only(ON)),
     ("track_commit_timestamp", "off", Fixed),
@@ -191,6 +205,7 @@ pub(crate) struct Settings {
     pub(super) is_tracing: bool,
     pub(crate) idle_in_transaction_timeout_ms: u32,
     pub(crate) idle_session_timeout_ms: u32,
+    pub(crate) tcp: [u32; 4],
     pub(crate) copy_in_parts: bool,
     pub(crate) planner: PlannerSettings,
     pub(crate) shows_notices: bool,
@@ -216,6 +231,7 @@ impl Default for Settings {
             is_tracing: false,
             idle_in_transaction_timeout_ms: 0,
             idle_session_timeout_ms: 0,
+            tcp: TCP.map(|setting| setting.0),
             copy_in_parts: false,
             planner: PlannerSettings::DEFAULT,
             shows_notices: true,
@@ -253,6 +269,11 @@ impl Settings {
                 self.idle_in_transaction_timeout_ms = milliseconds();
             }
             "idle_session_timeout" => self.idle_session_timeout_ms = milliseconds(),
+            _ if name.starts_with("tcp_") => {
+                if let Some((.., Tcp(at))) = known(name) {
+                    self.tcp[at] = value.parse().unwrap_or(0);
+                }
+            }
             "bytea_output" => self.escapes_bytes = value == "escape",
             "session_replication_role" => self.is_replica = value == "replica",
             "flotilla.disabled_rewrites" => {
@@ -363,6 +384,7 @@ pub(super) fn in_base_unit(name: &str, value: String) -> (String, Option<&'stati
     let (count, unit) = match known(name) {
         Some((.., Milliseconds)) => (duration_ms(&value, "ms"), "ms"),
         Some((.., Memory(unit, bytes))) => (memory(&value, bytes), unit),
+        Some((.., Tcp(at))) if !TCP[at].1.is_empty() => (None, TCP[at].1),
         _ => return (value, None),
     };
     (count.map_or(value, |count| count.to_string()), Some(unit))
@@ -374,7 +396,7 @@ pub(super) fn classify(name: &str, value: &str) -> (&'static str, &'static str) 
     let ty = match kind {
         Choice(_) => "enum",
         Cost => "real",
-        Milliseconds | Memory(..) | Integer(..) => "integer",
+        Milliseconds | Memory(..) | Integer(..) | Tcp(_) => "integer",
         Flag | Fixed | Only(_) if matches!(value, "on" | "off") => "bool",
         Fixed if value.parse::<u64>().is_ok() => "integer",
         _ => "string",
@@ -423,6 +445,19 @@ fn normalize(name: &str, default: &str, kind: Kind, value: &str) -> Result<Strin
             let bytes = count * unit_bytes;
             let power = bytes.trailing_zeros() as usize / 10;
             format!("{}{}", bytes >> (10 * power), MEMORY_UNITS[power])
+        }),
+        // As in PostgreSQL, 0 selects the default, and `SHOW` prints what the socket has.
+        Tcp(at) => match TCP[at].1 {
+            "" => value.trim().parse().ok(),
+            "s" => duration_ms(value, "s").map(|ms| ms.saturating_add(500) / 1000),
+            unit => duration_ms(value, unit),
+        }
+        .map(|number| {
+            if number == 0 {
+                default.to_owned()
+            } else {
+                number.min(TCP[at].2).to_string()
+            }
         }),
         Cost => value
             .trim()

@@ -131,6 +131,14 @@ impl Shared {
         caches.changes.remove(&database);
     }
 
+    pub(super) fn sessions(&self) -> Vec<Arc<Activity>> {
+        self.caches()
+            .sessions
+            .iter()
+            .filter_map(Weak::upgrade)
+            .collect()
+    }
+
     pub(crate) fn caches(&self) -> MutexGuard<'_, Caches> {
         self.caches.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -49,7 +49,7 @@ impl Context {
         cursor
     }
 
-    async fn system_pairs(&self, storage: u32) -> Result<Contents> {
+    async fn system_pairs(&mut self, storage: u32) -> Result<Contents> {
         let mut rows = Rows::new(storage, 0);
         match &*rows.table.name {
             "pg_database" => {
@@ -110,7 +110,7 @@ impl Context {
                     );
                 }
             }
-            "pg_locks" => self.list_locks(&mut rows)?,
+            "pg_locks" => self.list_locks(&mut rows).await?,
             "pg_available_extensions" => {
                 for (name, version, _, comment) in EXTENSIONS {
                     let installed = self.catalog().in_schema(Space::Extensions, 0, name);
@@ -124,20 +124,20 @@ impl Context {
                     );
                 }
             }
-            "pg_stat_activity" => self.list_sessions(&mut rows)?,
+            "pg_stat_activity" => self.list_sessions(&mut rows).await?,
             _ => return self.catalog().system_pairs(storage),
         }
         Ok(rows.finish().iter().cloned().collect())
     }
 
-    pub(super) async fn get_system(&self, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>> {
+    pub(super) async fn get_system(&mut self, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>> {
         let all = self.system_pairs(storage_of(&keys[0])).await?;
         Ok(keys.iter().map(|key| all.get(key).cloned()).collect())
     }
 
     /// An interval is never divided, because the next statement of a cursor's session may change the catalog.
     pub(super) async fn read_system(
-        &self,
+        &mut self,
         storage: u32,
         spans: &mut Spans,
         keys_max: usize,

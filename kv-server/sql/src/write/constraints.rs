@@ -8,7 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use flotilla_sql_store::{Direction, KEY_BYTES_MAX, Mode, Span, Wait};
+use flotilla_sql_store::batch::{Rows, Spans};
+use flotilla_sql_store::{Direction, KEY_BYTES_MAX, Mode, Wait};
 use flotilla_sql_syntax::ast::{ReferentialAction, StatementKind};
 use flotilla_sql_syntax::{parse, quote_identifier};
 use flotilla_sql_types::cast::Cast;
@@ -18,7 +19,7 @@ use super::{BATCH_ROWS, Row, Write};
 use crate::ddl::Pages;
 use crate::query::Binder;
 use crate::query::stored::{TableRules, shown};
-use crate::schema::{BY_OID, ForeignKey, Index, Table, Timing, keys};
+use crate::schema::{BY_OID, ForeignKey, Index, Table, Timing};
 use crate::txn::{Cause, ConstraintCheck, Context, LockName, Records};
 
 /// How often a parent may move to another row while a child waits for its lock.
@@ -31,7 +32,7 @@ fn pick(row: &[Value], positions: &[usize]) -> Row {
         .collect()
 }
 
-fn has_null(values: &[Value]) -> bool {
+pub(super) fn has_null(values: &[Value]) -> bool {
     values.iter().any(Value::is_null)
 }
 
@@ -270,19 +271,25 @@ async fn check_unique(
         .collect();
     cx.lock(&locks, Wait::Queue).await?;
     cx.advance().await?;
+    let distinct: BTreeSet<_> = prefixes.iter().collect();
+    let (mut spans, mut page, mut counts) = (
+        Spans::new(Direction::Forward),
+        Rows::default(),
+        vec![0_usize; distinct.len()],
+    );
+    distinct.iter().for_each(|prefix| spans.push_prefix(prefix));
+    while !spans.is_done() {
+        cx.read_spans(&mut spans, 2 * distinct.len(), &Bytes::new(), &mut page)
+            .await?;
+        (0..page.len()).for_each(|row| counts[page.span(row)] += 1);
+    }
+    let repeated: Vec<_> = distinct
+        .into_iter()
+        .zip(counts)
+        .filter_map(|(prefix, count)| (count > 1).then_some(prefix))
+        .collect();
     for (values, prefix) in rows.into_iter().zip(&prefixes) {
-        let (mut rest, mut count) = (
-            Some(Span {
-                start: prefix.clone().into(),
-                end: keys::after(prefix.clone()),
-            }),
-            0,
-        );
-        while let Some(span) = rest.filter(|_| count < 2) {
-            let page = cx.scan(span, Direction::Forward, 2).await?;
-            (rest, count) = (page.rest, count + page.pairs.len());
-        }
-        if count > 1 {
+        if repeated.contains(&prefix) {
             let text = format!(
                 "duplicate key value violates unique constraint \"{}\"",
                 index.name
@@ -295,6 +302,40 @@ async fn check_unique(
         }
     }
     Ok(())
+}
+
+/// The key in the parent's index for values of the given types.
+pub(super) fn parent_key(
+    cx: &Context,
+    key: &ForeignKey,
+    index: &Index,
+    types: &[Type],
+    values: &[Value],
+) -> Result<Bytes> {
+    let mut parts = Vec::with_capacity(values.len());
+    for part in &index.parts {
+        let at = key
+            .referenced
+            .iter()
+            .position(|position| Some(*position) == part.column())
+            .unwrap_or(0);
+        let to = if part.ty.is_integer() {
+            Type::INT8
+        } else {
+            part.ty
+        };
+        parts.push(
+            Cast {
+                from: types[at],
+                to,
+            }
+            .apply(values[at].clone(), &cx.types)?,
+        );
+    }
+    let mut bytes = index.prefix(&parts);
+    // No key is a prefix of another, so a shortened one finds nothing.
+    bytes.truncate(KEY_BYTES_MAX);
+    Ok(bytes.into())
 }
 
 /// For each of the values, which have the given types, whether the parent exists now. With `locks` it stays until the transaction ends.
@@ -316,30 +357,7 @@ async fn find_parents(
         };
         let mut keys = Vec::with_capacity(rows.len());
         for values in rows {
-            let mut parts = Vec::with_capacity(values.len());
-            for part in &index.parts {
-                let at = key
-                    .referenced
-                    .iter()
-                    .position(|position| Some(*position) == part.column())
-                    .unwrap_or(0);
-                let to = if part.ty.is_integer() {
-                    Type::INT8
-                } else {
-                    part.ty
-                };
-                parts.push(
-                    Cast {
-                        from: types[at],
-                        to,
-                    }
-                    .apply(values[at].clone(), &cx.types)?,
-                );
-            }
-            let mut bytes = index.prefix(&parts);
-            // No key is a prefix of another, so a shortened one finds nothing.
-            bytes.truncate(KEY_BYTES_MAX);
-            keys.push(Bytes::from(bytes));
+            keys.push(parent_key(cx, key, index, types, values)?);
         }
         let is_primary = index.storage == parent.storage;
         if is_primary {
@@ -379,7 +397,7 @@ async fn find_parents(
     Err(cx.restart())
 }
 
-fn types_of(table: &Table, positions: &[usize]) -> Vec<Type> {
+pub(super) fn types_of(table: &Table, positions: &[usize]) -> Vec<Type> {
     positions
         .iter()
         .map(|position| table.columns[*position].ty)

@@ -25,7 +25,7 @@ pub(super) struct Edit {
     /// The locks besides those of the claims.
     locks: Vec<(Bytes, Mode)>,
     writes: Vec<(Bytes, Option<Bytes>)>,
-    checks: Vec<(ConstraintCheck, Timing)>,
+    pub(super) checks: Vec<(ConstraintCheck, Timing)>,
     _memory: Option<Charge>,
 }
 
@@ -35,6 +35,8 @@ pub(super) struct Claim {
     pub(super) key: Bytes,
     /// The key's value when the writer got its lock.
     found: Option<Bytes>,
+    /// The row to which that value refers, if an upsert has locked and read it.
+    pub(super) row: Option<Bytes>,
 }
 
 impl Claim {
@@ -137,6 +139,7 @@ impl Edit {
             index,
             key: key.clone(),
             found: None,
+            row: None,
         });
         key
     }
@@ -171,8 +174,19 @@ pub(super) async fn lock(edits: &mut [Edit], cx: &mut Context) -> Result<()> {
 
 /// Like [`lock`]; false if it did not wait for a lock that is taken.
 pub(super) async fn lock_with(edits: &mut [Edit], wait: Wait, cx: &mut Context) -> Result<bool> {
+    let locks = locks_of(edits);
+    if locks.is_empty() {
+        return Ok(true);
+    }
+    if cx.lock(&locks, wait).await?.contains(&false) {
+        return Ok(false);
+    }
+    read_claims(edits, Vec::new(), cx).await.map(|_| true)
+}
+
+pub(super) fn locks_of(edits: &[Edit]) -> Vec<(LockName<'_>, Mode)> {
     let mut locks = Vec::new();
-    for edit in &*edits {
+    for edit in edits {
         locks.extend(
             edit.locks
                 .iter()
@@ -184,25 +198,33 @@ pub(super) async fn lock_with(edits: &mut [Edit], wait: Wait, cx: &mut Context) 
                 .map(|claim| (LockName::Key(&claim.key), KEY_MODE)),
         );
     }
-    if locks.is_empty() {
-        return Ok(true);
-    }
     if bug(Bug::UniqueKeyNotLocked) {
         locks.iter_mut().for_each(|lock| lock.1 = Mode::RowShare);
     }
-    if cx.lock(&locks, wait).await?.contains(&false) {
-        return Ok(false);
-    }
-    let claims = edits.iter().flat_map(|edit| &edit.claims);
-    let keys: Vec<Bytes> = claims.map(|claim| claim.key.clone()).collect();
-    let found = match bug(Bug::UniqueKeyAtSnapshot) {
+    locks
+}
+
+/// Reads the locked claims of edits. In the same call it reads further keys, and returns their values.
+pub(super) async fn read_claims(
+    edits: &mut [Edit],
+    mut keys: Vec<Bytes>,
+    cx: &mut Context,
+) -> Result<Vec<Option<Bytes>>> {
+    let further = keys.len();
+    keys.extend(
+        edits
+            .iter()
+            .flat_map(|edit| &edit.claims)
+            .map(|claim| claim.key.clone()),
+    );
+    let mut found = match bug(Bug::UniqueKeyAtSnapshot) {
         true => Box::pin(cx.get(&keys)).await?,
         false => cx.get_latest(&keys).await?,
     };
     if cx.isolation() != Isolation::ReadCommitted {
         // A key that was freed after the snapshot would belong to two rows of the transaction's view.
         let mut free = Vec::new();
-        for (key, found) in keys.into_iter().zip(&found) {
+        for (key, found) in keys.into_iter().zip(&found).skip(further) {
             if found.is_none() && !cx.is_written(&key)? {
                 free.push(key);
             }
@@ -214,11 +236,11 @@ pub(super) async fn lock_with(edits: &mut [Edit], wait: Wait, cx: &mut Context) 
     for (claim, found) in edits
         .iter_mut()
         .flat_map(|edit| &mut edit.claims)
-        .zip(found)
+        .zip(found.drain(further..))
     {
-        claim.found = found;
+        (claim.found, claim.row) = (found, None);
     }
-    Ok(true)
+    Ok(found)
 }
 
 /// Above READ COMMITTED, fails with 40001 if another transaction has written a locked key since the snapshot.
@@ -254,7 +276,9 @@ pub(crate) async fn insert_rows(
                 }
             }
         }
-        lock(&mut edits, cx).await.map_err(|error| (first, error))?;
+        super::parents::lock(&mut edits, rules, cx)
+            .await
+            .map_err(|error| (first, error))?;
         for (edit, at) in edits.iter_mut().zip(first..) {
             edit.write(rules, cx).await.map_err(|error| (at, error))?;
         }

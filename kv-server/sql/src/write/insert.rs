@@ -4,7 +4,7 @@ use flotilla_sql_syntax::ast::{self, ExprKind, Overriding, QueryBody};
 use flotilla_sql_types::functions::is_table_function;
 use flotilla_sql_types::{Error, Result, Type, Value, budget, code};
 
-use super::edit::{self, Edit};
+use super::edit::Edit;
 use super::upsert::Upsert;
 use super::{BATCH_ROWS, Output, Row, bind_value, text_of, why_generated};
 use crate::ddl::Load;
@@ -278,14 +278,51 @@ impl Insert {
         })
     }
 
+    /// The sequences that its first row uses.
+    pub(super) fn sequences(&self, rules: &TableRules, cx: &Context) -> Vec<u32> {
+        sequences_of(&self.templates[..1], rules, cx)
+    }
+
+    /// Computes the rows before the statement has a view, so that their locks can come with its timestamp. `None` if that might read or have
+    /// an effect. An error is left for [`Self::run`].
+    pub(super) async fn compute_early(
+        &self,
+        rules: &TableRules,
+        cx: &mut Context,
+    ) -> Option<Vec<Edit>> {
+        let is_short = self.query.is_none() && self.templates.len() <= BATCH_ROWS;
+        let may_wait = |template| expressions(template, rules).any(Expr::may_wait);
+        if !is_short
+            || rules.table.primary_key.is_none()
+            || !cx.can_lock_early()
+            || self.templates.iter().any(may_wait)
+            || rules.may_wait()
+        {
+            return None;
+        }
+        let mut edits = Vec::with_capacity(self.templates.len());
+        for template in &self.templates {
+            let row = new_row(template, &[], rules, cx).await.ok()?;
+            edits.push(Edit::new(rules, None, Some(row), cx).await.ok()?);
+        }
+        Some(edits)
+    }
+
     pub(super) async fn run(
         &self,
+        early: Vec<Edit>,
         rules: &TableRules,
         output: &mut Output<'_>,
         cx: &mut Context,
     ) -> Result<()> {
+        if !early.is_empty() {
+            return self.write_edits(early, rules, output, cx).await;
+        }
         let Some(query) = &self.query else {
             for templates in self.templates.chunks(BATCH_ROWS) {
+                if templates.len() > 1 {
+                    cx.expect_numbers(&sequences_of(templates, rules, cx), 1);
+                }
                 let mut rows = Vec::with_capacity(templates.len());
                 for template in templates {
                     rows.push(new_row(template, &[], rules, cx).await?);
@@ -296,6 +333,7 @@ impl Insert {
         };
         let (mut cursor, mut load) = (query.start(), Load::new(rules));
         while let Some(mut rows) = cursor.next(cx).await? {
+            cx.expect_numbers(&self.sequences(rules, cx), rows.len());
             for row in &mut rows {
                 *row = new_row(&self.templates[0], row, rules, cx).await?;
             }
@@ -321,10 +359,21 @@ impl Insert {
         for row in rows {
             edits.push(Edit::new(rules, None, Some(row), cx).await?);
         }
+        self.write_edits(edits, rules, output, cx).await
+    }
+
+    async fn write_edits(
+        &self,
+        mut edits: Vec<Edit>,
+
+        rules: &TableRules,
+        output: &mut Output<'_>,
+        cx: &mut Context,
+    ) -> Result<()> {
         if let Some(upsert) = &self.upsert {
             return Box::pin(upsert.write(&mut edits, rules, output, cx)).await;
         }
-        edit::lock(&mut edits, cx).await?;
+        super::parents::lock(&mut edits, rules, cx).await?;
         for edit in &mut edits {
             edit.write(rules, cx).await?;
             output.add(&edit.row, cx).await?;
@@ -349,4 +398,24 @@ pub(super) async fn new_row(
     // The slot of the row's key, which no expression can name.
     row.push(Value::Null);
     Ok(row)
+}
+
+fn expressions<'a>(
+    template: &'a Template,
+    rules: &'a TableRules,
+) -> impl Iterator<Item = &'a Expr> {
+    template
+        .iter()
+        .enumerate()
+        .filter_map(|(position, expr)| expr.as_ref().or(rules.default_of(position)))
+}
+
+/// The sequence of each number that these rows take.
+fn sequences_of(templates: &[Template], rules: &TableRules, cx: &Context) -> Vec<u32> {
+    let mut oids = Vec::new();
+    templates
+        .iter()
+        .flat_map(|template| expressions(template, rules))
+        .for_each(|expr| expr.sequences(cx, &mut oids));
+    oids
 }

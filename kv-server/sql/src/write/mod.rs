@@ -8,12 +8,13 @@ mod edit;
 mod insert;
 mod merge;
 mod modify;
+mod parents;
 mod upsert;
 
 use std::sync::Arc;
 
 use flotilla_sql_store::testing::{Bug, bug};
-use flotilla_sql_store::{Mode, Wait};
+use flotilla_sql_store::{Confirmation, Mode, Wait};
 use flotilla_sql_syntax::ast::{self, ExprKind, StatementKind};
 use flotilla_sql_syntax::lowered::is_merge;
 use flotilla_sql_types::{Error, Result, Value, code};
@@ -47,6 +48,10 @@ enum Action {
     Modify(modify::Modify),
     Merge(merge::Merge),
 }
+
+/// The rows of an `INSERT`, if [`Write::open_view`] has computed them.
+#[derive(Default)]
+pub(crate) struct EarlyRows(Vec<edit::Edit>);
 
 /// The outcome of a statement that writes.
 pub(crate) struct Written {
@@ -147,19 +152,39 @@ impl Write {
     }
 
     /// Opens the statement's view. The timestamp comes with the locks that are known in advance, if they are free.
-    pub(crate) async fn open_view(&self, cx: &mut Context) -> Result<()> {
-        let table = (LockName::Relation(self.rules.table.oid), table_mode());
-        let row = match &self.action {
-            Action::Modify(modify) => modify.known_lock(cx),
-            Action::Insert(_) | Action::Merge(_) => None,
-        };
-        match &row {
-            Some((key, mode)) => {
-                cx.open_view_with(&[table, (LockName::Key(key), *mode)])
+    pub(crate) async fn open_view(&self, cx: &mut Context) -> Result<EarlyRows> {
+        let (mut row, mut edits, mut sequences, mut confirmation) =
+            (None, Vec::new(), Vec::new(), Confirmation::Once);
+        match &self.action {
+            Action::Modify(modify) => row = modify.known_lock(cx),
+            Action::Insert(insert) => {
+                edits = Box::pin(insert.compute_early(&self.rules, cx))
                     .await
+                    .unwrap_or_default();
+                (sequences, confirmation) = (
+                    insert.sequences(&self.rules, cx),
+                    Confirmation::OnceForNewKeys,
+                );
             }
-            None => cx.open_view_with(&[table]).await,
+            Action::Merge(_) => {}
         }
+        let mut locks = Vec::with_capacity(4);
+        locks.push((LockName::Relation(self.rules.table.oid), table_mode()));
+        locks.extend(
+            sequences
+                .iter()
+                .map(|oid| (LockName::Relation(*oid), Mode::RowExclusive)),
+        );
+        locks.extend(row.iter().map(|(key, mode)| (LockName::Key(key), *mode)));
+        locks.extend(edit::locks_of(&edits));
+        let catalog = cx.catalog().clone();
+        cx.share_round(confirmation);
+        cx.open_view_with(&locks).await?;
+        if !Arc::ptr_eq(&catalog, cx.catalog()) && !bug(Bug::EarlyRowsSurviveSchema) {
+            cx.unlock(&edit::locks_of(&edits));
+            edits.clear();
+        }
+        Ok(EarlyRows(edits))
     }
 
     /// Locks the table. [`Self::run`] follows.
@@ -178,7 +203,11 @@ impl Write {
         Ok(())
     }
 
-    pub(crate) async fn run(&self, cx: &mut Context) -> Result<Written> {
+    pub(crate) fn run(&self, cx: &mut Context) -> impl Future<Output = Result<Written>> {
+        self.run_with(EarlyRows::default(), cx)
+    }
+
+    pub(crate) async fn run_with(&self, early: EarlyRows, cx: &mut Context) -> Result<Written> {
         let mut output = Output {
             returning: &self.returning,
             written: Written {
@@ -187,7 +216,7 @@ impl Write {
             },
         };
         match &self.action {
-            Action::Insert(insert) => insert.run(&self.rules, &mut output, cx).await?,
+            Action::Insert(insert) => insert.run(early.0, &self.rules, &mut output, cx).await?,
             Action::Merge(merge) => Box::pin(merge.run(&self.rules, &mut output, cx)).await?,
             Action::Modify(modify) => modify.run(&self.rules, &mut output, cx).await?,
         }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use flotilla_sql_store::{Mode, Wait};
 use flotilla_sql_types::{Result, Value};
 
-use super::edit::{self, Edit};
+use super::edit::Edit;
 use super::{Assignments, Output, Row};
 use crate::query::stored::TableRules;
 use crate::query::{Binder, Expr, Plan, Point, TargetRows};
@@ -132,6 +132,17 @@ impl Modify {
                 Box::pin(expr.prefetch(&rows, cx)).await?;
             }
         }
+        if let Some(assignments) = self.assignments.as_ref().filter(|_| rows.len() > 1) {
+            let (values, mut oids) = (
+                assignments
+                    .0
+                    .iter()
+                    .filter_map(|(at, value)| value.as_ref().or(rules.default_of(*at))),
+                Vec::new(),
+            );
+            values.for_each(|value| value.sequences(cx, &mut oids));
+            cx.expect_numbers(&oids, rows.len());
+        }
         let mut edits = Vec::with_capacity(rows.len());
         for &row in &rows {
             let key = Bytes::copy_from_slice(key_of(row));
@@ -141,7 +152,7 @@ impl Modify {
             };
             edits.push(Edit::new(rules, Some((&key, row)), new, cx).await?);
         }
-        edit::lock(&mut edits, cx).await?;
+        super::parents::lock(&mut edits, rules, cx).await?;
         for (edit, old) in edits.iter_mut().zip(rows) {
             edit.write(rules, cx).await?;
             output

@@ -140,6 +140,9 @@ impl Upsert {
     ) -> Result<()> {
         // While it waits, the statement must hold no key that it will not write: the key's next owner may be the one it waits for.
         let mut has_all = edits.len() > 1 && edit::lock_with(edits, Wait::Never, cx).await?;
+        if has_all && self.update.is_some() {
+            self.lock_conflicts(edits, rules, cx).await?;
+        }
         for at in 0..edits.len() {
             for waits in 0.. {
                 if !has_all {
@@ -161,6 +164,36 @@ impl Upsert {
                     }
                 };
             }
+        }
+        Ok(())
+    }
+
+    /// Locks and reads the rows that conflict in a secondary index, all at once if all are free.
+    async fn lock_conflicts(
+        &self,
+        edits: &mut [Edit],
+        rules: &TableRules,
+        cx: &mut Context,
+    ) -> Result<()> {
+        let (mut claims, mut keys) = (Vec::new(), Vec::new());
+        for claim in edits.iter_mut().flat_map(|edit| &mut edit.claims) {
+            if claim.index.is_some()
+                && self.arbiters.contains(&claim.index)
+                && let Some(value) = claim.value(cx)?
+            {
+                keys.push(rules.table.row_key_of_entry(&claim.key, &value)?);
+                claims.push(claim);
+            }
+        }
+        let locks: Vec<_> = keys
+            .iter()
+            .map(|key| (LockName::Key(key), KEY_MODE))
+            .collect();
+        if !cx.lock(&locks, Wait::Never).await?.contains(&false) {
+            claims
+                .into_iter()
+                .zip(cx.get_latest(&keys).await?)
+                .for_each(|(claim, row)| claim.row = row);
         }
         Ok(())
     }
@@ -198,11 +231,14 @@ impl Upsert {
                 return Ok(Some(key));
             }
             check_visible(&key, cx).await?;
-            let stored = cx
-                .get_latest(std::slice::from_ref(&key))
-                .await?
-                .pop()
-                .flatten();
+            let stored = match &claim.row {
+                Some(row) if !cx.is_written(&key)? => Some(row.clone()),
+                _ => cx
+                    .get_latest(std::slice::from_ref(&key))
+                    .await?
+                    .pop()
+                    .flatten(),
+            };
             let missing = || Error::new(code::INDEX_CORRUPTED, "an index entry refers to no row");
             (key, stored.ok_or_else(missing)?)
         };

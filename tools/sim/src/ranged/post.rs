@@ -76,6 +76,8 @@ impl Outbox for Wire {
 /// Trouble of the network for some stores or groups, each with the time at which it ends.
 #[derive(Default)]
 pub(super) struct Jams {
+    /// All messages take so much longer, without an end.
+    pub(super) delay_ms: u64,
     /// The store gets no message of the group. Its replica lags, while the store counts as alive.
     pub(super) deaf: BTreeMap<(usize, GroupId), u64>,
     /// Messages from the one store to the other all arrive at the end.
@@ -143,7 +145,8 @@ impl World {
             .jams
             .held
             .get(&(from, to))
-            .map_or(now, |at| now.max(*at));
+            .map_or(now, |at| now.max(*at))
+            + self.jams.delay_ms;
         let mut arrivals = self.network.send(from, to);
         let (first, second) = (arrivals.next(), arrivals.next());
         let copy = second.map(|ms| (ms, letter.clone()));

@@ -56,7 +56,9 @@ pub(super) struct Settings {
     /// Clients send most writes as uploads.
     pub(super) has_uploads: bool,
     pub(super) upload_pace: UploadPace,
-    balance_ms: u64,
+    pub(super) balance_ms: u64,
+    /// Below a second, any load splits a range.
+    pub(super) note_ms: u64,
     dead_ms: u64,
 }
 
@@ -102,6 +104,7 @@ impl Settings {
                 patience: Duration::from_secs(2),
             },
             balance_ms: pick(rng, &[300, SECOND, 5 * SECOND]),
+            note_ms: 500,
             dead_ms: pick(rng, &[SECOND, 300 * SECOND]),
         }
     }
@@ -132,7 +135,7 @@ impl Settings {
     pub(super) fn timing(&self) -> Timing {
         Timing {
             election: Duration::from_millis(ELECTION_TICKS * TICK_MS),
-            note_every: Duration::from_millis(500),
+            note_every: Duration::from_millis(self.note_ms),
             history_second: Duration::from_millis(self.history_ms),
             balance_every: Duration::from_millis(self.balance_ms),
             dead_after: Duration::from_millis(self.dead_ms),

@@ -17,6 +17,7 @@ mod kernels;
 mod lists;
 mod lock;
 mod loops;
+mod numbers;
 mod point;
 mod project;
 mod pushdown;
@@ -99,6 +100,15 @@ impl Plan {
                 .outputs
                 .iter()
                 .all(|output| output.operands().is_empty() && is_plain(output))
+    }
+
+    /// Whether a [lookup](Self::is_lookup) reads a row that the transaction has written.
+    pub(crate) fn reads_own_row(&self, cx: &Context) -> bool {
+        let key = cx
+            .cancel
+            .attempt(|| point::key_now(as_point(&self.root)?.1, cx));
+        key.flatten()
+            .is_some_and(|key| cx.is_written(&key).unwrap_or(false))
     }
 
     /// Runs a [lookup](Self::is_lookup) outside any transaction; `None` if the store cannot do that now.

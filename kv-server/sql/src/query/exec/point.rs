@@ -47,12 +47,9 @@ async fn point_key(plan: &plan::Scan, cx: &mut Context) -> Result<Option<Bytes>>
     Ok((key.len() <= KEY_BYTES_MAX).then(|| key.into()))
 }
 
-/// Runs a query for one row outside any transaction. `None` if the store cannot do that now. No expression may wait.
-pub(super) fn read_now(
-    project: &plan::Project,
-    plan: &plan::Scan,
-    cx: &Context,
-) -> Option<Result<Option<Row>>> {
+/// Like [`point_key`], for expressions that do not wait. `None` also after an error.
+#[inline]
+pub(super) fn key_now(plan: &plan::Scan, cx: &Context) -> Option<Bytes> {
     let (index, mut key) = (plan.index()?, Vec::with_capacity(32));
     key.extend(index.storage.to_be_bytes());
     for (at, probe) in plan.access.equal.iter().enumerate() {
@@ -68,7 +65,16 @@ pub(super) fn read_now(
             &mut key,
         );
     }
-    let key = Bytes::from(key);
+    Some(key.into())
+}
+
+/// Runs a query for one row outside any transaction. `None` if the store cannot do that now. No expression may wait.
+pub(super) fn read_now(
+    project: &plan::Project,
+    plan: &plan::Scan,
+    cx: &Context,
+) -> Option<Result<Option<Row>>> {
+    let key = key_now(plan, cx)?;
     let Some(bytes) = cx.get_now(&key)? else {
         return Some(Ok(None));
     };

@@ -238,6 +238,15 @@ async fn project_rows(
         seed,
     )?;
     let (mut columns, mut done, mut bytes) = (vec![Column::default(); items.len()], 0, 0);
+    if has_effects {
+        let mut oids = Vec::new();
+        items
+            .iter()
+            .filter(|item| item.guard.is_none())
+            .for_each(|item| item.expr.sequences(cx, &mut oids));
+        cx.expect_numbers(&oids, batch.len);
+    }
+
     let shared = shared_results(cx);
     'rows: while done < batch.len && shared_results(cx) <= shared && bytes < cx.batch_bytes() {
         let row = loader.load(done, cx);

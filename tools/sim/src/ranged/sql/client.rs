@@ -66,7 +66,7 @@ pub(super) struct Client {
     level: Level,
 }
 
-fn startup(settings: &[(String, String)]) -> Startup<'_> {
+pub(super) fn startup(settings: &[(String, String)]) -> Startup<'_> {
     Startup {
         user: "root",
         database: "postgres",
@@ -262,8 +262,8 @@ impl Client {
 }
 
 #[derive(Default)]
-struct Results {
-    rows: Rows,
+pub(super) struct Results {
+    pub(super) rows: Rows,
     /// All values of type text.
     text: String,
 }

@@ -26,6 +26,15 @@ const TRANSACTIONS_PER_LIST: i64 = 20;
 const OPERATIONS_MAX: i64 = 4;
 
 pub(super) async fn transact(client: &mut Client, level: Level) -> Result<()> {
+    // A statement that commits by itself shares one quorum round among all its calls.
+    if client.rng.chance(1, 4) {
+        let (key, element) = (
+            client.number() / TRANSACTIONS_PER_LIST + client.below(WINDOW),
+            client.number() * OPERATIONS_MAX,
+        );
+        client.record(|transaction| transaction.operations.push(Operation::Append(key, element)));
+        return client.finish(APPEND, &[key, element]).await.map(drop);
+    }
     client.begin(level).await?;
     for position in 0..=client.below(OPERATIONS_MAX) {
         let key = client.number() / TRANSACTIONS_PER_LIST + client.below(WINDOW);

@@ -5,6 +5,7 @@
 //!
 //! - `run`: the phases of a run. - `client`: one session. - `ledger`: what the clients were told.
 //! - `workloads`, `lists`: transactions and invariants.
+//! - `round_trips`, `shortcuts`, `views`: scripted tests, on a `stage`.
 //!
 //! `FLOTILLA_SEED` runs one seed and prints its trace, `FLOTILLA_SIM_RUNS` multiplies the seeds, and `FLOTILLA_SIM_FIRST` is the first one.
 //! `FLOTILLA_SIM_BUG` looks for one bug alone.
@@ -12,7 +13,11 @@
 mod client;
 mod ledger;
 mod lists;
+mod round_trips;
 mod run;
+mod shortcuts;
+mod stage;
+mod views;
 mod workloads;
 
 use flotilla_effort::{number, pick};

@@ -9,6 +9,7 @@
 mod decode;
 mod encode;
 mod events;
+mod keepalive;
 mod login;
 mod lookahead;
 mod pool;

@@ -16,3 +16,15 @@ pub(crate) fn executes(mut input: &[u8], portal: &str) -> bool {
     }
     matches!(input, [b'E', _, _, _, _, body @ ..] if after_name(body, portal).is_some())
 }
+
+/// Whether the next messages are Bind and Execute of the unnamed portal, and both have arrived in full.
+pub(crate) fn binds_and_executes(input: &[u8]) -> bool {
+    let [b'B', a, b, c, d, 0, ..] = *input else {
+        return false;
+    };
+    let rest = input[1..]
+        .get(u32::from_be_bytes([a, b, c, d]) as usize..)
+        .unwrap_or_default();
+    // The name is followed by the row limit.
+    executes(&rest[..rest.len().saturating_sub(size_of::<u32>())], "")
+}

@@ -61,6 +61,8 @@ pub(crate) struct Queries<'a> {
     /// Which result columns are binary, for the portals that have such columns.
     formats: BTreeMap<String, Vec<bool>>,
     texts: Texts,
+    /// The settings that the socket has.
+    tcp: [u32; 4],
     events: Arc<Events>,
 }
 
@@ -86,6 +88,7 @@ impl<'a> Queries<'a> {
             is_describe_next: false,
             formats: BTreeMap::new(),
             texts: Texts::default(),
+            tcp: [0; 4],
             events,
         }
     }
@@ -232,6 +235,9 @@ impl<'a> Queries<'a> {
             Status::Failed => b"E",
         };
         self.output.raw(b'Z', status);
+        if std::mem::replace(&mut self.tcp, self.session.tcp_settings()) != self.tcp {
+            self.socket.keep_alive(self.tcp);
+        }
         self.prune_formats();
         (self.phase, self.is_due) = (Phase::Ready, true);
         Ok(())
@@ -262,6 +268,9 @@ impl<'a> Queries<'a> {
                 outcome?;
             }
             Message::Parse { name, text, types } => {
+                if self.socket.peek(lookahead::binds_and_executes) {
+                    self.session.expect_execute();
+                }
                 self.session.parse(name, text, &types).await?;
                 let exists = |name: &str| self.session.statement(name).is_ok();
                 self.texts.parsed(name, text, exists);

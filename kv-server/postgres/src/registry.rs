@@ -61,6 +61,12 @@ impl Handle {
         reason
     }
 
+    pub(crate) fn blocks_others(&self) -> bool {
+        self.cancel
+            .get()
+            .is_some_and(|cancel| cancel.blocks_others())
+    }
+
     /// Fails once the connection has to end.
     pub(crate) fn check(&self) -> Result<()> {
         self.ending

@@ -11,11 +11,14 @@ use std::time::Duration;
 use bytes::{Buf, Bytes, BytesMut};
 use flotilla_sql::Charge;
 use flotilla_sql::types::{Error, Result, code};
+use multiraft_net::tls::TlsStream;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::TcpStream;
 use tokio::time::{Sleep, sleep, timeout};
 
 use crate::decode::{HEADER_BYTES, frame_bytes};
 use crate::encode::Output;
+use crate::keepalive::Keepalive;
 use crate::registry::{Handle, lock};
 
 /// The size of each buffer of an idle session.
@@ -29,9 +32,21 @@ const CLOSED_GRACE: Duration = Duration::from_millis(500);
 /// How long the last message may wait for the socket.
 const FAREWELL_MAX: Duration = Duration::from_secs(1);
 
-pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {
+    fn tcp(&self) -> &TcpStream;
+}
 
-impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
+impl Stream for TcpStream {
+    fn tcp(&self) -> &TcpStream {
+        self
+    }
+}
+
+impl Stream for TlsStream<Box<dyn Stream>> {
+    fn tcp(&self) -> &TcpStream {
+        self.get_ref().0.tcp()
+    }
+}
 
 pub(crate) struct Socket {
     /// The statement locks it, and so does the watch beside it.
@@ -41,6 +56,7 @@ pub(crate) struct Socket {
 
 struct Io {
     stream: Box<dyn Stream>,
+    keepalive: Keepalive,
     input: BytesMut,
     /// The allocation behind `input` is larger than [`BUFFER_BYTES`].
     has_grown: bool,
@@ -139,6 +155,7 @@ impl Socket {
     pub(crate) fn new(stream: Box<dyn Stream>, handle: Arc<Handle>) -> Self {
         let io = Mutex::new(Io {
             stream,
+            keepalive: Keepalive::default(),
             input: BytesMut::new(),
             has_grown: false,
             closed: None,
@@ -155,6 +172,12 @@ impl Socket {
             .into_inner()
             .unwrap_or_else(PoisonError::into_inner)
             .stream
+    }
+
+    /// Applies [`flotilla_sql::Session::tcp_settings`].
+    pub(crate) fn keep_alive(&self, settings: [u32; 4]) {
+        let io = &mut *lock(&self.io);
+        io.keepalive.configure(io.stream.tcp(), settings);
     }
 
     /// From now on long messages count as memory of the session.
@@ -204,8 +227,13 @@ impl Socket {
     pub(crate) async fn send(&self, output: &mut Output) -> Result<()> {
         poll_fn(|task| {
             self.handle.check()?;
-            lock(&self.io)
-                .poll_write(task, output)
+            let io = &mut *lock(&self.io);
+            io.keepalive.before_write(
+                io.stream.tcp(),
+                output.bytes.len() - output.sent,
+                self.handle.blocks_others(),
+            );
+            io.poll_write(task, output)
                 .map_err(|error| self.handle.end(error))
         })
         .await

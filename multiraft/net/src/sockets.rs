@@ -63,6 +63,46 @@ pub fn prepare(socket: &StdListener) -> io::Result<()> {
     Ok(())
 }
 
+/// Sets the keepalive probes of a connection, unless it is a Unix socket.
+///
+/// # Errors
+/// The system's.
+#[doc(hidden)]
+pub fn set_keepalive(
+    socket: &TcpStream,
+    idle: Duration,
+    interval: Duration,
+    count: u32,
+) -> io::Result<()> {
+    let socket = SockRef::from(socket);
+    if socket.local_addr()?.is_unix() {
+        return Ok(());
+    }
+    socket.set_tcp_keepalive(
+        &TcpKeepalive::new()
+            .with_time(idle)
+            .with_interval(interval)
+            .with_retries(count),
+    )
+}
+
+/// Sets how long data may stay unacknowledged. Only TCP on Linux has such a limit.
+///
+/// # Errors
+/// The system's.
+#[doc(hidden)]
+pub fn set_user_timeout(socket: &TcpStream, timeout: Option<Duration>) -> io::Result<()> {
+    let (socket, timeout) = (
+        SockRef::from(socket),
+        timeout.map(|timeout| timeout.min(Duration::from_millis(i32::MAX as u64))),
+    );
+    match (socket.local_addr()?.is_unix(), timeout) {
+        #[cfg(target_os = "linux")]
+        (false, timeout) => socket.set_tcp_user_timeout(timeout),
+        _ => Ok(()),
+    }
+}
+
 /// The file in the URL of a Unix socket: `unix://PATH`, or `unixs://PATH` where connections are protected.
 #[must_use]
 pub fn file_of(url: &str) -> Option<&Path> {

@@ -34,12 +34,56 @@ pub enum Bug {
     NotificationSentAgain,
     /// Listeners are not told that a lost member may have committed.
     SilentCommitOfLostMember,
+    /// A call completes before a quorum has confirmed the oracle.
+    CallWithoutRound,
+    /// A round confirms calls that started after it.
+    RoundCoversLaterCalls,
+    /// A response without a round renews the member's advisory locks.
+    LeaseWithoutRound,
+    /// A round of a new oracle confirms the timestamps of the former one.
+    TimestampSurvivesTerm,
+    /// The oracle applies a command that has overtaken another.
+    CommandOvertakes,
+    /// A counter advances by one number for a whole batch.
+    BatchTakesOneNumber,
+    /// A session gets an advisory lock before its bucket is durable.
+    BucketNotAnnounced,
+    /// The request of a member that does not vote confirms the oracle, and so does that of one voter among five.
+    AnyRequestConfirms,
+    /// A commit takes the timestamp of a grant in an earlier statement.
+    GrantOutlivesStatement,
+    /// A statement relies on the round of an earlier one.
+    RoundOutlivesStatement,
+    /// Any lookup by key in a transaction that has written skips its round.
+    LookupWithoutRound,
+    /// A statement keeps the rows that it has computed for an older schema.
+    EarlyRowsSurviveSchema,
+    /// A batch of rows relies on parents that it has not locked.
+    EarlyParentNotLocked,
     /// An interval lock does not conflict with the keys that were locked before it.
     IntervalIgnoresEarlierKeys,
     /// The lock of a key does not conflict with intervals.
     KeyIgnoresIntervals,
     /// A member declares its locks to a new oracle without their keys.
     ExtentsNotDeclared,
+    /// An interval that replaces others ends with the newest savepoint.
+    WiderIntervalHasNewMark,
+    /// A merge of the write buffer's runs drops deletions of stored keys.
+    MergeDropsDeletions,
+    /// The write buffer's runs lack the versions that only a savepoint or a cursor reads.
+    SpillDropsSavepointVersions,
+    /// `ROLLBACK TO` leaves later writes in the write buffer's runs.
+    RollbackKeepsSpilledWrites,
+    /// A SERIALIZABLE transaction forgets the reads beyond its limit.
+    SpilledReadsDropped,
+    /// A SERIALIZABLE transaction verifies its reads ahead of the commit, and lets writers in.
+    ReadsVerifiedWithoutLock,
+    /// A statement asks for newer versions of its rows as of its view, not as of their locks.
+    NewerVersionsAsOfView,
+    /// An index is filled from the transaction's snapshot.
+    FillFromSnapshot,
+    /// The fill of a unique index keeps the last of several equal keys.
+    FillOverwritesDuplicates,
     /// A statement does not read a row again after its lock.
     NoSecondRead,
     /// A row that the transaction has written counts as locked in every mode.

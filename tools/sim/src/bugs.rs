@@ -26,6 +26,7 @@
 mod table {
     use flotilla_keyspace::ranged::merge::{self, MergeBug};
     use flotilla_keyspace::testing as kv;
+    use multiraft::ranged::upload;
     use multiraft::testing as host;
     use raft_log::testing as log;
     use raft_node::testing as node;
@@ -38,6 +39,7 @@ mod table {
         Host(host::Bug),
         Kv(kv::Bug),
         Merge(MergeBug),
+        Upload(upload::Bug),
     }
 
     /// Each bug, the seeds within which it must be found, of 60 simulated seconds with three members, and the first that did when this was
@@ -109,25 +111,59 @@ mod table {
 
     /// The same for merges. The state machine's own tests find the other variants.
     const OF_MERGES: &[(MergeBug, u64)] = &[
-        (MergeBug::LateSealCounts, 2),
-        (MergeBug::LateUnsealCounts, 2),
-        (MergeBug::LateLoadCounts, 2),
-        (MergeBug::SealOverIntents, 2),
-        (MergeBug::SealOverSplit, 2),
-        (MergeBug::SealedRangeWrites, 2),
-        (MergeBug::SealedRangeReads, 2),
-        (MergeBug::UnsealWithoutCancel, 2),
-        (MergeBug::MergeForgetsNewest, 2),
-        (MergeBug::MergeForgetsFloor, 2),
-        (MergeBug::MergeRetiresNothing, 2),
+        (MergeBug::LateSealCounts, 1),
+        (MergeBug::LateUnsealCounts, 1),
+        (MergeBug::LateLoadCounts, 1),
+        (MergeBug::SealOverIntents, 1),
+        (MergeBug::SealOverSplit, 1),
+        (MergeBug::SealedRangeWrites, 1),
+        (MergeBug::SealedRangeReads, 1),
+        (MergeBug::UnsealWithoutCancel, 1),
+        (MergeBug::MergeForgetsNewest, 1),
+        (MergeBug::MergeForgetsFloor, 1),
+        (MergeBug::MergeRetiresNothing, 1),
     ];
 
-    pub(super) fn of_ranges() -> Vec<(String, u64)> {
-        let named = |(bug, seed): &(kv::Bug, u64)| (name(Bug::Kv(*bug)), *seed);
-        let of_merges = OF_MERGES
+    /// The same for uploads.
+    const OF_UPLOADS: &[(upload::Bug, u64)] = &[
+        (upload::Bug::UploadNotCounted, 2),
+        (upload::Bug::AdoptionNotCounted, 2),
+        (upload::Bug::AdoptionSkipsMarks, 2),
+        (upload::Bug::AdoptionPendsAtEnds, 2),
+        (upload::Bug::AdoptionRefusedForNow, 2),
+        (upload::Bug::AdoptionKeepsNewest, 2),
+        (upload::Bug::PieceStoredTwice, 2),
+        (upload::Bug::SettlesAnyUpload, 2),
+        (upload::Bug::DiscardsAdopted, 2),
+        (upload::Bug::ReadSkipsAdopted, 2),
+        (upload::Bug::FoldsUndecided, 2),
+        (upload::Bug::UploadHidesLater, 2),
+        (upload::Bug::UploadRevivesDeleted, 2),
+        (upload::Bug::PartMissesUpload, 2),
+        (upload::Bug::FloorAboveUpload, 2),
+        (upload::Bug::FeedSkipsUpload, 2),
+        (upload::Bug::FeedIndexMissesUpload, 2),
+        (upload::Bug::SplitKeepsPiece, 2),
+        (upload::Bug::SnapshotReopensUploads, 2),
+    ];
+
+    fn ranged() -> impl Iterator<Item = (Bug, u64)> {
+        let of_uploads = OF_UPLOADS
             .iter()
-            .map(|(bug, seed)| (name(Bug::Merge(*bug)), *seed));
-        OF_RANGES.iter().map(named).chain(of_merges).collect()
+            .map(|(bug, seed)| (Bug::Upload(*bug), *seed));
+        OF_RANGES
+            .iter()
+            .map(|(bug, seed)| (Bug::Kv(*bug), *seed))
+            .chain(of_uploads)
+            .chain(
+                OF_MERGES
+                    .iter()
+                    .map(|(bug, seed)| (Bug::Merge(*bug), *seed)),
+            )
+    }
+
+    pub(super) fn of_ranges() -> Vec<(String, u64)> {
+        ranged().map(|(bug, seed)| (name(bug), seed)).collect()
     }
 
     /// The bugs that only a keyspace of Consul's kind can have.
@@ -149,6 +185,7 @@ mod table {
             Bug::Log(bug) => format!("{bug:?}"),
             Bug::Node(bug) => format!("{bug:?}"),
             Bug::Host(bug) => format!("{bug:?}"),
+            Bug::Upload(bug) => format!("{bug:?}"),
             Bug::Kv(bug) => format!("{bug:?}"),
             Bug::Merge(bug) => format!("{bug:?}"),
         }
@@ -167,8 +204,7 @@ mod table {
     }
 
     pub(super) fn with<T>(wanted: &str, work: impl FnOnce() -> T) -> T {
-        let of_ranges = OF_RANGES.iter().map(|(bug, _)| Bug::Kv(*bug));
-        let of_ranges = of_ranges.chain(OF_MERGES.iter().map(|(bug, _)| Bug::Merge(*bug)));
+        let of_ranges = ranged().map(|(bug, _)| bug);
         let mut all = TABLE.iter().map(|(bug, ..)| *bug).chain(of_ranges);
         match all.find(|bug| name(*bug) == wanted) {
             Some(Bug::Log(bug)) => log::with_bug(bug, work),
@@ -176,6 +212,7 @@ mod table {
             Some(Bug::Host(bug)) => host::with_bug(bug, work),
             Some(Bug::Merge(bug)) => merge::with_bug(bug, work),
             Some(Bug::Kv(bug)) => kv::with_bug(bug, work),
+            Some(Bug::Upload(bug)) => upload::with_bug(bug, work),
             None => panic!("there is no bug of the name {wanted}"),
         }
     }

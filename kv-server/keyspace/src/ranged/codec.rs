@@ -29,6 +29,7 @@ const TOMBSTONE: u8 = 1;
 const HAS_BEGUN: u8 = 1;
 const HAS_SEAL: u8 = 2;
 const IS_SEALED: u8 = 4;
+const HAS_UPLOADS: u8 = 8;
 /// By its place: what became of a request.
 const REQUEST_STATES: [RequestState; 3] =
     [RequestState::Done, RequestState::Failed, RequestState::Open];
@@ -53,6 +54,8 @@ pub(crate) struct RangeMeta {
     pub(super) seal: u64,
     pub(super) is_sealed: bool,
     pub(super) membership: Option<(Index, Membership)>,
+    /// The encoded states of its uploads; empty if all are open.
+    pub(super) uploads: Bytes,
 }
 
 impl RangeMeta {
@@ -120,11 +123,16 @@ impl RangeMeta {
         out.put_u8(
             flag(HAS_BEGUN, *has_begun)
                 | flag(HAS_SEAL, self.seal != 0)
-                | flag(IS_SEALED, self.is_sealed),
+                | flag(IS_SEALED, self.is_sealed)
+                | flag(HAS_UPLOADS, !self.uploads.is_empty()),
         );
         out.put_u32_le(*undecided);
         if self.seal != 0 {
             out.put_u64_le(self.seal);
+        }
+        if !self.uploads.is_empty() {
+            out.put_u32_le(u32::try_from(self.uploads.len()).expect("a range has few uploads"));
+            out.put_slice(&self.uploads);
         }
         put_membership(&mut out, self.membership.as_ref());
         out.freeze()
@@ -174,11 +182,15 @@ impl RangeMeta {
             newest,
             edge,
             membership: None,
+            uploads: match flags & HAS_UPLOADS {
+                0 => Bytes::new(),
+                _ => fields.bytes()?,
+            },
         })
     }
 }
 
-fn numbered(keys: Keys, table: u8, key: &[u8], number: u64) -> Bytes {
+pub(super) fn numbered(keys: Keys, table: u8, key: &[u8], number: u64) -> Bytes {
     let zeros = key.iter().filter(|byte| **byte == 0).count();
     let mut out = BytesMut::with_capacity(NUMBERED_BYTES + key.len() + zeros);
     put_numbered(&mut out, keys, table, key, number);

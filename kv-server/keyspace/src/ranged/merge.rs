@@ -12,13 +12,22 @@ use raft_log::Term;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::codec::{self, RangeMeta};
+use super::extents::Extent;
 use super::versions::Live;
 use crate::mvcc::read::Read as _;
-use crate::state::codec::{PREFIX, RANGE_LIVE, RANGE_PAST, RANGE_REQUEST, RANGE_WRITTEN};
+use crate::state::codec::{
+    PREFIX, RANGE_EXTENT, RANGE_LIVE, RANGE_PAST, RANGE_REQUEST, RANGE_WRITTEN,
+};
 use flotilla_engine::{EngineError, Snapshot};
 
 /// The tables in which a sealed range has rows, ascending.
-const TABLES: [u8; 4] = [RANGE_REQUEST, RANGE_WRITTEN, RANGE_LIVE, RANGE_PAST];
+const TABLES: [u8; 5] = [
+    RANGE_REQUEST,
+    RANGE_WRITTEN,
+    RANGE_LIVE,
+    RANGE_PAST,
+    RANGE_EXTENT,
+];
 const PAGE_BYTES: usize = 1 << 20;
 
 /// A range number with an interval of keys.
@@ -206,6 +215,9 @@ impl Reader<'_> {
                 return Ok(codec::decode_request(record.clone())?.at > self.meta.standing.forgotten);
             }
             RANGE_WRITTEN => return Ok(codec::split_written(row)?.1 > floor),
+            RANGE_EXTENT => {
+                return Ok(Extent::decode(&(row.clone(), record.clone()))?.number > floor);
+            }
             RANGE_LIVE => return Ok(true),
             _ => codec::read_version(row)?,
         };

@@ -1,14 +1,16 @@
 //! The groups of this store as the protocol uses them.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
+use multiraft::ranged::upload::Adoption;
 use multiraft::ranged::{
     Answer, Command, Fate, Full, Ground, Numbers, Oracle, OracleMark, Question, Settled, Source,
     Span, StateError, Timestamp,
 };
 use multiraft::{HostError, HostHandle, reply};
+use prost::Message;
 use raft_log::{GroupId, Term};
 
 use super::Inner;
@@ -16,11 +18,13 @@ use super::cleaning::Cleaning;
 use super::feed::recent::RecentWrites;
 use super::seam::Runtime;
 use super::size::Measured;
+use crate::levels::Level;
 use flotilla_keyspace::mvcc::range::{
     MAP_GROUP, RangeStore, RangeView, encode, encode_check, encode_erase, encode_reservation,
     is_range,
 };
 use flotilla_keyspace::mvcc::{CommandOutput, CommandResult, KvStateMachine};
+use flotilla_keyspace::ranged::BulkOp;
 use flotilla_keyspace::ranged::merge::{MergeBug, Step};
 
 /// Between two looks at values that have no decision yet: the first pause, which doubles, and the longest.
@@ -85,9 +89,14 @@ impl Place {
     }
 
     async fn commit(&self, payload: bytes::Bytes) -> bool {
+        self.submit(payload).await == Ok(Fate::Applied)
+    }
+
+    /// Proposes an entry that the gate need not know.
+    pub(super) fn submit(&self, payload: bytes::Bytes) -> reply::Receiver<Fate> {
         let (sender, fate) = reply::channel();
         self.propose(payload, Box::new(|fate| sender.send(fate)));
-        fate.await == Ok(Fate::Applied)
+        fate
     }
 
     fn propose(&self, payload: bytes::Bytes, settled: Settled) {
@@ -128,9 +137,64 @@ pub(super) struct Draws {
     pub(super) oracle: Arc<OnceLock<Arc<Oracle<MapPlace>>>>,
     /// How many keyspaces were dropped before the newest timestamp that came from another store.
     pub(super) drops: Arc<AtomicU64>,
+    /// The newest mark that came from another store.
+    pub(super) heard: Arc<Mutex<Option<Mark>>>,
 }
 
+/// A [position](Oracle::position) of the oracle. It travels with timestamps, so that the leader of a range can skip the round of a read.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Message)]
+pub(super) struct Mark {
+    #[prost(uint64, tag = "1")]
+    term: u64,
+    #[prost(uint64, tag = "2")]
+    draws: u64,
+    #[prost(fixed64, tag = "3")]
+    next: u64,
+}
+
+/// A field that any call may have. Older members ignore it.
+#[derive(Clone, PartialEq, Message)]
+struct MarkedCall {
+    #[prost(message, optional, tag = "44")]
+    mark: Option<Mark>,
+}
+
+/// A longer call is not copied to add the mark.
+const MARKED_BYTES_MAX: usize = 256 << 10;
+
 impl Draws {
+    fn heard(&self) -> MutexGuard<'_, Option<Mark>> {
+        self.heard.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The newest mark that this store knows.
+    pub(super) fn mark(&self) -> Option<Mark> {
+        let own = self.oracle.get().and_then(|oracle| oracle.position());
+        let own =
+            own.map(|(OracleMark(Term(term), draws), Timestamp(next))| Mark { term, draws, next });
+        own.max(*self.heard())
+    }
+
+    pub(super) fn hear(&self, mark: Option<Mark>) {
+        let mut heard = self.heard();
+        *heard = mark.max(*heard);
+    }
+
+    pub(super) fn with_mark(&self, call: bytes::Bytes) -> bytes::Bytes {
+        if call.len() > MARKED_BYTES_MAX {
+            return call;
+        }
+        let mark = self.mark();
+        [&call[..], &MarkedCall { mark }.encode_to_vec()]
+            .concat()
+            .into()
+    }
+
+    pub(super) fn hear_call(&self, call: &[u8]) {
+        self.hear(MarkedCall::decode(call).ok().and_then(|call| call.mark));
+    }
+
+    /// A timestamp above which a range's leader may start to accept writes. It changes the oracle's mark, which costs every range a round.
     pub(super) async fn draw(&self) -> Option<Timestamp> {
         // A member alone need not ask anybody.
         match self.oracle.get().and_then(|oracle| oracle.draw_now()) {
@@ -153,6 +217,24 @@ pub(super) struct RangePlace {
     pub(super) measured: Mutex<Option<Measured>>,
     /// All ranges of this store.
     pub(super) ranges: Weak<Inner>,
+}
+
+impl RangePlace {
+    /// The cheaper form of a write of many keys, once all members know it.
+    fn pack(&self, command: &Command) -> Option<BulkOp> {
+        let Command::Write {
+            at,
+            changes,
+            request: None,
+        } = command
+        else {
+            return None;
+        };
+        let packs = BulkOp::packs(changes.len())
+            && self.place.group != MAP_GROUP
+            && self.ranges.upgrade()?.disk.member.has_level(Level::UPLOADS);
+        packs.then(|| BulkOp::pack(*at, changes))?
+    }
 }
 
 impl Ground for RangePlace {
@@ -187,7 +269,10 @@ impl Ground for RangePlace {
     }
 
     fn oracle_mark(&self, passed: Timestamp) -> Option<OracleMark> {
-        self.draws.oracle.get()?.mark(passed)
+        self.draws.oracle.get()?.mark(passed).or_else(|| {
+            let Mark { term, draws, next } = (*self.draws.heard())?;
+            (passed.0 < next).then_some(OracleMark(Term(term), draws))
+        })
     }
 
     fn bounds(&self) -> Option<Span> {
@@ -238,7 +323,10 @@ impl Ground for RangePlace {
             }
         }
         self.recent.record(&command);
-        let payload = encode(term, command);
+        let payload = match self.pack(&command) {
+            Some(packed) => packed.in_term(term),
+            None => encode(term, command),
+        };
         if self.cleaning.is_empty() {
             return self.place.propose(payload, settled);
         }
@@ -246,6 +334,12 @@ impl Ground for RangePlace {
             self.cleaning.let_go();
             self.place.propose(payload, settled);
         });
+    }
+
+    fn propose_adoption(&self, term: Term, command: Command, of: Adoption, settled: Settled) {
+        self.recent.record_upload(&command);
+        self.place
+            .propose(BulkOp::adopt(of, command).in_term(term), settled);
     }
 
     fn propose_later(&self, term: Term, command: Command, settled: Settled) {

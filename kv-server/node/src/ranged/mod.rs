@@ -25,15 +25,18 @@ mod keyspaces;
 mod lock_session;
 mod locks;
 mod map;
+mod oracle_calls;
 mod placement;
 mod routing;
 mod seam;
+mod session_calls;
 mod size;
 mod sql;
 mod start;
 mod survivor;
 mod turns;
 mod upgrade;
+mod uploads;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -66,7 +69,7 @@ pub(crate) use executor::Executor;
 pub use keyspaces::cut::{Cut, CutError};
 pub(crate) use locks::LockOp;
 pub(crate) use placement::messages::PlacementOp;
-pub use seam::{Beginning, Member, Runtime, Store, Task, Timing};
+pub use seam::{Beginning, Member, Runtime, Store, Task, Timing, UploadPace};
 pub(crate) use survivor::missing_ranges;
 
 /// A range on this store. It serves while the store leads it.
@@ -94,6 +97,7 @@ struct Inner {
     pins: Pins,
     backup_pins: BackupPins,
     feeds: Feeds,
+    uploading: uploads::state::Uploading,
     /// Set once this member runs SQL.
     decode_filter: std::sync::OnceLock<flotilla_sql_store::DecodeFilter>,
     /// Ranges that may have an open split, for each of which a task runs.

@@ -22,6 +22,7 @@ use super::placement::{balance, holding, merging, moves, zones};
 use super::routing::ahead::Ahead;
 use super::routing::leaders::Leaders;
 use super::routing::wire;
+use super::uploads::{state::Uploading, upkeep};
 use super::{Disk, Inner, Ranges, Runtime, Timing, counts, history, locks, turns};
 use flotilla_keyspace::mvcc::KvStateMachine;
 use flotilla_keyspace::mvcc::range::{MAP_GROUP, RangeStore};
@@ -59,6 +60,7 @@ impl Inner {
         drop(held);
         if group != MAP_GROUP {
             Ranges(Arc::clone(self)).follow_splits(group, &place.store);
+            upkeep::follow(self, group, &place.store);
         }
         if self.held(MAP_GROUP).is_some() {
             self.look_at_map();
@@ -145,6 +147,7 @@ impl Ranges {
             draws: Draws {
                 numbers: Arc::new(Numbers::new(Box::new(ask))),
                 oracle: Arc::new(OnceLock::new()),
+                heard: Arc::default(),
                 drops,
             },
             budget: MarkBudget::new(MARKED_RANGES),
@@ -155,6 +158,7 @@ impl Ranges {
             pins: Pins::default(),
             backup_pins: BackupPins::default(),
             feeds: Feeds::default(),
+            uploading: Uploading::default(),
             decode_filter: std::sync::OnceLock::new(),
             splitting: Mutex::default(),
             reshaping: Reshaping::default(),

@@ -4,11 +4,12 @@
 //! parent `FOR KEY SHARE` and reads it as of that grant. A parent that is deleted, or whose key changes, holds the conflicting lock when it
 //! looks for children. So one of the two transactions sees the other, at every isolation level.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use flotilla_sql_store::{Direction, KEY_BYTES_MAX, Mode, Span, Wait};
+use flotilla_sql_store::batch::{Rows, Spans};
+use flotilla_sql_store::{Direction, KEY_BYTES_MAX, Mode, Wait};
 use flotilla_sql_syntax::ast::{ReferentialAction, StatementKind};
 use flotilla_sql_syntax::{parse, quote_identifier};
 use flotilla_sql_types::cast::Cast;
@@ -18,8 +19,8 @@ use super::{BATCH_ROWS, Row, Write};
 use crate::ddl::Pages;
 use crate::query::Binder;
 use crate::query::stored::{TableRules, shown};
-use crate::schema::{BY_OID, ForeignKey, Index, Table, Timing, keys};
-use crate::txn::{Cause, ConstraintCheck, Context, LockName};
+use crate::schema::{BY_OID, ForeignKey, Index, Table, Timing};
+use crate::txn::{Cause, ConstraintCheck, Context, LockName, Records};
 
 /// How often a parent may move to another row while a child waits for its lock.
 const LOOKUPS_MAX: usize = 100;
@@ -31,7 +32,7 @@ fn pick(row: &[Value], positions: &[usize]) -> Row {
         .collect()
 }
 
-fn has_null(values: &[Value]) -> bool {
+pub(super) fn has_null(values: &[Value]) -> bool {
     values.iter().any(Value::is_null)
 }
 
@@ -123,7 +124,7 @@ fn action(key: &ForeignKey, cause: Cause) -> ReferentialAction {
 
 /// Runs the checks that are due, after the actions, which may cause further ones.
 pub(crate) async fn enforce(cx: &mut Context) -> Result<()> {
-    let mut waiting: BTreeMap<(u32, Cause), Vec<Row>> = BTreeMap::new();
+    let mut waiting: BTreeMap<(u32, Cause), Vec<Records>> = BTreeMap::new();
     let acts = |cx: &Context, (oid, cause): (u32, Cause)| {
         let key = cx
             .catalog()
@@ -137,25 +138,23 @@ pub(crate) async fn enforce(cx: &mut Context) -> Result<()> {
         })
     };
     loop {
-        for check in cx.take_due_checks() {
-            waiting
-                .entry((check.constraint, check.cause))
-                .or_default()
-                .push(check.values);
+        for (group, values) in cx.take_due_checks() {
+            waiting.entry(group).or_default().push(values);
         }
         let next = waiting
             .keys()
             .find(|group| acts(cx, **group))
             .or(waiting.keys().next())
             .copied();
-        let Some(((oid, cause), rows)) = next.and_then(|group| waiting.remove_entry(&group)) else {
+        let Some(((oid, cause), mut lists)) = next.and_then(|group| waiting.remove_entry(&group))
+        else {
             return Ok(());
         };
         if cause == Cause::AllRows {
             Box::pin(validate(cx, oid)).await?;
             continue;
         }
-        for rows in rows.chunks(BATCH_ROWS) {
+        while let rows @ [_, ..] = &next_batch(&mut lists, cx)?[..] {
             cx.checkpoint().await?;
             // The transaction may have dropped the constraint.
             let Some(table) = cx.catalog().owner(oid).cloned() else {
@@ -173,6 +172,20 @@ pub(crate) async fn enforce(cx: &mut Context) -> Result<()> {
             }
         }
     }
+}
+
+fn next_batch(lists: &mut [Records], cx: &Context) -> Result<Vec<Row>> {
+    let (mut rows, mut bytes) = (Vec::new(), 0);
+    for list in lists {
+        while rows.len() < BATCH_ROWS
+            && bytes < cx.batch_bytes()
+            && let Some(row) = list.pop_row()?
+        {
+            bytes += row.iter().map(Value::memory_size).sum::<usize>();
+            rows.push(row);
+        }
+    }
+    Ok(rows)
 }
 
 /// Checks all rows. Locks on the tables stand in for those on rows, which could be too many.
@@ -258,19 +271,25 @@ async fn check_unique(
         .collect();
     cx.lock(&locks, Wait::Queue).await?;
     cx.advance().await?;
+    let distinct: BTreeSet<_> = prefixes.iter().collect();
+    let (mut spans, mut page, mut counts) = (
+        Spans::new(Direction::Forward),
+        Rows::default(),
+        vec![0_usize; distinct.len()],
+    );
+    distinct.iter().for_each(|prefix| spans.push_prefix(prefix));
+    while !spans.is_done() {
+        cx.read_spans(&mut spans, 2 * distinct.len(), &Bytes::new(), &mut page)
+            .await?;
+        (0..page.len()).for_each(|row| counts[page.span(row)] += 1);
+    }
+    let repeated: Vec<_> = distinct
+        .into_iter()
+        .zip(counts)
+        .filter_map(|(prefix, count)| (count > 1).then_some(prefix))
+        .collect();
     for (values, prefix) in rows.into_iter().zip(&prefixes) {
-        let (mut rest, mut count) = (
-            Some(Span {
-                start: prefix.clone().into(),
-                end: keys::after(prefix.clone()),
-            }),
-            0,
-        );
-        while let Some(span) = rest.filter(|_| count < 2) {
-            let page = cx.scan(span, Direction::Forward, 2).await?;
-            (rest, count) = (page.rest, count + page.pairs.len());
-        }
-        if count > 1 {
+        if repeated.contains(&prefix) {
             let text = format!(
                 "duplicate key value violates unique constraint \"{}\"",
                 index.name
@@ -283,6 +302,40 @@ async fn check_unique(
         }
     }
     Ok(())
+}
+
+/// The key in the parent's index for values of the given types.
+pub(super) fn parent_key(
+    cx: &Context,
+    key: &ForeignKey,
+    index: &Index,
+    types: &[Type],
+    values: &[Value],
+) -> Result<Bytes> {
+    let mut parts = Vec::with_capacity(values.len());
+    for part in &index.parts {
+        let at = key
+            .referenced
+            .iter()
+            .position(|position| Some(*position) == part.column())
+            .unwrap_or(0);
+        let to = if part.ty.is_integer() {
+            Type::INT8
+        } else {
+            part.ty
+        };
+        parts.push(
+            Cast {
+                from: types[at],
+                to,
+            }
+            .apply(values[at].clone(), &cx.types)?,
+        );
+    }
+    let mut bytes = index.prefix(&parts);
+    // No key is a prefix of another, so a shortened one finds nothing.
+    bytes.truncate(KEY_BYTES_MAX);
+    Ok(bytes.into())
 }
 
 /// For each of the values, which have the given types, whether the parent exists now. With `locks` it stays until the transaction ends.
@@ -304,50 +357,29 @@ async fn find_parents(
         };
         let mut keys = Vec::with_capacity(rows.len());
         for values in rows {
-            let mut parts = Vec::with_capacity(values.len());
-            for part in &index.parts {
-                let at = key
-                    .referenced
-                    .iter()
-                    .position(|position| Some(*position) == part.column())
-                    .unwrap_or(0);
-                let to = if part.ty.is_integer() {
-                    Type::INT8
-                } else {
-                    part.ty
-                };
-                parts.push(
-                    Cast {
-                        from: types[at],
-                        to,
-                    }
-                    .apply(values[at].clone(), &cx.types)?,
-                );
-            }
-            let mut bytes = index.prefix(&parts);
-            // No key is a prefix of another, so a shortened one finds nothing.
-            bytes.truncate(KEY_BYTES_MAX);
-            keys.push(Bytes::from(bytes));
+            keys.push(parent_key(cx, key, index, types, values)?);
         }
         let is_primary = index.storage == parent.storage;
         if is_primary {
             row_keys = Some(keys.iter().cloned().map(Some).collect());
         }
         if locks {
-            let rows = row_keys
-                .iter()
-                .flatten()
-                .flatten()
-                .filter(|key| cx.written(key).is_none());
-            let mut all = vec![(LockName::Relation(parent.oid), Mode::RowShare)];
-            all.extend(rows.map(|key| (LockName::Key(key), Mode::AccessShare)));
+            let (mut all, mut seen) = (
+                vec![(LockName::Relation(parent.oid), Mode::RowShare)],
+                BTreeSet::new(),
+            );
+            for key in row_keys.iter().flatten().flatten() {
+                if (rows.len() == 1 || seen.insert(key)) && !cx.is_written(key)? {
+                    all.push((LockName::Key(key), Mode::AccessShare));
+                }
+            }
             cx.lock(&all, Wait::Queue).await?;
         }
         cx.advance().await?;
         if cx.catalog().version(parent.oid) != Some(parent.version) {
             continue;
         }
-        let found = cx.get_latest(&keys).await?;
+        let found = cx.read_latest(&keys, !is_primary).await?;
         if locks && !is_primary {
             let entries = keys.iter().zip(&found).map(|(key, value)| {
                 value
@@ -365,7 +397,7 @@ async fn find_parents(
     Err(cx.restart())
 }
 
-fn types_of(table: &Table, positions: &[usize]) -> Vec<Type> {
+pub(super) fn types_of(table: &Table, positions: &[usize]) -> Vec<Type> {
     positions
         .iter()
         .map(|position| table.columns[*position].ty)

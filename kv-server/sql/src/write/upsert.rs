@@ -1,7 +1,5 @@
 //! `ON CONFLICT`.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 use flotilla_sql_store::Wait;
 use flotilla_sql_syntax::ast::{self, ConflictAction, ConflictTarget};
@@ -21,14 +19,6 @@ pub(super) struct Upsert {
     arbiters: Vec<Option<usize>>,
     /// The assignments and the condition of `DO UPDATE`, over the existing row and `excluded`.
     update: Option<(Assignments, Option<Expr>)>,
-}
-
-/// The rows that a statement with `DO UPDATE` has handled so far.
-#[derive(Default)]
-pub(super) struct Progress {
-    written: BTreeSet<Bytes>,
-    /// They keep their locks, also if the condition was false.
-    locked: BTreeSet<Bytes>,
 }
 
 fn arbiters(
@@ -144,25 +134,25 @@ impl Upsert {
     pub(super) async fn write(
         &self,
         edits: &mut [Edit],
-        progress: &mut Progress,
         rules: &TableRules,
         output: &mut Output<'_>,
         cx: &mut Context,
     ) -> Result<()> {
         // While it waits, the statement must hold no key that it will not write: the key's next owner may be the one it waits for.
         let mut has_all = edits.len() > 1 && edit::lock_with(edits, Wait::Never, cx).await?;
+        if has_all && self.update.is_some() {
+            self.lock_conflicts(edits, rules, cx).await?;
+        }
         for at in 0..edits.len() {
             for waits in 0.. {
                 if !has_all {
                     edit::lock(&mut edits[at..=at], cx).await?;
                 }
-                let blocked = self
-                    .write_row(&mut edits[at], progress, rules, output, cx)
-                    .await?;
+                let blocked = self.write_row(&mut edits[at], rules, output, cx).await?;
                 if !has_all {
-                    progress.unlock_unused(&edits[at..=at], cx);
+                    unlock_unused(&edits[at..=at], cx);
                 } else if blocked.is_some() || at + 1 == edits.len() {
-                    progress.unlock_unused(edits, cx);
+                    unlock_unused(edits, cx);
                     has_all = false;
                 }
                 match blocked {
@@ -178,24 +168,52 @@ impl Upsert {
         Ok(())
     }
 
+    /// Locks and reads the rows that conflict in a secondary index, all at once if all are free.
+    async fn lock_conflicts(
+        &self,
+        edits: &mut [Edit],
+        rules: &TableRules,
+        cx: &mut Context,
+    ) -> Result<()> {
+        let (mut claims, mut keys) = (Vec::new(), Vec::new());
+        for claim in edits.iter_mut().flat_map(|edit| &mut edit.claims) {
+            if claim.index.is_some()
+                && self.arbiters.contains(&claim.index)
+                && let Some(value) = claim.value(cx)?
+            {
+                keys.push(rules.table.row_key_of_entry(&claim.key, &value)?);
+                claims.push(claim);
+            }
+        }
+        let locks: Vec<_> = keys
+            .iter()
+            .map(|key| (LockName::Key(key), KEY_MODE))
+            .collect();
+        if !cx.lock(&locks, Wait::Never).await?.contains(&false) {
+            claims
+                .into_iter()
+                .zip(cx.get_latest(&keys).await?)
+                .for_each(|(claim, row)| claim.row = row);
+        }
+        Ok(())
+    }
+
     /// Does nothing and returns the key of the conflicting row if another transaction holds that row's lock.
     async fn write_row(
         &self,
         edit: &mut Edit,
-        progress: &mut Progress,
         rules: &TableRules,
         output: &mut Output<'_>,
         cx: &mut Context,
     ) -> Result<Option<Bytes>> {
-        let mut claims = edit
-            .claims
-            .iter()
-            .filter(|claim| self.arbiters.contains(&claim.index));
-        let Some((claim, value)) = claims.find_map(|claim| Some((claim, claim.value(cx)?))) else {
-            edit.write(rules, cx).await?;
-            if self.update.is_some() {
-                progress.written.insert(edit.key.clone());
+        let mut conflict = None;
+        for claim in &edit.claims {
+            if conflict.is_none() && self.arbiters.contains(&claim.index) {
+                conflict = claim.value(cx)?.map(|value| (claim, value));
             }
+        }
+        let Some((claim, value)) = conflict else {
+            edit.write(rules, cx).await?;
             return output.add(&edit.row, cx).await.map(|()| None);
         };
         check_visible(&claim.key, cx).await?;
@@ -213,20 +231,24 @@ impl Upsert {
                 return Ok(Some(key));
             }
             check_visible(&key, cx).await?;
-            let stored = cx
-                .get_latest(std::slice::from_ref(&key))
-                .await?
-                .pop()
-                .flatten();
+            let stored = match &claim.row {
+                Some(row) if !cx.is_written(&key)? => Some(row.clone()),
+                _ => cx
+                    .get_latest(std::slice::from_ref(&key))
+                    .await?
+                    .pop()
+                    .flatten(),
+            };
             let missing = || Error::new(code::INDEX_CORRUPTED, "an index entry refers to no row");
             (key, stored.ok_or_else(missing)?)
         };
-        if progress.written.contains(&key) {
+        if cx.is_written_since_view(&key)? {
             let text = "ON CONFLICT DO UPDATE command cannot affect row a second time";
             let hint = "Ensure that no rows proposed for insertion within the same command have duplicate constrained values.";
             return Err(Error::new(code::CARDINALITY_VIOLATION, text).hint(hint));
         }
-        progress.locked.insert(key.clone());
+        // The row stays locked even if the condition is false.
+        cx.keep_lock(LockName::Key(&key), KEY_MODE);
         let mut row = rules.table.read_row(&stored)?;
         row.push(Value::Null);
         row.extend_from_slice(&edit.row);
@@ -239,23 +261,14 @@ impl Upsert {
         let mut update = Edit::new(rules, Some((&key, &row)), Some(updated), cx).await?;
         edit::lock(std::slice::from_mut(&mut update), cx).await?;
         update.write(rules, cx).await?;
-        progress.written.insert(update.key);
         output.add(&update.row, cx).await.map(|()| None)
     }
 }
 
-impl Progress {
-    /// Releases the claims that the statement has not written.
-    fn unlock_unused(&self, edits: &[Edit], cx: &mut Context) {
-        let keys = edits
-            .iter()
-            .flat_map(|edit| &edit.claims)
-            .map(|claim| &claim.key);
-        let keys = keys.filter(|key| !self.locked.contains(*key));
-        cx.unlock(
-            &keys
-                .map(|key| (LockName::Key(key), KEY_MODE))
-                .collect::<Vec<_>>(),
-        );
-    }
+/// Releases the claims that the statement has not written.
+fn unlock_unused(edits: &[Edit], cx: &mut Context) {
+    let claims = edits.iter().flat_map(|edit| &edit.claims);
+    cx.unlock(&Vec::from_iter(
+        claims.map(|claim| (LockName::Key(&claim.key), KEY_MODE)),
+    ));
 }

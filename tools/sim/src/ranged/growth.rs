@@ -44,6 +44,7 @@ fn cluster(stores: usize, ranges: usize) -> World {
         voters: stores.min(3),
         history_ms: 10,
         balance_ms: 300,
+        note_ms: SECOND,
         dead_ms: 20 * SECOND,
         sync_ms_max: 2,
         flush_ms_max: 2,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use flotilla_node::ranged::Timing;
+use flotilla_node::ranged::{Timing, UploadPace};
 use multiraft::TICK_MS;
 use raft_log::vfs::sim::Rng;
 use raft_log::{GroupId, NodeId};
@@ -55,7 +55,12 @@ pub(super) struct Settings {
     pub(super) linear: Vec<GroupId>,
     /// The operator also merges ranges.
     pub(super) merges: bool,
+    /// Clients send most writes as uploads.
+    pub(super) has_uploads: bool,
+    pub(super) upload_pace: UploadPace,
     pub(super) balance_ms: u64,
+    /// Below a second, any load splits a range.
+    pub(super) note_ms: u64,
     pub(super) dead_ms: u64,
 }
 
@@ -95,7 +100,14 @@ impl Settings {
             check_ms: None,
             linear: Vec::new(),
             merges: false,
+            has_uploads: false,
+            upload_pace: UploadPace {
+                piece_keys: 3,
+                fold_pause: Duration::from_millis(20),
+                patience: Duration::from_secs(2),
+            },
             balance_ms: pick(rng, &[300, SECOND, 5 * SECOND]),
+            note_ms: 500,
             dead_ms: pick(rng, &[SECOND, 300 * SECOND]),
         }
     }
@@ -109,6 +121,16 @@ impl Settings {
         }
     }
 
+    /// Turns uploads on. Some leaders fold slowly, and some discard the uploads of live coordinators.
+    pub(super) fn uploading(mut self, rng: &mut Rng) -> Self {
+        self.upload_pace.fold_pause = Duration::from_millis(pick(rng, &[0, 5, 50, 400]));
+        self.upload_pace.patience = Duration::from_millis(pick(rng, &[0, 600, 600]));
+        Self {
+            has_uploads: true,
+            ..self
+        }
+    }
+
     pub(super) fn ids(&self) -> impl Iterator<Item = NodeId> + use<> {
         (0..self.stores).map(id_of)
     }
@@ -116,7 +138,7 @@ impl Settings {
     pub(super) fn timing(&self) -> Timing {
         Timing {
             election: Duration::from_millis(ELECTION_TICKS * TICK_MS),
-            note_every: Duration::from_millis(500),
+            note_every: Duration::from_millis(self.note_ms),
             history_second: Duration::from_millis(self.history_ms),
             balance_every: Duration::from_millis(self.balance_ms),
             dead_after: Duration::from_millis(self.dead_ms),

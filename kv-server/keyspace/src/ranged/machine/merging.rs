@@ -2,7 +2,7 @@
 
 use multiraft::ranged::Timestamp;
 
-use super::{Changes, RangeMachine, Trimming};
+use super::{Changes, Expiry, RangeMachine};
 use crate::ranged::merge::{MergeBug, Step};
 
 impl RangeMachine {
@@ -52,7 +52,7 @@ impl RangeMachine {
                 meta.written = total.bytes;
                 self.store.deletions().forget(meta.newest);
                 self.store.schema_writes().forget(meta.newest);
-                self.trimming = Some(Trimming::default());
+                self.trimming = Some(Expiry::default());
             }
         }
         true

@@ -10,6 +10,7 @@ use prost::Message;
 use raft_log::{GroupId, Index, NodeId};
 
 use super::batches::BatchCall;
+use super::uploads::UploadCall;
 use super::way::SurveyScope;
 use super::wire;
 use crate::ranged::advance::AdvanceCall;
@@ -26,6 +27,7 @@ use flotilla_proto::peer::{
 
 impl Calls for Ranges {
     fn call(&self, group: GroupId, payload: Bytes, reply: CallReply) {
+        self.0.draws.hear_call(&payload);
         let Ok(RangeCall {
             op: Some(op),
             range,
@@ -44,12 +46,8 @@ impl Calls for Ranges {
                     None => self.answer_database_call(group, range, op, reply),
                 };
             }
-            if let Ok(LockCall {
-                op: Some(op),
-                extents,
-            }) = LockCall::decode(payload.clone())
-            {
-                return self.0.answer_lock_call(op, extents, reply);
+            if let Ok(call @ LockCall { op: Some(_), .. }) = LockCall::decode(payload.clone()) {
+                return self.0.answer_lock_call(call, reply);
             }
             if let Ok(ChangesCall {
                 read: Some(read),
@@ -64,6 +62,9 @@ impl Calls for Ranges {
             }) = CheckCall::decode(payload.clone())
             {
                 return self.answer_check(GroupId(range), op, reply);
+            }
+            if let Ok(call @ UploadCall { op: Some(_), .. }) = UploadCall::decode(payload.clone()) {
+                return self.0.answer_upload(group, payload, call, reply);
             }
             if let Ok(PeerCall { op: Some(op) }) = PeerCall::decode(payload.clone()) {
                 return self.answer_backup(group, op, reply);

@@ -7,6 +7,8 @@ use crate::jsonb::Jsonb;
 use crate::network::{self, Network};
 use crate::numeric::Numeric;
 use crate::reader::Reader;
+use crate::search::query::Query;
+use crate::search::vector;
 use crate::text::{self, NAME_BYTES_MAX, utf8};
 use crate::timetz::TimeTz;
 use crate::types::Type;
@@ -38,6 +40,7 @@ pub fn from_binary(ty: Type, bytes: &[u8]) -> Result<Value> {
         | Type::BPCHAR
         | Type::NAME
         | Type::UNKNOWN
+        | Type::CITEXT
         | Type::NODE_TREE
         | Type::ACLITEM => Value::text(utf8(reader.rest())?),
         Type::CHAR => text::char_value(reader.byte()?),
@@ -71,6 +74,8 @@ pub fn from_binary(ty: Type, bytes: &[u8]) -> Result<Value> {
         },
         Type::TID => tid::resolve(reader.array()?)?,
         Type::VOID => Value::void(),
+        Type::TSVECTOR => Value::Bytes(vector::read_binary(reader)?),
+        Type::TSQUERY => Query::read(reader.rest()).map(|_| Value::bytes(bytes))?,
         Type::BIT | Type::VARBIT => bits::read_binary(reader)?,
         Type::TIMETZ => TimeTz::read_binary(reader)?,
         _ if ty.is_enum() => Value::text(utf8(reader.rest())?),
@@ -137,7 +142,10 @@ pub fn write_binary(ty: Type, value: &Value, out: &mut Vec<u8>) {
         Value::Text(text) => out.extend_from_slice(text.as_bytes()),
         Value::Bytes(key) if ty == Type::TID => out.extend(tid::handle(key)),
         Value::Bytes(bytes) if ty == Type::TIMETZ => TimeTz::of(bytes).write_binary(out),
-        Value::Bytes(bytes) if ty != Type::BYTEA => Network::of(bytes).write_binary(ty, out),
+        Value::Bytes(bytes) if ty == Type::TSVECTOR => vector::write_binary(bytes, out),
+        Value::Bytes(bytes) if ty != Type::BYTEA && ty != Type::TSQUERY => {
+            Network::of(bytes).write_binary(ty, out)
+        }
         Value::Bytes(bytes) => out.extend_from_slice(bytes),
         Value::Uuid(bytes) => out.extend_from_slice(bytes),
         Value::Date(days) => out.extend(days.to_be_bytes()),

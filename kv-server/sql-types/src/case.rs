@@ -1,5 +1,15 @@
 //! The case of single letters.
 
+use std::borrow::Cow;
+
+pub(crate) fn folded(text: &str) -> Cow<'_, str> {
+    match text.is_ascii() {
+        true if !text.bytes().any(|it| it.is_ascii_uppercase()) => text.into(),
+        true => text.to_ascii_lowercase().into(),
+        false => text.chars().map(lower).collect(),
+    }
+}
+
 /// Maps one character to one, as the C library does.
 pub(crate) fn lower(letter: char) -> char {
     letter.to_lowercase().next().unwrap_or(letter)

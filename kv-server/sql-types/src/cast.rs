@@ -74,6 +74,7 @@ fn weakest(from: Type, to: Type) -> Option<Coercion> {
         (Type::CIDR, Type::INET)
         | (Type::TEXT | Type::VARCHAR, Type::REGCLASS)
         | (Type::NODE_TREE, Type::TEXT)
+        | (Type::CITEXT, Type::TEXT | Type::VARCHAR)
         | (Type::REGPROC, Type::REGPROCEDURE)
         | (Type::REGPROCEDURE, Type::REGPROC) => Coercion::Implicit,
         (Type::INT2 | Type::INT4 | Type::INT8 | Type::OID, _) if to.is_oid_alias() => {
@@ -189,7 +190,7 @@ impl Cast {
             (Value::Text(text), Type::INT4) if from == Type::CHAR => {
                 Value::Int((text::char_byte(text) as i8).into())
             }
-            (Value::Text(text), Type::TEXT | Type::VARCHAR | Type::NAME)
+            (Value::Text(text), Type::TEXT | Type::VARCHAR | Type::NAME | Type::CITEXT)
                 if from == Type::BPCHAR =>
             {
                 from_text(to, text.trim_end_matches(' '), cx)?
@@ -208,7 +209,7 @@ impl Cast {
             (Value::Timestamp(at), Type::TIMETZ) => TimeTz::at(*at, &cx.time_zone).value(),
             (Value::Text(text), _) => from_text(to, text, cx)?,
             (Value::Bool(value), Type::INT4) => Value::Int((*value).into()),
-            (Value::Bool(value), Type::TEXT | Type::VARCHAR | Type::BPCHAR) => {
+            (Value::Bool(value), Type::TEXT | Type::CITEXT | Type::VARCHAR | Type::BPCHAR) => {
                 Value::text(if *value { "true" } else { "false" })
             }
             (Value::Int(value), Type::BOOL) => Value::Bool(*value != 0),

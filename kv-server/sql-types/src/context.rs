@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use crate::composite::{self, Composite};
 use crate::error::{Error, Result};
+use crate::search::Settings;
 use crate::types::Type;
 use crate::value::Value;
 use crate::zone::TimeZone;
@@ -23,6 +24,11 @@ pub trait Host: Send + Sync {
     fn escapes_bytes(&self) -> bool {
         false
     }
+    /// The settings of text search and trigrams.
+    #[doc(hidden)]
+    fn search_settings(&self) -> Settings {
+        Settings::DEFAULT
+    }
 }
 
 /// The catalog's part in the text forms of enums, and of `regclass` and its relatives.
@@ -31,6 +37,11 @@ pub trait Names: Send + Sync {
     fn number(&self, ty: Type, text: &str) -> Result<i64>;
     /// Returns the label or the name of a number.
     fn text(&self, ty: Type, number: i64) -> String;
+    /// Whether the database has the locale C.
+    #[doc(hidden)]
+    fn has_ascii_locale(&self) -> bool {
+        false
+    }
     /// Returns the fields of a composite type.
     #[doc(hidden)]
     fn fields(&self, _ty: Type) -> Option<Arc<Composite>> {
@@ -70,6 +81,12 @@ impl Context {
             host,
             names: None,
         }
+    }
+
+    pub(crate) fn has_ascii_locale(&self) -> bool {
+        self.names
+            .as_ref()
+            .is_some_and(|names| names.has_ascii_locale())
     }
 
     pub(crate) fn number(&self, ty: Type, text: &str) -> Result<Value> {

@@ -2,10 +2,12 @@
 //! bytes, and no encoding is a prefix of another. `docs/internals/format.md` describes them.
 
 use crate::calendar::DAY_US;
+use crate::case::folded;
 use crate::error::{Error, Result};
 use crate::interval::Interval;
 use crate::jsonb::Jsonb;
 use crate::numeric::Numeric;
+use crate::search::query::sort_key;
 use crate::types::Type;
 use crate::value::Value;
 use crate::{binary, json};
@@ -159,7 +161,11 @@ fn write_value(ty: Type, value: &Value, out: &mut Vec<u8>) {
         }
         Value::Numeric(number) => write_numeric(number, out),
         Value::Text(text) if ty == Type::BPCHAR => write_string(text.trim_end_matches(' '), out),
+        Value::Text(text) if ty == Type::CITEXT => write_string(&folded(text), out),
         Value::Text(text) => write_string(text, out),
+        Value::Bytes(query) if ty == Type::TSQUERY => {
+            write_value(Type::BYTEA, &Value::bytes(&sort_key(query)), out)
+        }
         Value::Bytes(bytes) => {
             for &byte in bytes.iter() {
                 out.extend((byte <= 1).then_some(1));
@@ -248,7 +254,7 @@ fn write_json(json: &Jsonb, out: &mut Vec<u8>) {
 }
 
 /// Reads a value and advances `input`. The result equals what was written, but lacks what equality
-/// ignores, such as padding and the scale of a number. Damaged bytes are the error XX001.
+/// ignores, such as padding and the scale of a number. Damaged bytes are the error XX001. A `tsquery` can only be skipped.
 pub fn read(ty: Type, order: Order, input: &mut &[u8]) -> Result<Value> {
     let mut decoder = Decoder {
         rest: input,
@@ -335,7 +341,13 @@ impl Decoder<'_> {
             Type::NUMERIC => Value::Numeric(self.numeric()?),
             _ if ty.is_named() => Value::Int(self.int()?),
             _ if ty.is_composite() => return None,
-            Type::BYTEA | Type::INET | Type::CIDR | Type::TIMETZ | Type::TID => {
+            Type::BYTEA
+            | Type::INET
+            | Type::CIDR
+            | Type::TIMETZ
+            | Type::TID
+            | Type::TSVECTOR
+            | Type::TSQUERY => {
                 let mut escaped = self.until_zero()?.into_iter();
                 let mut bytes = Vec::new();
                 while let Some(byte) = escaped.next() {

@@ -31,6 +31,8 @@ mod fit;
 mod float;
 pub mod functions;
 mod interval;
+#[doc(hidden)]
+pub mod inverted;
 pub mod json;
 mod jsonb;
 mod jsonpath;
@@ -44,10 +46,13 @@ mod record;
 pub mod reference;
 mod regex;
 pub mod row;
+#[doc(hidden)]
+pub mod search;
 mod size;
 mod text;
 mod tid;
 mod timetz;
+mod trigram;
 mod types;
 mod value;
 mod zone;

@@ -181,7 +181,7 @@ pub fn has_relation(name: &str) -> bool {
 }
 
 /// The name, the version, the implemented functions and the comment of each extension.
-pub const EXTENSIONS: [(&str, &str, &[&str], &str); 3] = [
+pub const EXTENSIONS: [(&str, &str, &[&str], &str); 7] = [
     ("plpgsql", "1.0", &[], "PL/pgSQL procedural language"),
     (
         "pgcrypto",
@@ -203,5 +203,36 @@ pub const EXTENSIONS: [(&str, &str, &[&str], &str); 3] = [
             "uuid_ns_x500",
         ],
         "generate universally unique identifiers (UUIDs)",
+    ),
+    (
+        "btree_gin",
+        "1.3",
+        &[],
+        "support for indexing common datatypes in GIN",
+    ),
+    (
+        "citext",
+        "1.6",
+        &[],
+        "data type for case-insensitive character strings",
+    ),
+    (
+        "pg_trgm",
+        "1.6",
+        &[
+            "set_limit",
+            "show_limit",
+            "show_trgm",
+            "similarity",
+            "strict_word_similarity",
+            "word_similarity",
+        ],
+        "text similarity measurement and index searching based on trigrams",
+    ),
+    (
+        "unaccent",
+        "1.1",
+        &["unaccent"],
+        "text search dictionary that removes accents",
     ),
 ];

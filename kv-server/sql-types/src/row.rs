@@ -6,6 +6,7 @@ use crate::budget;
 use crate::error::{Error, Result};
 use crate::numeric::Numeric;
 use crate::record::Record;
+use crate::search::vector;
 use crate::types::Type;
 use crate::value::Value;
 
@@ -61,7 +62,9 @@ fn write_value(ty: Type, value: &Value, out: &mut Vec<u8>) {
                 number.write_binary(out);
             }
         },
-        Value::Bytes(key) if ty == Type::TID => out.extend_from_slice(key),
+        Value::Bytes(bytes) if matches!(ty, Type::TID | Type::TSVECTOR) => {
+            out.extend_from_slice(bytes)
+        }
         Value::Array(values) => write_columns(&|_| ty.element().unwrap_or(ty), values, out),
         Value::Record(record) => write_record(record, out),
         _ => binary::write_binary(ty, value, out),
@@ -156,7 +159,8 @@ fn read_value(ty: Type, bytes: &[u8]) -> Option<Value> {
         | Type::JSON
         | Type::BIT
         | Type::VARBIT
-        | Type::JSONPATH => Value::text(str::from_utf8(bytes).ok()?),
+        | Type::JSONPATH
+        | Type::CITEXT => Value::text(str::from_utf8(bytes).ok()?),
         Type::NUMERIC => match bytes {
             [SMALL_NUMERIC, scale, rest @ ..] => Value::Numeric(Numeric::from_scaled(
                 read_int(rest)?.into(),
@@ -166,6 +170,7 @@ fn read_value(ty: Type, bytes: &[u8]) -> Option<Value> {
             _ => return None,
         },
         Type::TID => Value::bytes(bytes),
+        Type::TSVECTOR => vector::is_valid(bytes).then(|| Value::bytes(bytes))?,
         _ if ty.is_named() => Value::Int(read_int(bytes)?),
         _ if ty.is_composite() => read_record(bytes)?,
         _ => match ty.element() {

@@ -10,6 +10,8 @@ use crate::jsonb::Jsonb;
 use crate::network::{self, Network};
 use crate::numeric::Numeric;
 use crate::reader::trim_space;
+use crate::search::query::{self, Query};
+use crate::search::{syntax, vector};
 use crate::timetz::TimeTz;
 use crate::types::{NO_MODIFIER, Type};
 use crate::value::Value;
@@ -69,7 +71,9 @@ pub fn from_text(ty: Type, text: &str, cx: &Context) -> Result<Value> {
         return Err(Error::new(code::PROGRAM_LIMIT_EXCEEDED, message));
     }
     Ok(match ty {
-        Type::TEXT | Type::VARCHAR | Type::BPCHAR | Type::UNKNOWN => Value::text(text),
+        Type::TEXT | Type::VARCHAR | Type::BPCHAR | Type::UNKNOWN | Type::CITEXT => {
+            Value::text(text)
+        }
         Type::INT2 | Type::INT4 | Type::INT8 | Type::OID => parse_int(ty, text)?,
         Type::BOOL => Value::Bool(parse_bool(text)?),
         Type::FLOAT4 | Type::FLOAT8 => Value::Float(float::parse(ty, text)?),
@@ -87,6 +91,8 @@ pub fn from_text(ty: Type, text: &str, cx: &Context) -> Result<Value> {
         Type::JSON => json::validate(text).map(|()| Value::text(text))?,
         Type::JSONB => Value::Jsonb(Jsonb::parse(text)?),
         Type::TID => tid::parse(text)?,
+        Type::TSVECTOR => Value::Bytes(syntax::parse_vector(text)?),
+        Type::TSQUERY => Value::Bytes(syntax::parse_query(text, None)?),
         Type::VOID => Value::void(),
         Type::BIT | Type::VARBIT => bits::parse(text)?,
         Type::JSONPATH => Value::Text(jsonpath::normalized(text)?),
@@ -123,6 +129,10 @@ pub fn write_text(ty: Type, value: &Value, cx: &Context, out: &mut Vec<u8>) {
         },
         Value::Text(text) => out.write_all(text.as_bytes()),
         Value::Bytes(key) if ty == Type::TID => out.write_all(tid::format(key).as_bytes()),
+        Value::Bytes(bytes) if ty == Type::TSVECTOR => vector::write_text(bytes, out),
+        Value::Bytes(bytes) if ty == Type::TSQUERY => {
+            query::write_text(&Query::read(bytes).unwrap_or_default().nodes, out)
+        }
         Value::Bytes(bytes) if ty == Type::TIMETZ => write!(out, "{}", TimeTz::of(bytes)),
         Value::Bytes(bytes) if ty != Type::BYTEA => {
             out.write_all(Network::of(bytes).format(ty == Type::CIDR).as_bytes())
@@ -192,7 +202,13 @@ pub(crate) fn printed(ty: Type, value: &Value, cx: &Context) -> Result<String> {
         return Err(Error::new(code::PROGRAM_LIMIT_EXCEEDED, message));
     }
     budget::spend(bytes)?;
-    budget::reserve(4 * bytes)?;
+    budget::reserve(
+        if ty.element().unwrap_or(ty) == Type::TSQUERY {
+            16
+        } else {
+            4
+        } * bytes,
+    )?;
     Ok(to_text(ty, value, cx))
 }
 

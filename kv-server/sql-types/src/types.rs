@@ -101,6 +101,11 @@ static ENTRIES: &[Entry] = &[
     Entry(Type::BIT, 1561, "bit", "bit", -1, Category::User),
     Entry(Type::VARBIT, 1563, "varbit", "bit varying", -1, Category::User),
     Entry(Type::JSONPATH, 4073, "jsonpath", "jsonpath", -1, Category::User),
+    Entry(Type::TSVECTOR, 3643, "tsvector", "tsvector", -1, Category::User),
+    Entry(Type::TSQUERY, 3645, "tsquery", "tsquery", -1, Category::User),
+    Entry(Type::REGCONFIG, 3735, "regconfig", "regconfig", 4, Category::Numeric),
+    Entry(Type::REGDICTIONARY, 3770, "regdictionary", "regdictionary", 4, Category::Numeric),
+    Entry(Type::CITEXT, 15_001, "citext", "citext", -1, Category::String),
 ];
 
 /// The bit of the oid that marks an enum. The lowest bit then marks its array.
@@ -160,6 +165,12 @@ impl Type {
     pub const BIT: Self = Self(1560);
     pub const VARBIT: Self = Self(1562);
     pub const JSONPATH: Self = Self(4072);
+    pub const TSVECTOR: Self = Self(3614);
+    pub const TSQUERY: Self = Self(3615);
+    pub const REGCONFIG: Self = Self(3734);
+    pub const REGDICTIONARY: Self = Self(3769);
+    /// It belongs to an extension, so only a catalog resolves its name.
+    pub const CITEXT: Self = Self(15_000);
     pub const NAME_ARRAY: Self = Self(1003);
     pub const ACLITEM_ARRAY: Self = Self(1034);
     pub const INT4_ARRAY: Self = Self(1007);
@@ -183,7 +194,10 @@ impl Type {
 
     /// Returns the built-in types, without their arrays.
     pub fn built_in() -> impl Iterator<Item = Self> {
-        ENTRIES.iter().map(|entry| entry.0)
+        ENTRIES
+            .iter()
+            .map(|entry| entry.0)
+            .filter(|ty| *ty != Self::CITEXT)
     }
 
     /// Returns the enum with a number below 2^28. The oid itself tells that it is one, so only its labels need a catalog.
@@ -249,6 +263,8 @@ impl Type {
                 | Self::REGPROCEDURE
                 | Self::REGNAMESPACE
                 | Self::REGROLE
+                | Self::REGCONFIG
+                | Self::REGDICTIONARY
         )
     }
 
@@ -380,7 +396,7 @@ impl Type {
         let base = element_name.unwrap_or(name);
         let found = ENTRIES
             .iter()
-            .find(|entry| entry.2 == base)
+            .find(|entry| entry.2 == base && entry.0 != Self::CITEXT)
             .map(|entry| entry.0);
         match if element_name.is_some() {
             found.and_then(Self::array)

@@ -4,10 +4,12 @@ use std::cmp::Ordering;
 use std::mem::discriminant;
 use std::sync::Arc;
 
+use crate::case::folded;
 use crate::interval::Interval;
 use crate::jsonb::Jsonb;
 use crate::numeric::Numeric;
 use crate::record::Record;
+use crate::search::query::sort_key;
 use crate::types::Type;
 
 /// An SQL value. A clone copies no content. For SQL's equality use [`compare`], not `==`.
@@ -26,7 +28,7 @@ pub enum Value {
     Numeric(Numeric),
     /// The string types, bit strings, `jsonpath`, `json`, `unknown`, and `void` (empty). `character(n)` keeps its padding.
     Text(Arc<str>),
-    /// `bytea`, `inet`, `cidr`, `timetz` and `tid`.
+    /// `bytea`, `inet`, `cidr`, `timetz`, `tid`, `tsvector` and `tsquery`.
     Bytes(Arc<[u8]>),
     /// `uuid`.
     Uuid([u8; 16]),
@@ -148,12 +150,14 @@ pub fn compare(ty: Type, a: &Value, b: &Value) -> Ordering {
         (Value::Text(a), Value::Text(b)) if ty == Type::BPCHAR => {
             a.trim_end_matches(' ').cmp(b.trim_end_matches(' '))
         }
+        (Value::Text(a), Value::Text(b)) if ty == Type::CITEXT => folded(a).cmp(&folded(b)),
         (Value::Text(a), Value::Text(b)) => a.cmp(b),
         (Value::Bool(a), Value::Bool(b)) => a.cmp(b),
         (Value::Float(a), Value::Float(b)) => a
             .partial_cmp(b)
             .unwrap_or_else(|| a.is_nan().cmp(&b.is_nan())),
         (Value::Numeric(a), Value::Numeric(b)) => a.cmp(b),
+        (Value::Bytes(a), Value::Bytes(b)) if ty == Type::TSQUERY => sort_key(a).cmp(&sort_key(b)),
         (Value::Bytes(a), Value::Bytes(b)) => a.cmp(b),
         (Value::Uuid(a), Value::Uuid(b)) => a.cmp(b),
         (Value::Date(a), Value::Date(b)) => a.cmp(b),

@@ -19,6 +19,7 @@ import jobs
 import joins
 import pgbench
 import programs
+import search
 import suites
 import tasks
 from servers import Failed, Member, Server, flotilla, postgresql, work_directory
@@ -56,6 +57,7 @@ def main() -> int:
         "corpus-rewrites": (1, lambda members: corpus.check(reference(), members[0], varies_rewrites=True)),
         "rewrites": (1, lambda members: joins.check(reference(), members[0], size("queries"), options.seed, varies_rewrites=True)),
         "cliffs": (1, lambda members: cliffs.check(reference(), members[0], size("large-queries"), options.seed)),
+        "search": (1, lambda members: search.check(reference(), members[0], size("cases"), options.seed)),
         "libraries": (1, lambda members: catalogs.check_libraries(reference(), members[0])),
         "programs": (1, lambda members: programs.check(reference(), members[0])),
         "gitea": (3, lambda members: gitea.check(members, work, size("issues"))),

@@ -241,7 +241,12 @@ impl Client for Collector {
             types::Value::Bool(value) => Value::Bool(*value),
             types::Value::Int(value) => Value::Int(*value),
             types::Value::Float(value) => Value::Float(*value),
-            types::Value::Bytes(bytes) if !matches!(column.ty, Type::TIMETZ | Type::TID) => {
+            types::Value::Bytes(bytes)
+                if !matches!(
+                    column.ty,
+                    Type::TIMETZ | Type::TID | Type::TSVECTOR | Type::TSQUERY
+                ) =>
+            {
                 Value::Bytes(bytes.to_vec())
             }
             other => Value::Text(types::to_text(column.ty, other, context)),

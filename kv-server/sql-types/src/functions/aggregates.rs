@@ -23,7 +23,7 @@ pub(super) static BUILTINS: &[Builtin] = &[
         || fold(sum),
     ),
     aggregate(
-        "min max(int) int; min max(anyenum|inet|timetz|tid) anyenum|inet|timetz|tid; \
+        "min max(int) int; min max(anyenum|inet|timetz|tid|citext) anyenum|inet|timetz|tid|citext; \
          min max(float4|float8|numeric|oid|text|bpchar|anyarray) \
                  float4|float8|numeric|oid|text|bpchar|anyarray; \
          min max(date|time|timestamp|timestamptz|interval) date|time|timestamp|timestamptz|interval",

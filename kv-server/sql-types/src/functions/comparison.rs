@@ -17,7 +17,9 @@ macro_rules! comparison {
                 $name,
                 "(bytea|uuid|date|time|timestamp|timestamptz|interval|jsonb|anyarray, \
                   bytea|uuid|date|time|timestamp|timestamptz|interval|jsonb|anyarray) bool;",
-$name, "(anyenum|inet|record|timetz|bit|varbit|tid, anyenum|inet|record|timetz|bit|varbit|tid) bool"
+$name, "(anyenum|inet|record|timetz|bit|varbit|tid, anyenum|inet|record|timetz|bit|varbit|tid) bool;",
+                $name,
+                "(tsvector|tsquery|citext, tsvector|tsquery|citext) bool"
             ),
             |c| Ok(Value::Bool(order(c)?.$holds())),
         )

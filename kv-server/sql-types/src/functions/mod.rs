@@ -10,9 +10,11 @@ mod arrays;
 mod binary;
 mod bits;
 mod call;
+mod citext;
 mod comparison;
 mod crypto;
 mod datetime;
+mod documents;
 mod fields;
 mod formatting;
 mod json;
@@ -27,11 +29,13 @@ mod populate;
 mod registry;
 mod resolve;
 mod scanning;
+mod search;
 mod series;
 mod strings;
 mod system;
 mod timetz;
 mod transcendental;
+mod trigrams;
 
 use crate::cast::{self, Coercion};
 use crate::size::metered;
@@ -174,8 +178,32 @@ impl TableFunction {
 /// `!` in front negates them. `ESCAPE` is the function `like_escape(pattern, escape)`, and
 /// `SIMILAR TO` is `~` with `similar_to_escape(pattern [, escape])`.
 pub fn operator(name: &str, left: Option<Type>, right: Type) -> Result<Function> {
+    operator_among(name, left, right, false)
+}
+
+/// Like [`operator`], optionally with those of `pg_trgm`.
+#[doc(hidden)]
+pub fn operator_among(
+    name: &str,
+    left: Option<Type>,
+    right: Type,
+    has_trigrams: bool,
+) -> Result<Function> {
     let name = if name == "!=" { "<>" } else { name };
-    scalar(registry::operator(name, left, right)?)
+    let mut function = scalar(registry::operator(name, left, right, has_trigrams)?)?;
+    if function.arguments[0] == Type::CITEXT {
+        let caseless = ["~~*", "!~~*", "~*", "!~*"]
+            .into_iter()
+            .find(|it| it.strip_suffix('*') == Some(name));
+        function.name = caseless.unwrap_or(function.name);
+    }
+    Ok(function)
+}
+
+/// The parameters, the result and the volatility of each implemented function of a name.
+#[doc(hidden)]
+pub fn signatures(name: &str) -> Vec<(&'static [Type], Type, Volatility)> {
+    registry::signatures(name)
 }
 
 /// Resolves a function that returns one value. Special syntax has PostgreSQL's names:

@@ -14,25 +14,29 @@ pub(super) static BUILTINS: &[Builtin] = &[
     scalar("~~ !~~(text|bpchar|name, text) bool", |c| {
         verdict(c, like(c, c.text(0)?, c.text(1)?)?)
     }),
-    scalar("~~* !~~*(text|bpchar|name, text) bool", |c| {
-        verdict(c, like(c, &folded(c, 0)?, &folded(c, 1)?)?)
-    }),
+    scalar(
+        "~~* !~~*(text|bpchar|name, text) bool; ~~ !~~ ~~* !~~*(citext, citext|text) bool",
+        |c| verdict(c, like(c, &folded(c, 0)?, &folded(c, 1)?)?),
+    ),
     scalar("like_escape(text, text) text", like_escape),
     scalar(
         "similar_to_escape(text) text; similar_to_escape(text, text) text",
         |c| text(&similar_to_regex(c, 0)?),
     ),
-    scalar("~ !~ ~* !~*(text|bpchar|name, text) bool", |c| {
-        let flags = if c.name.contains('*') { "i" } else { "" };
-        verdict(c, search(c, c.text(1)?, flags, 1)?.is_match()?)
-    }),
+    scalar(
+        "~ !~ ~* !~*(text|bpchar|name, text) bool; ~ !~ ~* !~*(citext, citext|text) bool",
+        |c| {
+            let flags = if c.name.contains('*') { "i" } else { "" };
+            verdict(c, search(c, c.text(1)?, flags, 1)?.is_match()?)
+        },
+    ),
     scalar(
         "regexp_like(text, text) bool; regexp_like(text, text, text) bool",
         |c| without_global(c, 2, 1)?.is_match().map(Value::Bool),
     ),
     scalar(
         "regexp_match(text, text) _text; regexp_match(text, text, text) _text",
-        |c| Ok(next_groups(&mut without_global(c, 2, 1)?)?.unwrap_or(Value::Null)),
+        first_match,
     ),
     scalar(
         "regexp_count(text, text) int4; regexp_count(text, text, int4) int4; \
@@ -359,7 +363,11 @@ fn next_groups(search: &mut Search<'_>) -> Result<Option<Value>> {
     array(&mut groups.map(|span| part(search.text(), span))).map(Some)
 }
 
-fn all_matches(c: &Call<'_>) -> Result<Rows> {
+pub(super) fn first_match(c: &Call<'_>) -> Result<Value> {
+    Ok(next_groups(&mut without_global(c, 2, 1)?)?.unwrap_or(Value::Null))
+}
+
+pub(super) fn all_matches(c: &Call<'_>) -> Result<Rows> {
     let (flags, mut all, mut size) = (c.text_or(2, ""), Vec::new(), 0);
     let (mut search, is_global) = (search(c, c.text(1)?, flags, 1)?, flags.contains('g'));
     while (is_global || all.is_empty())
@@ -373,7 +381,7 @@ fn all_matches(c: &Call<'_>) -> Result<Rows> {
 }
 
 /// Replaces the match `nth`, or all matches if that is 0.
-fn replace(c: &Call<'_>, flags: &str, start: usize, nth: usize) -> Result<Value> {
+pub(super) fn replace(c: &Call<'_>, flags: &str, start: usize, nth: usize) -> Result<Value> {
     let mut search = search(c, c.text(1)?, flags, start)?;
     let (whole, mut out, mut copied) = (search.text(), String::new(), 0);
     while let Some(found) = nth_span(&mut search, nth, 0)? {
@@ -406,7 +414,7 @@ fn replace(c: &Call<'_>, flags: &str, start: usize, nth: usize) -> Result<Value>
     text(&out)
 }
 
-fn split(c: &Call<'_>) -> Result<Value> {
+pub(super) fn split(c: &Call<'_>) -> Result<Value> {
     let mut search = without_global(c, 2, 1)?;
     let (whole, mut parts, mut start) = (search.text(), Vec::new(), 0);
     while let Some(separator) = search.find()? {

@@ -6,8 +6,9 @@ use std::sync::LazyLock;
 use super::call::{Body, Builtin, Volatility};
 use super::resolve::{self, Failure, PSEUDO_TYPES};
 use super::{
-    aggregates, arithmetic, arrays, binary, bits, comparison, crypto, datetime, fields, formatting,
-    json, jsonpath, math, missing, network, patterns, scanning, series, strings, system, timetz,
+    aggregates, arithmetic, arrays, binary, bits, citext, comparison, crypto, datetime, documents,
+    fields, formatting, json, jsonpath, math, missing, network, patterns, scanning, search, series,
+    strings, system, timetz, trigrams,
 };
 use crate::{Error, Result, Type, code};
 
@@ -46,6 +47,10 @@ static SIGNATURES: LazyLock<BTreeMap<&str, Vec<Signature>>> = LazyLock::new(|| {
         jsonpath::BUILTINS,
         system::BUILTINS,
         timetz::BUILTINS,
+        citext::BUILTINS,
+        documents::BUILTINS,
+        search::BUILTINS,
+        trigrams::BUILTINS,
     ];
     let mut all = BTreeMap::new();
     for entry in modules.into_iter().flatten() {
@@ -105,6 +110,7 @@ fn declare(
 fn named(name: &str) -> Type {
     match PSEUDO_TYPES.iter().find(|pseudo| pseudo.0 == name) {
         Some(pseudo) => pseudo.1,
+        None if name == "citext" => Type::CITEXT,
         None => {
             Type::by_name(name, &[])
                 .expect("signatures name built-in types")
@@ -150,6 +156,12 @@ pub(super) fn body(name: &str) -> Option<Body> {
     Some(SIGNATURES.get(name)?.first()?.entry.body)
 }
 
+pub(super) fn signatures(name: &str) -> Vec<(&'static [Type], Type, Volatility)> {
+    let all = SIGNATURES.get(name).into_iter().flatten();
+    all.map(|it| (&it.parameters[..], it.columns[0].1, it.entry.volatility))
+        .collect()
+}
+
 pub(super) fn is_stable_scalar(name: &str) -> bool {
     let is_it = |signature: &Signature| {
         matches!(signature.entry.body, Body::Scalar(_))
@@ -160,10 +172,20 @@ pub(super) fn is_stable_scalar(name: &str) -> bool {
         .is_some_and(|signatures| signatures.iter().all(is_it))
 }
 
-pub(super) fn operator(name: &str, left: Option<Type>, right: Type) -> Result<Found> {
+pub(super) fn operator(
+    name: &str,
+    left: Option<Type>,
+    right: Type,
+    has_trigrams: bool,
+) -> Result<Found> {
     let both = [left.unwrap_or(right), right];
     let arguments = &both[usize::from(left.is_none())..];
-    let found = find(name, arguments, true, &|failure| {
+    let hidden = if has_trigrams {
+        &[]
+    } else {
+        trigrams::BUILTINS
+    };
+    let found = find(name, arguments, true, hidden, &|failure| {
         let left = left.map(|left| format!("{left} ")).unwrap_or_default();
         let call = format!("{left}{name} {right}");
         missing::operator_error(failure, name, arguments, &call)
@@ -182,7 +204,7 @@ pub(super) fn function(name: &str, arguments: &[Type]) -> Result<Found> {
         let message = format!("cannot pass more than {ARGUMENTS_MAX} arguments to a function");
         return Err(Error::new(code::TOO_MANY_ARGUMENTS, message));
     }
-    find(name, arguments, false, &|failure| {
+    find(name, arguments, false, &[], &|failure| {
         missing::function_error(failure, name, arguments)
     })
 }
@@ -191,6 +213,7 @@ fn find(
     name: &str,
     arguments: &[Type],
     is_operator: bool,
+    hidden: &[Builtin],
     error: &dyn Fn(Failure) -> Error,
 ) -> Result<Found> {
     let (&name, signatures) = SIGNATURES
@@ -207,13 +230,17 @@ fn find(
     let candidates: Vec<&[Type]> = signatures
         .iter()
         .map(|signature| {
-            if signature.is_variadic {
-                &repeated
+            if hidden
+                .as_ptr_range()
+                .contains(&std::ptr::from_ref(signature.entry))
+            {
+                &[][..]
+            } else if signature.is_variadic {
+                &repeated[..]
             } else {
-                &signature.parameters
+                &signature.parameters[..]
             }
         })
-        .map(Vec::as_slice)
         .collect();
     let at = resolve::best(&candidates, arguments, is_operator).map_err(error)?;
     let mut columns = signatures[at].columns.clone();
@@ -258,14 +285,14 @@ mod tests {
 
     #[test]
     fn integers_of_different_widths_compare_without_a_cast() {
-        let found = operator("=", Some(Type::INT2), Type::INT8).unwrap();
+        let found = operator("=", Some(Type::INT2), Type::INT8, false).unwrap();
         assert_eq!(found.arguments, [Type::INT2, Type::INT8]);
     }
 
     #[test]
     fn function_of_postgresql_that_is_missing_is_unsupported() {
         let code = |name| function(name, &[Type::TEXT]).err().map(|error| error.code);
-        assert_eq!(code("to_tsvector"), Some(code::FEATURE_NOT_SUPPORTED));
+        assert_eq!(code("ts_stat"), Some(code::FEATURE_NOT_SUPPORTED));
         assert_eq!(code("pg_read_file"), Some(code::FEATURE_NOT_SUPPORTED));
         assert_eq!(code("no_such_function"), Some(code::UNDEFINED_FUNCTION));
     }

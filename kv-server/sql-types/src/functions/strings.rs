@@ -110,14 +110,7 @@ pub(super) static BUILTINS: &[Builtin] = &[
         };
         text(slice(whole, start..start + kept))
     }),
-    scalar("strpos position(text, text) int4", |c| {
-        let whole = c.text(0)?;
-        count(
-            whole
-                .find(c.text(1)?)
-                .map_or(0, |at| whole[..at].chars().count() + 1),
-        )
-    }),
+    scalar("strpos position(text, text) int4", position),
     scalar("starts_with ^@(text, text) bool", |c| {
         Ok(Value::Bool(c.text(0)?.starts_with(c.text(1)?)))
     }),
@@ -151,17 +144,7 @@ pub(super) static BUILTINS: &[Builtin] = &[
         }
         text(&out)
     }),
-    scalar("translate(text, text, text) text", |c| {
-        let (from, to) = (c.text(1)?, c.text(2)?);
-        let mut out = String::new();
-        for letter in c.text(0)?.chars() {
-            budget::spend(from.len() + to.len())?;
-            check_size(out.len())?;
-            let found = from.chars().position(|other| other == letter);
-            out.extend(found.map_or(Some(letter), |at| to.chars().nth(at)));
-        }
-        text(&out)
-    }),
+    scalar("translate(text, text, text) text", translate),
     scalar("reverse(text) text", |c| {
         text(&c.text(0)?.chars().rev().collect::<String>())
     }),
@@ -222,6 +205,27 @@ pub(super) static BUILTINS: &[Builtin] = &[
         .with_nulls()
         .stable(),
 ];
+
+pub(super) fn translate(c: &Call<'_>) -> Result<Value> {
+    let (from, to) = (c.text(1)?, c.text(2)?);
+    let mut out = String::new();
+    for letter in c.text(0)?.chars() {
+        budget::spend(from.len() + to.len())?;
+        check_size(out.len())?;
+        let found = from.chars().position(|other| other == letter);
+        out.extend(found.map_or(Some(letter), |at| to.chars().nth(at)));
+    }
+    text(&out)
+}
+
+pub(super) fn position(c: &Call<'_>) -> Result<Value> {
+    let whole = c.text(0)?;
+    count(
+        whole
+            .find(c.text(1)?)
+            .map_or(0, |at| whole[..at].chars().count() + 1),
+    )
+}
 
 /// The characters of a text. They end early if the statement must end, and the call then fails.
 fn letters(text: &str) -> impl Iterator<Item = char> {

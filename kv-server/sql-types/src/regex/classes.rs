@@ -89,6 +89,15 @@ pub(super) fn is_in(letter: char, class: Class) -> bool {
     class != 0 && Kind::of(letter).bit() & class != 0
 }
 
+#[inline]
+pub(crate) fn is_alphanumeric(letter: char) -> bool {
+    letter.is_ascii_alphanumeric() || (!letter.is_ascii() && is_in(letter, ALPHA))
+}
+
+pub(crate) fn is_space(letter: char) -> bool {
+    is_in(letter, SPACE)
+}
+
 /// The characters that one atom matches.
 #[derive(Default)]
 pub(super) struct Set {

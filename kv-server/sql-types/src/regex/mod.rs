@@ -14,6 +14,7 @@ mod classes;
 mod dfa;
 pub(crate) mod legacy;
 mod nfa;
+mod outline;
 mod parser;
 
 use std::cell::RefCell;
@@ -22,8 +23,10 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use crate::{Error, Result, budget};
+pub(crate) use classes::{is_alphanumeric, is_space};
 use dfa::{Dfa, Scan};
 use nfa::{Fragment, Part, Shape};
+pub(crate) use outline::{Outline, outline};
 
 const CACHED_PATTERNS_MAX: usize = 16;
 /// A thread evicts older patterns above this size when it compiles one.

@@ -5,6 +5,7 @@ mod patterns;
 mod properties;
 mod recorded;
 mod reference;
+mod search;
 
 use std::sync::Arc;
 

@@ -473,6 +473,7 @@ async fn set_type(
     };
     for index in table.primary_key.iter_mut().chain(&mut table.indexes) {
         rewrites |= index.expressions().any(|e| e.reads(name));
+        let is_inverted = index.is_inverted();
         for part in &mut index.parts {
             part.ty = match &mut part.source {
                 Source::Column(position) => typed_table.columns[*position].ty,
@@ -481,6 +482,10 @@ async fn set_type(
                 }
                 Source::Expression(_) => part.ty,
             };
+            if is_inverted {
+                part.operator_class =
+                    super::gin::class(cx.catalog(), part.ty, part.operator_class.as_deref())?;
+            }
             indexes::check_ordered(part.ty)?;
         }
         if let Some(predicate) = index.predicate.as_mut().filter(|e| e.reads(name)) {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use flotilla_sql_store::{COMMIT_BYTES_MAX, Mode, Wait};
 use flotilla_sql_types::row::Row;
-use flotilla_sql_types::{Jsonb, Result, Type, Value};
+use flotilla_sql_types::{Jsonb, Result, Type, Value, from_binary};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::storages::Pages;
@@ -69,10 +69,16 @@ impl Reservoir {
 /// A short value of the same type that stands for a long one.
 fn shortened(ty: Type, value: Value) -> Value {
     match value {
-        Value::Text(text) if matches!(ty, Type::TEXT | Type::VARCHAR | Type::BPCHAR) => {
+        Value::Text(text)
+            if matches!(ty, Type::TEXT | Type::VARCHAR | Type::BPCHAR | Type::CITEXT) =>
+        {
             Value::text(&text[..text.floor_char_boundary(VALUE_BYTES_MAX)])
         }
         Value::Text(_) if ty == Type::JSON => Value::text("false"),
+        // Both binary forms start with a count.
+        Value::Bytes(_) if matches!(ty, Type::TSVECTOR | Type::TSQUERY) => {
+            from_binary(ty, &[0; 4]).unwrap_or_default()
+        }
         Value::Bytes(bytes) => Value::bytes(&bytes[..bytes.len().min(VALUE_BYTES_MAX)]),
         Value::Jsonb(_) => Value::Jsonb(Jsonb::Bool(false)),
         Value::Array(_) => Value::Array([].into()),

@@ -16,6 +16,8 @@ use crate::schema::Table;
 use crate::txn::{Context, Isolation, LockName, Locked, is_restart};
 
 const CHUNK_ROWS: usize = 1024;
+/// A row has many entries in a GIN index.
+const INVERTED_CHUNK_ROWS: usize = 128;
 /// How often in a row a chunk may fail because of other transactions.
 const RETRIES_MAX: usize = 100;
 
@@ -108,6 +110,12 @@ async fn chunk(cx: &mut Context, index: u32, span: Span, rows: usize) -> Result<
         TableRules::new(cx.catalog(), &table, &cx.types)?,
         if rows > 1 { Wait::Never } else { Wait::Queue },
     );
+    let is_inverted = table.indexes[position].is_inverted();
+    let rows = if is_inverted {
+        rows.min(INVERTED_CHUNK_ROWS)
+    } else {
+        rows
+    };
     let page = cx.scan(span, Direction::Forward, rows).await?;
     let keys: Vec<_> = page.pairs.iter().map(|pair| pair.0.clone()).collect();
     let mut entries = Vec::new();
@@ -121,6 +129,13 @@ async fn chunk(cx: &mut Context, index: u32, span: Span, rows: usize) -> Result<
             Locked::Changed(stored) => table.read_row(&stored)?,
             _ => continue,
         };
+        if is_inverted {
+            for (key, value) in rules.postings(position, &row, &key, cx).await? {
+                cx.put(key, value)?;
+            }
+            cx.checkpoint().await?;
+            continue;
+        }
         entries.extend(
             rules
                 .entry(position, &row, &key, cx)

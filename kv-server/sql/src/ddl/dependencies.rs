@@ -12,7 +12,7 @@ use super::storages;
 use crate::schema::system::{PLPGSQL, PUBLIC};
 use crate::schema::{
     CONSTRAINT, Catalog, Column, Definition, Expression, Kind, Named, Object, Space, Table,
-    type_object,
+    extensions, type_object,
 };
 use crate::txn::{Context, LockName, Severity};
 
@@ -143,6 +143,15 @@ fn dependents(catalog: &Catalog, item: Item) -> (Vec<Item>, Vec<Item>) {
                         others.extend(parts_where(table, &|expression| {
                             expression.uses.contains(&oid)
                         }));
+                        let typed = table
+                            .live_columns()
+                            .filter(|it| extensions::of_type(it.1.ty) == Some(oid));
+                        others.extend(typed.map(|(position, _)| Item::Column(table.oid, position)));
+                        let indexes = table
+                            .indexes
+                            .iter()
+                            .filter(|index| index.extensions().any(|used| used == oid));
+                        others.extend(indexes.map(|index| Item::Part(table.oid, index.oid)));
                     }
                     _ => others.push(Item::Object(user.oid())),
                 }

@@ -70,7 +70,11 @@ impl Filler {
         row_key: &[u8],
     ) -> Result<()> {
         for &index in &self.indexes {
-            if let Some(entry) = self.rules.entry(index, row, row_key, cx).await? {
+            if self.rules.table.indexes[index].is_inverted() {
+                for (key, value) in self.rules.postings(index, row, row_key, cx).await? {
+                    cx.put(key, value)?;
+                }
+            } else if let Some(entry) = self.rules.entry(index, row, row_key, cx).await? {
                 if entry.is_unique
                     && cx.is_written(&entry.key)?
                     && !bug(Bug::FillOverwritesDuplicates)

@@ -7,9 +7,9 @@ use flotilla_sql_types::key::Order;
 use flotilla_sql_types::{Error, Result, Type, code};
 
 use super::expressions::{self, Usage};
-use super::{columns, foreign_keys, names, options, rename, storages};
+use super::{columns, foreign_keys, gin, names, options, rename, storages};
 use crate::schema::{
-    Check, Expression, Index, Part, Source, Table, Timing, refuse_system_column, system,
+    Check, Expression, Index, Part, Source, Table, Timing, extensions, refuse_system_column, system,
 };
 use crate::txn::{Context, Severity};
 
@@ -61,7 +61,21 @@ async fn new_index(cx: &mut Context, table: &Table, parts: Vec<Part>) -> Result<
     })
 }
 
-fn part(cx: &Context, table: &Table, element: &IndexElement) -> Result<Part> {
+/// Strings are ordered by their bytes, as the pattern classes order them.
+fn ordering_class(cx: &Context, ty: Type, given: &str) -> Result<String> {
+    let name = match (given.rsplit_once('.'), extensions::of_type(ty)) {
+        (Some((schema, name)), Some(oid)) if cx.catalog().has_extension(oid, Some(schema)) => name,
+        _ => given,
+    };
+    match system::operator_class(ty, Some(name)) {
+        Some(_) => Ok(name.to_owned()),
+        None => Err(Error::unsupported(format_args!(
+            "operator class \"{given}\""
+        ))),
+    }
+}
+
+fn part(cx: &Context, table: &Table, element: &IndexElement, is_inverted: bool) -> Result<Part> {
     if let ExprKind::Column(names) = &element.key.expr.kind
         && let [name] = &names[..]
         && table.position(name).is_none()
@@ -72,19 +86,10 @@ fn part(cx: &Context, table: &Table, element: &IndexElement) -> Result<Part> {
     }
     let (expression, bound, ty) = expressions::define(cx, table, &element.key.expr, Usage::Index)?;
     columns::check_type(element.key.expr.label().unwrap_or("expr"), ty)?;
-    let operator_class = element
-        .operator_class
-        .as_ref()
-        .map(|name| name.text.clone());
-    // Strings are ordered by their bytes, as the pattern classes order them.
-    if let Some(name) = operator_class
-        .as_deref()
-        .filter(|name| system::operator_class(ty, Some(name)).is_none())
-    {
-        return Err(Error::unsupported(format_args!(
-            "operator class \"{name}\""
-        )));
-    }
+    let operator_class = match element.operator_class.as_ref().map(|name| &*name.text) {
+        given if is_inverted => gin::class(cx.catalog(), ty, given)?,
+        given => given.map(|name| ordering_class(cx, ty, name)).transpose()?,
+    };
     let has_type = |position: &usize| table.columns.get(*position).is_some_and(|c| c.ty == ty);
     let column = bound.as_column().filter(has_type);
     Ok(Part {
@@ -106,10 +111,13 @@ pub(super) async fn add_index(
     table: &mut Table,
     create: &CreateIndex,
 ) -> Result<bool> {
-    match create.method.as_ref().map(|method| &*method.text) {
+    let method = create.method.as_ref().map(|method| &*method.text);
+    let is_inverted = method == Some("gin");
+    match method {
+        Some("gin") => gin::check_clauses(create)?,
         None | Some("btree") => {}
         Some("hash") if !create.is_unique && create.elements.len() == 1 => {}
-        Some(method @ ("brin" | "gin" | "gist" | "hash" | "spgist")) => {
+        Some(method @ ("brin" | "gist" | "hash" | "spgist")) => {
             return Err(Error::unsupported(format_args!(
                 "index method \"{method}\""
             )));
@@ -122,7 +130,7 @@ pub(super) async fn add_index(
 
     let (mut parts, mut labels) = (Vec::new(), Vec::<String>::new());
     for element in create.elements.iter().take(PARTS_MAX + 1) {
-        parts.push(part(cx, table, element)?);
+        parts.push(part(cx, table, element, is_inverted)?);
         let word = element.key.expr.label().unwrap_or("expr");
         let numbered = (1..).map(|number| format!("{word}{number}"));
         let mut candidates = [word.to_owned()].into_iter().chain(numbered);
@@ -130,11 +138,15 @@ pub(super) async fn add_index(
     }
     let mut index = new_index(cx, table, parts).await?;
     index.is_unique = create.is_unique;
-    index.options = options::parameters(&create.options)?;
-    index.is_hash = create
-        .method
-        .as_ref()
-        .is_some_and(|method| method.text == "hash");
+    index.options = match is_inverted {
+        true => [
+            vec![Index::GIN.to_owned()],
+            gin::parameters(&create.options)?,
+        ]
+        .concat(),
+        false => options::parameters(&create.options)?,
+    };
+    index.is_hash = method == Some("hash");
     for Name { text, .. } in &create.include {
         index.included.push(table.find_column(text)?);
         labels.push(text.clone());

@@ -23,6 +23,7 @@ mod drop;
 mod expressions;
 mod fill;
 mod foreign_keys;
+mod gin;
 mod indexes;
 pub(crate) mod janitor;
 mod like;

@@ -11,7 +11,9 @@ use flotilla_sql_types::{Error, Result, Type, code};
 use super::names::{self, Found};
 use super::{indexes, rename, storages};
 use crate::schema::system::{EXTENSIONS, PG_CATALOG};
-use crate::schema::{CONSTRAINT, Definition, Named, Object, Space, is_temporary, wrong_kind};
+use crate::schema::{
+    CONSTRAINT, Definition, Named, Object, Space, extensions, is_temporary, wrong_kind,
+};
 use crate::txn::{Context, LockName};
 
 /// The distance between the ranks of new labels. Each label that is put between two others halves it there.
@@ -54,6 +56,8 @@ async fn create(cx: &mut Context, mut named: Named, if_not_exists: bool) -> Resu
     let id = storages::new_id(cx, 0).await?;
     named.oid = if space == Space::Types {
         Type::enumeration(id).0
+    } else if space == Space::Extensions {
+        extensions::fixed_oid(&named.name).unwrap_or(id)
     } else {
         id
     };

@@ -5,9 +5,9 @@ use flotilla_sql_syntax::ast::{AlterTable, Name, NamedOption, ObjectKind, Option
 use flotilla_sql_syntax::command::{PropertyChange, UNLOGGED};
 use flotilla_sql_types::{Error, Result, code};
 
-use super::{alter, names, options, storages};
+use super::{alter, gin, names, options, storages};
 use crate::schema::properties::{COLUMN_OPTIONS, DISABLED, name_of, of_column, set};
-use crate::schema::{Kind, Object, Table, is_temporary, refuse_system_column, wrong_kind};
+use crate::schema::{Index, Kind, Object, Table, is_temporary, refuse_system_column, wrong_kind};
 use crate::txn::{Access, Context, Severity};
 
 const STATISTICS_MAX: i64 = 10_000;
@@ -155,7 +155,12 @@ fn set_parameters(entries: &mut Vec<String>, given: &[NamedOption], is_reset: bo
         }
     }
     if !is_reset {
-        entries.extend(options::parameters(given)?);
+        let is_inverted = entries.iter().any(|entry| entry == Index::GIN);
+        entries.extend(if is_inverted {
+            gin::parameters(given)?
+        } else {
+            options::parameters(given)?
+        });
     }
     Ok(())
 }

@@ -219,6 +219,26 @@ impl TableRules {
         }))
     }
 
+    /// The keys and values of a row in a GIN index, in ascending order.
+    pub(crate) async fn postings(
+        &self,
+        index: usize,
+        row: &[Value],
+        row_key: &[u8],
+        cx: &mut Context,
+    ) -> Result<Vec<(Bytes, Bytes)>> {
+        let _hex = cx.cancel.print_hex();
+        if let Some(predicate) = &self.indexes[index].predicate
+            && !predicate.is_true(row, cx).await?
+        {
+            return Ok(Vec::new());
+        }
+        let values = self.key_values(Some(index), row, cx).await?;
+        cx.cancel
+            .compute(|| self.table.indexes[index].postings(&values, row_key, &cx.types))
+            .await
+    }
+
     /// An index by its position; `None` is the primary key.
     fn index(&self, index: Option<usize>) -> Result<&Index> {
         let found = index.map_or(self.table.primary_key.as_ref(), |at| {

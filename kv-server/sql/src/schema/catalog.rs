@@ -1,6 +1,7 @@
 //! The objects of a database as one session names them: through its search path.
 
 mod globals;
+mod search;
 mod types;
 
 use std::ops::Deref;
@@ -9,6 +10,7 @@ use std::sync::Arc;
 use flotilla_sql_syntax::ast::{QualifiedName, TypeName};
 use flotilla_sql_syntax::{parse_name, parse_type, quote_identifier};
 use flotilla_sql_types::composite::Composite;
+use flotilla_sql_types::search::Config;
 use flotilla_sql_types::{
     ENUM_PREFIX, Error, Modifier, NO_MODIFIER, Names, Result, Type, code, reference,
 };
@@ -16,6 +18,7 @@ use flotilla_sql_types::{
 pub(crate) use globals::derived_oid;
 pub(crate) use types::{domain_array, domain_of, type_object};
 
+use super::extensions;
 use super::keys::TEMPORARY;
 use super::system::{self, INFORMATION_SCHEMA, PG_CATALOG};
 use super::{Kind, Locale, Object, Objects, Sequence, Space, Table};
@@ -332,7 +335,7 @@ impl Catalog {
     /// The name of a type in SQL.
     pub(crate) fn format_type(&self, ty: Type, modifier: Modifier) -> String {
         let Some(oid) = type_object(ty, modifier) else {
-            return ty.format(modifier);
+            return self.member_name(extensions::of_type(ty), &ty.format(modifier));
         };
         let Some(it) = self.object(oid) else {
             return "???".to_owned();
@@ -382,12 +385,18 @@ impl Catalog {
                 }
             }
             Type::REGNAMESPACE => self.schema(name),
+            Type::REGCONFIG => Self::search_config(text).map(|it| it as u32),
+            Type::REGDICTIONARY => self.dictionary(schema, name).map(|it| it as u32),
             _ => self.role(name),
         }
     }
 }
 
 impl Names for Catalog {
+    fn has_ascii_locale(&self) -> bool {
+        self.has_ascii_locale
+    }
+
     fn fields(&self, ty: Type) -> Option<Arc<Composite>> {
         self.composite(ty).map(|table| self.fields_of(table))
     }
@@ -438,6 +447,8 @@ impl Names for Catalog {
             Type::REGNAMESPACE => self
                 .object(oid)
                 .map(|schema| quote_identifier(schema.name()).into_owned()),
+            Type::REGCONFIG => Config::by_oid(number).ok().map(|it| it.name().to_owned()),
+            Type::REGDICTIONARY => self.dictionary_name(number),
             Type::REGROLE => self
                 .role_name(oid)
                 .map(|name| quote_identifier(name).into_owned()),

@@ -5,16 +5,17 @@ use super::{Definition, Object};
 impl Object {
     /// Whether all members must have the level before a transaction stores this descriptor.
     pub(crate) fn needs_objects_level(&self) -> bool {
-        match self {
-            Self::Table(table) if table.has_user_types() => true,
-            Self::Named(named) => !matches!(
-                named.definition,
-                Definition::Schema
-                    | Definition::Enum(_)
-                    | Definition::Extension
-                    | Definition::Dropped
-            ),
-            Self::Table(_) | Self::Sequence(_) => false,
-        }
+        self.needs_search()
+            || match self {
+                Self::Table(table) if table.has_user_types() => true,
+                Self::Named(named) => !matches!(
+                    named.definition,
+                    Definition::Schema
+                        | Definition::Enum(_)
+                        | Definition::Extension
+                        | Definition::Dropped
+                ),
+                Self::Table(_) | Self::Sequence(_) => false,
+            }
     }
 }

@@ -8,7 +8,9 @@ mod cache;
 mod catalog;
 mod codec;
 mod constraint;
+pub(crate) mod extensions;
 mod format_1;
+mod inverted;
 pub(crate) mod keys;
 mod level;
 mod locale;
@@ -30,7 +32,7 @@ pub(crate) use keys::{is_temporary, storage_span};
 pub(crate) use locale::Locale;
 pub(crate) use named::{Definition, Named};
 pub(crate) use objects::{Object, Objects, Space};
-pub(crate) use sample::{Distribution, SAMPLE_ROWS_MAX, Sample, estimate_distinct};
+pub(crate) use sample::{Distribution, SAMPLE_ROWS_MAX, Sample, TermCounts, estimate_distinct};
 pub(crate) use sequence::{Sequence, SequenceState};
 pub(crate) use table::{
     CONSTRAINT, Column, Expression, Identity, Index, Kind, Part, SYSTEM_COLUMNS, Source,

@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use flotilla_sql_types::inverted::Term;
 use flotilla_sql_types::row::Row;
 use flotilla_sql_types::{Error, Result, Type, Value, budget, compare};
 
@@ -13,6 +14,9 @@ pub(crate) const SAMPLE_ROWS_MAX: usize = 16_000;
 const COMMON_ROWS_MIN: usize = 4;
 /// A value with this share of the rows can dominate a join.
 const HEAVY_SHARE: f64 = 0.02;
+/// The most rows whose terms are counted, and the most bytes of the counts.
+const COUNTED_ROWS_MAX: usize = 2000;
+const COUNTED_BYTES_MAX: usize = 1 << 20;
 
 /// 0 and the position of a column, or the oid of an index and the position of its expression.
 type Subject = (u32, usize);
@@ -22,6 +26,15 @@ pub(crate) struct Sample {
     bytes: Bytes,
     rows: Vec<Range<u32>>,
     sorted: Mutex<BTreeMap<Subject, Arc<Distribution>>>,
+    counted: Mutex<Vec<(Subject, Arc<TermCounts>)>>,
+}
+
+/// How many of the first rows of a sample have each term of a GIN index.
+#[derive(Default)]
+pub(crate) struct TermCounts {
+    pub(crate) rows: usize,
+    pub(crate) terms: BTreeMap<Term, u32>,
+    bytes: usize,
 }
 
 impl Sample {
@@ -47,6 +60,7 @@ impl Sample {
             bytes,
             rows,
             sorted: Mutex::default(),
+            counted: Mutex::default(),
         })
     }
 
@@ -61,7 +75,38 @@ impl Sample {
 
     pub(crate) fn memory_size(&self) -> usize {
         let sorted: usize = self.sorted().values().map(|it| it.bytes).sum();
-        size_of::<Self>() + self.bytes.len() + size_of_val(&self.rows[..]) + sorted
+        let counted: usize = self.counted().iter().map(|it| it.1.bytes).sum();
+        size_of::<Self>() + self.bytes.len() + counted + size_of_val(&self.rows[..]) + sorted
+    }
+
+    fn counted(&self) -> MutexGuard<'_, Vec<(Subject, Arc<TermCounts>)>> {
+        self.counted.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Counts the terms of a part of an index, at the first call.
+    pub(crate) fn term_counts(
+        &self,
+        subject: Subject,
+        terms_of: &mut dyn FnMut(&Row<'_>) -> Result<Vec<Term>>,
+    ) -> Result<Arc<TermCounts>> {
+        if let Some(known) = self.counted().iter().find(|it| it.0 == subject) {
+            return Ok(known.1.clone());
+        }
+        let mut counts = TermCounts::default();
+        while counts.rows < self.len().min(COUNTED_ROWS_MAX) && counts.bytes < COUNTED_BYTES_MAX {
+            for term in terms_of(&self.row(counts.rows)?)? {
+                let bytes = 2 * size_of::<Term>() + term.len();
+                *counts.terms.entry(term).or_insert_with(|| {
+                    counts.bytes += bytes;
+                    0
+                }) += 1;
+            }
+            counts.rows += 1;
+        }
+        let (counts, mut all) = (Arc::new(counts), self.counted());
+        all.retain(|it| it.0 != subject);
+        all.push((subject, counts.clone()));
+        Ok(counts)
     }
 
     fn sorted(&self) -> MutexGuard<'_, BTreeMap<Subject, Arc<Distribution>>> {

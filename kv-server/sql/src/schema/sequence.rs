@@ -51,7 +51,7 @@ impl Sequence {
             step: 1,
             min: keys::FIRST_OID.into(),
             // The upper bits mark enums and temporary relations.
-            max: (1 << 28) - 1,
+            max: i64::from(super::extensions::FIRST) - 1,
             cycles: false,
             owner: None,
             generation: 0,

@@ -21,7 +21,7 @@ const ROW_BYTES_MAX: usize = 8 << 20;
 /// The value of an index entry continues with the row's key.
 const KEY_IN_VALUE: u8 = 0;
 /// The key of an index entry ends with the row's key, and the value continues with its length.
-const KEY_IN_KEY: u8 = 1;
+pub(super) const KEY_IN_KEY: u8 = 1;
 
 /// PostgreSQL's system columns.
 pub(crate) const SYSTEM_COLUMNS: [&str; 6] = ["cmax", "cmin", "ctid", "tableoid", "xmax", "xmin"];

@@ -10,12 +10,12 @@ use std::sync::atomic::{
     AtomicBool, AtomicI64,
     Ordering::{Relaxed, SeqCst},
 };
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use flotilla_sql_store::{Pending, Store};
-use flotilla_sql_types::{Error, Result, budget};
+use flotilla_sql_types::{Error, Result, budget, search};
 
 use super::account::{Account, Charge};
 use super::context::Context;
@@ -38,6 +38,7 @@ pub struct Cancel {
     on_long_work: OnceLock<fn()>,
     /// The setting `bytea_output`, which values read through `Host`.
     pub(super) escapes_bytes: AtomicBool,
+    search: Mutex<search::Settings>,
     account: Arc<Account>,
     /// The memory that [`budget`] has asked for.
     working: Mutex<Charge>,
@@ -61,6 +62,7 @@ impl Cancel {
             on_end: OnceLock::new(),
             on_long_work: OnceLock::new(),
             escapes_bytes: AtomicBool::new(false),
+            search: Mutex::new(search::Settings::DEFAULT),
             working: Mutex::new(Charge::new(account.clone())),
             account,
             is_on_shared_thread: AtomicBool::new(false),
@@ -103,6 +105,10 @@ impl Cancel {
             self.escapes_bytes.store(false, Relaxed);
             HexOutput(self.clone())
         })
+    }
+
+    pub(super) fn search(&self) -> MutexGuard<'_, search::Settings> {
+        self.search.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn end_session(&self) {

@@ -197,6 +197,10 @@ impl types::Host for Cancel {
         self.escapes_bytes.load(Relaxed)
     }
 
+    fn search_settings(&self) -> types::search::Settings {
+        *self.search()
+    }
+
     fn random(&self) -> u64 {
         self.store.random()
     }

@@ -29,6 +29,7 @@ pub(crate) enum SessionFunction {
     UnlockAll,
     CurrentSetting,
     SetConfig,
+    SetSimilarityLimit,
     User,
     Database,
     Version,
@@ -127,6 +128,7 @@ pub(crate) fn session_function(name: &str, arguments: &[Type]) -> Option<Result<
         "txid_current" => (F::TransactionId(true), NONE, Type::INT8),
         "txid_current_if_assigned" => (F::TransactionId(false), NONE, Type::INT8),
         "pg_postmaster_start_time" | "pg_conf_load_time" => (F::StartTime, NONE, Type::TIMESTAMPTZ),
+        "set_limit" => (F::SetSimilarityLimit, &[&[Type::FLOAT4]], Type::FLOAT4),
         "pg_sleep" => (F::Sleep, &[&[Type::FLOAT8]], Type::VOID),
         "pg_notify" => (F::Notify, TEXTS, Type::VOID),
         "pg_export_snapshot" => (F::ExportSnapshot, NONE, Type::TEXT),
@@ -235,6 +237,11 @@ impl Context {
                 }
                 value => Value::text(&value?),
             },
+            F::SetSimilarityLimit => {
+                let limit = to_text(Type::FLOAT4, &values[0], &self.types);
+                self.set("pg_trgm.similarity_threshold", Some(&limit), false)?;
+                values[0].clone()
+            }
             F::SetConfig => {
                 self.set(text(0), values[1].as_str(), flag(2) == Some(true))?;
                 Value::text(&self.show(text(0))?)

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use flotilla_sql_types::{Error, Result, TimeZone, code, reference};
+use flotilla_sql_types::{Error, Result, TimeZone, code, reference, search};
 
 use super::context::{Access, Context, Isolation};
+use crate::schema::Catalog;
 
 /// The most settings of its own, with a dot in their names, that a session can have; and the longest value.
 const CUSTOM_MAX: usize = 1000;
@@ -29,6 +30,8 @@ enum Kind {
     Path,
     /// By its position in [`TCP`].
     Tcp(usize),
+    Fraction,
+    SearchConfig,
 }
 use Kind::{Choice, Cost, Fixed, Flag, Integer, Memory, Milliseconds, Only, Path, Tcp, Text, Zone};
 
@@ -79,6 +82,7 @@ const KNOWN: &[(&str, &str, Kind)] = &[
     ("deadlock_timeout", "1s", Milliseconds),
     ("default_table_access_method", "heap", Only(&["heap"])),
     ("default_tablespace", "", Only(&["", "pgdefault"])),
+    ("default_text_search_config", "pg_catalog.english", Kind::SearchConfig),
     ("default_toast_compression", "pglz", Choice(&["pglz", "lz4"])),
     ("default_transaction_deferrable", "off", Flag),
     ("default_transaction_isolation", "read committed", Choice(LEVELS)),
@@ -123,6 +127,9 @@ const KNOWN: &[(&str, &str, Kind)] = &[
     ("max_replication_slots", "0", Fixed),
     ("max_wal_senders", "0", Fixed),
     ("password_encryption", "scram-sha-256", Only(&["scramsha256"])),
+    ("pg_trgm.similarity_threshold", "0.3", Kind::Fraction),
+    ("pg_trgm.strict_word_similarity_threshold", "0.5", Kind::Fraction),
+    ("pg_trgm.word_similarity_threshold", "0.6", Kind::Fraction),
     ("plan_cache_mode", "auto", Choice(&["auto", "force_generic_plan", "force_custom_plan"])),
     ("random_page_cost", "4", Cost),
     ("role", "none", Text),
@@ -179,6 +186,7 @@ pub(crate) const REPORTED: &[&str] = &[
 pub(crate) struct PlannerSettings {
     pub(crate) disabled_rewrites: Option<Arc<str>>,
     pub(crate) avoids_scans: bool,
+    pub(crate) avoids_inverted: bool,
     pub(crate) avoids_hashing: bool,
     pub(crate) avoids_loops: bool,
 }
@@ -187,6 +195,7 @@ impl PlannerSettings {
     pub(crate) const DEFAULT: Self = Self {
         disabled_rewrites: None,
         avoids_scans: false,
+        avoids_inverted: false,
         avoids_hashing: false,
         avoids_loops: false,
     };
@@ -215,6 +224,7 @@ pub(crate) struct Settings {
     extra_float_digits: i32,
     has_iso_intervals: bool,
     escapes_bytes: bool,
+    search: search::Settings,
     pub(super) is_replica: bool,
 }
 
@@ -241,6 +251,7 @@ impl Default for Settings {
             extra_float_digits: 1,
             has_iso_intervals: false,
             escapes_bytes: false,
+            search: search::Settings::DEFAULT,
             is_replica: false,
         }
     }
@@ -279,6 +290,17 @@ impl Settings {
             "flotilla.disabled_rewrites" => {
                 self.planner.disabled_rewrites = (!value.is_empty()).then(|| value.into())
             }
+            "default_text_search_config" => self.search.config = Catalog::search_config(value)?,
+            "pg_trgm.similarity_threshold" => {
+                self.search.thresholds[0] = value.parse().unwrap_or(0.0)
+            }
+            "pg_trgm.word_similarity_threshold" => {
+                self.search.thresholds[1] = value.parse().unwrap_or(0.0)
+            }
+            "pg_trgm.strict_word_similarity_threshold" => {
+                self.search.thresholds[2] = value.parse().unwrap_or(0.0)
+            }
+            "enable_bitmapscan" => self.planner.avoids_inverted = value == "off",
             "enable_seqscan" => self.planner.avoids_scans = value == "off",
             "enable_hashjoin" => self.planner.avoids_hashing = value == "off",
             "enable_nestloop" => self.planner.avoids_loops = value == "off",
@@ -395,7 +417,7 @@ pub(super) fn classify(name: &str, value: &str) -> (&'static str, &'static str) 
     let kind = known(name).map_or(Text, |known| known.2);
     let ty = match kind {
         Choice(_) => "enum",
-        Cost => "real",
+        Cost | Kind::Fraction => "real",
         Milliseconds | Memory(..) | Integer(..) | Tcp(_) => "integer",
         Flag | Fixed | Only(_) if matches!(value, "on" | "off") => "bool",
         Fixed if value.parse::<u64>().is_ok() => "integer",
@@ -486,6 +508,16 @@ fn normalize(name: &str, default: &str, kind: Kind, value: &str) -> Result<Strin
             }
             Some(default.to_owned())
         }
+        Kind::Fraction => value
+            .trim()
+            .parse::<f64>()
+            .ok()
+            .filter(|it| (0.0..=1.0).contains(it))
+            .map(|it| it.to_string()),
+        Kind::SearchConfig => match Catalog::search_config(value) {
+            Err(error) if error.code == code::FEATURE_NOT_SUPPORTED => return Err(error),
+            config => config.ok().map(|it| format!("pg_catalog.{}", it.name())),
+        },
         Zone => Some(TimeZone::parse(value)?.name().to_owned()),
         Path => {
             (value.len() <= VALUE_BYTES_MAX && schemas(value).is_some()).then(|| value.to_owned())
@@ -610,6 +642,7 @@ impl Context {
         }
         self.types.extra_float_digits = settings.extra_float_digits;
         self.types.has_iso_intervals = settings.has_iso_intervals;
+        *self.cancel.search() = settings.search;
         self.cancel
             .escapes_bytes
             .store(settings.escapes_bytes, Relaxed);

@@ -83,6 +83,10 @@ impl Edit {
             }
         }
         for index in 0..table.indexes.len() {
+            if table.indexes[index].is_inverted() {
+                Box::pin(edit.change_postings(rules, index, old, cx)).await?;
+                continue;
+            }
             let mut before = match old {
                 Some((key, row)) => rules.entry(index, row, key, cx).await?,
                 None => None,
@@ -127,11 +131,50 @@ impl Edit {
         edit._memory = cx.hold(
             edit.writes
                 .iter()
-                .flat_map(|write| &write.1)
-                .map(Bytes::len)
+                .map(|write| {
+                    size_of_val(write) + write.0.len() + write.1.as_ref().map_or(0, Bytes::len)
+                })
                 .sum(),
         )?;
         Ok(edit)
+    }
+
+    /// Writes only the postings of a GIN index that differ.
+    async fn change_postings(
+        &mut self,
+        rules: &TableRules,
+        index: usize,
+        old: Option<(&Bytes, &[Value])>,
+        cx: &mut Context,
+    ) -> Result<()> {
+        let mut before = Vec::new();
+        if let Some((key, row)) = old {
+            let (bound, columns) = (&rules.indexes[index], &rules.table.columns);
+            let differs = |at: usize| !columns[at].is_identical(&row[at], &self.row[at]);
+            if *key == self.key
+                && !bound
+                    .parts
+                    .iter()
+                    .chain(&bound.predicate)
+                    .any(|it| it.reads(&differs))
+            {
+                return Ok(());
+            }
+            before = rules.postings(index, row, key, cx).await?;
+        }
+        let mut before = before.into_iter().map(|posting| posting.0).peekable();
+        if !self.key.is_empty() {
+            for (key, value) in rules.postings(index, &self.row, &self.key, cx).await? {
+                while let Some(lost) = before.next_if(|old| *old < key) {
+                    self.writes.push((lost, None));
+                }
+                if before.next_if_eq(&key).is_none() {
+                    self.writes.push((key, Some(value)));
+                }
+            }
+        }
+        self.writes.extend(before.map(|lost| (lost, None)));
+        Ok(())
     }
 
     fn claim(&mut self, index: Option<usize>, key: Bytes) -> Bytes {

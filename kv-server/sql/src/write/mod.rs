@@ -9,6 +9,7 @@ mod insert;
 mod merge;
 mod modify;
 mod parents;
+pub(crate) mod search_trigger;
 mod upsert;
 
 use std::sync::Arc;

@@ -143,7 +143,11 @@ impl Client for Transcript {
                 format!(
                     "{}:{}",
                     c.name,
-                    if c.ty.is_user_defined() { 0 } else { c.ty.0 }
+                    if c.ty.0 >= flotilla_sql::types::Type::CITEXT.0 {
+                        0
+                    } else {
+                        c.ty.0
+                    }
                 )
             })
             .collect();

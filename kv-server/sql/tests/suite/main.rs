@@ -21,5 +21,6 @@ mod protocol;
 mod queries;
 mod reading;
 mod scripts;
+mod search;
 mod spilling;
 mod unsupported;

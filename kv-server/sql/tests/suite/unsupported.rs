@@ -11,7 +11,7 @@ fn missing_built_in_is_unsupported() {
     for text in [
         "select row_to_json(row(1), false)",
         "select inet '10.0.0.1' + 1",
-        "select tsquery('a')",
+        "select macaddr('a')",
         "select null::information_schema.sql_identifier",
         "select to_regtype('money')",
         "select to_regclass('pg_stats')",

@@ -16,6 +16,7 @@ use super::super::call::Body;
 use super::super::resolve::PSEUDO_TYPES;
 use super::SIGNATURES;
 use crate::cast::{self, Coercion};
+use crate::search::{Config, Dictionary};
 use crate::{Context, Error, Host, Record, Result, Type, Value, budget, from_text, functions};
 
 const GAP_MAX: Duration = Duration::from_secs(1);
@@ -145,7 +146,7 @@ fn samples(ty: Type) -> Vec<Value> {
             };
             return vec![nested(0), nested(size().ilog2()), nested(90)];
         }
-        Type::TEXT => vec![
+        Type::TEXT | Type::CITEXT => vec![
             "1".to_owned(),
             fill("1"),
             fill("\u{1}\"\\'"),
@@ -210,6 +211,23 @@ fn samples(ty: Type) -> Vec<Value> {
             paths
         }
         Type::NAME => words("utf8"),
+        Type::TSVECTOR => vec![
+            "1:1".to_owned(),
+            (1..size().min(1 << 19) / 12)
+                .map(|n| format!("1{n}:{n} "))
+                .collect(),
+        ],
+        Type::TSQUERY => {
+            let chain = |unit: &str| unit.repeat(size().min(1 << 18) / 2 / unit.len()) + "1";
+            vec![
+                "1".to_owned(),
+                chain("1:* <-> "),
+                chain("1:* | "),
+                chain("!"),
+            ]
+        }
+        Type::REGCONFIG => return vec![Value::Int(Config::English as i64)],
+        Type::REGDICTIONARY => return vec![Value::Int(Dictionary::EnglishStem as i64)],
         Type::INET | Type::CIDR => words("10.0.0.0/8|::/0"),
         Type::TID => return vec![Value::bytes(&[1; 12])],
         Type::UUID => vec!["f".repeat(32)],

@@ -12,6 +12,7 @@ use super::window::builtin;
 use super::{Binder, Collation, RowType, Typed, fail, unsupported};
 use crate::query::plan::{AggregateCall, Expr, Key, Op, Position, SetCall, SetFunction, ascii};
 use crate::schema::BY_OID;
+use crate::schema::extensions;
 use crate::txn::session_function;
 
 const ARGUMENTS_MAX: usize = 100;
@@ -109,6 +110,8 @@ impl Binder<'_> {
             None => {
                 matches!(schema, None | Some("pg_catalog" | "information_schema"))
                     || name.name == "gen_random_uuid"
+                    || extensions::of_overload(&name.name, Type::CITEXT)
+                        .is_some_and(|oid| self.catalog.has_extension(oid, schema))
             }
         };
         if !exists {

@@ -150,6 +150,11 @@ impl Binder<'_> {
         }
         self.needs_current_rules = true;
         if let ("~~*" | "!~~*", &[left, right]) = (function.name, &function.arguments[..]) {
+            let left = if left == Type::CITEXT {
+                Type::TEXT
+            } else {
+                left
+            };
             function = functions::operator(function.name.trim_end_matches('*'), Some(left), right)?;
         }
         Ok(Op::AsciiCall(Callee(Arc::new(function))))

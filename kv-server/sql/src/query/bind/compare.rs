@@ -5,13 +5,14 @@ use std::sync::Arc;
 
 use flotilla_sql_syntax::ast::{self, ExprKind};
 use flotilla_sql_types::functions;
-use flotilla_sql_types::{NO_MODIFIER, Result, Type, Value, code};
+use flotilla_sql_types::{Error, NO_MODIFIER, Result, Type, Value, code};
 
 use super::coerce::{array_of, common_type};
 use super::expression::{boolean, can_copy, hold, with_held};
 use super::size::{count_copy, count_node};
 use super::{Binder, Typed, fail, unsupported};
 use crate::query::plan::{Comparison, Expr, Op, SubqueryKind, key_family};
+use crate::schema::extensions;
 
 impl Binder<'_> {
     pub(super) fn prefix(&mut self, name: &str, value: &ast::Expr, offset: usize) -> Result<Typed> {
@@ -90,6 +91,23 @@ impl Binder<'_> {
         Ok(Typed::new(expr, ty, left.offset.min(offset)).collated(collation))
     }
 
+    /// An operator of an extension needs that to be installed, and may be qualified with its schema.
+    fn find_operator(&self, name: &str, left: Type, right: Type) -> Result<functions::Function> {
+        let (schema, bare) = name
+            .rsplit_once('.')
+            .map_or((None, name), |it| (Some(it.0), it.1));
+        let has_trigrams = self.catalog.object(extensions::TRIGRAMS).is_some();
+        let function = functions::operator_among(bare, Some(left), right, has_trigrams)?;
+        match (extensions::of_overload(bare, function.arguments[0]), schema) {
+            (_, None) => Ok(function),
+            (Some(oid), _) if self.catalog.has_extension(oid, schema) => Ok(function),
+            _ => Err(Error::new(
+                code::UNDEFINED_FUNCTION,
+                format!("operator does not exist: {left} {name} {right}"),
+            )),
+        }
+    }
+
     /// Chooses a binary operator, and converts the operands for it.
     fn resolve_operator(
         &mut self,
@@ -109,7 +127,7 @@ impl Binder<'_> {
         {
             return Ok((Op::Compare(comparison, Type::INT8), Type::BOOL));
         }
-        let function = functions::operator(name, Some(left.ty), right.ty);
+        let function = self.find_operator(name, left.ty, right.ty);
         let function = function.map_err(|error| error.at(offset))?;
         if let Some(ours) = self.row_type(left.ty, left.modifier)
             && let Some(theirs) = self.row_type(right.ty, right.modifier)

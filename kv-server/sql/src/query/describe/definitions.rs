@@ -64,11 +64,16 @@ pub(super) fn index(
                 .as_ref()
                 .map(|name| format!(" COLLATE {}", quote_identifier(name))),
         );
-        let class = part
-            .operator_class
-            .as_deref()
-            .filter(|name| operator_class(part.ty, Some(name)) != operator_class(part.ty, None));
-        text.extend(class.map(|name| format!(" {name}")));
+        let class = part.operator_class.as_deref().filter(|name| {
+            index.is_inverted()
+                || operator_class(part.ty, Some(name)) != operator_class(part.ty, None)
+        });
+        text.extend(class.map(|name| {
+            format!(
+                " {}",
+                cx.catalog().member_name(index.extension_of(part), name)
+            )
+        }));
         parts.push(text + direction(part.order.is_descending, part.order.nulls_first));
     }
     let on = match style {
@@ -83,7 +88,7 @@ pub(super) fn index(
         } else {
             ""
         },
-        if index.is_hash { "hash" } else { "btree" },
+        index.method().1,
     );
     let mut text = format!(
         "CREATE {unique}INDEX {} ON {on} USING {method} ({})",
@@ -96,11 +101,14 @@ pub(super) fn index(
     } else {
         ""
     };
-    if !index.options.is_empty() {
-        let options: Vec<_> = index
-            .options
+    let options = &index.options[usize::from(index.is_inverted())..];
+    if !options.is_empty() {
+        let options: Vec<_> = options
             .iter()
-            .map(|option| option.replace('\'', "''").replacen('=', "='", 1) + "'")
+            .map(|option| match option.split_once('=') {
+                Some((_, value)) if quote_identifier(value) == value => option.clone(),
+                _ => option.replace('\'', "''").replacen('=', "='", 1) + "'",
+            })
             .collect();
         text += &format!(" WITH ({})", options.join(", "));
     }

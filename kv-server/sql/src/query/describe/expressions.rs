@@ -6,7 +6,7 @@ use flotilla_sql_types::{Category, Modifier, NO_MODIFIER, Type, Value, from_text
 
 use super::{Printer, Style};
 use crate::query::bind::{ColumnNote, FIELD_MARK, field_name, labels_of, node_id};
-use crate::schema::{BY_OID, type_object};
+use crate::schema::{BY_OID, extensions, type_object};
 
 /// The functions that are keywords without parentheses.
 const KEYWORDS: &str = "current_catalog current_date current_role current_time current_timestamp current_user localtime localtimestamp session_user user";
@@ -92,11 +92,12 @@ impl Printer<'_> {
             .filter(|_| !ty.is_vector() && self.catalog.domain(ty, modifier).is_none())
             .map_or((ty, ""), |element| (element, "[]"));
         let object = type_object(ty, modifier);
-        self.uses.extend(object);
+        self.uses.extend(object.or(extensions::of_type(ty)));
         if let (Some(oid), Style::Stored) = (object, self.style) {
             return format!("{BY_OID}.\"{oid}\"{brackets}");
         }
         match element {
+            Type::CITEXT if self.style == Style::Stored => format!("{BY_OID}.citext{brackets}"),
             // `character` alone has the length 1.
             Type::BPCHAR if modifier == NO_MODIFIER => format!("bpchar{brackets}"),
             Type::BIT if modifier == NO_MODIFIER => format!("\"bit\"{brackets}"),
@@ -208,7 +209,21 @@ impl Printer<'_> {
         }
     }
 
+    /// The name of an operator. One of an extension may need its schema.
+    fn operator(&mut self, name: &str, operand: &Expr) -> String {
+        let name = name.rsplit_once('.').map_or(name, |it| it.1);
+        let extension = extensions::of_overload(name, self.target_of(operand));
+        self.uses.extend(extension);
+        match self.catalog.member_name(extension, name) {
+            qualified if qualified != name && self.style != Style::Stored => {
+                format!("OPERATOR({qualified})")
+            }
+            _ => name.to_owned(),
+        }
+    }
+
     fn binary(&mut self, left: &Expr, name: &str, right: &Expr) -> (String, Place) {
+        let name = &*self.operator(name, left);
         let (own, other) = match name {
             "+" | "-" => (Place::Sum, Place::SumRight),
             "*" | "/" | "%" => (Place::Product, Place::ProductRight),
@@ -289,6 +304,7 @@ impl Printer<'_> {
                 is_all,
                 array,
             } => {
+                let operator = self.operator(operator, left);
                 let (left, array) = (self.operand(left, Other), self.argument(array));
                 return Some((
                     format!("{left} {operator} {} ({array})", quantifier(*is_all)),
@@ -304,7 +320,11 @@ impl Printer<'_> {
                 let first = self.operand(first, Other);
                 first
                     + &self.list(links, "", |printer, link| {
-                        format!(" {} {}", link.name, printer.operand(&link.right, Other))
+                        format!(
+                            " {} {}",
+                            link.name.rsplit_once('.').map_or(&*link.name, |it| it.1),
+                            printer.operand(&link.right, Other)
+                        )
                     })
             }
             K::Not(value) => format!("NOT {}", self.bare(value, Place::Not)),
@@ -388,7 +408,11 @@ impl Printer<'_> {
                     (Type::VARCHAR, _) => format!("({array})::text[]"),
                     _ => array,
                 };
-                format!("{left} {name} {} ({array})", quantifier(is_negated))
+                format!(
+                    "{left} {} {} ({array})",
+                    self.operator(name, value),
+                    quantifier(is_negated)
+                )
             }
         };
         (text, Place::Alone)
@@ -441,6 +465,7 @@ impl Printer<'_> {
                 is_all,
                 query,
             } => {
+                let operator = self.operator(operator, left);
                 let test = if operator == "=" && !is_all {
                     "IN".to_owned()
                 } else {
@@ -558,8 +583,15 @@ impl Printer<'_> {
         if let (Some(BY_OID), Ok(ty)) = (schema, name.parse().map(Type)) {
             return self.constant(ty, &labels_of(call, ty));
         }
+        let overload = call
+            .arguments
+            .first()
+            .and_then(|first| extensions::of_overload(name, self.target_of(first)));
         let shown = match (
-            self.catalog.extension_of(name).flatten(),
+            self.catalog
+                .extension_of(name)
+                .flatten()
+                .or(overload.and_then(|oid| self.catalog.object(oid))),
             &call.arguments[..],
         ) {
             (None, []) if KEYWORDS.split(' ').any(|keyword| keyword == name) => {

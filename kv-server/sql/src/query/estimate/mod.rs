@@ -8,6 +8,7 @@ mod facts;
 mod restriction;
 mod selection;
 mod table;
+mod terms;
 
 use std::collections::BTreeMap;
 
@@ -18,6 +19,7 @@ use super::plan::{Comparison, Expr, Key, Op};
 use crate::schema::{Statistics, Table};
 pub(crate) use facts::{Facts, Premises};
 pub(super) use restriction::{Restriction, Test, restrictions};
+pub(super) use terms::term_test;
 
 const DEFAULT_ROWS: f64 = 10_000.0;
 /// The rows of the system tables that do not grow with the number of tables.

@@ -28,7 +28,12 @@ const STRIDE: usize = 104_729;
 const BRANCHES_MAX: usize = 8;
 
 /// Copies the given slots from a sampled row.
-fn fill(item: &TableItem, stored: &Row<'_>, slots: &[usize], row: &mut Vec<Value>) -> Result<()> {
+pub(super) fn fill(
+    item: &TableItem,
+    stored: &Row<'_>,
+    slots: &[usize],
+    row: &mut Vec<Value>,
+) -> Result<()> {
     row.resize(item.slots().end, Value::Null);
     for slot in slots {
         row[*slot] = item.table.read_column(stored, slot - item.base)?;
@@ -68,6 +73,12 @@ impl Estimator<'_> {
                 .iter()
                 .take_while(|it| std::ptr::eq(it.condition, condition))
                 .count();
+            if count == 0
+                && let Some(indexed) = self.indexed_share(item, condition)
+            {
+                share *= indexed;
+                continue;
+            }
             match condition {
                 Expr::Apply(Op::Or, branches) => {
                     let first = &branches[..branches.len().min(BRANCHES_MAX)];

@@ -103,6 +103,9 @@ impl Setup {
             Step::Recursive(plan) => sets::Recursive::start(plan),
             Step::Append(inputs) => sets::Append::start(inputs, self),
             Step::Seed => Box::new(sources::Seed(Some(Batch::new(1)))),
+            Step::Scan(plan) if plan.inverted.is_some() => {
+                super::inverted::InvertedScan::new(plan, self)
+            }
             Step::Scan(plan) => scan::Scan::new(plan, self),
             Step::Source(plan) => sources::Source::start(plan, self),
             Step::Filter(plan) => rows::Filter::start(plan, self),

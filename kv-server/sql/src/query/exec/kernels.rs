@@ -23,6 +23,7 @@ const PATTERN_BYTES_MAX: usize = 256;
 
 pub(super) fn apply(op: &Op, operands: &[Arc<Column>]) -> Option<Column> {
     match (op, operands) {
+        (Op::Compare(_, Type::CITEXT | Type::TSQUERY), _) => None,
         (Op::Compare(comparison, ty), [a, b]) => compare(*comparison, *ty, a, b),
         (Op::IsNull, [a]) => Some(booleans((0..a.len()).map(|row| a.is_null(row)), &[])),
         (Op::Not, [a]) => Some(booleans(a.ints()?.1.iter().map(|it| *it == 0), &[a])),

@@ -12,6 +12,7 @@ mod columns;
 mod eval;
 mod hash_join;
 mod input;
+mod inverted;
 mod json;
 mod kernels;
 mod lists;

@@ -113,6 +113,12 @@ impl Scan {
         Ok(count)
     }
 
+    /// Reads these rows next, instead of its access.
+    pub(super) fn fetch(&mut self, keys: Intervals) {
+        (self.outer, self.awaited) = (Batch::new(1), keys.len());
+        self.fetcher.restart(keys);
+    }
+
     /// Collects the keys of the rows that any part of a union finds.
     async fn unite(&mut self, cx: &mut Context) -> Result<()> {
         let (plan, mut keys, mut reader, mut page) = (
@@ -273,9 +279,14 @@ impl Scan {
         }
         if self.awaited > self.fetcher.left() {
             let accesses = self.plan.union.iter().chain([&self.plan.access]);
-            let names: Vec<_> = accesses
+            let mut names: Vec<_> = accesses
                 .filter_map(|access| Some(&*self.plan.table.indexes[access.index?].name))
                 .collect();
+            if let plan::Step::Scan(whole) = &self.setup.node.step
+                && let Some(inverted) = &whole.inverted
+            {
+                names = inverted.lookup.index_names(&whole.table);
+            }
             let message = format!(
                 "index \"{}\" has an entry for a row that does not exist",
                 names.join("\" or \"")

@@ -83,7 +83,17 @@ impl Builder<'_> {
         let is_whole = access.index.is_none() && access.equal.is_empty() && access.range.is_none();
         let accesses = || [access].into_iter().chain(&scan.union);
         let mut item = Item::new("Seq Scan");
-        if !scan.union.is_empty() {
+        if let Some(inverted) = &scan.inverted {
+            let names = inverted.lookup.index_names(table);
+            item = Item::new("Index Scan");
+            item.title += &format!(
+                " using {}",
+                Vec::from_iter(names.iter().map(|name| quote_identifier(name))).join(", ")
+            );
+            item.identity.push(("Scan Direction", "Forward".into()));
+            item.identity
+                .push(("Index Name", names.join(", ").as_str().into()));
+        } else if !scan.union.is_empty() {
             item = Item::new("Custom Scan");
             item.title += " (Index Union)";
             item.identity
@@ -122,7 +132,11 @@ impl Builder<'_> {
             "Index Cond",
             joined(conditions.collect::<Result<_>>()?, "OR"),
         );
-        self.filter(&mut item, scan.filter.as_ref(), actual)?;
+        if let Some(condition) = scan.inverted.as_ref().and_then(|it| it.condition.as_ref()) {
+            item.detail("Index Cond", self.expr(condition, None)?);
+        }
+        let rest = scan.inverted.as_ref().map_or(scan, |it| &it.exact);
+        self.filter(&mut item, rest.filter.as_ref(), actual)?;
         self.scanned = None;
         Ok(item)
     }

@@ -6,6 +6,7 @@
 pub(super) mod ascii;
 mod catalog;
 mod expr;
+mod inverted;
 mod user_types;
 mod walk;
 mod window;
@@ -22,6 +23,7 @@ use crate::schema::{Index, Table};
 pub(super) use catalog::{CatalogCall, CatalogFunction};
 pub(crate) use expr::Expr;
 pub(super) use expr::{Callee, Comparison, Op, Position, Subquery, SubqueryKind, key_family};
+pub(super) use inverted::{Inverted, Lookup, TermTest};
 pub(crate) use user_types::{PathStep, TypeOp};
 pub(super) use window::{Builtin, Frame, Window, WindowCall, WindowFunction};
 
@@ -194,6 +196,7 @@ pub(crate) struct Scan {
     pub(super) access: Access,
     /// The other parts of an index union, which returns each row once, in no particular order.
     pub(super) union: Vec<Access>,
+    pub(super) inverted: Option<Arc<Inverted>>,
     /// Whether the columns come from the entries of a secondary index. See [`is_covered`].
     pub(super) is_index_only: bool,
     /// It must repeat a bound that can be longer than a key.

@@ -27,6 +27,7 @@ impl Scan {
     /// Whether one operator can serve many outer rows. Unions and buckets need a merge for each.
     pub(crate) fn can_look_up(&self) -> bool {
         self.union.is_empty()
+            && self.inverted.is_none()
             && (!self.access.equal.is_empty()
                 || self.index().is_none_or(|index| index.buckets().is_none()))
     }

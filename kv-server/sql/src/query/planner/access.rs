@@ -29,7 +29,7 @@ pub(super) struct Reader<'r> {
     /// For each slot, the number of references to it.
     pub(super) uses: &'r [usize],
     pub(super) item: &'r TableItem,
-    conditions: &'r [&'r Expr],
+    pub(super) conditions: &'r [&'r Expr],
     restrictions: Vec<Restriction<'r>>,
     pub(super) rows: f64,
 }
@@ -114,6 +114,23 @@ impl<'r> Reader<'r> {
                 )));
             }
         }
+        if let Some(found) = self.inverted(goal) {
+            let merit = |it: &Candidate| {
+                goal.accepts(it.sorted)
+                    .then(|| goal.cost(it.node.estimate, it.sorted, self.estimator))
+            };
+            let other = match found.node.estimate.total < cheapest.node.estimate.total {
+                true => std::mem::replace(&mut cheapest, found),
+                false => found,
+            };
+            if merit(&other).is_some_and(|cost| {
+                best.as_ref()
+                    .and_then(merit)
+                    .is_none_or(|known| cost < known)
+            }) {
+                best = Some(other);
+            }
+        }
         (cheapest, best)
     }
 
@@ -123,20 +140,26 @@ impl<'r> Reader<'r> {
             .map_or(&[], |index| &index.predicate)
     }
 
+    /// Whether an index has all rows that satisfy the conditions.
+    pub(super) fn has_rows_for(&self, position: Option<usize>, conditions: &[&Expr]) -> bool {
+        let is_implied = |part: &Expr| {
+            conditions.iter().any(|it| it.implies(part))
+                || conditions.iter().any(|it| self.implies_now(it, part))
+        };
+        position.is_none_or(|at| !self.item.table.indexes[at].is_filling)
+            && self.predicate(position).iter().all(is_implied)
+    }
+
     /// The intervals in each index that has all rows which satisfy the conditions. A long list can cost more than it saves.
-    fn intervals<'s>(
+    pub(super) fn intervals<'s>(
         &'s self,
         found: &'s [Restriction<'s>],
         conditions: &[&Expr],
     ) -> Vec<Intervals<'s>> {
         let (indexes, mut all) = (&self.item.table.indexes, Vec::new());
         for position in [None].into_iter().chain((0..indexes.len()).map(Some)) {
-            let is_implied = |part: &Expr| {
-                conditions.iter().any(|it| it.implies(part))
-                    || conditions.iter().any(|it| self.implies_now(it, part))
-            };
-            if position.is_some_and(|at| indexes[at].is_filling)
-                || !self.predicate(position).iter().all(is_implied)
+            if position.is_some_and(|at| indexes[at].is_inverted())
+                || !self.has_rows_for(position, conditions)
             {
                 continue;
             }
@@ -194,7 +217,7 @@ impl<'r> Reader<'r> {
     }
 
     /// The columns that something other than these conditions reads.
-    fn columns(&self, ensured: &[&Expr]) -> Vec<usize> {
+    pub(super) fn columns(&self, ensured: &[&Expr]) -> Vec<usize> {
         let is_read = |at: &usize| {
             let (slot, mut saved) = (self.item.base + at, 0);
             for condition in ensured {
@@ -206,7 +229,7 @@ impl<'r> Reader<'r> {
     }
 
     /// The numbers of spans and of keys.
-    fn size(&self, intervals: &Intervals<'_>) -> (f64, f64) {
+    pub(super) fn size(&self, intervals: &Intervals<'_>) -> (f64, f64) {
         let spans = intervals
             .lists()
             .map(|it| self.estimator.length(it))
@@ -379,6 +402,7 @@ impl<'r> Reader<'r> {
             needs_key: self.needs_key(),
             access,
             union: Vec::new(),
+            inverted: None,
             is_index_only: false,
             filter: conjunction(filter),
         }

@@ -1,5 +1,7 @@
 //! The cost model. The unit is about a microsecond of processor time, with the data in memory.
 
+use flotilla_sql_types::Type;
+
 use crate::query::plan::{Estimate, Expr, JoinKind, Node, Op, Step, SubqueryKind};
 
 /// Reading the next key of a span, each byte of its row, and decoding a column.
@@ -20,6 +22,8 @@ const SHARED_CALL: f64 = 1.0;
 pub(super) const ROW: f64 = 0.01;
 const OPERATOR: f64 = 0.004;
 const FUNCTION: f64 = 0.05;
+/// Splitting a text into lexemes or trigrams.
+const WORDS: f64 = 3.0;
 const HASH_TABLE: f64 = 2.0;
 const HASH_INSERT: f64 = 0.05;
 const HASH_PROBE: f64 = 0.025;
@@ -82,6 +86,15 @@ pub(super) fn evaluation(expr: &Expr) -> f64 {
             }
         }
         Op::Compare(..) | Op::And | Op::Or | Op::Not | Op::IsNull => OPERATOR,
+        Op::Call(callee)
+            if callee.0.arguments.contains(&Type::TEXT)
+                && matches!(
+                    callee.0.name,
+                    "to_tsvector" | "@@" | "%" | "<%" | "%>" | "<<%" | "%>>"
+                ) =>
+        {
+            WORDS
+        }
         _ => FUNCTION,
     };
     own + operands
@@ -147,7 +160,7 @@ pub(super) fn hash_join(outer: Estimate, inner: Estimate, tests: f64, rows: f64)
 /// One run of the inner side of a nested loop. The lookups of a scan share their calls.
 pub(super) fn lookup(inner: &Node, kind: JoinKind) -> f64 {
     let call = match &inner.step {
-        Step::Scan(scan) if scan.union.is_empty() => 0.0,
+        Step::Scan(scan) if scan.union.is_empty() && scan.inverted.is_none() => 0.0,
         _ if inner.is_batched(matches!(kind, JoinKind::Semi | JoinKind::Anti)) => SHARED_CALL,
         _ => CALL,
     };

@@ -9,6 +9,7 @@ mod cost;
 mod graph;
 mod group;
 mod index;
+mod inverted;
 mod joins;
 mod point;
 mod prefilter;

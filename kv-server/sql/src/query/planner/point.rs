@@ -78,6 +78,7 @@ pub(super) fn plan(select: &mut Select) -> Option<Node> {
             direction: Direction::Forward,
         },
         union: Vec::new(),
+        inverted: None,
         is_index_only: false,
         filter: None,
     };

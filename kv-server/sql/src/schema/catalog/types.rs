@@ -10,6 +10,7 @@ use flotilla_sql_types::composite::Composite;
 use flotilla_sql_types::{Modifier, NO_MODIFIER, Shape, Type, reference};
 
 use super::{BY_OID, Catalog};
+use crate::schema::extensions::CITEXT;
 use crate::schema::{Kind, Object, Space, Table};
 
 const DOMAIN_ARRAY_BIT: u32 = 1 << 28;
@@ -158,6 +159,12 @@ impl Catalog {
     }
 
     pub(super) fn user_type(&self, schema: Option<&str>, name: &str) -> Option<(Type, Modifier)> {
+        if name == "citext"
+            && (self.has_extension(CITEXT, schema)
+                || (schema == Some(BY_OID) && self.object(CITEXT).is_some()))
+        {
+            return Some((Type::CITEXT, NO_MODIFIER));
+        }
         type_of(self.find_type(schema, name)?)
     }
 

@@ -5,6 +5,7 @@
 
 mod builtins;
 mod rows;
+mod search;
 mod user_types;
 
 use std::sync::{Arc, LazyLock};

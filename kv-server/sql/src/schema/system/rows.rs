@@ -6,7 +6,8 @@ use flotilla_sql_syntax::ast::ReferentialAction;
 use flotilla_sql_types::{Category, Result, Type, Value, reference};
 
 use super::{
-    Cell, DATABASE_OWNER, EXTENSIONS, OWNER, PG_CATALOG, PUBLIC, Rows, builtins, row, user_types,
+    Cell, DATABASE_OWNER, EXTENSIONS, OWNER, PG_CATALOG, PUBLIC, Rows, builtins, row, search,
+    user_types,
 };
 use crate::schema::keys::is_temporary;
 use crate::schema::properties::{COLUMN_OPTIONS, name_of};
@@ -34,7 +35,7 @@ const COLLATIONS: [(u32, &str); 5] = [
 
 /// The oid, the name and the type of each operator class. The first one of a type is its default.
 #[rustfmt::skip]
-const OPERATOR_CLASSES: [(u32, &str, u32); 32] = [
+const OPERATOR_CLASSES: [(u32, &str, u32); 34] = [
     (10_034, "record_ops", 2249),
     (1978, "int4_ops", 23), (1979, "int2_ops", 21), (1981, "oid_ops", 26), (3122, "date_ops", 1082), (3123, "float8_ops", 701),
     (3124, "int8_ops", 20), (3125, "numeric_ops", 1700), (3126, "text_ops", 25), (3127, "timestamptz_ops", 1184),
@@ -44,6 +45,7 @@ const OPERATOR_CLASSES: [(u32, &str, u32); 32] = [
     (10_069, "enum_ops", 3500), (10_088, "jsonb_ops", 3802), (10_009, "cidr_ops", 869), (10_044, "varchar_ops", 25),
     (4217, "text_pattern_ops", 25), (4218, "varchar_pattern_ops", 25), (4219, "bpchar_pattern_ops", 1042),
     (10_002, "bit_ops", 1560), (10_041, "timetz_ops", 1266), (10_043, "varbit_ops", 1562),
+    (10_071, "tsvector_ops", 3614), (10_074, "tsquery_ops", 3615),
 ];
 
 /// The oid of an operator class for a type, or of the type's default one.
@@ -59,6 +61,7 @@ pub(crate) fn operator_class(ty: Type, name: Option<&str>) -> Option<u32> {
     };
     let found = OPERATOR_CLASSES
         .iter()
+        .chain(&search::CITEXT_CLASSES)
         .find(|class| class.2 == input && name.is_none_or(|name| name == class.1));
     found.map(|class| class.0)
 }
@@ -147,7 +150,7 @@ pub(super) fn comment(rows: &mut Rows, on: Address, text: Option<&String>) -> Re
 pub(super) fn storage_mode(ty: Type) -> &'static str {
     match ty {
         Type::NUMERIC | Type::INET | Type::CIDR => "m",
-        _ if ty.size() == -1 => "x",
+        _ if ty.size() == -1 && ty != Type::TSQUERY => "x",
         _ => "p",
     }
 }
@@ -342,7 +345,7 @@ fn index(table: &Table, index: &Index, rows: &mut Rows) -> Result<()> {
         relname = &index.name,
         relnamespace = table.schema,
         relkind = "i",
-        relam = if index.is_hash { 405 } else { 403 },
+        relam = index.method().0,
         relfilenode = index.storage,
         relpersistence = if table.is_unlogged() {
             "u"
@@ -366,6 +369,10 @@ fn index(table: &Table, index: &Index, rows: &mut Rows) -> Result<()> {
             .and_then(|position| table.columns[position].collation.as_deref());
         collation_oid(part.ty, part.collation.as_deref().or(of_column))
     };
+    let class = |part: &Part| match index.is_inverted() {
+        true => part.gin_class().map(|it| it.oid),
+        false => operator_class(part.ty, part.operator_class.as_deref()),
+    };
     let flags =
         |part: &Part| i32::from(part.order.is_descending) | i32::from(part.order.nulls_first) << 1;
     row!(
@@ -384,12 +391,7 @@ fn index(table: &Table, index: &Index, rows: &mut Rows) -> Result<()> {
         indkey = array(keys.chain(index.included.iter().map(|position| position + 1))),
         indcollation = array(index.parts.iter().map(collation)),
         indoption = array(index.parts.iter().map(flags)),
-        indclass = array(
-            index
-                .parts
-                .iter()
-                .map(|p| operator_class(p.ty, p.operator_class.as_deref()).unwrap_or(0))
-        ),
+        indclass = array(index.parts.iter().map(|part| class(part).unwrap_or(0))),
         indexprs = (!expressions.is_empty()).then(|| format!("0:{}", expressions.join(", "))),
         indpred = index.predicate.as_ref().map(|predicate| tree(0, predicate))
     );
@@ -557,7 +559,7 @@ pub(super) fn category(ty: Type) -> &'static str {
 pub(super) const ENUM_FUNCTIONS: [u32; 8] = [3506, 3507, 3532, 3533, 0, 0, 0, 0];
 
 /// A type, and its array.
-fn data_type(rows: &mut Rows, element: Type, schema: u32, name: &str) -> Result<()> {
+pub(super) fn data_type(rows: &mut Rows, element: Type, schema: u32, name: &str) -> Result<()> {
     for (ty, prefix) in [(element, "")]
         .into_iter()
         .chain(element.array().map(|array| (array, "_")))
@@ -572,6 +574,12 @@ fn data_type(rows: &mut Rows, element: Type, schema: u32, name: &str) -> Result<
         // All arrays have the same functions.
         let model = if ty.is_user_defined() && !ty.is_enum() {
             Type::INT4_ARRAY
+        } else if element == Type::CITEXT {
+            if ty == element {
+                Type::TEXT
+            } else {
+                Type::TEXT_ARRAY
+            }
         } else {
             ty
         };
@@ -660,6 +668,7 @@ fn named(it: &Named, rows: &mut Rows) -> Result<()> {
             TYPE
         }
         Definition::Extension => {
+            search::members(it, rows)?;
             let version = EXTENSIONS
                 .iter()
                 .find(|known| known.0 == it.name)
@@ -719,6 +728,7 @@ fn built_in(rows: &mut Rows) -> Result<()> {
         );
     }
     builtins::describe(rows)?;
+    search::built_in(rows)?;
 
     row!(rows, pg_tablespace, oid = 1663, spcname = "pg_default");
     Ok(())

@@ -53,7 +53,7 @@ FROM pg_views
 SELECT current_database() AS table_catalog, n.nspname AS table_schema, relname AS table_name, attname AS column_name,
     attnum::int AS ordinal_position, CASE WHEN attgenerated = '' THEN pg_get_expr(adbin, adrelid) END::varchar AS column_default,
     CASE WHEN attnotnull THEN 'NO' ELSE 'YES' END::varchar AS is_nullable,
-    CASE WHEN typcategory = 'A' THEN 'ARRAY' WHEN typtype = 'e' THEN 'USER-DEFINED' ELSE format_type(atttypid, NULL) END::varchar AS data_type,
+    CASE WHEN typcategory = 'A' THEN 'ARRAY' WHEN tn.nspname <> 'pg_catalog' THEN 'USER-DEFINED' ELSE format_type(atttypid, NULL) END::varchar AS data_type,
     information_schema._pg_char_max_length(atttypid, atttypmod) AS character_maximum_length,
     CASE WHEN typname IN ('text', 'varchar', 'bpchar') THEN coalesce(4 * (nullif(atttypmod, -1) - 4), 1 << 30) END AS character_octet_length,
     CASE typname WHEN 'int2' THEN 16 WHEN 'int4' THEN 32 WHEN 'int8' THEN 64 WHEN 'float4' THEN 24 WHEN 'float8' THEN 53

@@ -45,7 +45,7 @@ impl KeyColumn {
             (Data::Ints(Unit::Int | Unit::Timestamp, numbers), false) => {
                 key::write_int(numbers[row], self.order, out)
             }
-            (Data::Strings(Kind::Text, strings), false) => {
+            (Data::Strings(Kind::Text, strings), false) if self.ty != Type::CITEXT => {
                 key::write_text(unpadded(self.ty, strings.get(row)), self.order, out)
             }
             _ => {

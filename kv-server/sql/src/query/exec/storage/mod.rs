@@ -2,8 +2,11 @@
 
 mod decode;
 mod intervals;
+mod matcher;
+mod postings;
 mod reader;
 
 pub(super) use decode::Stored;
 pub(super) use intervals::Intervals;
+pub(super) use matcher::Matcher;
 pub(super) use reader::{Buckets, Page, Reader};

@@ -4,13 +4,14 @@
 //! Only the wire protocol is left out. The faults and the operator are those of the other runs, with more faults of the oracle.
 //!
 //! - `run`: the phases of a run. - `client`: one session. - `ledger`: what the clients were told.
-//! - `workloads`, `lists`: transactions and invariants.
+//! - `workloads`, `lists`, `large`: transactions and invariants.
 //! - `round_trips`, `shortcuts`, `views`: scripted tests, on a `stage`.
 //!
 //! `FLOTILLA_SEED` runs one seed and prints its trace, `FLOTILLA_SIM_RUNS` multiplies the seeds, and `FLOTILLA_SIM_FIRST` is the first one.
 //! `FLOTILLA_SIM_BUG` looks for one bug alone.
 
 mod client;
+mod large;
 mod ledger;
 mod lists;
 mod round_trips;
@@ -27,6 +28,7 @@ use super::Report;
 use crate::run::{each_seed, is_complete, is_narrowed, total_of_seeds};
 pub(super) use client::run_script;
 use run::run;
+use workloads::LARGE;
 
 /// Each bug, a seed that finds it, and a part of the violation. If that seed no longer does, the test tries others of the same workload;
 /// `--nocapture` shows the new one. The lock service's own simulation finds its other bugs.
@@ -45,6 +47,34 @@ const BUGS: &[(Bug, u64, &str)] = &[
     (Bug::ReadsNotChecked, 9, "is not strict-serializable"),
     (Bug::GrantBeforeDeclarations, 0, "an update is lost"),
     (Bug::CommitIgnoresEpoch, 140, "an update is lost"),
+    (
+        Bug::IntervalIgnoresEarlierKeys,
+        LARGE + 10,
+        "an update is lost",
+    ),
+    (Bug::KeyIgnoresIntervals, LARGE + 10, "an update is lost"),
+    (Bug::ExtentsNotDeclared, LARGE + 10, "an update is lost"),
+    (
+        Bug::WiderIntervalHasNewMark,
+        LARGE + 10,
+        "an update is lost",
+    ),
+    (Bug::NewerVersionsAsOfView, LARGE + 10, "an update is lost"),
+    (Bug::MergeDropsDeletions, LARGE + 10, "its own writes"),
+    (
+        Bug::SpillDropsSavepointVersions,
+        LARGE + 10,
+        "its own writes",
+    ),
+    (
+        Bug::RollbackKeepsSpilledWrites,
+        LARGE + 10,
+        "its own writes",
+    ),
+    (Bug::SpilledReadsDropped, LARGE + 11, "write skew"),
+    (Bug::ReadsVerifiedWithoutLock, LARGE + 11, "write skew"),
+    (Bug::FillFromSnapshot, LARGE + 12, "index"),
+    (Bug::FillOverwritesDuplicates, LARGE + 12, "index"),
 ];
 /// The seeds of its workload within which each bug must be found.
 const BUG_SEEDS: u64 = 100;
@@ -80,6 +110,17 @@ fn workloads_under_faults_keep_their_invariants() {
 }
 
 #[test]
+fn large_transactions_under_faults_keep_their_invariants() {
+    let first = LARGE + number("FLOTILLA_SIM_FIRST").unwrap_or(0);
+    let total = total_of_seeds(first, pick(1, 3, 1000), |seed| passed(seed).coverage);
+    eprintln!("{total:#?}");
+    assert!(
+        total.get("commits").is_some_and(|count| *count > 0) || is_narrowed(),
+        "nothing committed"
+    );
+}
+
+#[test]
 fn one_seed_twice_gives_the_same_trace() {
     each_seed(4, pick(1, 3, 20), |seed| {
         assert_eq!(passed(seed), passed(seed));
@@ -95,7 +136,7 @@ fn each_seeded_bug_is_found() {
     // Without optimisation each takes seconds.
     bugs.truncate(pick(2, usize::MAX, usize::MAX));
     bugs.retain(|&(bug, known, violation)| {
-        let others = (0..BUG_SEEDS).map(|tens| tens * 10 + known % 10);
+        let others = (0..BUG_SEEDS).map(|tens| known / LARGE * LARGE + tens * 10 + known % 10);
         let finds =
             |seed: &u64| run(*seed, Some(bug), false).is_err_and(|text| text.contains(violation));
         let found = std::iter::once(known).chain(others).find(finds);

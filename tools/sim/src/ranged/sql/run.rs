@@ -13,7 +13,7 @@ use raft_log::vfs::sim::Rng;
 
 use super::client::{Client, Common, Member};
 use super::ledger::{Outcome, Transaction};
-use super::workloads::Workload;
+use super::workloads::{LARGE, Workload};
 use crate::oracle::Shared;
 use crate::ranged::faults::Fault;
 use crate::ranged::operator::Order;
@@ -38,6 +38,7 @@ const OUTAGE_MS: u64 = 17 * SECOND;
 struct Run {
     world: World,
     workload: Workload,
+    limits: Limits,
     work_ms: u64,
     common: Common,
     /// By store: the boot for which it has sessions.
@@ -77,10 +78,13 @@ impl Run {
             pause_ms_max: pick(&mut world.rng, &[30, 100, 300]),
             tells,
         };
+        let (workload, mut limits) = (Workload::of_seed(seed), Limits::default());
+        limits.large_keys = (seed >= LARGE).then_some(workload.large_keys());
         Self {
             boots: vec![0; world.stores.len()],
             world,
-            workload: Workload::of_seed(seed),
+            workload,
+            limits,
             // Ten seeds in a row, one of each workload, take equally long.
             work_ms: SECOND << (seed / 10 % 3),
             common,
@@ -94,7 +98,7 @@ impl Run {
         let process = self.world.stores[place].up.as_ref()?;
         Some(Member {
             id: id_of(place),
-            engine: Engine::new(process.ranges.sql_store(), Limits::default()),
+            engine: Engine::new(process.ranges.sql_store(), self.limits),
             spawner: process.executor.spawner.clone(),
         })
     }

@@ -6,7 +6,7 @@ use flotilla_sql::types::{Result, code};
 
 use super::client::{Client, Level, Rows};
 use super::ledger::Outcome;
-use super::lists;
+use super::{large, lists};
 use crate::ranged::settings::pick;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,7 +29,16 @@ pub(super) enum Workload {
     LargeIndex,
     /// The history has no anomaly that its level forbids.
     Lists(Level),
+    /// Transactions with savepoints increment many cells. They read their own writes, lose no update, and are atomic.
+    Cells,
+    /// SERIALIZABLE transactions that read many keys have no write skew.
+    Marks,
+    /// A unique index equals its table, whatever the snapshot of the transaction that builds it.
+    UniqueIndex,
 }
+
+/// From this seed on, a transaction with a few keys counts as large.
+pub(super) const LARGE: u64 = 1_000_000_000_000;
 
 const COUNTERS: i64 = 3;
 const ACCOUNTS: i64 = 6;
@@ -37,13 +46,17 @@ const BALANCE: i64 = 1_000;
 const NAMES: i64 = 4;
 const PARENTS: i64 = 2;
 const ITEMS: i64 = 6;
-const LOST_UPDATE: &str = "an update is lost";
+pub(super) const LOST_UPDATE: &str = "an update is lost";
 const CREATE_INDEX: &str = "CREATE INDEX IF NOT EXISTS by_value ON items (value)";
 
 impl Workload {
     /// The last digit of a seed selects its workload.
     pub(super) fn of_seed(seed: u64) -> Self {
         match seed % 10 {
+            1 if seed >= LARGE => Self::Marks,
+            2 if seed >= LARGE => Self::UniqueIndex,
+            0..6 if seed >= LARGE => Self::Cells,
+            _ if seed >= LARGE => Self::of_seed((seed / 10 + seed) % 10),
             0 => Self::Counters,
             1 => Self::Transfers,
             2 => Self::Queue,
@@ -55,6 +68,14 @@ impl Workload {
             7 => Self::Lists(Level::ReadCommitted),
             8 => Self::Lists(Level::RepeatableRead),
             _ => Self::Lists(Level::Serializable),
+        }
+    }
+
+    /// The most keys of a small transaction, for seeds from [`LARGE`] on.
+    pub(super) fn large_keys(self) -> usize {
+        match self {
+            Self::Cells | Self::Marks | Self::UniqueIndex => 3,
+            _ => 1,
         }
     }
 
@@ -88,9 +109,10 @@ impl Workload {
                 "CREATE TABLE items (id int PRIMARY KEY, value int); INSERT INTO items SELECT id, 0 FROM generate_series(0, 5) id",
             ],
             Self::LargeIndex => &[
-                "CREATE TABLE items (id int PRIMARY KEY, value int); INSERT INTO items SELECT id, 0 FROM generate_series(0, 1040) id",
+                "CREATE TABLE items (id int PRIMARY KEY, value int); INSERT INTO items SELECT id, 0 FROM generate_series(0, 2040) id",
             ],
             Self::Lists(_) => lists::SCHEMA,
+Self::Cells => large::CELLS_SCHEMA, Self::Marks => large::MARKS_SCHEMA, Self::UniqueIndex => large::ITEMS_SCHEMA,
         }
     }
 
@@ -109,6 +131,10 @@ impl Workload {
             Self::Sequence => take_numbers(client).await,
             Self::Index | Self::LargeIndex => change_items(client).await,
             Self::Lists(level) => lists::transact(client, level).await,
+            Self::Cells if client.rng.chance(1, 4) => large::audit_cells(client).await,
+            Self::Cells => large::change_cells(client).await,
+            Self::Marks => large::raise_marks(client).await,
+            Self::UniqueIndex => large::change_unique_items(client).await,
         }
     }
 
@@ -124,12 +150,14 @@ impl Workload {
             }
             Self::Parents => audit_children(client).await,
             Self::Sequence => take_numbers(client).await,
-            Self::Index | Self::LargeIndex => {
+            Self::Index | Self::LargeIndex | Self::UniqueIndex => {
                 client.query(CREATE_INDEX, &[]).await?;
                 expect_index_scan(client, "SELECT * FROM items WHERE value >= 0").await?;
                 audit_items(client).await
             }
             Self::Lists(level) => lists::validate(client, level).await,
+            Self::Cells => large::validate_cells(client).await,
+            Self::Marks => large::raise_marks(client).await,
         }
     }
 
@@ -142,7 +170,9 @@ impl Workload {
             Self::UniqueKeys => Some("users"),
             Self::Parents => Some("parents"),
             Self::Sequence => None,
-            Self::Index | Self::LargeIndex => Some("items"),
+            Self::Index | Self::LargeIndex | Self::UniqueIndex => Some("items"),
+            Self::Cells => Some("cells"),
+            Self::Marks => Some("marks"),
             Self::Lists(_) => Some("lists"),
         }
     }
@@ -398,6 +428,6 @@ async fn change_items(client: &mut Client) -> Result<()> {
     client.commit().await
 }
 
-async fn audit_items(client: &mut Client) -> Result<()> {
+pub(super) async fn audit_items(client: &mut Client) -> Result<()> {
     read_both_ways(client, "items", "value").await.map(drop)
 }

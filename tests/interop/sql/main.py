@@ -17,6 +17,7 @@ import histories
 import isolation
 import jobs
 import joins
+import large
 import pgbench
 import programs
 import search
@@ -29,6 +30,7 @@ SIZES = {
     "cases": ("statements of `differential`", 2_000, 100_000),
     "queries": ("statements of `joins` and `rewrites`", 2_000, 200_000),
     "large-queries": ("statements of `cliffs`", 250, 5_000),
+    "rows": ("rows of `large`", 500_000, 20_000_000),
     "issues": ("issues of `gitea`", 60, 600),
     "tasks": ("tasks of `tasks`", 300, 3_000),
     "jobs": ("jobs of `queue`", 3_000, 200_000),
@@ -58,6 +60,8 @@ def main() -> int:
         "rewrites": (1, lambda members: joins.check(reference(), members[0], size("queries"), options.seed, varies_rewrites=True)),
         "cliffs": (1, lambda members: cliffs.check(reference(), members[0], size("large-queries"), options.seed)),
         "search": (1, lambda members: search.check(reference(), members[0], size("cases"), options.seed)),
+        "large": (0, lambda _: large.check(work, size("rows"))),
+        "upgrade": (0, lambda _: large.check_upgrade(work)),
         "libraries": (1, lambda members: catalogs.check_libraries(reference(), members[0])),
         "programs": (1, lambda members: programs.check(reference(), members[0])),
         "gitea": (3, lambda members: gitea.check(members, work, size("issues"))),

@@ -189,12 +189,13 @@ class Member(Server):
         self.peer_url = f"http://127.0.0.1:{peer_port}"
         self.cluster = [self]
         self.flags = flags
+        self.binary = FLOTILLA
 
     def start(self) -> None:
         flags = [f"--name={self.name}", "--data-dir=data", f"--listen-client-urls={self.url}", f"--advertise-client-urls={self.url}"]
         flags += [f"--listen-peer-urls={self.peer_url}", f"--initial-advertise-peer-urls={self.peer_url}"]
         flags += ["--initial-cluster=" + ",".join(f"{member.name}={member.peer_url}" for member in self.cluster)]
-        self.spawn(FLOTILLA, "server", *flags, *self.flags, env={})
+        self.spawn(self.binary, "server", *flags, *self.flags, env={})
 
     def request(self, path: str, body: bytes | None) -> bytes:
         opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
@@ -213,13 +214,13 @@ class Member(Server):
 
 
 @contextmanager
-def flotilla(work: Path, size: int = 1, flags: Sequence[str] = (), is_kept: bool = False) -> Iterator[list[Member]]:
+def flotilla(work: Path, size: int = 1, flags: Sequence[str] = (), is_kept: bool = False, binary: Path = FLOTILLA) -> Iterator[list[Member]]:
     """A new cluster. Fails if a member has panicked or exited by the end, and prints the members' logs after any failure."""
     ports = free_ports(2 * size)
     members = [Member(f"flotilla{at + 1}", work, ports[at], ports[size + at], flags, is_kept) for at in range(size)]
     try:
         for member in members:
-            member.cluster = members
+            member.cluster, member.binary = members, binary
             member.start()
         for member in members:
             member.wait_until_ready()

@@ -25,15 +25,20 @@ pub fn write(types: &[Type], values: &[Value], out: &mut Vec<u8>) {
     write_columns(&|position| types[position], values, out);
 }
 
-fn write_columns(type_at: &dyn Fn(usize) -> Type, values: &[Value], out: &mut Vec<u8>) {
-    let start = out.len();
-    let mut words = Vec::with_capacity(values.len() + 1);
-    words.push(values.len() as u64);
+/// Like [`write()`], with the type of each position.
+#[doc(hidden)]
+pub fn write_columns(type_at: &dyn Fn(usize) -> Type, values: &[Value], out: &mut Vec<u8>) {
+    let (start, mut few, mut many) = (out.len(), [0; 24], Vec::new());
+    let words = few.get_mut(..=values.len()).unwrap_or_else(|| {
+        many = vec![0; values.len() + 1];
+        &mut many
+    });
+    words[0] = values.len() as u64;
     for (position, value) in values.iter().enumerate() {
         write_value(type_at(position), value, out);
-        words.push(((out.len() - start) as u64) << 1 | u64::from(value.is_null()));
+        words[position + 1] = ((out.len() - start) as u64) << 1 | u64::from(value.is_null());
     }
-    insert_header(&words, start, out);
+    insert_header(words, start, out);
 }
 
 /// Puts the header in front of the data, which begins at `start`.
@@ -42,7 +47,10 @@ fn insert_header(words: &[u64], start: usize, out: &mut Vec<u8>) {
     let header_length = 1 + words.len() * width;
     out.push(VERSION << 4 | width as u8);
     for word in words {
-        out.extend_from_slice(&word.to_be_bytes()[8 - width..]);
+        match width {
+            1 => out.push(*word as u8),
+            _ => out.extend_from_slice(&word.to_be_bytes()[8 - width..]),
+        }
     }
     out[start..].rotate_right(header_length);
 }

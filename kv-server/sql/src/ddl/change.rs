@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use flotilla_sql_store::testing::{Bug, bug};
+use flotilla_sql_types::row::Row;
 use flotilla_sql_types::{Error, Result, Value, code};
 
 use super::fill::{Filler, Task};
@@ -57,7 +58,7 @@ impl Change {
         // This also finds a stored expression that a new type has made invalid.
         let mut rules = TableRules::new(cx.catalog(), &table, &cx.types)?;
         rules.skip_invalid_checks();
-        let mut filler = task.map(|task| Filler::new(cx, table, task)).transpose()?;
+        let filler = task.map(|task| Filler::new(cx, table, task)).transpose()?;
         if filler.is_some() && !bug(Bug::FillFromSnapshot) {
             // The fill must include the rows that were committed since the snapshot, and later reads must agree with it.
             self.old
@@ -69,16 +70,43 @@ impl Change {
                 true => Box::pin(cx.open_view()).await?,
                 false => cx.advance().await?,
             }
-            self.pass(cx, &rules, filler.as_mut(), rewrites).await?;
+            match &filler {
+                Some(filler) if !rewrites && !self.validates => self.index_rows(cx, filler).await?,
+                _ => self.pass(cx, &rules, filler.as_ref(), rewrites).await?,
+            }
         }
         storages::save(cx, &self.table).await.map(drop)
+    }
+
+    /// Like [`Self::pass`] for new indexes alone. It decodes only their columns.
+    async fn index_rows(&self, cx: &mut Context, filler: &Filler) -> Result<()> {
+        let mut row: Vec<_> = self
+            .table
+            .columns
+            .iter()
+            .map(|column| column.missing.clone())
+            .collect();
+        let needed: Vec<_> = (0..self.old.columns.len())
+            .filter(|at| filler.reads(*at))
+            .collect();
+        let mut pages = Pages::new(self.old.storage);
+        while let Some(pairs) = pages.next(cx).await? {
+            for (key, stored) in &pairs {
+                let stored = Row::new(stored)?;
+                for &at in &needed {
+                    row[at] = self.old.read_column(&stored, at)?;
+                }
+                filler.add_entries(cx, &row, key).await?;
+            }
+        }
+        Ok(())
     }
 
     async fn pass(
         &self,
         cx: &mut Context,
         rules: &TableRules,
-        mut filler: Option<&mut Filler>,
+        filler: Option<&Filler>,
         rewrites: bool,
     ) -> Result<()> {
         // Then only the keys of the rows change.
@@ -97,7 +125,7 @@ impl Change {
                 if rewrites || self.validates {
                     rules.complete(&mut row, cx).await.map_err(of_some_row)?;
                 }
-                match &mut filler {
+                match filler {
                     Some(filler) if rewrites => {
                         filler.add(cx, &row, keeps_rows.then_some(&stored)).await?
                     }

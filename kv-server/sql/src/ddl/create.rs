@@ -218,7 +218,7 @@ pub(super) async fn table_as(
 /// Fills the new storages of a table with the rows of a query, and returns their number.
 pub(super) async fn fill(cx: &mut Context, table: &Table, plan: &Plan) -> Result<usize> {
     cx.scratch = None;
-    let mut filler = Filler::new(cx, Arc::new(table.clone()), Task::Load)?;
+    let filler = Filler::new(cx, Arc::new(table.clone()), Task::Load)?;
     let (mut cursor, mut count) = (plan.start(), 0);
     while let Some(rows) = cursor.next(cx).await? {
         count += rows.len();

@@ -41,9 +41,16 @@ impl Filler {
         })
     }
 
+    /// Whether its index entries depend on a column.
+    pub(super) fn reads(&self, column: usize) -> bool {
+        self.indexes
+            .iter()
+            .any(|index| self.rules.indexes[*index].reads(&|at| at == column))
+    }
+
     /// Adds a row that satisfies the table's constraints, apart from uniqueness. The caller may know its stored form.
     pub(super) async fn add(
-        &mut self,
+        &self,
         cx: &mut Context,
         row: &[Value],
         stored: Option<&[u8]>,
@@ -64,7 +71,7 @@ impl Filler {
 
     /// Adds only the index entries of a row.
     pub(super) async fn add_entries(
-        &mut self,
+        &self,
         cx: &mut Context,
         row: &[Value],
         row_key: &[u8],

@@ -94,7 +94,7 @@ async fn renew(cx: &mut Context, old: &Table) -> Result<TableRules> {
     let mut table = old.clone();
     storages::renew(cx, &mut table).await?;
     let table = storages::save(cx, &table).await?;
-    let (mut filler, mut pages) = (Filler::new(cx, table, Task::Load)?, Pages::new(old.storage));
+    let (filler, mut pages) = (Filler::new(cx, table, Task::Load)?, Pages::new(old.storage));
     while let Some(pairs) = pages.next(cx).await? {
         for (_, stored) in pairs {
             filler

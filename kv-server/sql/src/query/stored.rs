@@ -33,6 +33,16 @@ pub(crate) struct IndexRules {
     pub(crate) predicate: Option<Expr>,
 }
 
+impl IndexRules {
+    /// Whether the entries depend on a column for which a test holds.
+    pub(crate) fn reads(&self, test: &dyn Fn(usize) -> bool) -> bool {
+        self.parts
+            .iter()
+            .chain(&self.predicate)
+            .any(|expr| expr.reads(test))
+    }
+}
+
 /// A row's entry in an index.
 #[derive(PartialEq)]
 pub(crate) struct Entry {
@@ -207,11 +217,14 @@ impl TableRules {
         {
             return Ok(None);
         }
-        let values = self.key_values(Some(index), row, cx).await?;
-        Value::reserve_copies(&values)?;
+        let values = match &self.indexes[index].parts[..] {
+            [Expr::Column(at, _)] => std::slice::from_ref(&row[*at]),
+            _ => &self.key_values(Some(index), row, cx).await?,
+        };
+        Value::reserve_copies(values)?;
         let index = &self.table.indexes[index];
-        let (key, value) = index.entry(&values, row_key)?;
-        let is_unique = index.is_unique_for(&values);
+        let (key, value) = index.entry(values, row_key)?;
+        let is_unique = index.is_unique_for(values);
         Ok(Some(Entry {
             key,
             value,

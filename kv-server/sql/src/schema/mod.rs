@@ -4,6 +4,7 @@
 //! the stored definition of a table, with its indexes, or of another object. [`Objects`] is an
 //! immutable snapshot of all descriptors, and a [`Catalog`] adds a session's search path. This module does no IO.
 
+pub(crate) mod arena;
 mod cache;
 mod catalog;
 mod codec;

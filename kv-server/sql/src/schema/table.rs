@@ -13,6 +13,7 @@ use flotilla_sql_types::{Error, Modifier, Result, Type, Value, code};
 
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::arena;
 use super::constraint::{Check, ForeignKey, Timing};
 use super::keys::{self, PREFIX_BYTES, storage_span};
 
@@ -138,7 +139,14 @@ pub(crate) struct Column {
 impl Column {
     /// Whether two of its values are stored alike. `1.0` and `1.00` are equal, but not identical.
     pub(crate) fn is_identical(&self, a: &Value, b: &Value) -> bool {
-        if let Value::Null | Value::Int(_) | Value::Text(_) = a {
+        if let Value::Null
+        | Value::Int(_)
+        | Value::Text(_)
+        | Value::Bool(_)
+        | Value::Uuid(_)
+        | Value::Date(_)
+        | Value::Timestamp(_) = a
+        {
             return a == b;
         }
         let [a, b] = [a, b].map(|value| {
@@ -249,11 +257,15 @@ impl Index {
     /// The storage number, followed by the values of the first parts.
     pub(crate) fn prefix<'a>(&self, values: impl IntoIterator<Item = &'a Value>) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(32);
-        bytes.extend(self.storage.to_be_bytes());
-        for (at, value) in values.into_iter().take(self.parts.len()).enumerate() {
-            self.write_part(at, value, &mut bytes);
-        }
+        self.write_prefix(&mut values.into_iter(), &mut bytes);
         bytes
+    }
+
+    fn write_prefix(&self, values: &mut dyn Iterator<Item = &Value>, key: &mut Vec<u8>) {
+        key.extend(self.storage.to_be_bytes());
+        for (at, value) in values.take(self.parts.len()).enumerate() {
+            self.write_part(at, value, key);
+        }
     }
 
     /// Appends the value of a part to the key so far.
@@ -288,21 +300,29 @@ impl Index {
     /// The key and the value of a row's entry, given the values of the parts.
     pub(crate) fn entry(&self, values: &[Value], row_key: &[u8]) -> Result<(Bytes, Bytes)> {
         let row_key = row_key.get(PREFIX_BYTES..).unwrap_or_default();
-        let mut key = self.prefix(values);
-        let value = if self.is_unique_for(values) {
-            [&[KEY_IN_VALUE], row_key].concat()
-        } else {
-            key.extend(row_key);
-            let [high, low] = (row_key.len() as u16).to_be_bytes();
-            vec![KEY_IN_KEY, high, low]
+        let is_unique = self.is_unique_for(values);
+        let key = arena::encode(&mut |key| {
+            self.write_prefix(&mut values.iter(), key);
+            if !is_unique {
+                key.extend_from_slice(row_key);
+            }
+        });
+        let [high, low] = (row_key.len() as u16).to_be_bytes();
+        let value = match is_unique {
+            true => arena::encode(&mut |value| {
+                value.push(KEY_IN_VALUE);
+                value.extend_from_slice(row_key);
+            }),
+            false => arena::copy(&[KEY_IN_KEY, high, low]),
         };
-        Ok((self.checked(key)?, value.into()))
+        Ok((self.checked(key)?, value))
     }
 
     /// The key, or 54000 if it is too long.
-    pub(crate) fn checked(&self, key: Vec<u8>) -> Result<Bytes> {
+    pub(crate) fn checked(&self, key: impl Into<Bytes>) -> Result<Bytes> {
+        let key = key.into();
         if key.len() <= KEY_BYTES_MAX {
-            return Ok(key.into());
+            return Ok(key);
         }
         let (size, name) = (key.len(), &self.name);
         let message =
@@ -540,7 +560,8 @@ impl Table {
             return Ok(None);
         };
         let positions = index.parts.iter().filter_map(Part::column);
-        let key = index.prefix(positions.map(|position| &row[position]));
+        let mut values = positions.map(|position| &row[position]);
+        let key = arena::encode(&mut |key| index.write_prefix(&mut values, key));
         index.checked(key).map(Some)
     }
 
@@ -592,14 +613,15 @@ impl Table {
 
     /// The stored form of a row. Values beyond the table's columns are ignored.
     pub(crate) fn write_row(&self, row: &[Value]) -> Result<Bytes> {
-        let types: Vec<Type> = self.columns.iter().map(|column| column.ty).collect();
-        let mut bytes = Vec::with_capacity(128);
-        row::write(&types, &row[..types.len()], &mut bytes);
+        let columns = &self.columns;
+        let bytes = arena::encode(&mut |bytes| {
+            row::write_columns(&|at| columns[at].ty, &row[..columns.len()], bytes)
+        });
         if bytes.len() > ROW_BYTES_MAX {
             let size = bytes.len();
             let message = format!("row is too big: size {size}, maximum size {ROW_BYTES_MAX}");
             return Err(Error::new(code::PROGRAM_LIMIT_EXCEEDED, message).table(&self.name));
         }
-        Ok(bytes.into_boxed_slice().into())
+        Ok(bytes)
     }
 }

@@ -23,7 +23,7 @@ use super::settings::Settings;
 use super::shared::{Shared, store_error};
 use super::spill::{Buffer, Spill};
 use super::writes::Writes;
-use crate::schema::{Catalog, Table, is_temporary};
+use crate::schema::{Catalog, Table, arena, is_temporary};
 
 /// The databases that exist, empty, before anything has been stored.
 pub(crate) const IMPLICIT_DATABASES: [&str; 2] = ["postgres", "template1"];
@@ -455,11 +455,11 @@ impl Context {
             (last, count) if last >= timestamp => (last, count + 1),
             _ => (timestamp, 0),
         };
-        let mut key = Vec::with_capacity(20);
-        key.extend(table.storage.to_be_bytes());
-        key.extend(self.row_key.0.to_be_bytes());
-        key.extend(self.row_key.1.to_be_bytes());
-        key.into()
+        arena::encode(&mut |key| {
+            key.extend(table.storage.to_be_bytes());
+            key.extend(self.row_key.0.to_be_bytes());
+            key.extend(self.row_key.1.to_be_bytes());
+        })
     }
 
     /// Runs the janitor in the background after the transaction has ended, whatever its outcome.

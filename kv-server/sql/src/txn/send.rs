@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering::Relaxed;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use flotilla_sql_store::testing::{Bug, bug};
 use flotilla_sql_store::upload::{UPLOAD_BYTES, UPLOAD_KEYS};
 use flotilla_sql_store::{
@@ -20,7 +20,7 @@ use super::context::Context;
 use super::shared::store_error;
 use super::spill::{Buffer, Entry, Scan, storage_of};
 use super::writes::{PERMANENT, Size, Writes};
-use crate::schema::keys;
+use crate::schema::{arena, keys};
 
 /// The store applies these while the session prepares the next chunk.
 const CHUNKS_IN_FLIGHT_MAX: usize = 2;
@@ -88,16 +88,10 @@ impl<'a> Reader<'a> {
     fn take(&mut self, limit: Size) -> Result<(Pairs, bool)> {
         let [old, new] = [self.writes.size, self.writes.new_size];
         let mut pairs = Vec::with_capacity((old.keys + new.keys).min(limit.keys + 1));
-        // The store may keep a key, which must not keep much else alive.
-        let mut arena = BytesMut::with_capacity((old.bytes + new.bytes).min(1 << 10));
-        let mut copy = |bytes: &[u8]| {
-            arena.extend_from_slice(bytes);
-            arena.split().freeze()
-        };
         let mut bytes = 0;
         let exceeds = self.read(&mut |Entry { key, value, .. }| {
             bytes += key.len() + value.map_or(0, <[u8]>::len);
-            pairs.push((copy(key), value.map(&mut copy)));
+            pairs.push((arena::copy(key), value.map(arena::copy)));
             Ok(!Size {
                 keys: pairs.len(),
                 bytes,
@@ -303,6 +297,8 @@ impl Context {
             .copied()
             .filter(has_keys)
             .collect();
+        // At the same protocol level, the store writes sorted chunks more cheaply.
+        self.accepts_any_size().await?;
         self.request_janitor();
         // No key may be written before its storage is listed.
         for storages in storages.chunks(UPLOAD_KEYS) {

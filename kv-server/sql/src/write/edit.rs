@@ -83,6 +83,13 @@ impl Edit {
             }
         }
         for index in 0..table.indexes.len() {
+            if let Some((key, row)) = old
+                && *key == edit.key
+                && !rules.indexes[index]
+                    .reads(&|at| !table.columns[at].is_identical(&row[at], &edit.row[at]))
+            {
+                continue;
+            }
             if table.indexes[index].is_inverted() {
                 Box::pin(edit.change_postings(rules, index, old, cx)).await?;
                 continue;
@@ -149,17 +156,6 @@ impl Edit {
     ) -> Result<()> {
         let mut before = Vec::new();
         if let Some((key, row)) = old {
-            let (bound, columns) = (&rules.indexes[index], &rules.table.columns);
-            let differs = |at: usize| !columns[at].is_identical(&row[at], &self.row[at]);
-            if *key == self.key
-                && !bound
-                    .parts
-                    .iter()
-                    .chain(&bound.predicate)
-                    .any(|it| it.reads(&differs))
-            {
-                return Ok(());
-            }
             before = rules.postings(index, row, key, cx).await?;
         }
         let mut before = before.into_iter().map(|posting| posting.0).peekable();

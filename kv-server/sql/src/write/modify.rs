@@ -8,7 +8,7 @@ use super::edit::Edit;
 use super::{Assignments, Output, Row};
 use crate::query::stored::TableRules;
 use crate::query::{Binder, Expr, Plan, Point, TargetRows};
-use crate::schema::Table;
+use crate::schema::{Table, arena};
 use crate::txn::{Context, LockName, Locked};
 
 pub(super) struct Modify {
@@ -145,7 +145,7 @@ impl Modify {
         }
         let mut edits = Vec::with_capacity(rows.len());
         for &row in &rows {
-            let key = Bytes::copy_from_slice(key_of(row));
+            let key = arena::copy(key_of(row));
             let new = match &self.assignments {
                 Some(assignments) => Some(assignments.apply(row, rules, cx).await?),
                 None => None,

@@ -15,6 +15,7 @@ use super::columns::{Batch, Column, KeyColumn, Seen};
 use super::input::{Input, Next, Operator, Setup};
 use super::project::scalar;
 use crate::query::plan::{self, LockTarget};
+use crate::schema::arena;
 use crate::txn::{Context, Locked};
 
 /// `SKIP LOCKED` offers at least this many rows in one request, since other workers of a queue hold
@@ -58,7 +59,7 @@ impl Lock {
         let keys = batch.column(target.key_slot());
         let keys: Vec<Bytes> = candidates
             .iter()
-            .map(|(row, _)| Bytes::copy_from_slice(keys.bytes(*row as usize)))
+            .map(|(row, _)| arena::copy(keys.bytes(*row as usize)))
             .collect();
         let wait = match target.wait {
             LockWait::Wait => Wait::Queue,

@@ -183,3 +183,22 @@ fn commit_of_a_failed_transaction_rolls_back_and_fails() {
     sql.execute_script("ROLLBACK TO s; COMMIT").unwrap();
     assert_eq!(number(&mut sql, "SELECT n FROM a"), 1);
 }
+
+#[test]
+fn transaction_beyond_one_request_spills_and_commits_atomically() {
+    let db = Db::temporary().unwrap();
+    let [mut sql, mut other] = [(); 2].map(|()| db.sql("app").unwrap());
+    let (rows, bytes) = flotilla_effort::pick((200, 100_000), (200, 100_000), (300_000, 100));
+    sql.execute_script(
+        "CREATE TABLE t (id int PRIMARY KEY, pad text); INSERT INTO t VALUES (0, '')",
+    )
+    .unwrap();
+    let load = format!(
+        "BEGIN; INSERT INTO t SELECT generate_series(1, {rows}), repeat('x', {bytes}); SAVEPOINT s; DELETE FROM t; ROLLBACK TO s"
+    );
+    sql.execute_script(&load).unwrap();
+    let total = "SELECT sum(octet_length(pad)) FROM t";
+    assert_eq!(number(&mut other, total), 0);
+    sql.execute("COMMIT", &[]).unwrap();
+    assert_eq!(number(&mut other, total), rows * bytes);
+}

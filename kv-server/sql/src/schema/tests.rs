@@ -96,6 +96,7 @@ fn table() -> Table {
         options: vec!["o".to_owned()],
     };
     Table {
+        composite: Default::default(),
         oid: 0x4000,
         name: "t".to_owned(),
         version: 0,

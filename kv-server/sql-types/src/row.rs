@@ -6,6 +6,7 @@ use crate::budget;
 use crate::error::{Error, Result};
 use crate::numeric::Numeric;
 use crate::record::Record;
+use crate::search::vector;
 use crate::types::Type;
 use crate::value::Value;
 
@@ -24,15 +25,20 @@ pub fn write(types: &[Type], values: &[Value], out: &mut Vec<u8>) {
     write_columns(&|position| types[position], values, out);
 }
 
-fn write_columns(type_at: &dyn Fn(usize) -> Type, values: &[Value], out: &mut Vec<u8>) {
-    let start = out.len();
-    let mut words = Vec::with_capacity(values.len() + 1);
-    words.push(values.len() as u64);
+/// Like [`write()`], with the type of each position.
+#[doc(hidden)]
+pub fn write_columns(type_at: &dyn Fn(usize) -> Type, values: &[Value], out: &mut Vec<u8>) {
+    let (start, mut few, mut many) = (out.len(), [0; 24], Vec::new());
+    let words = few.get_mut(..=values.len()).unwrap_or_else(|| {
+        many = vec![0; values.len() + 1];
+        &mut many
+    });
+    words[0] = values.len() as u64;
     for (position, value) in values.iter().enumerate() {
         write_value(type_at(position), value, out);
-        words.push(((out.len() - start) as u64) << 1 | u64::from(value.is_null()));
+        words[position + 1] = ((out.len() - start) as u64) << 1 | u64::from(value.is_null());
     }
-    insert_header(&words, start, out);
+    insert_header(words, start, out);
 }
 
 /// Puts the header in front of the data, which begins at `start`.
@@ -41,7 +47,10 @@ fn insert_header(words: &[u64], start: usize, out: &mut Vec<u8>) {
     let header_length = 1 + words.len() * width;
     out.push(VERSION << 4 | width as u8);
     for word in words {
-        out.extend_from_slice(&word.to_be_bytes()[8 - width..]);
+        match width {
+            1 => out.push(*word as u8),
+            _ => out.extend_from_slice(&word.to_be_bytes()[8 - width..]),
+        }
     }
     out[start..].rotate_right(header_length);
 }
@@ -61,7 +70,9 @@ fn write_value(ty: Type, value: &Value, out: &mut Vec<u8>) {
                 number.write_binary(out);
             }
         },
-        Value::Bytes(key) if ty == Type::TID => out.extend_from_slice(key),
+        Value::Bytes(bytes) if matches!(ty, Type::TID | Type::TSVECTOR) => {
+            out.extend_from_slice(bytes)
+        }
         Value::Array(values) => write_columns(&|_| ty.element().unwrap_or(ty), values, out),
         Value::Record(record) => write_record(record, out),
         _ => binary::write_binary(ty, value, out),
@@ -156,7 +167,8 @@ fn read_value(ty: Type, bytes: &[u8]) -> Option<Value> {
         | Type::JSON
         | Type::BIT
         | Type::VARBIT
-        | Type::JSONPATH => Value::text(str::from_utf8(bytes).ok()?),
+        | Type::JSONPATH
+        | Type::CITEXT => Value::text(str::from_utf8(bytes).ok()?),
         Type::NUMERIC => match bytes {
             [SMALL_NUMERIC, scale, rest @ ..] => Value::Numeric(Numeric::from_scaled(
                 read_int(rest)?.into(),
@@ -166,6 +178,7 @@ fn read_value(ty: Type, bytes: &[u8]) -> Option<Value> {
             _ => return None,
         },
         Type::TID => Value::bytes(bytes),
+        Type::TSVECTOR => vector::is_valid(bytes).then(|| Value::bytes(bytes))?,
         _ if ty.is_named() => Value::Int(read_int(bytes)?),
         _ if ty.is_composite() => read_record(bytes)?,
         _ => match ty.element() {

@@ -41,9 +41,16 @@ impl Filler {
         })
     }
 
+    /// Whether its index entries depend on a column.
+    pub(super) fn reads(&self, column: usize) -> bool {
+        self.indexes
+            .iter()
+            .any(|index| self.rules.indexes[*index].reads(&|at| at == column))
+    }
+
     /// Adds a row that satisfies the table's constraints, apart from uniqueness. The caller may know its stored form.
     pub(super) async fn add(
-        &mut self,
+        &self,
         cx: &mut Context,
         row: &[Value],
         stored: Option<&[u8]>,
@@ -64,13 +71,17 @@ impl Filler {
 
     /// Adds only the index entries of a row.
     pub(super) async fn add_entries(
-        &mut self,
+        &self,
         cx: &mut Context,
         row: &[Value],
         row_key: &[u8],
     ) -> Result<()> {
         for &index in &self.indexes {
-            if let Some(entry) = self.rules.entry(index, row, row_key, cx).await? {
+            if self.rules.table.indexes[index].is_inverted() {
+                for (key, value) in self.rules.postings(index, row, row_key, cx).await? {
+                    cx.put(key, value)?;
+                }
+            } else if let Some(entry) = self.rules.entry(index, row, row_key, cx).await? {
                 if entry.is_unique
                     && cx.is_written(&entry.key)?
                     && !bug(Bug::FillOverwritesDuplicates)

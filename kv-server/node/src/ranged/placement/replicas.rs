@@ -58,19 +58,25 @@ pub(super) struct Replicas<'a> {
     dead_after: Duration,
     /// The units that each store's moves use.
     busy: BTreeMap<NodeId, u64>,
+    /// Zones may keep stores away from the means.
+    has_zones: bool,
     mean_replicas: f64,
     /// Infinite while too few sizes are known, so that bytes have no weight.
     mean_bytes: f64,
+    /// The true mean as a share of `mean_bytes`, which is at least [`BYTES_MIN`].
+    filled: f64,
 }
 
 impl<'a> Replicas<'a> {
     pub(super) fn new(places: Places, census: &'a Census, dead_after: Duration) -> Self {
         let mean = |of: fn(Standing) -> u64| {
-            let heard = || places.open().filter(|(id, _)| places.is_heard(*id));
-            heard().map(|(_, store)| of(store)).sum::<u64>().max(1) as f64
-                / heard().count().max(1) as f64
+            let fit = || places.open().filter(|(id, _)| places.may_lead(*id));
+            fit().map(|(_, store)| of(store)).sum::<u64>().max(1) as f64
+                / fit().count().max(1) as f64
         };
         Self {
+            has_zones: places.0.iter().any(|(id, store)| store.zone != *id),
+            filled: (mean(|store| store.bytes) / BYTES_MIN as f64).min(1.0),
             mean_replicas: mean(|store| store.replicas as u64),
             mean_bytes: match census.knows_sizes() {
                 true => mean(|store| store.bytes).max(BYTES_MIN as f64),
@@ -323,7 +329,13 @@ impl<'a> Replicas<'a> {
             bytes: to.bytes + bytes,
             ..*to
         };
-        !to.is_slow
+        // A store on the wrong side of the mean would have to undo the move.
+        let mean =
+            (1.0 / self.mean_replicas + bytes as f64 * self.filled / self.mean_bytes).to_bits();
+        let is_direct =
+            self.has_zones || (self.cost(to, bytes)..=self.cost(from, bytes)).contains(&mean);
+        is_direct
+            && !to.is_slow
             && self.differ(from, to, bytes)
             && self.cost(&after, bytes) < self.cost(from, bytes)
     }

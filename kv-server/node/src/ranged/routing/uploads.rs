@@ -121,7 +121,7 @@ impl Inner {
             }
             Op::Count(pb::Span { start, end }) => {
                 leader.ground().confirm(term).await.then_some(())?;
-                let view = place.store.view().ok()?;
+                let view = leader.ground().view().ok()?;
                 view.standing()
                     .bounds
                     .covers(&Span { start, end })

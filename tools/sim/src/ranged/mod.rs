@@ -50,6 +50,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use super::bugs;
 pub use super::world::run::Report;
 use super::world::run::text_of;
+pub use uploads::has_uploads;
 use world::World;
 
 /// Milliseconds.
@@ -111,11 +112,7 @@ pub fn run(plan: &Plan, tell: bool) -> Result<Report, Failure> {
     let mut stage = None;
     let mut whole = || {
         stage
-            .insert(World::with_uploads(
-                plan,
-                tell,
-                uploads::is_in_run(plan.seed),
-            ))
+            .insert(World::with_uploads(plan, tell, has_uploads(plan.seed)))
             .play()
     };
     let outcome = catch_unwind(AssertUnwindSafe(|| match &plan.bug {

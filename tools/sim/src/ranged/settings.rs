@@ -121,7 +121,7 @@ impl Settings {
     /// Turns uploads on. Some leaders fold slowly, and some discard the uploads of live coordinators.
     pub(super) fn uploading(mut self, rng: &mut Rng) -> Self {
         self.upload_pace.fold_pause = Duration::from_millis(pick(rng, &[0, 5, 50, 400]));
-        self.upload_pace.patience = Duration::from_millis(pick(rng, &[0, 600, 600]));
+        self.upload_pace.patience = Duration::from_millis(pick(rng, &[0, 600, 600, 600]));
         Self {
             has_uploads: true,
             ..self

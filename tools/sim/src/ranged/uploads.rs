@@ -5,7 +5,9 @@ use flotilla_node::ranged::Ranges;
 use multiraft::ranged::{Change, Done, Operation, Outcome};
 use raft_log::sort::ColdSort;
 
-pub(super) fn is_in_run(seed: u64) -> bool {
+/// Whether the run of a seed has uploads.
+#[must_use]
+pub fn has_uploads(seed: u64) -> bool {
     matches!(seed % 7, 2 | 3)
 }
 

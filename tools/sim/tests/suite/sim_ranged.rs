@@ -5,11 +5,11 @@
 
 use flotilla_effort::pick;
 use flotilla_sim::bugs;
-use flotilla_sim::ranged::{Failure, Plan, Report, run};
+use flotilla_sim::ranged::{Failure, Plan, Report, has_uploads, run};
 use flotilla_sim::run::{each_seed, is_complete, is_narrowed, total_of_seeds};
 
 /// Seeds within which each bug must be found.
-const BUG_SEEDS: u64 = 400;
+const BUG_SEEDS: usize = 400;
 
 fn passed(seed: u64) -> Report {
     run(&Plan::new(seed), is_narrowed()).unwrap_or_else(|failure| panic!("{failure}"))
@@ -94,7 +94,8 @@ fn one_seed_twice_gives_the_same_trace() {
 
 /// A seed that fails with a bug: the known one if it still does, or else the first.
 fn find(bug: &str, known: u64) -> Option<Failure> {
-    let mut seeds = std::iter::once(known).chain(1..=BUG_SEEDS);
+    let is_alike = |seed: &u64| has_uploads(*seed) || !has_uploads(known);
+    let mut seeds = std::iter::once(known).chain((1..).filter(is_alike).take(BUG_SEEDS));
     seeds.find_map(|seed| {
         let bug = Some(bug.to_owned());
         let lsm = false;

@@ -1,5 +1,7 @@
 //! Uploads against maps that keep everything. Pieces come twice and in any order, and ranges split, restart and move between all steps.
 
+mod leader;
+
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
@@ -9,7 +11,10 @@ use raft_log::NodeId;
 use raft_log::vfs::sim::SimFs;
 
 use super::*;
+use crate::mvcc::read::Read as _;
+use crate::state::repair::Repair;
 use crate::state::rig::small_engine;
+use flotilla_engine::lsm::salvage::Hole;
 
 const TERM: Term = Term(1);
 
@@ -438,6 +443,39 @@ fn erase_waits_for_the_fold() {
     assert_eq!(range.scan(&Span::default(), Timestamp::MAX), []);
 }
 
+#[test]
+fn lost_row_of_an_upload_changes_the_hash_and_salvage_repairs_or_lists_it() {
+    for (table, keys_left) in [(RANGE_EXTENT, 6), (RANGE_PIECE, 3)] {
+        let (range, _) = committed();
+        let (engine, hash) = (range.engine.as_ref(), range.hash());
+        let (from, _) = engine
+            .snapshot()
+            .scan(&[table], &[table + 1])
+            .next()
+            .unwrap()
+            .unwrap();
+        Sweep::remove(engine, [from.clone()]).unwrap();
+        assert_ne!(range.hash(), hash);
+        let holes = [Hole {
+            to: key_after(&from),
+            from,
+        }];
+        let mut repair = Repair::new(engine, &holes);
+        salvage::repair(&mut repair, engine.marks().remove(0)).unwrap();
+        let is_listed = repair
+            .lost
+            .iter()
+            .any(|loss| loss.keys == Some((key(0), key_after(&key(2)))));
+        assert_eq!(is_listed, keys_left < 6);
+        let mut range = Range::open(Arc::clone(&range.engine));
+        while range.bulk(BulkOp::Fold(1)) {}
+        assert_eq!(
+            range.scan(&Span::default(), Timestamp::MAX).len(),
+            keys_left
+        );
+    }
+}
+
 #[cfg(feature = "seeded-bugs")]
 #[test]
 fn each_seeded_bug_of_the_state_machine_is_found() {
@@ -452,6 +490,20 @@ fn each_seeded_bug_of_the_state_machine_is_found() {
         .is_err()
     );
     assert!(catch_unwind(|| with_bug(RemovalIgnoresUpload, erase_waits_for_the_fold)).is_err());
+    for bug in [
+        AdoptionSkipsMarks,
+        AdoptionPendsAtEnds,
+        AdoptionRefusedForNow,
+    ] {
+        assert!(
+            catch_unwind(|| with_bug(
+                bug,
+                leader::adoption_is_a_write_of_its_interval_and_stays_refused
+            ))
+            .is_err(),
+            "{bug:?}"
+        );
+    }
     for bug in [
         AdoptionNotCounted,
         AdoptionKeepsNewest,

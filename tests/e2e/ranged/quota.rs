@@ -112,5 +112,8 @@ fn full_database_refuses_rows_with_53100_and_still_deletes_and_drops() {
     sql.run("TRUNCATE large");
     sql.run("DROP TABLE small");
     cluster.wait("an insert", || sql.ask(&insert).code().is_none());
+    let beyond =
+        query("INSERT INTO kept SELECT i, repeat('x', 9000) FROM generate_series(10, 200) i");
+    assert_eq!(sql.ask(&beyond).code(), Some("53100"));
     assert_eq!(sql.value("SELECT count(*) FROM kept"), "2");
 }

@@ -165,12 +165,12 @@ fn commit_that_the_log_cannot_write_ends_with_an_unknown_outcome_and_service_res
     let limit = prlimit(pid, Resource::Nofile, none).unwrap();
     // The log soon needs another segment.
     let mut insert = |id| {
-        let text = format!("INSERT INTO t VALUES ({id}, repeat('x', 2000000))");
+        let text = format!("INSERT INTO t VALUES ({id}, repeat('x', 500000))");
         Some((id, client.ask(&query(&text)).code()?.to_owned()))
     };
-    let (last, code) = (1..50).find_map(&mut insert).unwrap();
+    let (last, code) = (1..200).find_map(&mut insert).unwrap();
     assert_eq!(code, "40003");
-    assert_eq!(insert(50).unwrap().1, "53100");
+    assert_eq!(insert(200).unwrap().1, "53100");
     assert_eq!(client.value("SELECT count(*) FROM t WHERE id = 0"), "1");
     prlimit(pid, Resource::Nofile, limit).unwrap();
     let count = client.value("SELECT count(*) FROM t WHERE id > 0");

@@ -11,6 +11,7 @@ mod locks;
 mod page;
 mod protocol;
 mod shell;
+mod uploads;
 mod users;
 
 use flotilla_tests::process::{Server, Setup};

@@ -11,6 +11,7 @@ from datetime import datetime
 from http.client import HTTPException
 from pathlib import Path
 
+from large import Rewriter
 from members import KINDS, Store, backup, create_keyspaces, endpoints, start, stores
 from servers import FLOTILLA, Failed, expect, wait_for
 
@@ -51,17 +52,19 @@ class Chain(threading.Thread):
             raise Failed(f"{what}: expected {least} to {most} writes, found {len(found)}")
 
 
-def check(work: Path, seed: int, seconds: int) -> None:
+def check(work: Path, seed: int, seconds: int, has_large: bool) -> None:
     archive, chance, kills = work / "archive", random.Random(seed), 0
     with stores(work, 3) as members, (work / "follow.log").open("ab") as log:
         start(members)
         create_keyspaces(members[0])
+        rewriters = [Rewriter(members, seed)] if has_large else []
         command = [str(FLOTILLA), "backup", "follow", str(archive), endpoints(members), "--every=500ms", "--base-every=20s", "--json"]
         follower = subprocess.Popen(command, env={}, stdout=log, stderr=log)
         chains = [Chain(number, members, seed) for number in range(CLIENTS)]
+        clients: list[Chain | Rewriter] = [*chains, *rewriters]
         try:
-            for chain in chains:
-                chain.start()
+            for client in clients:
+                client.start()
             end = time.monotonic() + seconds
             while time.monotonic() < end:
                 time.sleep(chance.uniform(2, 4))
@@ -76,9 +79,9 @@ def check(work: Path, seed: int, seconds: int) -> None:
                 victim.stop()
                 time.sleep(chance.uniform(0.5, 3))
                 start([victim])
-            for chain in chains:
-                chain.stopped.set()
-                chain.join()
+            for client in clients:
+                client.stopped.set()
+                client.join()
             # The follower saves a last moment before it exits.
             wait_for("a moment", lambda: backup("list", archive)["restorable"])
             follower.send_signal(signal.SIGTERM)
@@ -89,8 +92,8 @@ def check(work: Path, seed: int, seconds: int) -> None:
         finally:
             follower.kill()
             follower.wait()
-            for chain in chains:
-                chain.stopped.set()
+            for client in clients:
+                client.stopped.set()
     found = backup("verify", archive)
     moments = [number for span in backup("list", archive)["restorable"] for number in range(span["first"], span["last"] + 1)]
     instants, keys = [], set()
@@ -99,6 +102,8 @@ def check(work: Path, seed: int, seconds: int) -> None:
             instants.append(datetime.fromisoformat(backup("restore", archive, f"--moment={moment}", *member.restore_flags())["time"]).timestamp())
             start([member])
             keys = set().union(*map(member.keys, KINDS))
+            for rewriter in rewriters:
+                rewriter.check(member, instants[-1] - CLOCK_SLACK, moment)
         shutil.rmtree(member.directory)
         for chain in chains:
             chain.check(keys, instants[-1], moment)
@@ -107,4 +112,7 @@ def check(work: Path, seed: int, seconds: int) -> None:
     longest = max(later - earlier for earlier, later in zip(instants, instants[1:]))
     expect(f"{longest:.1f} s between two moments is within the limit", longest <= LOSS_MAX, True)
     summary = {"restored": len(moments), "of": found["moments"], "bases": found["bases"], "writes": writes, "kills": kills}
+    for rewriter in rewriters:
+        summary["large transactions"] = len(rewriter.acknowledged)
+        expect("a large transaction has committed", bool(rewriter.acknowledged), True)
     print(f"ok: {json.dumps(summary)}, at most {longest:.1f} s between moments")

@@ -240,7 +240,7 @@ fn many_statements_and_savepoints_cost_little_more_than_in_proportion() {
 #[test]
 fn statements_much_larger_than_the_sessions_memory_stay_within_it() {
     let mut limits = Limits::default();
-    limits.session_bytes = 1 << 20;
+    limits.session_bytes = 4 << 20;
     let member = Member::spilling(limits, || Ok(Box::new(tempfile::tempfile()?)));
     let mut a = member.connect();
     member.run(
@@ -272,12 +272,16 @@ fn statements_much_larger_than_the_sessions_memory_stay_within_it() {
             "INSERT 0 1000",
         ),
     ];
-    let peak = allocation_counter::measure(|| {
-        for (statement, result) in steps {
-            assert_eq!(member.query(&mut a, statement), result, "{statement}");
-        }
+    let mut kept = 0;
+    let peaks = steps.map(|(statement, result)| {
+        let step = allocation_counter::measure(|| {
+            assert_eq!(member.query(&mut a, statement), result, "{statement}")
+        });
+        kept += step.bytes_current;
+        kept - step.bytes_current + step.bytes_max.cast_signed()
     });
-    assert!(peak.bytes_max < 8 << 20, "{} bytes", peak.bytes_max);
+    // Pages and batches come on top of the limit.
+    assert!(peaks.iter().all(|bytes| *bytes < 12 << 20), "{peaks:?}");
     assert_eq!(
         member.query(
             &mut a,

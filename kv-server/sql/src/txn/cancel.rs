@@ -294,6 +294,16 @@ impl Cancel {
         Ok(())
     }
 
+    /// Lets the server move the session off a shared thread for a cleanup, even after a cancel or between calls.
+    pub(super) async fn clean_up(&self, work: impl FnOnce()) {
+        let was_long = self.is_long();
+        if self.declare_long() {
+            yield_now().await;
+        }
+        work();
+        self.is_long.store(was_long, Relaxed);
+    }
+
     /// Fails if the call was cancelled, and leaves a shared thread if its time there is over.
     pub(crate) async fn pause_if_long(&self) -> Result<()> {
         budget::Owner::check_time(self)?;

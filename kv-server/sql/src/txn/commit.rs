@@ -11,6 +11,7 @@ use super::checks::Checks;
 use super::constraints::Queue;
 use super::context::{Access, Context, Isolation, Severity, State, View};
 use super::shared::store_error;
+use super::spill::Snapshot;
 use super::writes::PERMANENT;
 
 const CHANNEL_BYTES_MAX: usize = 63;
@@ -250,8 +251,11 @@ impl Context {
 
     async fn end(&mut self, notifications: Option<Vec<Notification>>) {
         if self.buffers[PERMANENT].has_files() {
-            // Closing large files takes a while. A cancelled call closes them where it is.
-            let _ = self.cancel.leave_shared_thread().await;
+            // Closing large files takes a while.
+            let buffer = &mut self.buffers[PERMANENT];
+            self.cancel
+                .clean_up(|| buffer.roll_back(&Snapshot::default()))
+                .await;
         }
         self.end_writes();
         let txn = &mut self.txn;

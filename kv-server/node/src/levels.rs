@@ -49,7 +49,7 @@ impl Level {
     pub const SQL_RULES: Self = Self(10);
     /// The member knows the uploads and interval locks of large transactions.
     pub const UPLOADS: Self = Self(11);
-    /// The member serves calls that combine locks, timestamps and reads.
+    /// The member lists and signals its SQL sessions for others, and knows the buckets of advisory locks. This level need not be noted.
     pub const COMBINED_CALLS: Self = Self(12);
     /// The member knows stores, which hold only ranges, and merges of ranges.
     pub const GROWTH: Self = Self(13);

@@ -657,19 +657,17 @@ impl Connection for MemoryConnection {
     }
 
     fn next_number(&self, counter: Name, takes: bool) -> Reply<'_, Option<i64>> {
+        let taken = self.next_numbers(counter, takes.into());
+        Box::pin(async { Ok(taken.await?.map(|(first, _)| first)) })
+    }
+
+    fn next_numbers(&self, counter: Name, count: u32) -> Reply<'_, Option<(i64, u32)>> {
         let mut state = self.store.state();
         let block = state
             .counters
             .get_mut(&counter)
             .filter(|block| block.count > 0);
-        done(Ok(block.map(|block| {
-            if !takes {
-                return block.first;
-            }
-            block.count -= 1;
-            let next = block.first.wrapping_add(block.step);
-            std::mem::replace(&mut block.first, next)
-        })))
+        done(Ok(block.map(|block| block.take(count))))
     }
 
     fn set_counter(&self, counter: Name, block: Option<Block>) -> Reply<'_, ()> {

@@ -2,6 +2,8 @@
 
 use bytes::Bytes;
 
+use crate::testing::{Bug, bug};
+
 /// The longest key.
 pub const KEY_BYTES_MAX: usize = 4 << 10;
 /// The lowest storage number of a table or an index. Each key starts with a storage number, in four big-endian bytes; the lower ones hold
@@ -211,6 +213,21 @@ pub struct Block {
     pub count: u32,
     /// The term of the grant under which they were reserved. An oracle of another term ignores the block.
     pub term: u64,
+}
+
+impl Block {
+    /// Takes up to `wanted` numbers. Returns the first, and their count.
+    pub(crate) fn take(&mut self, wanted: u32) -> (i64, u32) {
+        let (first, count) = (self.first, wanted.min(self.count));
+        let steps = if bug(Bug::BatchTakesOneNumber) {
+            count.min(1)
+        } else {
+            count
+        };
+        self.first = first.wrapping_add(self.step.wrapping_mul(steps.into()));
+        self.count -= count;
+        (first, count)
+    }
 }
 
 /// A message of `NOTIFY`.

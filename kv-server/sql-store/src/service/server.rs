@@ -503,18 +503,11 @@ impl Server {
     /// The first number, and how many it has taken.
     fn take_numbers(&mut self, counter: Name, wanted: u32) -> Option<(i64, u32)> {
         let block = self.counters.get_mut(&counter)?;
-        let (first, count) = (block.first, wanted.min(block.count));
-        let steps = if bug(Bug::BatchTakesOneNumber) {
-            count.min(1)
-        } else {
-            count
-        };
-        block.first = first.wrapping_add(block.step.wrapping_mul(steps.into()));
-        block.count -= count;
+        let taken = block.take(wanted);
         if block.count == 0 {
             self.counters.remove(&counter);
         }
-        Some((first, count))
+        Some(taken)
     }
 
     fn set_counter(&mut self, counter: Name, block: Option<Block>) {

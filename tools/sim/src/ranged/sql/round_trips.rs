@@ -44,7 +44,7 @@ const STATEMENTS: &[(&str, [u64; 3])] = &[
     ),
     (
         "INSERT INTO names (code) SELECT generate_series(1, 20) ON CONFLICT (code) DO UPDATE SET n = #",
-        [2, 10, 10],
+        [2, 9, 9],
     ),
     (TPCB, [6, 12, 12]),
 ];
@@ -122,4 +122,34 @@ fn hot_row_at_the_oracle_commits_once_per_round_trip() {
     let running = actors.each_ref().map(|actor| stage.start(actor, update));
     assert_eq!(running.iter().map(|one| stage.wait(one).1).max(), Some(7));
     assert_eq!(stage.run(&actors[0], "SELECT n FROM t").0, [12]);
+}
+
+#[test]
+fn batches_of_numbers_leave_no_gaps_and_keep_their_order() {
+    let mut stage = Stage::new(
+        3,
+        3,
+        "CREATE SEQUENCE s INCREMENT -2; CREATE SEQUENCE c MAXVALUE 3 CYCLE",
+    );
+    let (actors, mut all) = ([0, 1].map(|store| stage.connect(store)), Vec::new());
+    for (rows, actor) in [1, 40, 2, 254, 3, 255, 1, 256, 1, 300]
+        .into_iter()
+        .zip(actors.iter().cycle())
+    {
+        all.extend(stage.run(actor, &format!("SELECT nextval('s'), CASE WHEN i = 2 THEN nextval('s') END FROM generate_series(1, {rows}) i")).0);
+        assert_eq!(
+            stage.run(actor, "SELECT currval('s'), last_value FROM s").0,
+            [all[all.len() - 1]; 2]
+        );
+    }
+    assert_eq!(
+        all,
+        Vec::from_iter((0..).map(|n| -1 - 2 * n).take(all.len()))
+    );
+    assert_eq!(
+        stage
+            .run(&actors[1], "SELECT nextval('c') FROM generate_series(1, 7)")
+            .0,
+        [1, 2, 3, 1, 2, 3, 1]
+    );
 }

@@ -186,14 +186,14 @@ class Member(Server):
     def __init__(self, name: str, work: Path, port: int, peer_port: int, flags: Sequence[str], is_kept: bool = False) -> None:
         super().__init__(name, work, port, is_kept)
         self.url = f"http://127.0.0.1:{port}"
-        self.peer_url = f"http://127.0.0.1:{peer_port}"
+        self.peer_url = self.listen_peer_url = f"http://127.0.0.1:{peer_port}"
         self.cluster = [self]
         self.flags = flags
         self.binary = FLOTILLA
 
     def start(self) -> None:
         flags = [f"--name={self.name}", "--data-dir=data", f"--listen-client-urls={self.url}", f"--advertise-client-urls={self.url}"]
-        flags += [f"--listen-peer-urls={self.peer_url}", f"--initial-advertise-peer-urls={self.peer_url}"]
+        flags += [f"--listen-peer-urls={self.listen_peer_url}", f"--initial-advertise-peer-urls={self.peer_url}"]
         flags += ["--initial-cluster=" + ",".join(f"{member.name}={member.peer_url}" for member in self.cluster)]
         self.spawn(self.binary, "server", *flags, *self.flags, env={})
 
@@ -214,10 +214,22 @@ class Member(Server):
 
 
 @contextmanager
-def flotilla(work: Path, size: int = 1, flags: Sequence[str] = (), is_kept: bool = False, binary: Path = FLOTILLA) -> Iterator[list[Member]]:
-    """A new cluster. Fails if a member has panicked or exited by the end, and prints the members' logs after any failure."""
+def flotilla(
+    work: Path,
+    size: int = 1,
+    flags: Sequence[str] = (),
+    is_kept: bool = False,
+    binary: Path = FLOTILLA,
+    proxy: Callable[[int], int] | None = None,
+) -> Iterator[list[Member]]:
+    """A new cluster. Fails if a member has panicked or exited by the end, and prints the members' logs after any failure.
+
+    `proxy` returns the port by which the other members reach a peer port.
+    """
     ports = free_ports(2 * size)
     members = [Member(f"flotilla{at + 1}", work, ports[at], ports[size + at], flags, is_kept) for at in range(size)]
+    for member, port in zip(members, ports[size:]):
+        member.peer_url = f"http://127.0.0.1:{proxy(port) if proxy else port}"
     try:
         for member in members:
             member.cluster, member.binary = members, binary

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use flotilla_sql::store::Pending;
 use flotilla_sql::types::{Context, Error, Result, Value, code};
-use flotilla_sql::{Client, Column, Notice, Severity};
+use flotilla_sql::{Client, Column, Notice};
 
 use crate::decode::{self, MESSAGE_BYTES_MAX, violation};
 use crate::encode::Output;
@@ -66,11 +66,7 @@ impl Client for Results<'_> {
     }
 
     fn notice(&mut self, notice: &Notice) {
-        let severity = match notice.severity {
-            Severity::Notice => "NOTICE",
-            Severity::Warning => "WARNING",
-        };
-        self.output.report(b'N', severity, &notice.fields, "");
+        self.output.report(b'N', notice.level(), &notice.fields, "");
     }
 
     fn is_full(&self) -> bool {

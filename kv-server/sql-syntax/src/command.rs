@@ -34,6 +34,7 @@ pub enum Command {
     },
     /// `ALTER` of a relation, with its ordinary actions and its changes of properties.
     Alter(Box<AlterTable>, Vec<PropertyChange>),
+    Routine(Box<crate::routine::RoutineCommand>),
     /// `DROP` of a kind of object that no statement can create. The kind is in lower case.
     DropOther {
         kind: &'static str,
@@ -54,9 +55,9 @@ pub enum Reindexed {
 #[derive(Clone, Debug)]
 pub struct OtherObject {
     pub name: QualifiedName,
-    /// The table of a trigger, a rule or a policy.
+    /// The table of a rule or a policy.
     pub table: Option<QualifiedName>,
-    /// The input parameters of a routine.
+    /// The input parameters of an aggregate.
     pub parameters: Option<Vec<TypeName>>,
 }
 
@@ -75,8 +76,8 @@ pub enum PropertyChange {
     Logged(bool),
     /// `ENABLE TRIGGER ALL`, or with `false` `DISABLE TRIGGER ALL`.
     AllTriggers(bool),
-    /// Any change of a single trigger.
-    Trigger(Name),
+    /// Sets `tgenabled` of a trigger, or of all that users have created.
+    Trigger(Option<Name>, u8),
     /// An action that asks for what all tables have, such as `SET WITHOUT OIDS`.
     None,
 }

@@ -30,6 +30,10 @@ mod literal;
 #[doc(hidden)]
 pub mod lowered;
 mod parser;
+#[doc(hidden)]
+pub mod plpgsql;
+#[doc(hidden)]
+pub mod routine;
 mod size;
 mod text;
 

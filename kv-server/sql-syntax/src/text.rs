@@ -70,16 +70,22 @@ fn find_references(expr: &Expr, column: &str, found: &mut Vec<(usize, usize)>) {
 }
 
 /// Returns the length of a script's first statement with its semicolon, or `None` if that has not
-/// come yet. Semicolons in strings, comments and parentheses do not count. The text need not be valid.
+/// come yet. Semicolons in strings, comments, parentheses and `BEGIN ATOMIC` do not count. The text need not be valid.
 pub fn statement_length(script: &str) -> Option<usize> {
-    let mut depth = 0_usize;
+    let (mut depth, mut blocks, mut previous) = (0_usize, 0_usize, "");
     for token in Lexer::new(script) {
-        match &script[token.start..token.end] {
+        let word = &script[token.start..token.end];
+        let is = |keyword| word.eq_ignore_ascii_case(keyword);
+        match word {
             "(" => depth += 1,
             ")" => depth = depth.saturating_sub(1),
-            ";" if depth == 0 => return Some(token.end),
+            ";" if depth + blocks == 0 => return Some(token.end),
+            _ if is("atomic") && previous.eq_ignore_ascii_case("begin") => blocks += 1,
+            _ if blocks > 0 && is("case") => blocks += 1,
+            _ if blocks > 0 && is("end") => blocks -= 1,
             _ => {}
         }
+        previous = word;
     }
     None
 }

@@ -41,6 +41,7 @@ pub fn from_binary(ty: Type, bytes: &[u8]) -> Result<Value> {
         | Type::NAME
         | Type::UNKNOWN
         | Type::CITEXT
+        | Type::REFCURSOR
         | Type::NODE_TREE
         | Type::ACLITEM => Value::text(utf8(reader.rest())?),
         Type::CHAR => text::char_value(reader.byte()?),

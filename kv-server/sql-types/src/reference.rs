@@ -165,6 +165,19 @@ pub fn has_type(name: &str) -> bool {
     TYPES.iter().any(|known| known.name == name)
 }
 
+/// The SQLSTATEs of the errors with this name.
+pub fn condition_codes(name: &str) -> Vec<&'static str> {
+    static ALL: LazyLock<Vec<(&str, &str)>> = LazyLock::new(|| {
+        parse(include_str!("catalogs/conditions.txt"), |mut row| {
+            (row.word(), row.word())
+        })
+    });
+    ALL.iter()
+        .filter(|it| it.1 == name)
+        .map(|it| it.0)
+        .collect()
+}
+
 pub fn has_setting(name: &str) -> bool {
     const UNLISTED: [&str; 4] = ["seed", "sort_mem", "ssl_renegotiation_limit", "vacuum_mem"];
     let mut names = include_str!("catalogs/settings.txt")

@@ -162,6 +162,7 @@ fn read_value(ty: Type, bytes: &[u8]) -> Option<Value> {
         Type::FLOAT4 | Type::FLOAT8 => Value::Float(f64::from_be_bytes(bytes.try_into().ok()?)),
         Type::TEXT
         | Type::VARCHAR
+        | Type::REFCURSOR
         | Type::BPCHAR
         | Type::CHAR
         | Type::JSON

@@ -94,6 +94,7 @@ pub fn from_text(ty: Type, text: &str, cx: &Context) -> Result<Value> {
         Type::TSVECTOR => Value::Bytes(syntax::parse_vector(text)?),
         Type::TSQUERY => Value::Bytes(syntax::parse_query(text, None)?),
         Type::VOID => Value::void(),
+        Type::REFCURSOR => Value::text(text),
         Type::BIT | Type::VARBIT => bits::parse(text)?,
         Type::JSONPATH => Value::Text(jsonpath::normalized(text)?),
         Type::INET | Type::CIDR => network::parse(ty, text)?,
@@ -102,7 +103,7 @@ pub fn from_text(ty: Type, text: &str, cx: &Context) -> Result<Value> {
         }
         _ if ty.is_named() => cx.number(ty, text)?,
         _ if ty.is_composite() => crate::composite::from_text(ty, text, cx)?,
-        _ if ty.is_vector() => {
+        Type::INT2VECTOR | Type::OIDVECTOR => {
             let element = array::element_type(ty)?;
             array::collect(&mut text.split_whitespace().map(|word| parse_int(element, word)))?
         }
@@ -173,6 +174,12 @@ pub fn write_text(ty: Type, value: &Value, cx: &Context, out: &mut Vec<u8>) {
         Value::Interval(interval) => write!(out, "{interval}"),
         Value::Jsonb(json) => write!(out, "{json}"),
         Value::Record(record) => out.write_all(record.to_text(cx).as_bytes()),
+        Value::Array(elements) if ty == Type::TEXT_VECTOR => write!(
+            out,
+            "[0:{}]={}",
+            elements.len().saturating_sub(1),
+            to_text(Type::TEXT_ARRAY, value, cx)
+        ),
         Value::Array(elements) if ty.is_vector() => {
             let words: Vec<_> = elements
                 .iter()

@@ -98,6 +98,7 @@ static ENTRIES: &[Entry] = &[
     Entry(Type::NODE_TREE, 0, "pg_node_tree", "pg_node_tree", -1, Category::Internal),
     Entry(Type::TIMETZ, 1270, "timetz", "time with time zone", 12, Category::DateTime),
     Entry(Type::TID, 1010, "tid", "tid", 6, Category::User),
+    Entry(Type::REFCURSOR, 2201, "refcursor", "refcursor", -1, Category::User),
     Entry(Type::BIT, 1561, "bit", "bit", -1, Category::User),
     Entry(Type::VARBIT, 1563, "varbit", "bit varying", -1, Category::User),
     Entry(Type::JSONPATH, 4073, "jsonpath", "jsonpath", -1, Category::User),
@@ -162,6 +163,10 @@ impl Type {
     pub const NODE_TREE: Self = Self(194);
     pub const TIMETZ: Self = Self(1266);
     pub const TID: Self = Self(27);
+    pub const REFCURSOR: Self = Self(1790);
+    /// The type of `TG_ARGV`: an array of text whose first index is 0. No column has it.
+    #[doc(hidden)]
+    pub const TEXT_VECTOR: Self = Self(9300);
     pub const BIT: Self = Self(1560);
     pub const VARBIT: Self = Self(1562);
     pub const JSONPATH: Self = Self(4072);
@@ -275,7 +280,7 @@ impl Type {
 
     /// Returns whether this is one of the catalog's arrays whose first index is 0.
     pub fn is_vector(self) -> bool {
-        matches!(self, Self::INT2VECTOR | Self::OIDVECTOR)
+        matches!(self, Self::INT2VECTOR | Self::OIDVECTOR | Self::TEXT_VECTOR)
     }
 
     /// Returns the type as which a client's text for a parameter is parsed. The statement looks names up later, in its own catalog.
@@ -304,6 +309,7 @@ impl Type {
         match self {
             Self::INT2VECTOR => Some(Self::INT2),
             Self::OIDVECTOR => Some(Self::OID),
+            Self::TEXT_VECTOR => Some(Self::TEXT),
             _ if self.is_user_defined() => (self.0 & 1 == 1).then_some(Self(self.0 - 1)),
             _ => self
                 .entry()
@@ -356,13 +362,16 @@ impl Type {
     pub fn is_ordered(self) -> bool {
         !matches!(
             self.element().unwrap_or(self),
-            Self::JSON | Self::VOID | Self::JSONPATH
+            Self::JSON | Self::VOID | Self::JSONPATH | Self::REFCURSOR
         )
     }
 
     /// Returns the name in SQL with the modifier, such as `character varying(10)`.
     pub fn format(self, modifier: Modifier) -> String {
-        if let Some(element) = self.element().filter(|_| !self.is_vector()) {
+        if let Some(element) = self
+            .element()
+            .filter(|element| !self.is_vector() || *element == Self::TEXT)
+        {
             return element.format(modifier) + "[]";
         }
         if self.is_user_defined() {

@@ -15,6 +15,9 @@ COMMANDS = [
     "\\dt billing.*",
     "\\df billing.*",
     "\\sv totals",
+    "\\df+ blog.*",
+    "\\sf blog.purge",
+    "\\d blog.*",
 ]
 
 
@@ -52,6 +55,8 @@ def copy_database(source: Server, database: str, target: Server, name: str, work
 def check(reference: Server, subject: Server, work: Path) -> str:
     servers = [reference, subject]
     load_schema(servers, "shop")
+    for server in servers:
+        psql(server, "shop", "--file", APPLICATIONS / "routines.sql")
     # PostgreSQL has a second tablespace, which only its own catalogs use.
     commands = [command + " pg_default" * (command == "\\db") for command in COMMANDS]
     lines = sum(compare(servers, command, lambda server: psql(server, "shop", "--command", command)) for command in commands)

@@ -79,7 +79,7 @@ impl Parser<'_> {
         Ok(ExprKind::Call(call))
     }
 
-    fn name_and_arguments(&mut self) -> Result<Box<Call>> {
+    pub(super) fn name_and_arguments(&mut self) -> Result<Box<Call>> {
         let mut call = new_call(self.qualified_label()?, Vec::new());
         self.expect("(")?;
         call.is_star = self.eat("*");
@@ -131,8 +131,9 @@ impl Parser<'_> {
     }
 
     fn argument(&mut self) -> Result<Expr> {
-        self.refuse("variadic", "VARIADIC")?;
-        self.refuse_named_argument()?;
+        if self.word == "variadic" || matches!(self.peek(1), "=>" | ":=") {
+            return self.marked_argument();
+        }
         self.expression()
     }
 
@@ -400,7 +401,7 @@ impl Parser<'_> {
     }
 }
 
-fn new_call(name: QualifiedName, arguments: Vec<Expr>) -> Box<Call> {
+pub(super) fn new_call(name: QualifiedName, arguments: Vec<Expr>) -> Box<Call> {
     Box::new(Call {
         name,
         arguments,

@@ -4,10 +4,18 @@ use super::Parser;
 use crate::ast::{Name, NamedOption, OptionValue, Statement, StatementKind, TypeName};
 use crate::command::{Command, Commands, OtherObject, PropertyChange, Reindexed, UNLOGGED};
 use crate::error::Result;
+use crate::routine::TypeReference;
 
-const OTHER_OBJECTS: &str = "aggregate,event trigger,foreign data wrapper,foreign table,function,policy,procedure,\
-    publication,routine,rule,server,statistics,subscription,trigger";
-const WITHOUT_EFFECT: &str = "disable trigger user,enable trigger user,set access method heap,set tablespace pg_default,\
+const TRIGGER_STATES: [(&str, u8); 4] = [
+    ("disable trigger", b'D'),
+    ("enable trigger", b'O'),
+    ("enable always trigger", b'A'),
+    ("enable replica trigger", b'R'),
+];
+
+const OTHER_OBJECTS: &str = "aggregate,event trigger,foreign data wrapper,foreign table,policy,\
+    publication,rule,server,statistics,subscription";
+const WITHOUT_EFFECT: &str = "set access method heap,set tablespace pg_default,\
     set without cluster,set without oids,disable row level security,no force row level security,replica identity default";
 
 impl Parser<'_> {
@@ -94,7 +102,7 @@ impl Parser<'_> {
             return self.other_object("DROP");
         };
         let (if_exists, mut objects) = (self.eat_all("if exists"), Vec::new());
-        let has_table = matches!(kind, "policy" | "rule" | "trigger");
+        let has_table = matches!(kind, "policy" | "rule");
         while objects.is_empty() || (!has_table && self.eat(",")) {
             let mut object = OtherObject {
                 name: self.qualified_name()?,
@@ -104,11 +112,8 @@ impl Parser<'_> {
             if has_table {
                 self.expect("on")?;
                 object.table = Some(self.qualified_name()?);
-            } else if kind == "aggregate"
-                || (matches!(kind, "function" | "procedure" | "routine") && self.word == "(")
-            {
-                let is_empty =
-                    self.eat_all("( )") || (kind == "aggregate" && self.eat_all("( * )"));
+            } else if kind == "aggregate" {
+                let is_empty = self.eat_all("( )") || self.eat_all("( * )");
                 let all = if is_empty {
                     Vec::new()
                 } else {
@@ -126,25 +131,15 @@ impl Parser<'_> {
         }))
     }
 
-    /// Returns whether the mode is `OUT`.
-    fn parameter_mode(&mut self) -> bool {
-        ["in out", "in", "inout", "variadic", "out"]
-            .into_iter()
-            .find(|mode| self.eat_all(mode))
-            == Some("out")
-    }
-
     /// The type, unless the parameter is only for output.
     fn routine_parameter(&mut self) -> Result<Option<TypeName>> {
         self.refuse("order by", "an ordered-set aggregate")?;
-        let (mut is_output, mut ty) = (self.parameter_mode(), self.type_name()?);
-        // If more follows, that was the parameter's name.
-        if !matches!(self.word, "," | ")" | "%" | "order") {
-            is_output |= self.parameter_mode();
-            ty = self.type_name()?;
+        let parameter = self.declared_parameter()?;
+        self.refuse("order by", "an ordered-set aggregate")?;
+        match parameter.ty {
+            TypeReference::Named(ty) => Ok(parameter.mode.is_input().then_some(ty)),
+            TypeReference::Column(_) => self.unsupported("a parameter of an aggregate with %TYPE"),
         }
-        self.refuse_any("% type,order by", "a parameter with")?;
-        Ok((!is_output).then_some(ty))
     }
 
     /// Takes an action of `ALTER` if it changes a property.
@@ -189,18 +184,10 @@ impl Parser<'_> {
             _ if WITHOUT_EFFECT.split(',').any(|words| self.eat_all(words)) => PropertyChange::None,
             _ if self.eat_all("enable trigger all") => PropertyChange::AllTriggers(true),
             _ if self.eat_all("disable trigger all") => PropertyChange::AllTriggers(false),
-            _ if [
-                "disable trigger",
-                "enable trigger",
-                "enable always trigger",
-                "enable replica trigger",
-            ]
-            .iter()
-            .any(|words| self.eat_all(words)) =>
-            {
-                PropertyChange::Trigger(self.name()?)
-            }
-            _ => return Ok(None),
+            _ => match TRIGGER_STATES.iter().find(|state| self.eat_all(state.0)) {
+                Some((_, state)) => PropertyChange::Trigger(self.name_or("user")?, *state),
+                None => return Ok(None),
+            },
         }))
     }
 }

@@ -99,7 +99,7 @@ impl Parser<'_> {
         }
         let table = FromItem::Table {
             name: self.relation()?,
-            alias: self.alias(false)?,
+            alias: self.alias()?,
         };
         self.refuse("tablesample", "TABLESAMPLE")?;
         Ok(table)
@@ -108,7 +108,7 @@ impl Parser<'_> {
     fn derived_table(&mut self, is_lateral: bool) -> Result<FromItem> {
         let (offset, is_values) = (self.offset(), self.peek(1) == "values");
         let query = self.subquery()?;
-        match self.alias(false)? {
+        match self.alias()? {
             Some(alias) => Ok(FromItem::Subquery {
                 query,
                 alias,
@@ -124,7 +124,7 @@ impl Parser<'_> {
         match self.joined()? {
             FromItem::Join(mut join) if join.alias.is_none() => {
                 self.expect(")")?;
-                join.alias = self.alias(false)?;
+                join.alias = self.alias()?;
                 Ok(FromItem::Join(join))
             }
             _ => self.unexpected(),
@@ -134,22 +134,22 @@ impl Parser<'_> {
     fn function_source(&mut self) -> Result<FromItem> {
         let call = self.plain_call()?;
         let with_ordinality = self.eat_all("with ordinality");
-        self.refuse("as (", "a column definition list")?;
+        if self.at_column_definitions() {
+            return self.column_definitions(call, with_ordinality);
+        }
         Ok(FromItem::Function {
             call,
-            alias: self.alias(true)?,
+            alias: self.alias()?,
             with_ordinality,
         })
     }
 
-    fn alias(&mut self, is_of_function: bool) -> Result<Option<Alias>> {
+    fn alias(&mut self) -> Result<Option<Alias>> {
         if !self.eat("as") && !self.at_name() {
             return Ok(None);
         }
         let name = self.name()?;
-        if is_of_function && self.word == "(" && !matches!(self.peek(2), "," | ")" | "") {
-            return self.unsupported("a column definition list");
-        }
+
         Ok(Some(Alias {
             name,
             columns: self.optional_names()?,

@@ -430,7 +430,7 @@ impl Parser<'_> {
     }
 }
 
-fn new_query(body: QueryBody) -> Box<Query> {
+pub(super) fn new_query(body: QueryBody) -> Box<Query> {
     let (order_by, locking) = (Vec::new(), Vec::new());
     Box::new(Query {
         with: None,

@@ -215,7 +215,7 @@ impl Parser<'_> {
         Ok(Some(format!("INTERVAL '{interval}'")))
     }
 
-    fn setting_name(&mut self) -> Result<String> {
+    pub(super) fn setting_name(&mut self) -> Result<String> {
         let mut name = self.name()?.text;
         while self.eat(".") {
             name.extend([".", &self.name()?.text]);

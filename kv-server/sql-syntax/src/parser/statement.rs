@@ -23,7 +23,10 @@ impl Parser<'_> {
         Ok(statements)
     }
 
-    fn spanned(&mut self, rule: fn(&mut Self) -> Result<StatementKind>) -> Result<Statement> {
+    pub(super) fn spanned(
+        &mut self,
+        rule: fn(&mut Self) -> Result<StatementKind>,
+    ) -> Result<Statement> {
         let start = self.offset();
         let kind = rule(self)?;
         Ok(Statement {
@@ -37,6 +40,12 @@ impl Parser<'_> {
             && let Some(command) = self.type_statement()?
         {
             return Ok(self.command(command));
+        }
+
+        if self.commands.is_some()
+            && let Some(command) = self.routine_statement()?
+        {
+            return Ok(self.command(crate::command::Command::Routine(Box::new(command))));
         }
         let rule: fn(&mut Self) -> Result<StatementKind> = match self.word {
             "select" | "insert" | "update" | "delete" | "with" | "values" | "table" | "merge"
@@ -88,7 +97,7 @@ impl Parser<'_> {
     }
 
     /// A name, or `None` for the word that means all.
-    fn name_or(&mut self, all: &str) -> Result<Option<Name>> {
+    pub(super) fn name_or(&mut self, all: &str) -> Result<Option<Name>> {
         if self.eat(all) {
             Ok(None)
         } else {

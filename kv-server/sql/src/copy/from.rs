@@ -7,6 +7,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use flotilla_sql_store::{Mode, Wait};
+use flotilla_sql_syntax::routine::fires::INSERT;
 use flotilla_sql_types::{
     Error, Result, Value, code, fit, from_binary, from_text, names_to_numbers,
 };
@@ -21,7 +22,7 @@ use crate::query::stored::TableRules;
 use crate::query::{Binder, Expr};
 use crate::schema::Table;
 use crate::txn::{Context, Savepoint};
-use crate::write::{enforce, insert_rows};
+use crate::write::{enforce, insert_rows, triggers};
 
 /// A batch ends with this many rows and index entries, or this many bytes of values.
 const BATCH_KEYS: usize = 2048;
@@ -185,7 +186,8 @@ impl Reader<'_> {
         batch: &mut Batch,
     ) -> Result<bool> {
         let table = &self.rules.table;
-        while batch.rows.len() * (1 + table.indexes.len()) < BATCH_KEYS && batch.bytes < BATCH_BYTES
+        while batch.rows.len() * (1 + table.indexes.len()) < self.rules.batch(BATCH_KEYS)
+            && batch.bytes < BATCH_BYTES
         {
             let mut row = vec![Value::Null; table.columns.len()];
             if self.options.format == Format::Binary {
@@ -287,8 +289,9 @@ struct Writer<'a> {
 impl Writer<'_> {
     async fn write(&mut self, cx: &mut Context, batch: &mut Batch) -> Result<()> {
         let rows = std::mem::take(&mut batch.rows);
-        let count = rows.len() as u64;
-        Box::pin(self.load.make_room(cx, &rows)).await?;
+        if self.rules.table.triggers.is_empty() {
+            Box::pin(self.load.make_room(cx, &rows)).await?;
+        }
         if self.start.is_some()
             && !self.load.has_room(cx, &rows)
             && self.load.has_stored_rows(cx).await?
@@ -296,8 +299,9 @@ impl Writer<'_> {
             self.commit_part(cx).await?;
         }
         let inserted = Box::pin(insert_rows(cx, self.load.rules(), rows)).await;
-        inserted.map_err(|(row, error)| batch.locate(&self.rules.table, row, error))?;
-        self.count += count;
+        self.count +=
+            inserted.map_err(|(row, error)| batch.locate(&self.rules.table, row, error))?;
+
         Ok(())
     }
 
@@ -327,11 +331,12 @@ impl Writer<'_> {
 
     async fn copy(&mut self, cx: &mut Context, reader: &mut Reader<'_>) -> Result<()> {
         let table = &self.rules.table;
+        Box::pin(triggers::before_statement(self.rules, INSERT, cx)).await?;
         reader.read_header().await?;
         loop {
             let mut batch = Batch::default();
             let has_more = reader.fill(cx, &mut batch).await;
-            if has_more.is_err() {
+            if has_more.is_err() && table.triggers.is_empty() {
                 // An earlier line may be at fault too.
                 for (at, mut row) in std::mem::take(&mut batch.rows).into_iter().enumerate() {
                     let completed = self.rules.complete(&mut row, cx).await;
@@ -348,7 +353,9 @@ impl Writer<'_> {
         if self.committed > 0 {
             self.commit_part(cx).await?;
         }
-        Ok(())
+        Box::pin(triggers::after_statement(self.rules, INSERT, cx)).await?;
+        // A restart after the end of the data would ask the client for it again.
+        Box::pin(enforce(cx)).await
     }
 }
 
@@ -371,7 +378,7 @@ pub(super) async fn run(
     }
     let rules = TableRules::new(cx.catalog(), &table, &cx.types)?;
     // A part must contain nothing but rows of this statement, in a table as others know it.
-    let is_first_write = !cx.has_writes();
+    let is_first_write = !cx.has_writes() && table.triggers.is_empty();
     let mut writer = Writer {
         rules: &rules,
         load: Load::new(&rules),
@@ -396,7 +403,9 @@ pub(super) async fn run(
         text: String::new(),
         fields: Fields::default(),
     };
+    cx.routines.busy.push(table.oid);
     let copied = writer.copy(cx, &mut reader).await.map_err(without_restart);
+    cx.routines.busy.pop();
     copied.map_err(|error| match writer.committed {
         0 => error,
         rows => error.hint(format!(

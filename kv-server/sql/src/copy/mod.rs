@@ -10,6 +10,7 @@ mod options;
 mod to;
 
 use flotilla_sql_syntax::ast::{Copy, CopySource, Name};
+use flotilla_sql_syntax::routine::fires::{INSERT, INSTEAD, ROW};
 use flotilla_sql_types::{Error, Result, code};
 
 use self::options::Options;
@@ -32,6 +33,15 @@ pub(crate) async fn run(cx: &mut Context, copy: &Copy, client: &mut dyn Client) 
             catalog.check_database(name)?;
             let table = match catalog.relation(schema, &name.name)? {
                 Relation::Table(table) if table.kind == Kind::Table && !copy.is_from => table,
+                Relation::Table(view)
+                    if copy.is_from
+                        && view
+                            .triggers
+                            .iter()
+                            .any(|it| it.is_for(INSTEAD | ROW, INSERT)) =>
+                {
+                    view
+                }
                 _ => catalog.table(schema, &name.name)?,
             }
             .clone();

@@ -208,7 +208,7 @@ pub(super) fn check_no_pending(cx: &Context, table: &Table, command: &str) -> Re
                     .is_some_and(|key| key.parent == table.oid),
             })
     });
-    if is_pending {
+    if is_pending || cx.tables_with_deferred_triggers().contains(&table.oid) {
         return Err(Error::new(
             code::OBJECT_IN_USE,
             format!(
@@ -409,6 +409,20 @@ async fn set_type(
             "cannot alter type of a column used by a view or rule",
         )
         .detail(detail));
+    }
+    if let Some(trigger) = table
+        .triggers
+        .iter()
+        .find(|it| it.uses_column(table, position))
+    {
+        return Err(Error::new(
+            code::FEATURE_NOT_SUPPORTED,
+            "cannot alter type of a column used in a trigger definition",
+        )
+        .detail(format!(
+            "trigger {} on table {} depends on column \"{name}\"",
+            trigger.name, table.name
+        )));
     }
     if let Some(generated) = columns::generated_from(table, name).first() {
         let text = "cannot alter type of a column used by a generated column";

@@ -70,9 +70,22 @@ impl Change {
                 true => Box::pin(cx.open_view()).await?,
                 false => cx.advance().await?,
             }
-            match &filler {
-                Some(filler) if !rewrites && !self.validates => self.index_rows(cx, filler).await?,
-                _ => self.pass(cx, &rules, filler.as_ref(), rewrites).await?,
+            let reentries = cx.routines.reentries;
+            cx.routines.busy.push(self.old.oid);
+            let passed = match &filler {
+                Some(filler) if !rewrites && !self.validates => self.index_rows(cx, filler).await,
+                _ => self.pass(cx, &rules, filler.as_ref(), rewrites).await,
+            };
+            cx.routines.busy.pop();
+            passed?;
+            if cx.routines.reentries != reentries {
+                return Err(Error::new(
+                    code::OBJECT_IN_USE,
+                    format!(
+                        "a function wrote to \"{}\" while it was being altered",
+                        self.old.name
+                    ),
+                ));
             }
         }
         storages::save(cx, &self.table).await.map(drop)

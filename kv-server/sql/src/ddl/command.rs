@@ -1,6 +1,7 @@
 //! Runs the statements that the parser gives as a [`Command`].
 
 use flotilla_sql_syntax::command::{Command, OtherObject, Reindexed};
+use flotilla_sql_syntax::routine::{Parameter, RoutineName, TypeReference};
 use flotilla_sql_types::{Error, Result, Value, code, reference};
 
 use super::{databases, names, objects, properties, reindex};
@@ -30,6 +31,7 @@ pub(crate) fn forbids_block(command: &Command) -> Option<&'static str> {
 pub(crate) async fn run(cx: &mut Context, command: &Command) -> Result<String> {
     let tag = match command {
         Command::Type(command) => return Box::pin(super::domains::run(cx, command)).await,
+        Command::Routine(command) => return Box::pin(super::routines::run(cx, command)).await,
         Command::Reindex { .. } => "REINDEX".to_owned(),
         Command::Alter(alter, _) => format!("ALTER {}", alter.kind.words().to_ascii_uppercase()),
         Command::DropOther { kind, .. } => format!("DROP {}", kind.to_ascii_uppercase()),
@@ -90,7 +92,7 @@ fn obstacle(cx: &Context, kind: &str, object: &OtherObject, is_notice: bool) -> 
             }
             format!("{kind} \"{name}\" for relation \"{}\"", table.name)
         }
-        ("aggregate" | "function" | "procedure" | "routine", _) => {
+        ("aggregate", _) => {
             return routine_obstacle(cx, kind, object, is_notice);
         }
 
@@ -103,6 +105,32 @@ fn obstacle(cx: &Context, kind: &str, object: &OtherObject, is_notice: bool) -> 
         code::UNDEFINED_OBJECT,
         format!("{subject} does not exist"),
     ))
+}
+
+/// The reason why a routine that no user can have created cannot be dropped.
+pub(super) fn built_in_obstacle(
+    cx: &Context,
+    routine: &RoutineName,
+    is_notice: bool,
+) -> Result<Error> {
+    let input = |it: &Parameter| match &it.ty {
+        TypeReference::Named(name) if it.mode.is_input() => Some(name.clone()),
+        _ => None,
+    };
+    let parameters = routine
+        .parameters
+        .as_ref()
+        .map(|all| all.iter().filter_map(input).collect());
+    routine_obstacle(
+        cx,
+        routine.kind,
+        &OtherObject {
+            name: routine.name.clone(),
+            table: None,
+            parameters,
+        },
+        is_notice,
+    )
 }
 
 fn routine_obstacle(

@@ -22,7 +22,7 @@ pub(super) enum Item {
     Object(u32),
     Column(u32, usize),
     Default(u32, usize),
-    /// An index or a constraint, by its oid.
+    /// An index, a constraint or a trigger, by its oid.
     Part(u32, u32),
 }
 
@@ -41,6 +41,9 @@ impl Item {
         let Some(object) = catalog.object(self.owner()) else {
             return String::new();
         };
+        if let Some(found) = catalog.routine(object.oid()) {
+            return format!("function {}", catalog.routine_signature(found));
+        }
         let name = match object.space() {
             Space::Schemas | Space::Extensions => object.name().to_owned(),
             space => catalog.shown(space, object.schema(), object.name()),
@@ -49,6 +52,11 @@ impl Item {
         let Object::Table(table) = object else {
             return whole;
         };
+        if let Self::Part(_, oid) = self
+            && let Some(trigger) = table.trigger(oid)
+        {
+            return format!("trigger {} on {whole}", trigger.name);
+        }
         match self {
             Self::Object(_) => whole,
             Self::Column(_, position) => {
@@ -105,14 +113,19 @@ fn parts_where(table: &Table, test: &dyn Fn(&Expression) -> bool) -> Vec<Item> {
     items
 }
 
-/// The views that use a column, or a constraint, of a table.
+/// The views and the stored bodies of routines that use a column, or a constraint, of a table.
 pub(super) fn views_using(catalog: &Catalog, table: u32, used: (u32, u32)) -> Vec<Item> {
-    let tables = catalog
+    let is_user = |user: &&Object| match user {
+        Object::Table(it) => it.view.iter().any(|view| view.uses.contains(&used)),
+        Object::Named(it) => it
+            .routine()
+            .is_some_and(|routine| routine.uses.contains(&used)),
+        Object::Sequence(_) => false,
+    };
+    catalog
         .users(table)
-        .filter_map(|user| catalog.table_by_oid(user.oid()));
-    tables
-        .filter(|user| user.view.iter().any(|view| view.uses.contains(&used)))
-        .map(|view| Item::Object(view.oid))
+        .filter(is_user)
+        .map(|user| Item::Object(user.oid()))
         .collect()
 }
 
@@ -123,7 +136,32 @@ fn dependents(catalog: &Catalog, item: Item) -> (Vec<Item>, Vec<Item>) {
     match (item, catalog.table_by_oid(oid)) {
         (Item::Object(_), _) => {
             for user in catalog.users(oid) {
+                for trigger in catalog
+                    .table_by_oid(user.oid())
+                    .iter()
+                    .flat_map(|table| &table.triggers)
+                {
+                    let list = if trigger.referenced == Some(oid) {
+                        &mut owned
+                    } else {
+                        &mut others
+                    };
+                    list.extend(
+                        trigger
+                            .used()
+                            .any(|used| used == oid)
+                            .then_some(Item::Part(user.oid(), trigger.oid)),
+                    );
+                }
                 match user {
+                    Object::Table(view)
+                        if catalog.routine(oid).is_some()
+                            && view.view.iter().any(|it| !it.uses.contains(&(oid, 0))) =>
+                    {
+                        others.extend(parts_where(view, &|expression| {
+                            expression.uses.contains(&oid)
+                        }))
+                    }
                     Object::Sequence(sequence)
                         if sequence.owner.is_some_and(|owner| owner.0 == oid) =>
                     {
@@ -192,6 +230,13 @@ fn dependents(catalog: &Catalog, item: Item) -> (Vec<Item>, Vec<Item>) {
                     .map(|(child, key)| Item::Part(child.oid, key.oid)),
             );
             others.extend(views_using(catalog, oid, (oid, position as u32 + 1)));
+            others.extend(
+                table
+                    .triggers
+                    .iter()
+                    .filter(|it| it.uses_column(table, position))
+                    .map(|it| Item::Part(oid, it.oid)),
+            );
         }
         (Item::Part(_, part), _) => {
             others.extend(
@@ -343,6 +388,7 @@ async fn apply(cx: &mut Context, oid: u32, all: &BTreeSet<Item>) -> Result<()> {
             table.primary_key.take_if(|key| !stays(key.oid));
             table.indexes.retain(|index| stays(index.oid));
             table.checks.retain(|check| stays(check.oid));
+            table.triggers.retain(|trigger| stays(trigger.oid));
             table.foreign_keys.retain(|key| stays(key.oid));
             return change.apply(cx).await;
         }

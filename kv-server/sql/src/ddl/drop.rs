@@ -63,8 +63,12 @@ pub(super) async fn objects(cx: &mut Context, objects: &DropObjects) -> Result<(
     dependencies::remove(cx, &roots, objects.is_cascade).await
 }
 
-pub(super) async fn truncate(cx: &mut Context, truncate: &Truncate) -> Result<()> {
-    let mut oids = Vec::new();
+/// Locks the tables of `TRUNCATE`, with those to which it cascades.
+pub(crate) async fn lock_truncated(
+    cx: &mut Context,
+    truncate: &Truncate,
+) -> Result<Vec<std::sync::Arc<Table>>> {
+    let (mut oids, mut tables) = (Vec::new(), Vec::new());
     for name in &truncate.tables {
         let oid = names::lock_table(cx, name, Mode::AccessExclusive)
             .await?
@@ -103,15 +107,21 @@ pub(super) async fn truncate(cx: &mut Context, truncate: &Truncate) -> Result<()
             );
             oids.push(child.oid);
         }
-        let mut table = Table::clone(table);
-        storages::renew(cx, &mut table).await?;
-        storages::save(cx, &table).await?;
-        for sequence in catalog
-            .owned_sequences(oid)
-            .filter(|_| truncate.restarts_identity)
-        {
-            sequences::alter_by_oid(cx, sequence.oid, &[SequenceOption::Restart(None)]).await?;
-        }
+        tables.push(table.clone());
+    }
+    Ok(tables)
+}
+
+/// Empties a table that is locked.
+pub(crate) async fn truncate(cx: &mut Context, oid: u32, restarts_identity: bool) -> Result<()> {
+    let catalog = cx.catalog().clone();
+    let Some(mut table) = catalog.table_by_oid(oid).map(|table| Table::clone(table)) else {
+        return Ok(());
+    };
+    storages::renew(cx, &mut table).await?;
+    storages::save(cx, &table).await?;
+    for sequence in catalog.owned_sequences(oid).filter(|_| restarts_identity) {
+        sequences::alter_by_oid(cx, sequence.oid, &[SequenceOption::Restart(None)]).await?;
     }
     Ok(())
 }

@@ -36,16 +36,18 @@ mod properties;
 pub(crate) mod recovery;
 mod reindex;
 mod rename;
+pub(crate) mod routines;
 mod sequences;
 mod storages;
 mod templates;
+mod triggers;
 mod views;
 
 use flotilla_sql_store::Pending;
 use flotilla_sql_syntax::ast::{ObjectKind, Statement, StatementKind};
 use flotilla_sql_types::{Error, Result, Type};
 
-pub(crate) use drop::{before_commit, discard_temporary};
+pub(crate) use drop::{before_commit, discard_temporary, lock_truncated, truncate};
 pub(crate) use load::Load;
 pub(crate) use storages::Pages;
 
@@ -95,7 +97,7 @@ pub(crate) async fn run(
         Kind::Comment { .. } => "COMMENT",
         Kind::DropDatabase { .. } => "DROP DATABASE",
         Kind::SetHistory { .. } => "ALTER DATABASE",
-        Kind::Truncate(_) => "TRUNCATE TABLE",
+
         other => return maintenance::run(cx, other).await.map(str::to_owned),
     };
     cx.check_writable(tag)?;
@@ -144,7 +146,7 @@ fn start<'a>(cx: &'a mut Context, kind: &'a StatementKind) -> Result<Pending<'a,
             text.clone().filter(|text| !text.is_empty()),
         )),
         Kind::Drop(objects) => Box::pin(drop::objects(cx, objects)),
-        Kind::Truncate(truncate) => Box::pin(drop::truncate(cx, truncate)),
+
         Kind::SetHistory { database, value } => {
             Box::pin(databases::set_history(cx, &database.text, value.as_deref()))
         }

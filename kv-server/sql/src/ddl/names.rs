@@ -247,6 +247,7 @@ pub(super) async fn reserve(
             Space::Types => (code::DUPLICATE_OBJECT, "type"),
             Space::Schemas => (code::DUPLICATE_SCHEMA, "schema"),
             Space::Extensions => (code::DUPLICATE_OBJECT, "extension"),
+            Space::Routines => (code::DUPLICATE_FUNCTION, "function"),
         };
         skip_existing(
             cx,

@@ -65,7 +65,7 @@ pub(super) fn orders_by_bytes(name: &str) -> bool {
 }
 
 /// Validates a `COLLATE` clause for a type. Returns the name, unless it is the default.
-pub(super) fn collation(collation: Option<&Name>, ty: Type) -> Result<Option<String>> {
+pub(crate) fn collation(collation: Option<&Name>, ty: Type) -> Result<Option<String>> {
     let Some(Name { text, offset }) = collation else {
         return Ok(None);
     };

@@ -118,14 +118,21 @@ fn apply(cx: &mut Context, table: &mut Table, change: &PropertyChange) -> Result
         PropertyChange::None => Ok(()),
         _ if table.kind != Kind::Table => Err(wrong_kind(&table.name, "a table")),
         PropertyChange::Logged(is_logged) => set_logged(cx, table, *is_logged),
-        PropertyChange::AllTriggers(is_enabled) => set_triggers(cx, table, *is_enabled),
-        PropertyChange::Trigger(name) => Err(Error::new(
-            code::UNDEFINED_OBJECT,
-            format!(
-                "trigger \"{}\" for table \"{}\" does not exist",
-                name.text, table.name
-            ),
-        )),
+        PropertyChange::AllTriggers(is_enabled) => {
+            apply(
+                cx,
+                table,
+                &PropertyChange::Trigger(None, if *is_enabled { b'O' } else { b'D' }),
+            )?;
+            set_triggers(cx, table, *is_enabled)
+        }
+        PropertyChange::Trigger(Some(name), state) => {
+            super::triggers::position(table, &name.text).map(|at| table.triggers[at].state = *state)
+        }
+        PropertyChange::Trigger(None, state) => {
+            table.triggers.iter_mut().for_each(|it| it.state = *state);
+            Ok(())
+        }
         _ => Err(Error::unsupported("this change of a table")),
     }
 }

@@ -13,7 +13,10 @@ fn expressions_of(table: &mut Table) -> impl Iterator<Item = &mut Expression> {
     let columns = columns.flat_map(|c| c.default.iter_mut().chain(&mut c.generated));
     let checks = table.checks.iter_mut().map(|check| &mut check.expression);
     let indexes = table.indexes.iter_mut().flat_map(indexes::expressions_of);
-    columns.chain(checks).chain(indexes)
+    columns
+        .chain(checks)
+        .chain(indexes)
+        .chain(table.triggers.iter_mut().flat_map(|it| &mut it.condition))
 }
 
 pub(super) fn index(table: &mut Table, oid: u32, new: &str) {

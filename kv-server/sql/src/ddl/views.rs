@@ -48,7 +48,15 @@ pub(super) fn define(
     for (position, output) in bound.columns.iter().enumerate() {
         let name = names.get(position).map_or(&output.name, |name| &name.text);
 
-        let mut column = Column::new(name, output.ty, output.modifier);
+        let mut column = Column::new(
+            name,
+            if output.ty == Type::TEXT_VECTOR {
+                Type::TEXT_ARRAY
+            } else {
+                output.ty
+            },
+            output.modifier,
+        );
         column.collation = binder.result_collation(position).map(str::to_owned);
         columns::push(table, column)?;
     }
@@ -146,6 +154,7 @@ pub(super) async fn create(cx: &mut Context, create: &CreateView) -> Result<()> 
     define(cx, &mut view, &create.query, &create.columns, &[], false)?;
     if let Some(Object::Table(old)) = old.map(|old| old.object) {
         check_replacement(cx, &old, &view)?;
+        view.triggers.clone_from(&old.triggers);
         (view.oid, view.comments) = (old.oid, old.comments.clone());
     }
     storages::save(cx, &view).await.map(drop)

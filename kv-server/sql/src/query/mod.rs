@@ -19,8 +19,9 @@ pub(crate) mod stored;
 
 pub(crate) use bind::{Binder, Point, Scope, TargetRows, Typed, load_samples, split_target};
 
+pub(crate) use describe::bind_body;
 pub(crate) use estimate::Premises;
-pub(crate) use exec::{Cursor, provide_rows};
-pub(crate) use plan::{Expr, Plan, TypeOp};
+pub(crate) use exec::{Cursor, check_parts, provide_rows, replace_part};
+pub(crate) use plan::{Expr, PathStep, Plan, TypeOp};
 
 pub(crate) use exec::decode_filter;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use flotilla_sql_syntax::routine::fires::{BEFORE, ROW};
 use flotilla_sql_types::{self as types, Error, Result, Type, Value, code, to_text};
 
 use super::bind::{Binder, Scope};
@@ -23,6 +24,12 @@ pub(crate) struct TableRules {
     pub(crate) references: Vec<ForeignKey>,
     /// In the order of `table.indexes`.
     pub(crate) indexes: Vec<IndexRules>,
+    /// The `WHEN` of each of the table's triggers.
+    pub(crate) trigger_conditions: Vec<Option<Expr>>,
+    /// The columns that the statement's `SET` lists name, if the table has triggers.
+    pub(crate) assigned: Vec<usize>,
+    /// Whether each row must be written before the next is computed. See [`Catalog::sees_writes`].
+    pub(crate) is_row_by_row: bool,
     defaults: Vec<Option<Expr>>,
     generated: Vec<(usize, Expr)>,
     checks: Vec<Expr>,
@@ -75,6 +82,9 @@ impl TableRules {
             indexes: Vec::new(),
             defaults: vec![None; table.columns.len()],
             generated: Vec::new(),
+            trigger_conditions: Vec::new(),
+            assigned: Vec::new(),
+            is_row_by_row: false,
             checks: Vec::new(),
         };
         for (position, column) in table.live_columns() {
@@ -113,7 +123,32 @@ impl TableRules {
                 .transpose()?;
             rules.indexes.push(IndexRules { parts, predicate });
         }
+        for trigger in &table.triggers {
+            let condition = trigger
+                .condition
+                .as_ref()
+                .map(|it| binder.stored_condition(it, &Scope::of_trigger(table)));
+            rules.trigger_conditions.push(condition.transpose()?);
+            binder.sees_writes |= trigger.is_for(BEFORE | ROW, u8::MAX)
+                && binder.catalog.sees_writes(trigger.function);
+        }
+        rules.is_row_by_row = binder.sees_writes || table.view.is_some();
         Ok(rules)
+    }
+
+    /// The most rows of a batch, given the usual number.
+    pub(crate) fn batch(&self, rows: usize) -> usize {
+        if self.is_row_by_row { 1 } else { rows }
+    }
+
+    /// Whether the statement sets a column, or one from which that is generated.
+    pub(crate) fn assigns(&self, position: usize) -> bool {
+        let is_set = |at: usize| self.assigned.contains(&at);
+        is_set(position)
+            || self
+                .generated
+                .iter()
+                .any(|it| it.0 == position && it.1.reads(&is_set))
     }
 
     /// Existing rows need not satisfy a check that is `NOT VALID`.

@@ -1,6 +1,7 @@
 //! The objects of a database as one session names them: through its search path.
 
 mod globals;
+mod routines;
 mod search;
 mod types;
 
@@ -19,6 +20,8 @@ pub(crate) use globals::derived_oid;
 pub(crate) use types::{domain_array, domain_of, type_object};
 
 use super::extensions;
+pub(crate) use routines::Found as FoundRoutine;
+
 use super::keys::TEMPORARY;
 use super::system::{self, INFORMATION_SCHEMA, PG_CATALOG};
 use super::{Kind, Locale, Object, Objects, Sequence, Space, Table};
@@ -367,7 +370,8 @@ impl Catalog {
     fn oid_by_name(&self, ty: Type, text: &str) -> Result<u32> {
         if ty == Type::REGTYPE {
             let name = parse_type(text).map_err(|error| Error::new(error.code, error.message))?;
-            let (ty, modifier) = self.named_type(&name)?;
+            let (ty, modifier) =
+                self.referenced_type(&flotilla_sql_syntax::routine::TypeReference::Named(name))?;
             return Ok(self.declared_type(ty, modifier).0);
         }
         if matches!(ty, Type::REGPROC | Type::REGPROCEDURE) {
@@ -452,7 +456,14 @@ impl Names for Catalog {
             Type::REGROLE => self
                 .role_name(oid)
                 .map(|name| quote_identifier(name).into_owned()),
-            _ => globals::function_name(ty, oid),
+            _ => match self.routine(oid) {
+                Some(found) if ty == Type::REGPROCEDURE => Some(self.routine_signature(found)),
+                Some((named, _)) if self.visible_routines(None, &named.name).len() == 1 => {
+                    Some(self.routine_name(named))
+                }
+                Some((named, _)) => Some(self.qualified(named.schema, &named.name)),
+                None => globals::function_name(ty, oid),
+            },
         };
         name.unwrap_or_else(|| number.to_string())
     }

@@ -5,11 +5,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use flotilla_sql_syntax::ast::{OnCommit, ReferentialAction};
+use flotilla_sql_syntax::routine::Mode;
+use flotilla_sql_types::functions::Volatility;
 use flotilla_sql_types::key::Order;
 use flotilla_sql_types::row::{self, Row};
 use flotilla_sql_types::{Error, Result, Type, Value};
 use xxhash_rust::xxh3::xxh3_128;
 
+use super::routine::{Language, Parameter, Routine, TRIGGER, Trigger, polymorphism};
 use super::{
     Check, Column, Definition, Expression, ForeignKey, Identity, Index, Kind, Named, Object, Part,
     Sequence, Source, Statistics, Table, Timing, View,
@@ -79,7 +82,7 @@ macro_rules! fields {
     };
 }
 
-numbers!(u8, u32, i32, i64, u64);
+numbers!(u8, u32, i32, i64, u64, f32);
 choices!(bool: false, true);
 choices!(Identity: Self::Always, Self::ByDefault);
 choices!(Kind: Self::Table, Self::View, Self::MaterializedView, Self::Unpopulated, Self::Composite, Self::Domain);
@@ -96,11 +99,20 @@ fields!(ForeignKey: oid, name, columns, parent, index, referenced, is_match_full
     timing, is_valid);
 fields!(View: text, uses; has_legacy_rules);
 fields!(Table: oid, schema, name, kind, storage, columns, primary_key, indexes, checks, foreign_keys,
-    references, view, comments, options, on_commit; version, statistics, composite);
+    references, view, comments, options, on_commit; triggers, version, statistics, composite);
 fields!(Statistics: rows, distinct, storage, row_bytes, sample);
 fields!(Sequence: oid, schema, name, comment, ty, start, step, min, max, cycles, cache, owner,
     is_identity, generation);
 fields!(Named: oid, schema, name, comment, definition);
+
+choices!(Mode: Self::In, Self::Out, Self::InOut, Self::Variadic, Self::Table);
+choices!(Language: Self::Plpgsql, Self::Sql, Self::Return, Self::Atomic);
+choices!(Volatility: Self::Immutable, Self::Stable, Self::Volatile);
+fields!(Parameter: name, mode, ty, default);
+fields!(Routine: is_procedure, parameters, result, returns_set, language, body, uses, volatility, is_strict,
+    is_security_definer, settings, parallel, is_leakproof, cost, rows; calls);
+fields!(Trigger: oid, name, function, arguments, kind, state, columns, condition, constraint, referenced,
+    old_table, new_table, comment);
 
 impl Field for usize {
     fn write(&self, out: &mut Vec<u8>) {
@@ -130,7 +142,10 @@ impl Field for Type {
         self.0.write(out);
     }
     fn read(input: &mut &[u8]) -> Result<Self> {
-        Self::from_oid(u32::read(input)?).ok_or_else(|| Error::corrupt("it has an unknown type"))
+        let ty = Self(u32::read(input)?);
+        let is_known =
+            Self::from_oid(ty.0).is_some() || ty == TRIGGER || polymorphism(ty).is_some();
+        ensure(is_known, "it has an unknown type").map(|()| ty)
     }
 }
 
@@ -209,6 +224,10 @@ impl Field for Definition {
             Self::Schema => out.push(0),
             Self::Extension => out.push(1),
             Self::Dropped => out.push(2),
+            Self::Routine(routine) => {
+                out.push(4);
+                routine.write(out);
+            }
             Self::Enum(labels) => {
                 out.push(3);
                 labels.write(out);
@@ -221,6 +240,7 @@ impl Field for Definition {
             1 => Ok(Self::Extension),
             2 => Ok(Self::Dropped),
             3 => Field::read(input).map(Self::Enum),
+            4 => Field::read(input).map(Arc::new).map(Self::Routine),
             _ => Err(unknown_tag()),
         }
     }
@@ -232,7 +252,12 @@ impl Object {
         let mut out = vec![FORMAT];
         match self {
             Self::Table(table) => {
-                out.push(b't');
+                if table.triggers.is_empty() {
+                    out.push(b't');
+                } else {
+                    out.push(b'T');
+                    table.triggers.write(&mut out);
+                }
                 table.write(&mut out);
                 let (types, missing): (Vec<Type>, Vec<Value>) = table
                     .columns
@@ -313,6 +338,21 @@ fn read_object(oid: u32, bytes: &[u8]) -> Result<Object> {
     let input = &mut &bytes[..];
     let object = match Field::read(input)? {
         (FORMAT, b't') => Object::Table(Arc::new(read_table(input, version(bytes))?)),
+        (FORMAT, b'T') => {
+            let table = Table {
+                triggers: Field::read(input)?,
+                ..read_table(input, version(bytes))?
+            };
+            ensure(
+                table
+                    .triggers
+                    .iter()
+                    .flat_map(|it| &it.columns)
+                    .all(|at| *at < table.columns.len()),
+                "a trigger has an unknown column",
+            )?;
+            Object::Table(Arc::new(table))
+        }
         (FORMAT, b's') => {
             let sequence = Sequence::read(input)?;
             ensure(

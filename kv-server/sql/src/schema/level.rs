@@ -7,6 +7,12 @@ impl Object {
     pub(crate) fn needs_objects_level(&self) -> bool {
         self.needs_search()
             || match self {
+                Self::Table(table)
+                    if !table.triggers.is_empty()
+                        || table.columns.iter().any(|it| it.ty.name() == "refcursor") =>
+                {
+                    true
+                }
                 Self::Table(table) if table.has_user_types() => true,
                 Self::Named(named) => !matches!(
                     named.definition,

@@ -18,6 +18,7 @@ mod locale;
 mod named;
 mod objects;
 pub(crate) mod properties;
+pub(crate) mod routine;
 mod sample;
 mod sequence;
 pub(crate) mod system;
@@ -26,7 +27,8 @@ mod table;
 mod tests;
 
 pub(crate) use catalog::{
-    BY_OID, Catalog, Relation, derived_oid, domain_array, domain_of, type_object, wrong_kind,
+    BY_OID, Catalog, FoundRoutine, Relation, derived_oid, domain_array, domain_of, type_object,
+    wrong_kind,
 };
 pub(crate) use constraint::{Check, ForeignKey, Timing};
 pub(crate) use keys::{is_temporary, storage_span};

@@ -1,6 +1,6 @@
 //! The descriptors of objects that are not relations.
 
-/// A schema, an enum or an extension.
+/// A schema, an enum, a routine or an extension.
 #[derive(Clone, Debug)]
 pub(crate) struct Named {
     /// For an enum, the oid of the type.
@@ -17,6 +17,7 @@ pub(crate) enum Definition {
     Schema,
     /// The labels in order, each after its rank. Rows store ranks, which have gaps for labels that are added later.
     Enum(Vec<(i64, String)>),
+    Routine(std::sync::Arc<super::routine::Routine>),
     /// Its functions are built in. The descriptor makes them visible.
     Extension,
     /// Hides a built-in object: the schema `public` was dropped, or the database has another [`super::Locale`].

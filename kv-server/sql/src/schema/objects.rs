@@ -32,6 +32,8 @@ pub(crate) enum Space {
     Types,
     Schemas,
     Extensions,
+    /// These differ in their names or in their parameters.
+    Routines,
 }
 
 impl Object {
@@ -62,7 +64,8 @@ impl Object {
             Self::Named(named) => match named.definition {
                 Definition::Schema | Definition::Dropped => ObjectKind::Schema,
                 Definition::Enum(_) => ObjectKind::Type,
-                Definition::Extension => ObjectKind::Extension,
+                // `ObjectKind` has no routines. No statement that takes a kind can find one.
+                Definition::Extension | Definition::Routine(_) => ObjectKind::Extension,
             },
         }
     }
@@ -70,7 +73,16 @@ impl Object {
     pub(crate) fn space(&self) -> Space {
         match self {
             Self::Table(table) if table.kind == super::Kind::Composite => Space::Relations,
+            Self::Named(named) if named.routine().is_some() => Space::Routines,
             _ => Space::of(self.kind()),
+        }
+    }
+
+    /// The key of one of its names. That of a routine has its oid in place of its schema.
+    fn key(&self, name: &str) -> NameKey {
+        match self.space() {
+            Space::Routines => Space::Routines.key(self.oid(), name),
+            space => space.key(self.schema(), name),
         }
     }
 
@@ -85,13 +97,14 @@ impl Object {
         names
     }
 
-    /// The oids of its indexes and constraints.
+    /// The oids of its indexes, constraints and triggers.
     fn parts(&self) -> Vec<u32> {
         match self {
             Self::Table(table) if !table.is_system() => {
                 let indexes = table.indexes.iter().map(|index| index.oid);
                 indexes
                     .chain(table.constraints().map(|found| found.0))
+                    .chain(table.triggers.iter().map(|trigger| trigger.oid))
                     .collect()
             }
             _ => Vec::new(),
@@ -111,6 +124,12 @@ impl Object {
         match self {
             Self::Table(table) => {
                 uses.extend(table.column_types());
+                uses.extend(
+                    table
+                        .triggers
+                        .iter()
+                        .flat_map(super::routine::Trigger::used),
+                );
                 uses.extend(table.expressions().flat_map(|expression| &expression.uses));
                 uses.extend(table.foreign_keys.iter().map(|key| key.parent));
                 uses.extend(
@@ -123,7 +142,7 @@ impl Object {
                 uses.extend(read.filter(|used| used.1 != CONSTRAINT).map(|used| used.0));
             }
             Self::Sequence(sequence) => uses.extend(sequence.owner.map(|owner| owner.0)),
-            Self::Named(_) => {}
+            Self::Named(named) => uses.extend(named.routine().iter().flat_map(|it| it.used())),
         }
         uses.retain(|oid| ![0, self.oid()].contains(oid));
         uses
@@ -144,14 +163,16 @@ impl Space {
         }
     }
 
-    fn key(self, schema: u32, name: &str) -> (Self, u32, String) {
+    fn key(self, schema: u32, name: &str) -> NameKey {
         (
             self,
-            if self == Self::Extensions { 0 } else { schema },
             name.to_owned(),
+            if self == Self::Extensions { 0 } else { schema },
         )
     }
 }
+
+type NameKey = (Space, String, u32);
 
 pub(super) struct Entry {
     /// A hash of the stored descriptor; 0 for a built-in one.
@@ -166,7 +187,7 @@ pub(super) type Entries = RedBlackTreeMapSync<u32, Arc<Entry>>;
 pub(crate) struct Objects {
     pub(super) entries: Entries,
     /// For each name in a schema, the oid of the descriptor that defines it.
-    names: RedBlackTreeMapSync<(Space, u32, String), u32>,
+    names: RedBlackTreeMapSync<NameKey, u32>,
     /// The table of each index and constraint.
     owners: RedBlackTreeMapSync<u32, u32>,
     /// Pairs of an object and one that uses it.
@@ -303,8 +324,7 @@ impl Objects {
             new.digest = new.digest.wrapping_sub(old.version);
             new.entries.remove_mut(&oid);
             for name in object.names() {
-                new.names
-                    .remove_mut(&object.space().key(object.schema(), name));
+                new.names.remove_mut(&object.key(name));
             }
             for part in object.parts() {
                 new.owners.remove_mut(&part);
@@ -326,8 +346,7 @@ impl Objects {
             let (object, oid) = (&entry.object, entry.object.oid());
             new.digest = new.digest.wrapping_add(entry.version);
             for name in object.names() {
-                new.names
-                    .insert_mut(object.space().key(object.schema(), name), oid);
+                new.names.insert_mut(object.key(name), oid);
             }
             for part in object.parts() {
                 new.owners.insert_mut(part, oid);
@@ -363,6 +382,19 @@ impl Objects {
     /// The descriptor that defines a name in a schema. For an index that is its table.
     pub(crate) fn in_schema(&self, space: Space, schema: u32, name: &str) -> Option<&Object> {
         self.object(*self.names.get(&space.key(schema, name))?)
+    }
+
+    /// The oids of the routines with a name, in all schemas.
+    pub(crate) fn routines_named(&self, name: &str) -> impl Iterator<Item = u32> + use<'_> {
+        let has_any = self
+            .names
+            .last()
+            .is_some_and(|(key, _)| key.0 == Space::Routines);
+        let found = has_any.then(|| {
+            self.names
+                .range(Space::Routines.key(0, name)..=Space::Routines.key(u32::MAX, name))
+        });
+        found.into_iter().flatten().map(|(_, oid)| *oid)
     }
 
     /// The tables and views that users have created.

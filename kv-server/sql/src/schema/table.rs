@@ -395,6 +395,8 @@ pub(crate) struct Table {
     /// Sorted by name, which is the order in which PostgreSQL evaluates them.
     pub(crate) checks: Vec<Check>,
     pub(crate) foreign_keys: Vec<ForeignKey>,
+    /// Sorted by name, which is the order in which they fire.
+    pub(crate) triggers: Vec<super::routine::Trigger>,
     /// Counts the foreign keys that were made to refer to it. So a new one changes the version, which its writers check.
     pub(crate) references: u32,
     /// By the oid of the table, an index or a constraint, and 0, the number of a column, or [`CONSTRAINT`].

@@ -5,8 +5,9 @@ use flotilla_sql_syntax::ast::{self, StatementKind, TransactionModes};
 use flotilla_sql_types::{Error, Result, code};
 
 use super::Session;
+use super::portal::{close_since, end_portals, state, undo_statement};
 use super::run::{RESTARTS_MAX, too_many_restarts};
-use crate::txn::{Severity, is_restart};
+use crate::txn::{Context, Severity, is_restart};
 use crate::{ddl, write};
 
 const SAVEPOINTS_MAX: usize = 1_000_000;
@@ -36,8 +37,10 @@ impl Session {
         Box::pin(async move {
             self.cx.notices.clear();
             self.cx.expect_execute(false);
+            // The failure may be a lack of memory.
+            state(&mut self.cx).calls.forget_plans();
             match self.block {
-                Block::None => self.end_portals(false),
+                Block::None => end_portals(&mut self.cx, false),
                 Block::Implicit => self.roll_back().await,
                 Block::Explicit => {
                     match self.savepoints.last() {
@@ -71,33 +74,9 @@ impl Session {
     }
 
     pub(super) async fn commit(&mut self) -> Result<()> {
-        if (self.cx.deferred_checks().next().is_some() || self.cx.has_temporary())
-            && let Err(error) = Box::pin(self.prepare_commit()).await
-        {
-            self.roll_back().await;
-            return Err(error);
-        }
-        let result = self.cx.commit().await;
+        let result = commit(&mut self.cx).await;
         self.end_block(result.is_ok());
         result
-    }
-
-    /// Runs the deferred checks, and applies `ON COMMIT`.
-    async fn prepare_commit(&mut self) -> Result<()> {
-        let start = self.cx.mark_statement();
-        for _ in 0..=RESTARTS_MAX {
-            self.cx.set_constraints(&[], false);
-            let result = match write::enforce(&mut self.cx).await {
-                Ok(()) => ddl::before_commit(&mut self.cx).await,
-                failure => failure,
-            };
-            (self.cx.parameters, self.cx.scratch) = (Vec::new(), None);
-            match result {
-                Err(error) if is_restart(&error) => self.cx.undo_statement(&start),
-                result => return result,
-            }
-        }
-        Err(too_many_restarts())
     }
 
     pub(super) async fn roll_back(&mut self) {
@@ -108,7 +87,7 @@ impl Session {
     fn end_block(&mut self, is_committed: bool) {
         self.block = Block::None;
         self.savepoints = Vec::new();
-        self.end_portals(is_committed);
+        end_portals(&mut self.cx, is_committed);
         self.start_janitor();
         self.schedule_analyze();
     }
@@ -120,7 +99,7 @@ impl Session {
                 .notice(Severity::Warning, code::ACTIVE_SQL_TRANSACTION, text);
         }
         self.block = Block::Explicit;
-        self.set_modes(modes, false)
+        set_modes(&mut self.cx, modes, false)
     }
 
     /// `COMMIT` or `ROLLBACK`. It returns the tag.
@@ -152,32 +131,6 @@ impl Session {
         Ok(tag)
     }
 
-    /// Sets the characteristics of this transaction, or the defaults of the session.
-    pub(super) fn set_modes(&mut self, modes: &TransactionModes, is_session: bool) -> Result<()> {
-        let level = modes.isolation.map(|level| match level {
-            ast::Isolation::ReadUncommitted => "read uncommitted",
-            ast::Isolation::ReadCommitted => "read committed",
-            ast::Isolation::RepeatableRead => "repeatable read",
-            ast::Isolation::Serializable => "serializable",
-        });
-        let flag = |flag: Option<bool>| flag.map(|is_on| if is_on { "on" } else { "off" });
-        for (name, value) in [
-            ("default_transaction_isolation", level),
-            ("default_transaction_read_only", flag(modes.is_read_only)),
-            ("default_transaction_deferrable", flag(modes.is_deferrable)),
-        ] {
-            let name = if is_session {
-                name
-            } else {
-                name.trim_start_matches("default_")
-            };
-            if value.is_some() {
-                self.cx.set(name, value, !is_session)?;
-            }
-        }
-        Ok(())
-    }
-
     fn require_explicit(&self, command: &str) -> Result<()> {
         match self.block {
             Block::Explicit | Block::Failed => Ok(()),
@@ -185,26 +138,6 @@ impl Session {
                 code::NO_ACTIVE_SQL_TRANSACTION,
                 outside_block(command),
             )),
-        }
-    }
-
-    /// Fails unless the transaction can have further statements.
-    pub(super) fn require_block(&self, command: &str) -> Result<()> {
-        if self.cx.is_in_block {
-            Ok(())
-        } else {
-            self.require_explicit(command)
-        }
-    }
-
-    /// Warns about a statement whose effect ends with its transaction, unless that can have further statements.
-    pub(super) fn expect_block(&mut self, command: &str) {
-        if !self.cx.is_in_block {
-            self.cx.notice(
-                Severity::Warning,
-                code::NO_ACTIVE_SQL_TRANSACTION,
-                outside_block(command),
-            );
         }
     }
 
@@ -234,9 +167,7 @@ impl Session {
         let at = self.find_savepoint("RELEASE SAVEPOINT", name)?;
         self.cx.release(&self.savepoints[at].1);
         self.savepoints.truncate(at);
-        for portal in self.portals.values_mut() {
-            portal.depth = portal.depth.map(|depth| depth.min(at));
-        }
+
         Ok(())
     }
 
@@ -244,8 +175,118 @@ impl Session {
         let at = self.find_savepoint("ROLLBACK TO SAVEPOINT", name)?;
         self.savepoints.truncate(at + 1);
         self.cx.roll_back_to(&self.savepoints[at].1);
-        self.portals.retain(|_, portal| portal.depth <= Some(at));
+        close_since(&mut self.cx, &self.savepoints[at].1);
         self.block = Block::Explicit;
         Ok(())
     }
+}
+
+/// Runs the deferred triggers and checks, and applies `ON COMMIT`.
+async fn prepare_commit(cx: &mut Context) -> Result<()> {
+    let start = cx.mark_statement();
+    for _ in 0..=RESTARTS_MAX {
+        let mut result = Ok(());
+        while result.is_ok() && cx.has_deferred_work() {
+            cx.end_deferral();
+            result = write::enforce(cx).await;
+        }
+        let result = match result {
+            Ok(()) => ddl::before_commit(cx).await,
+            failure => failure,
+        };
+        (cx.parameters, cx.scratch) = (Vec::new(), None);
+        match result {
+            Err(error) if is_restart(&error) => undo_statement(cx, &start),
+            result => return result,
+        }
+    }
+    Err(too_many_restarts())
+}
+
+/// Sets the characteristics of this transaction, or the defaults of the session.
+pub(super) fn set_modes(
+    cx: &mut Context,
+    modes: &TransactionModes,
+    is_session: bool,
+) -> Result<()> {
+    let level = modes.isolation.map(|level| match level {
+        ast::Isolation::ReadUncommitted => "read uncommitted",
+        ast::Isolation::ReadCommitted => "read committed",
+        ast::Isolation::RepeatableRead => "repeatable read",
+        ast::Isolation::Serializable => "serializable",
+    });
+    let flag = |flag: Option<bool>| flag.map(|is_on| if is_on { "on" } else { "off" });
+    for (name, value) in [
+        ("default_transaction_isolation", level),
+        ("default_transaction_read_only", flag(modes.is_read_only)),
+        ("default_transaction_deferrable", flag(modes.is_deferrable)),
+    ] {
+        let name = if is_session {
+            name
+        } else {
+            name.trim_start_matches("default_")
+        };
+        if value.is_some() {
+            cx.set(name, value, !is_session)?;
+        }
+    }
+    Ok(())
+}
+
+/// Warns about a statement whose effect ends with its transaction, unless that can have further statements.
+pub(super) fn expect_block(cx: &mut Context, command: &str) {
+    if !cx.is_in_block {
+        cx.notice(
+            Severity::Warning,
+            code::NO_ACTIVE_SQL_TRANSACTION,
+            outside_block(command),
+        );
+    }
+}
+
+/// Fails unless the transaction can have further statements.
+pub(super) fn require_block(cx: &Context, command: &str) -> Result<()> {
+    cx.is_in_block
+        .then_some(())
+        .ok_or_else(|| Error::new(code::NO_ACTIVE_SQL_TRANSACTION, outside_block(command)))
+}
+
+/// Commits the transaction, or rolls it back and fails.
+async fn commit(cx: &mut Context) -> Result<()> {
+    if (cx.has_deferred_work() || cx.has_temporary())
+        && let Err(error) = Box::pin(prepare_commit(cx)).await
+    {
+        cx.roll_back().await;
+        return Err(error);
+    }
+    cx.commit().await
+}
+
+/// `COMMIT` or `ROLLBACK` within a procedure.
+pub(super) async fn start_next_transaction(
+    cx: &mut Context,
+    is_commit: bool,
+    is_chained: bool,
+) -> Result<()> {
+    const WRITTEN_MAX: usize = 1024;
+    let (previous, mut result) = (is_chained.then(|| cx.mark_statement()), Ok(()));
+    match is_commit {
+        true => result = commit(cx).await,
+        false => cx.roll_back().await,
+    }
+    cx.routines.commits += 1;
+    end_portals(cx, is_commit && result.is_ok());
+    match previous {
+        Some(previous) => cx.begin_chained(&previous),
+        None => cx.begin(),
+    }
+    (cx.types.transaction_us, cx.routines.is_view_stale) = (cx.types.host.now_us(), true);
+    if cx.written.len() > WRITTEN_MAX {
+        let mut sums = std::collections::BTreeMap::new();
+        cx.written
+            .drain(..)
+            .for_each(|(storage, keys)| *sums.entry(storage).or_default() += keys);
+        cx.written.extend(sums);
+    }
+    result
 }

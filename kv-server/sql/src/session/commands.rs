@@ -2,18 +2,17 @@
 
 use std::sync::Arc;
 
-use flotilla_sql_syntax::ast::{self, Discard, FetchDirection, StatementKind};
-use flotilla_sql_syntax::{declares_no_scroll, quote_identifier};
+use flotilla_sql_syntax::ast::{self, Discard, StatementKind};
 use flotilla_sql_types::{Error, Result, Value, code};
 
-use super::Session;
-use super::portal::{Portal, PortalState, Rows, Tag, missing};
+use super::block::{expect_block, set_modes};
+use super::portal::{Rows, Tag, state};
 use super::prepared::{Prepared, has_plan, show_columns};
-use super::run::Outcome;
+use super::run::{Outcome, run_plan};
+use super::{Session, cursors};
 use crate::ddl;
 use crate::query::{Binder, Scope};
-use crate::txn::RowQueue;
-use crate::txn::settings;
+use crate::txn::{Context, settings};
 
 impl Session {
     /// Runs a statement that needs no permission, and returns its tag; `None` for other statements.
@@ -37,47 +36,9 @@ impl Session {
             S::Savepoint(name) => (self.add_savepoint(&name.text), "SAVEPOINT"),
             S::Release(name) => (self.release_savepoint(&name.text), "RELEASE"),
             S::RollbackTo(name) => (self.roll_back_to(&name.text), "ROLLBACK"),
-            S::SetTransaction { modes, is_session } => {
-                if !is_session {
-                    self.expect_block("SET TRANSACTION");
-                }
-                (self.set_modes(modes, *is_session), "SET")
-            }
-            S::Set {
-                name,
-                values,
-                is_local,
-            } => (self.set(name, values, *is_local), "SET"),
-            S::Reset(Some(name)) => (self.cx.set(name, None, false), "RESET"),
-            S::Reset(None) => {
-                self.cx.reset_settings();
-                (Ok(()), "RESET")
-            }
-            _ => return Ok(None),
+            _ => return setting(&mut self.cx, kind),
         };
         result.map(|()| Some(tag))
-    }
-
-    fn set(&mut self, name: &str, values: &[String], is_local: bool) -> Result<()> {
-        if is_local {
-            self.expect_block("SET LOCAL");
-        }
-        let value = match (name, values) {
-            (_, []) => None,
-            ("search_path", _) => Some(
-                values
-                    .iter()
-                    .map(|v| quote_identifier(v))
-                    .collect::<Vec<_>>()
-                    .join(", "),
-            ),
-            ("datestyle", _) | (_, [_]) => Some(values.join(", ")),
-            _ => {
-                let text = format!("SET {name} takes only one argument");
-                return Err(Error::new(code::INVALID_PARAMETER_VALUE, text));
-            }
-        };
-        self.cx.set(name, value.as_deref(), is_local)
     }
 
     /// Runs one of the other statements of this module; `None` for the rest.
@@ -88,12 +49,6 @@ impl Session {
     ) -> Result<Option<Outcome>> {
         use StatementKind as S;
         let tag = match kind {
-            S::Show(name) => {
-                if matches!(name.as_deref(), None | Some("lc_collate" | "lc_ctype")) {
-                    self.cx.catalog_for_parse().await?;
-                }
-                return self.show(name.as_deref()).map(Some);
-            }
             S::Execute { name, arguments } => {
                 return self
                     .execute_prepared(&name.text, arguments, None)
@@ -109,41 +64,19 @@ impl Session {
                     .await
                     .map(Some);
             }
-            S::Fetch {
-                cursor,
-                direction,
-                is_move,
-            } => {
-                return self
-                    .fetch(&cursor.text, *direction, *is_move)
-                    .await
-                    .map(Some);
-            }
+
             S::SetSnapshot(name) => {
-                self.expect_block("SET TRANSACTION");
+                expect_block(&mut self.cx, "SET TRANSACTION");
                 self.cx.import_snapshot(name).await.map(|()| "SET")?
             }
-            S::SetConstraints { names, is_deferred } => self
-                .set_constraints(names, *is_deferred)
-                .await
-                .map(|()| "SET CONSTRAINTS")?,
+
             S::Discard(what) => {
                 if matches!(what, Discard::All | Discard::Temp) && self.cx.has_temporary() {
                     Box::pin(ddl::discard_temporary(&mut self.cx)).await?;
                 }
                 self.discard(*what)
             }
-            S::Listen(channel) => self.cx.listen(&channel.text).await.map(|()| "LISTEN")?,
-            S::Unlisten(channel) => {
-                self.cx
-                    .unlisten(channel.as_ref().map(|name| name.text.as_str()));
-                "UNLISTEN"
-            }
-            S::Notify { channel, payload } => self
-                .cx
-                .notify(&channel.text, payload)
-                .await
-                .map(|()| "NOTIFY")?,
+
             S::Prepare {
                 name,
                 types,
@@ -175,80 +108,14 @@ impl Session {
                 self.deallocate_all();
                 "DEALLOCATE ALL"
             }
-            S::Declare(declare) => self
-                .declare(prepared, kind, declare)
-                .await
-                .map(|()| "DECLARE CURSOR")?,
-            S::Close(Some(name)) => {
-                self.portals
-                    .remove(&name.text)
-                    .ok_or_else(|| missing("cursor", &name.text))?;
-                "CLOSE CURSOR"
+            _ => {
+                if let S::Fetch { cursor, .. } = kind {
+                    self.start_portal(&cursor.text).await?;
+                }
+                return shared_command(&mut self.cx, prepared, kind).await;
             }
-            S::Close(None) => {
-                self.portals.clear();
-                "CLOSE CURSOR ALL"
-            }
-            _ => return Ok(None),
         };
         Ok(Some(Outcome::Done(tag.to_owned())))
-    }
-
-    async fn set_constraints(
-        &mut self,
-        names: &[ast::QualifiedName],
-        is_deferred: bool,
-    ) -> Result<()> {
-        self.expect_block("SET CONSTRAINTS");
-        let (catalog, mut oids) = (self.cx.catalog_for_parse().await?, Vec::new());
-        for ast::QualifiedName { schema, name, .. } in names {
-            let schemas: Vec<u32> = match schema {
-                Some(schema) => vec![catalog.schema(schema)?],
-                None => catalog.searched().collect(),
-            };
-            let within = |schema: u32| {
-                catalog
-                    .tables()
-                    .filter(|table| table.schema == schema)
-                    .flat_map(|table| table.constraints())
-                    .filter(|found| found.1 == name)
-                    .collect::<Vec<_>>()
-            };
-            let Some(found) = schemas
-                .into_iter()
-                .map(within)
-                .find(|found| !found.is_empty())
-            else {
-                return Err(Error::new(
-                    code::UNDEFINED_OBJECT,
-                    format!("constraint \"{name}\" does not exist"),
-                ));
-            };
-            if is_deferred && found.iter().any(|found| !found.2.is_deferrable()) {
-                return Err(Error::new(
-                    code::WRONG_OBJECT_TYPE,
-                    format!("constraint \"{name}\" is not deferrable"),
-                ));
-            }
-            oids.extend(found.iter().map(|found| found.0));
-        }
-        self.cx.set_constraints(&oids, is_deferred);
-        Ok(())
-    }
-
-    fn show(&self, name: Option<&str>) -> Result<Outcome> {
-        let value = |name| self.cx.show(name).map(|value| Value::text(&value));
-        let rows = match name {
-            Some(name) => vec![vec![value(name)?]],
-            None => settings::names()
-                .map(|name| Ok(vec![Value::text(name), value(name)?, Value::Null]))
-                .collect::<Result<_>>()?,
-        };
-        Ok(Outcome::Rows(Rows::buffered(
-            show_columns(name),
-            Tag::Plain("SHOW"),
-            rows.into(),
-        )))
     }
 
     fn deallocate_all(&mut self) {
@@ -266,7 +133,7 @@ impl Session {
         }
         match what {
             Discard::All => {
-                self.portals.clear();
+                state(&mut self.cx).portals.clear();
                 self.deallocate_all();
                 self.cx.reset_settings();
                 self.cx.unlisten(None);
@@ -325,107 +192,160 @@ impl Session {
             values.push(expr.eval(&[], &mut self.cx).await?);
         }
         self.cx.parameters = values;
-        self.run_plan(&prepared, kind).await.map_err(|mut error| {
-            // It refers to the text of `PREPARE`.
-            error.position = None;
-            error
-        })
+        run_plan(&mut self.cx, &prepared, kind)
+            .await
+            .map_err(|mut error| {
+                // It refers to the text of `PREPARE`.
+                error.position = None;
+                error
+            })
     }
+}
 
-    async fn declare(
-        &mut self,
-        prepared: &Arc<Prepared>,
-        kind: &StatementKind,
-        declare: &ast::Declare,
-    ) -> Result<()> {
-        if declare.is_binary || declare.is_scroll {
-            let word = if declare.is_binary {
-                "BINARY"
-            } else {
-                "SCROLL"
-            };
-            return Err(Error::unsupported(format_args!("DECLARE {word} CURSOR")));
-        }
-        if !declare.with_hold {
-            self.require_block("DECLARE CURSOR")?;
-        }
-        self.check_portal_name(&declare.name.text)?;
-        let Outcome::Rows(mut rows) = self.run_plan(prepared, kind).await? else {
-            return Err(Error::internal("a cursor's query has no rows"));
+async fn set_constraints(
+    cx: &mut Context,
+    names: &[ast::QualifiedName],
+    is_deferred: bool,
+) -> Result<()> {
+    expect_block(cx, "SET CONSTRAINTS");
+    let (catalog, mut oids) = (cx.catalog_for_parse().await?, Vec::new());
+    for ast::QualifiedName { schema, name, .. } in names {
+        let schemas: Vec<u32> = match schema {
+            Some(schema) => vec![catalog.schema(schema)?],
+            None => catalog.searched().collect(),
         };
-        if declare.with_hold && rows.is_lazy() {
-            rows.materialize(&mut self.cx).await?;
+        let within = |schema: u32| {
+            catalog
+                .tables()
+                .filter(|table| table.schema == schema)
+                .flat_map(|table| {
+                    table.constraints().chain(
+                        table
+                            .triggers
+                            .iter()
+                            .filter_map(|it| Some((it.oid, &*it.name, it.constraint?))),
+                    )
+                })
+                .filter(|found| found.1 == name)
+                .collect::<Vec<_>>()
+        };
+        let Some(found) = schemas
+            .into_iter()
+            .map(within)
+            .find(|found| !found.is_empty())
+        else {
+            return Err(Error::new(
+                code::UNDEFINED_OBJECT,
+                format!("constraint \"{name}\" does not exist"),
+            ));
+        };
+        if is_deferred && found.iter().any(|found| !found.2.is_deferrable()) {
+            return Err(Error::new(
+                code::WRONG_OBJECT_TYPE,
+                format!("constraint \"{name}\" is not deferrable"),
+            ));
         }
-        let mut portal = Portal::new(prepared.clone(), Vec::new());
-        (portal.state, portal.is_held) = (PortalState::Rows(rows), declare.with_hold);
-        self.add_portal(&declare.name.text, portal)
+        oids.extend(found.iter().map(|found| found.0));
     }
+    cx.set_constraints(&oids, is_deferred);
+    Ok(())
+}
 
-    async fn fetch(
-        &mut self,
-        name: &str,
-        direction: FetchDirection,
-        is_move: bool,
-    ) -> Result<Outcome> {
-        self.start_portal(name).await?;
-        let portal = self
-            .portals
-            .get_mut(name)
-            .ok_or_else(|| missing("cursor", name))?;
-        let mut rows = match std::mem::replace(&mut portal.state, PortalState::Failed) {
-            PortalState::Rows(rows) => rows,
-            state => {
-                portal.state = state;
-                let text = format!("portal \"{name}\" cannot be run");
-                return Err(Error::new(code::OBJECT_NOT_IN_PREREQUISITE_STATE, text));
+fn show(cx: &Context, name: Option<&str>) -> Result<Outcome> {
+    let value = |name| cx.show(name).map(|value| Value::text(&value));
+    let rows = match name {
+        Some(name) => vec![vec![value(name)?]],
+        None => settings::names()
+            .map(|name| Ok(vec![Value::text(name), value(name)?, Value::Null]))
+            .collect::<Result<_>>()?,
+    };
+    Ok(Outcome::Rows(Rows::buffered(
+        show_columns(name),
+        Tag::Plain("SHOW"),
+        rows.into(),
+    )))
+}
+
+/// Runs `SET` or `RESET`, and returns its tag; `None` for other statements.
+pub(super) fn setting(cx: &mut Context, kind: &StatementKind) -> Result<Option<&'static str>> {
+    use StatementKind as S;
+    match kind {
+        S::SetTransaction { modes, is_session } => {
+            if !is_session {
+                expect_block(cx, "SET TRANSACTION");
             }
-        };
-        let (skipped, wanted) = match direction {
-            FetchDirection::Forward(count @ 1..) => (0, count.unsigned_abs()),
-            FetchDirection::Relative(count @ 1..) => (count.unsigned_abs() - 1, 1),
-            FetchDirection::Absolute(to @ 1..) if to.unsigned_abs() > rows.position => {
-                (to.unsigned_abs() - rows.position - 1, 1)
-            }
-            // Drivers send this to learn the columns.
-            FetchDirection::Forward(0)
-            | FetchDirection::Absolute(0)
-            | FetchDirection::Relative(0)
-                if rows.position == 0 =>
-            {
-                (0, 0)
-            }
-            _ => {
-                portal.state = PortalState::Rows(rows);
-                // PostgreSQL lets most cursors scroll even without `SCROLL`.
-                if matches!(portal.prepared.kind(), Some(StatementKind::Declare(_)))
-                    && !declares_no_scroll(&portal.prepared.text)
-                {
-                    return Err(Error::unsupported("moving a cursor backward"));
-                }
-                return Err(Error::new(
-                    code::OBJECT_NOT_IN_PREREQUISITE_STATE,
-                    "cursor can only scan forward",
-                ));
-            }
-        };
-        let (mut fetched, mut count) = (RowQueue::default(), 0);
-        for left in (1..=skipped + wanted).rev() {
-            let Some(row) = rows
-                .next(usize::try_from(left).unwrap_or(usize::MAX), &mut self.cx)
-                .await?
-            else {
-                break;
-            };
-            count += u64::from(left <= wanted);
-            if left <= wanted && !is_move {
-                fetched.push(row, &self.cx.spill)?;
-            }
+            set_modes(cx, modes, *is_session)?;
         }
-        let columns = rows.columns.clone();
-        portal.state = PortalState::Rows(rows);
-        Ok(match is_move {
-            true => Outcome::Done(format!("MOVE {count}")),
-            false => Outcome::Rows(Rows::buffered(columns, Tag::Counted("FETCH"), fetched)),
-        })
+        S::Set {
+            name,
+            values,
+            is_local,
+        } => {
+            if *is_local {
+                expect_block(cx, "SET LOCAL");
+            }
+            cx.set(name, settings::joined(name, values)?.as_deref(), *is_local)?;
+        }
+        S::Reset(Some(name)) => cx.set(name, None, false)?,
+        S::Reset(None) => cx.reset_settings(),
+        _ => return Ok(None),
     }
+    Ok(Some(if matches!(kind, S::Reset(_)) {
+        "RESET"
+    } else {
+        "SET"
+    }))
+}
+
+/// Runs one of the other statements that routines can run too; `None` for the rest.
+pub(super) async fn shared_command(
+    cx: &mut Context,
+    prepared: &Arc<Prepared>,
+    kind: &StatementKind,
+) -> Result<Option<Outcome>> {
+    use StatementKind as S;
+    let tag = match kind {
+        S::Show(name) => {
+            if matches!(name.as_deref(), None | Some("lc_collate" | "lc_ctype")) {
+                cx.catalog_for_parse().await?;
+            }
+            return show(cx, name.as_deref()).map(Some);
+        }
+        S::Fetch {
+            cursor,
+            direction,
+            is_move,
+        } => {
+            let fetched = cursors::fetch(cx, &cursor.text, *direction, *is_move).await?;
+            return Ok(Some(match is_move {
+                true => Outcome::Done(format!("MOVE {}", fetched.count)),
+                false => Outcome::Rows(Rows::buffered(
+                    fetched.columns,
+                    Tag::Counted("FETCH"),
+                    fetched.rows,
+                )),
+            }));
+        }
+        S::SetConstraints { names, is_deferred } => set_constraints(cx, names, *is_deferred)
+            .await
+            .map(|()| "SET CONSTRAINTS")?,
+        S::Listen(channel) => cx.listen(&channel.text).await.map(|()| "LISTEN")?,
+        S::Unlisten(channel) => {
+            cx.unlisten(channel.as_ref().map(|name| name.text.as_str()));
+            "UNLISTEN"
+        }
+        S::Notify { channel, payload } => {
+            cx.notify(&channel.text, payload).await.map(|()| "NOTIFY")?
+        }
+        S::Declare(declare) => Box::pin(cursors::declare(cx, prepared, kind, declare))
+            .await
+            .map(|()| "DECLARE CURSOR")?,
+        S::Close(Some(name)) => cursors::close(cx, &name.text).map(|()| "CLOSE CURSOR")?,
+        S::Close(None) => {
+            state(cx).portals.clear();
+            "CLOSE CURSOR ALL"
+        }
+        _ => return Ok(None),
+    };
+    Ok(Some(Outcome::Done(tag.to_owned())))
 }

@@ -8,9 +8,9 @@ use flotilla_sql_types::{Error, Result};
 
 use super::Session;
 use super::block::Block;
-use super::portal::PortalState;
+use super::portal::{PortalState, find_portal, state};
 use super::prepared::{Action, has_plan};
-use super::run::Outcome;
+use super::run::{Outcome, run_plan};
 use crate::txn::Access;
 
 impl Session {
@@ -41,7 +41,7 @@ impl Session {
     #[inline(never)]
     pub fn take_snapshot<'a>(&'a mut self, portal: &'a str) -> Pending<'a, Result<()>> {
         self.cx.start_call().run_boxed(Box::pin(async move {
-            let Some(prepared) = self.portals.get(portal).map(|it| it.prepared.clone()) else {
+            let Some(prepared) = find_portal(&self.cx, portal).map(|it| it.prepared.clone()) else {
                 return Ok(());
             };
             let Some(kind @ StatementKind::Query(_)) = prepared.kind() else {
@@ -72,10 +72,8 @@ impl Session {
 
     /// Runs a new portal that returns rows up to its first row.
     pub(super) async fn start_portal(&mut self, name: &str) -> Result<()> {
-        let Some(portal) = self
-            .portals
-            .get(name)
-            .filter(|it| matches!(it.state, PortalState::New))
+        let Some(portal) =
+            find_portal(&self.cx, name).filter(|it| matches!(it.state, PortalState::New))
         else {
             return Ok(());
         };
@@ -85,11 +83,13 @@ impl Session {
             return Err(Error::unsupported("FETCH from a portal of this statement"));
         };
         self.cx.parameters = portal.parameters.clone();
-        let outcome = Box::pin(self.run_plan(&prepared, kind)).await;
+        let outcome = Box::pin(run_plan(&mut self.cx, &prepared, kind)).await;
         let outcome = outcome.map_err(Error::without_position)?;
         // A restart must happen now, while the portal is still new.
         Box::pin(crate::write::enforce(&mut self.cx)).await?;
-        if let (Outcome::Rows(rows), Some(portal)) = (outcome, self.portals.get_mut(name)) {
+        if let (Outcome::Rows(rows), Some(portal)) =
+            (outcome, state(&mut self.cx).portals.get_mut(name))
+        {
             portal.state = PortalState::Rows(rows);
         }
         Ok(())

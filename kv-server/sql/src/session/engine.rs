@@ -56,13 +56,13 @@ impl Engine {
     /// This reads and writes nothing.
     pub fn new(store: Arc<dyn Store>, limits: Limits) -> Self {
         store.decode_filters_with(decode_filter);
-        Self(serve_members(Shared::new(store, limits)))
+        Self(serve_members(new_shared(store, limits)))
     }
 
     /// Like [`Self::new`], for an engine whose large sorts and hash tables spill to the files that `open` creates.
     pub fn spilling(store: Arc<dyn Store>, limits: Limits, open: OpenSpill) -> Self {
         store.decode_filters_with(decode_filter);
-        let mut shared = Shared::new(store, limits);
+        let mut shared = new_shared(store, limits);
         shared.open_spill = Some(open);
         Self(serve_members(shared))
     }
@@ -105,7 +105,7 @@ impl Engine {
                 savepoints: Vec::new(),
                 statements: BTreeMap::new(),
                 statement_bytes: 0,
-                portals: BTreeMap::new(),
+
                 reported: Vec::new(),
                 reported_state: None,
                 has_swept: false,
@@ -204,6 +204,12 @@ impl Drop for Session {
         self.has_swept = true;
         self.start_janitor();
     }
+}
+
+fn new_shared(store: Arc<dyn Store>, limits: Limits) -> Shared {
+    let mut shared = Shared::new(store, limits);
+    shared.interpreter = Some(super::routine::invoke);
+    shared
 }
 
 fn recover(shared: &Arc<Shared>, database: DatabaseId, name: &str) {

@@ -4,13 +4,16 @@
 
 mod block;
 mod commands;
+mod cursors;
 mod early;
 mod engine;
 mod explain;
 mod lookups;
+mod nested;
 mod portal;
 mod prepared;
 mod recent;
+mod routine;
 mod run;
 mod view;
 
@@ -29,7 +32,7 @@ pub use prepared::{Description, STATEMENT_BYTES_MAX};
 use recent::Recent;
 
 use self::block::Block;
-use self::portal::{Portal, PortalState};
+use self::portal::{Portal, PortalState, add_portal, end_portals, find_portal, state};
 use self::prepared::{Prepared, parse_statements};
 use crate::client::{Client, Column};
 use crate::txn::settings::{REPORTED, Settings};
@@ -71,7 +74,7 @@ pub struct Session {
     statements: BTreeMap<String, Arc<Prepared>>,
     /// The length of the texts of the named statements.
     statement_bytes: usize,
-    portals: BTreeMap<String, Portal>,
+
     /// The values of [`REPORTED`] that the client knows, and the state from which they come.
     reported: Vec<String>,
     reported_state: Option<(Arc<Settings>, Access)>,
@@ -248,7 +251,12 @@ impl Session {
                 format!("the statement has {required} parameters, but {given} values were given");
             return Err(Error::new(code::PROTOCOL_VIOLATION, text));
         }
-        self.add_portal(portal, Portal::new(prepared, parameters))
+        add_portal(
+            &mut self.cx,
+            portal,
+            Portal::new(prepared, parameters),
+            false,
+        )
     }
 
     /// Decodes a parameter that may take much time or memory, within the limits of the session.
@@ -267,16 +275,14 @@ impl Session {
 
     /// The result columns of a portal or a cursor.
     pub fn portal_columns(&self, portal: &str) -> Result<Option<Arc<[Column]>>> {
-        let portal = self
-            .portals
-            .get(portal)
-            .ok_or_else(|| portal::missing("portal", portal))?;
+        let portal =
+            find_portal(&self.cx, portal).ok_or_else(|| portal::missing("portal", portal))?;
         Ok(portal.columns())
     }
 
     /// Whether a portal exists. Portals end with their transaction.
     pub fn has_portal(&self, name: &str) -> bool {
-        self.portals.contains_key(name)
+        find_portal(&self.cx, name).is_some()
     }
 
     /// Runs a portal, or continues it. A `rows_max` of 0 is no limit.
@@ -309,7 +315,10 @@ impl Session {
     ) -> Pending<'a, Result<Progress>> {
         Box::pin(async move {
             let missing = || portal::missing("portal", portal);
-            let (name, mut portal) = self.portals.remove_entry(portal).ok_or_else(missing)?;
+            let (name, mut portal) = state(&mut self.cx)
+                .portals
+                .remove_entry(portal)
+                .ok_or_else(missing)?;
             let rows_max = if rows_max == 0 { usize::MAX } else { rows_max };
             let call = run::Call {
                 rows_max,
@@ -324,7 +333,7 @@ impl Session {
                 portal.state = PortalState::Failed;
             }
             if self.block != Block::None || portal.is_held {
-                self.portals.insert(name, portal);
+                state(&mut self.cx).portals.insert(name, portal);
             }
             // The client has not sent a text with this call.
             result.map_err(|error| self.with_names(error).without_position())
@@ -340,7 +349,7 @@ impl Session {
 
     /// Removes a portal, if it exists.
     pub fn close_portal(&mut self, name: &str) {
-        self.portals.remove(name);
+        state(&mut self.cx).portals.remove(name);
     }
 
     /// Commits the implicit transaction, if there is one.
@@ -355,7 +364,7 @@ impl Session {
             let result = match self.block {
                 Block::Implicit => self.commit().await,
                 Block::None => {
-                    self.end_portals(true);
+                    end_portals(&mut self.cx, true);
                     Ok(())
                 }
                 Block::Explicit | Block::Failed => Ok(()),
@@ -391,6 +400,8 @@ impl Session {
     fn send_notices(&mut self, client: &mut dyn Client) {
         for notice in std::mem::take(&mut self.cx.notices) {
             let is_shown = match notice.severity {
+                // `RAISE` has looked at the settings of its routine.
+                _ if notice.fields.routine.is_some() => true,
                 Severity::Notice => self.cx.settings().shows_notices,
                 Severity::Warning => self.cx.settings().shows_warnings,
             };

@@ -1,16 +1,18 @@
 //! Portals and cursors: statements with their parameters, and the rows that the client has not fetched yet.
 
 use std::any::Any;
+use std::collections::BTreeMap;
 use std::mem::swap;
 use std::sync::Arc;
 
 use flotilla_sql_types::{Error, Result, Value, code};
 
-use super::Session;
+use super::cursors::Scroll;
 use super::prepared::Prepared;
+use super::routine::Calls;
 use crate::client::Column;
 use crate::query::{Cursor, Plan};
-use crate::txn::{Context, ListedCursor, Reservation, RowQueue, View};
+use crate::txn::{Context, ListedCursor, Reservation, RowQueue, Savepoint, View};
 
 const PORTALS_MAX: usize = 10_000;
 
@@ -20,13 +22,14 @@ pub(super) struct Portal {
     pub(super) prepared: Arc<Prepared>,
     pub(super) parameters: Vec<Value>,
     pub(super) state: PortalState,
-    /// The number of savepoints at its creation; `None` once it has outlived that transaction.
-    pub(super) depth: Option<usize>,
+    /// Its place in the order of creation; `None` once it has outlived its transaction.
+    pub(super) number: Option<u64>,
+    pub(super) scroll: Option<Box<Scroll>>,
     /// `WITH HOLD`.
     pub(super) is_held: bool,
     /// Accounts for the parameters of a named portal.
     memory: Option<Reservation>,
-    listed: Option<Arc<ListedCursor>>,
+    pub(super) listed: Option<Arc<ListedCursor>>,
 }
 
 pub(super) enum PortalState {
@@ -74,7 +77,8 @@ impl Portal {
             prepared,
             parameters,
             state: PortalState::New,
-            depth: Some(0),
+            number: Some(0),
+            scroll: None,
             is_held: false,
             listed: None,
             memory: None,
@@ -162,41 +166,89 @@ impl Running {
     }
 }
 
-impl Session {
-    pub(super) fn check_portal_name(&self, name: &str) -> Result<()> {
-        if self.portals.contains_key(name) {
-            return Err(Error::new(
-                code::DUPLICATE_CURSOR,
-                format!("cursor \"{name}\" already exists"),
-            ));
-        }
-        if self.portals.len() >= PORTALS_MAX {
-            let text = format!("a session can have at most {PORTALS_MAX} portals and cursors");
-            return Err(Error::new(code::PROGRAM_LIMIT_EXCEEDED, text));
-        }
-        Ok(())
-    }
+/// The part of a session that routines reach through its context.
+#[derive(Default)]
+pub(super) struct State {
+    pub(super) portals: BTreeMap<String, Portal>,
+    pub(super) unnamed_cursors: u64,
+    pub(super) calls: Calls,
+}
 
-    pub(super) fn add_portal(&mut self, name: &str, mut portal: Portal) -> Result<()> {
-        if !name.is_empty() {
-            self.check_portal_name(name)?;
-            let memory = portal.memory.insert(self.cx.reservation());
-            memory.grow(name.len() + portal.prepared.text_bytes())?;
-            memory.grow_by_row(&portal.parameters)?;
-            portal.listed = Some(self.cx.list_cursor(
-                name,
-                portal.prepared.text.clone(),
-                portal.is_held,
-            ));
-        }
-        portal.depth = Some(self.savepoints.len());
-        self.portals.insert(name.to_owned(), portal);
-        Ok(())
-    }
+#[inline]
+pub(super) fn state(cx: &mut Context) -> &mut State {
+    let any = cx
+        .routines
+        .session
+        .get_or_insert_with(|| Box::new(State::default()));
+    any.downcast_mut()
+        .expect("only this function fills the slot")
+}
 
-    /// Closes the portals that end with the transaction.
-    pub(super) fn end_portals(&mut self, is_committed: bool) {
-        self.portals
-            .retain(|_, portal| portal.is_held && (portal.depth.take().is_none() || is_committed));
+pub(super) fn find_portal<'a>(cx: &'a Context, name: &str) -> Option<&'a Portal> {
+    cx.routines
+        .session
+        .as_ref()?
+        .downcast_ref::<State>()?
+        .portals
+        .get(name)
+}
+
+/// Closes the portals that were opened after a savepoint.
+pub(super) fn close_since(cx: &mut Context, savepoint: &Savepoint) {
+    if cx.routines.portals != savepoint.portals {
+        state(cx)
+            .portals
+            .retain(|_, portal| portal.number < Some(savepoint.portals));
     }
+}
+
+/// Undoes a statement that starts again, with all that its routines and triggers have done.
+pub(super) fn undo_statement(cx: &mut Context, start: &Savepoint) {
+    close_since(cx, start);
+    cx.undo_statement(start);
+}
+
+pub(super) fn check_portal_name(cx: &mut Context, name: &str) -> Result<()> {
+    if state(cx).portals.contains_key(name) {
+        return Err(Error::new(
+            code::DUPLICATE_CURSOR,
+            format!("cursor \"{name}\" already exists"),
+        ));
+    }
+    if state(cx).portals.len() >= PORTALS_MAX {
+        let text = format!("a session can have at most {PORTALS_MAX} portals and cursors");
+        return Err(Error::new(code::PROGRAM_LIMIT_EXCEEDED, text));
+    }
+    Ok(())
+}
+
+pub(super) fn add_portal(
+    cx: &mut Context,
+    name: &str,
+    mut portal: Portal,
+    is_scrollable: bool,
+) -> Result<()> {
+    if !name.is_empty() {
+        check_portal_name(cx, name)?;
+        let memory = portal.memory.insert(cx.reservation());
+        memory.grow(name.len() + portal.prepared.text_bytes())?;
+        memory.grow_by_row(&portal.parameters)?;
+        portal.listed = Some(cx.list_cursor(
+            name,
+            portal.prepared.text.clone(),
+            portal.is_held,
+            is_scrollable,
+        ));
+    }
+    portal.number = Some(cx.routines.portals);
+    cx.routines.portals += 1;
+    state(cx).portals.insert(name.to_owned(), portal);
+    Ok(())
+}
+
+/// Closes the portals that end with the transaction.
+pub(super) fn end_portals(cx: &mut Context, is_committed: bool) {
+    state(cx)
+        .portals
+        .retain(|_, portal| portal.is_held && (portal.number.take().is_none() || is_committed));
 }

@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use flotilla_sql_syntax::ast::{self, CommonQuery, StatementKind};
 use flotilla_sql_syntax::command::{Command, Commands};
+use flotilla_sql_syntax::routine::RoutineCommand;
 use flotilla_sql_syntax::{parse_until, token_sizes};
 use flotilla_sql_types::{Error, NO_MODIFIER, Result, Type, budget, code};
 
@@ -180,6 +181,16 @@ impl Prepared {
         cx: &mut Context,
     ) -> Result<Self> {
         let mut plan = None;
+        let call = match &memory.commands[..] {
+            [(_, Command::Routine(command))] => {
+                if let RoutineCommand::Call(call) = &**command {
+                    Some(call)
+                } else {
+                    None
+                }
+            }
+            _ => None,
+        };
         let (parameters, columns) = match statement.as_ref().map(|statement| &statement.kind) {
             Some(kind) if has_plan(kind) => {
                 cx.check_access(Access::Read)?;
@@ -196,6 +207,22 @@ impl Prepared {
                     .filter(|_| !matches!(kind, StatementKind::Declare(_)));
                 plan = Some(planned);
                 (parameters, columns)
+            }
+            _ if call.is_some() => {
+                cx.check_access(Access::Read)?;
+                cx.catalog_for_parse().await?;
+                let describe = || {
+                    let (_frame, mut binder) = (
+                        budget::frame(),
+                        Binder::new(cx.catalog(), &cx.types, types.clone()),
+                    );
+                    let bound = call.map(|call| binder.procedure_call(call)).transpose()?;
+                    Ok((
+                        binder.parameter_types()?,
+                        bound.and_then(|it| super::routine::output_columns(&it.call)),
+                    ))
+                };
+                cx.cancel.compute(describe).await?
             }
             Some(StatementKind::CreateTableAs(create)) => {
                 cx.cancel.leave_shared_thread().await?;
@@ -309,6 +336,14 @@ impl Prepared {
     pub(super) fn command(&self) -> Option<&Command> {
         let (all, start) = (&self.memory.commands, self.statement.as_ref()?.span.start);
         Some(&all[all.binary_search_by_key(&start, |command| command.0).ok()?].1)
+    }
+
+    pub(super) fn routine_command(&self) -> Option<&RoutineCommand> {
+        if let Command::Routine(command) = self.command()? {
+            Some(command)
+        } else {
+            None
+        }
     }
 
     /// Counts a copy of its syntax tree.
@@ -525,7 +560,10 @@ fn bind(
 ) -> Result<(Action, Option<Arc<[Column]>>)> {
     let query = match kind {
         StatementKind::Query(query) => query,
-        StatementKind::Declare(declare) => &declare.query,
+        StatementKind::Declare(declare) => {
+            binder.is_for_cursor = true;
+            &declare.query
+        }
         StatementKind::Explain { options, statement } => {
             let start_us = cx.store().clock_us();
             *binder.rewrites() = Explain::lists_rewrites(options).then(Vec::new);

@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
-use flotilla_sql_syntax::ast::{Discard, Statement, StatementKind};
+use flotilla_sql_syntax::ast::{Discard, StatementKind};
+use flotilla_sql_syntax::routine::RoutineCommand;
 use flotilla_sql_types::{Error, Result, Value, budget, code, names_to_numbers, numbers_to_names};
 
-use super::block::Block;
-use super::portal::{Portal, PortalState, Rows, Tag};
-use super::prepared::{Action, Prepared, has_plan};
-use super::{Progress, Session};
+use super::block::{Block, require_block};
+use super::portal::{Portal, PortalState, Rows, Tag, end_portals, undo_statement};
+use super::prepared::{Action, Planned, Prepared, has_plan};
+use super::{Progress, Session, routine};
 use crate::client::{Client, Column};
 use crate::query::provide_rows;
 use crate::txn::{Access, Context, is_restart, output_size};
@@ -35,7 +36,11 @@ pub(super) enum Outcome {
 }
 
 /// The name of a statement that must be alone in its transaction.
-fn runs_alone(statement: &Statement) -> Option<&'static str> {
+pub(super) fn runs_alone(prepared: &Prepared) -> Option<&'static str> {
+    if let Some(command) = prepared.command() {
+        return ddl::command::forbids_block(command);
+    }
+    let statement = prepared.statement.as_ref()?;
     match statement.kind {
         StatementKind::Discard(Discard::All) => Some("DISCARD ALL"),
         _ => ddl::forbids_block(statement),
@@ -51,7 +56,8 @@ fn send_row(
     for (column, value) in columns.iter().zip(&mut row) {
         numbers_to_names(column.ty, value, &cx.types);
     }
-    client.row(columns, &row, &cx.types)
+    // The rows of a cursor end with their positions.
+    client.row(columns, &row[..columns.len()], &cx.types)
 }
 
 pub(super) fn too_many_restarts() -> Error {
@@ -183,7 +189,7 @@ impl Session {
             send_row(columns, row, cx, client)?;
         }
         client.complete(tag);
-        self.end_portals(true);
+        end_portals(&mut self.cx, true);
         Ok(true)
     }
 
@@ -233,9 +239,7 @@ impl Session {
         let is_first = self.block == Block::None;
         self.cx.is_in_block = call.has_others || self.block == Block::Explicit;
         self.cx.has_savepoints = !self.savepoints.is_empty();
-        let alone = prepared
-            .command()
-            .map_or_else(|| runs_alone(statement), ddl::command::forbids_block);
+        let alone = runs_alone(&prepared);
         if let Some(name) = alone.filter(|_| call.has_others || !is_first) {
             let text = format!("{name} cannot run inside a transaction block");
             return Err(Error::new(code::ACTIVE_SQL_TRANSACTION, text));
@@ -244,7 +248,7 @@ impl Session {
         let can_retry = is_whole
             && !matches!(statement.kind, StatementKind::Copy(_))
             && alone.is_none_or(|name| !name.ends_with("CONCURRENTLY"));
-        let mut retries = 0;
+        let (mut retries, commits) = (0, self.cx.routines.commits);
         loop {
             if is_first {
                 self.begin_implicit();
@@ -261,6 +265,7 @@ impl Session {
                 Err(error)
                     if error.code == code::SERIALIZATION_FAILURE
                         && can_retry
+                        && self.cx.routines.commits == commits
                         && retries < RETRIES_MAX =>
                 {
                     self.roll_back().await;
@@ -288,7 +293,7 @@ impl Session {
             }
             (self.cx.parameters, self.cx.scratch) = (Vec::new(), None);
             match result {
-                Err(error) if is_restart(&error) => self.cx.undo_statement(&start),
+                Err(error) if is_restart(&error) => undo_statement(&mut self.cx, &start),
                 result => return result,
             }
         }
@@ -308,7 +313,7 @@ impl Session {
         }
         self.cx.check_access(Access::Read)?;
         if has_plan(&statement.kind) && !matches!(statement.kind, StatementKind::Declare(_)) {
-            return self.run_plan(prepared, &statement.kind).await;
+            return run_plan(&mut self.cx, prepared, &statement.kind).await;
         }
         if let Some(outcome) = Box::pin(self.command(prepared, &statement.kind)).await? {
             if let Outcome::Rows(rows) = &outcome {
@@ -316,97 +321,128 @@ impl Session {
             }
             return Ok(outcome);
         }
-        // `LOCK TABLE` takes no snapshot, so that a later one includes the work of the transactions that it waited for.
-        if matches!(statement.kind, StatementKind::Lock { .. }) {
-            self.require_block("LOCK TABLE")?;
-        } else {
+        if let StatementKind::Copy(copy) = &statement.kind {
             self.cx.cancel.leave_shared_thread().await?;
             self.cx.open_view().await?;
+            let count = Box::pin(copy::run(&mut self.cx, copy, client)).await?;
+            return Ok(Outcome::Done(format!("COPY {count}")));
         }
-        if let Some(command) = prepared.command() {
-            return Box::pin(ddl::command::run(&mut self.cx, command))
-                .await
-                .map(Outcome::Done);
-        }
-        Ok(Outcome::Done(match &statement.kind {
-            StatementKind::Copy(copy) => format!(
-                "COPY {}",
-                Box::pin(copy::run(&mut self.cx, copy, client)).await?
-            ),
-            _ => {
-                Box::pin(ddl::run(
-                    &mut self.cx,
-                    statement,
-                    &prepared.description.parameters,
-                ))
-                .await?
-            }
-        }))
+        let may_commit = !self.cx.is_in_block;
+        utility(&mut self.cx, prepared, may_commit).await
     }
+}
 
-    /// Runs a query, a write or `EXPLAIN`.
-    pub(super) async fn run_plan(
-        &mut self,
-        prepared: &Prepared,
-        kind: &StatementKind,
-    ) -> Result<Outcome> {
-        let cx = &mut self.cx;
-        let early = super::view::open(prepared, kind, cx).await?;
-        let mut planned = cx.cancel.compute(|| prepared.plan(kind, cx)).await?;
-        let columns = planned.columns.clone();
-        for (ty, value) in prepared
-            .description
-            .parameters
-            .iter()
-            .zip(&mut cx.parameters)
-        {
-            names_to_numbers(*ty, value, &cx.types)?;
-        }
-        if !planned.premises.is_empty() {
-            drop(planned);
-            planned = Box::pin(prepared.plan_for_values(kind, cx)).await?;
-        }
-        let main = match &planned.action {
-            Action::Write(write) => Some(&**write),
-            _ => None,
-        };
-        for write in planned.steps.iter().map(|step| &step.1).chain(main) {
-            write.lock(cx).await?;
-        }
-        for (id, write) in &planned.steps {
-            let written = Box::pin(write.run(cx)).await?;
-            provide_rows(cx, *id, written.rows);
-        }
-        Ok(match &planned.action {
-            Action::Query(plan) => {
-                let mut rows = Rows::lazy(columns.unwrap_or_default(), plan, cx);
-                // Such a query may start again, which it cannot once the client has a row.
-                if plan.locks_rows() || plan.has_side_effects() || !planned.steps.is_empty() {
-                    rows.materialize(cx).await?;
-                }
-                Outcome::Rows(rows)
-            }
-            Action::Write(write) => {
-                let written = Box::pin(write.run_with(early, cx)).await?;
-                let command = match write.command() {
-                    "INSERT" => "INSERT 0",
-                    command => command,
-                };
-                match columns {
-                    Some(columns) => {
-                        Outcome::Rows(Rows::buffered(columns, Tag::Counted(command), written.rows))
-                    }
-                    None => Outcome::Done(format!("{command} {}", written.count)),
-                }
-            }
-            Action::Explain(explain) => {
-                let rows = Box::pin(explain.run(cx)).await?;
-                Outcome::Rows(Rows::buffered(
-                    columns.unwrap_or_default(),
-                    Tag::Plain("EXPLAIN"),
-                    rows.into(),
-                ))
-            }
-        })
+/// Runs a query, a write or `EXPLAIN`.
+pub(super) async fn run_plan(
+    cx: &mut Context,
+    prepared: &Prepared,
+    kind: &StatementKind,
+) -> Result<Outcome> {
+    let early = super::view::open(prepared, kind, cx).await?;
+    let planned = cx.cancel.compute(|| prepared.plan(kind, cx)).await?;
+    run_planned(cx, prepared, kind, planned, early).await
+}
+
+/// Runs a statement that has its view, and its plan for that view.
+pub(super) async fn run_planned(
+    cx: &mut Context,
+    prepared: &Prepared,
+    kind: &StatementKind,
+    mut planned: Arc<Planned>,
+    early: write::EarlyRows,
+) -> Result<Outcome> {
+    let columns = planned.columns.clone();
+    for (ty, value) in prepared
+        .description
+        .parameters
+        .iter()
+        .zip(&mut cx.parameters)
+    {
+        names_to_numbers(*ty, value, &cx.types)?;
     }
+    if !planned.premises.is_empty() {
+        drop(planned);
+        planned = Box::pin(prepared.plan_for_values(kind, cx)).await?;
+    }
+    let main = match &planned.action {
+        Action::Write(write) => Some(&**write),
+        _ => None,
+    };
+    for write in planned.steps.iter().map(|step| &step.1).chain(main) {
+        write.lock(cx).await?;
+    }
+    for (id, write) in &planned.steps {
+        let written = Box::pin(write.run(cx)).await?;
+        provide_rows(cx, *id, written.rows);
+    }
+    Ok(match &planned.action {
+        Action::Query(plan) => {
+            let mut rows = Rows::lazy(columns.unwrap_or_default(), plan, cx);
+            // Such a query may start again, which it cannot once the client has a row.
+            if plan.locks_rows() || plan.has_side_effects() || !planned.steps.is_empty() {
+                rows.materialize(cx).await?;
+            }
+            Outcome::Rows(rows)
+        }
+        Action::Write(write) => {
+            let written = Box::pin(write.run_with(early, cx)).await?;
+            let command = match write.command() {
+                "INSERT" => "INSERT 0",
+                command => command,
+            };
+            match columns {
+                Some(columns) => {
+                    Outcome::Rows(Rows::buffered(columns, Tag::Counted(command), written.rows))
+                }
+                None => Outcome::Done(format!("{command} {}", written.count)),
+            }
+        }
+        Action::Explain(explain) => {
+            let rows = Box::pin(explain.run(cx)).await?;
+            Outcome::Rows(Rows::buffered(
+                columns.unwrap_or_default(),
+                Tag::Plain("EXPLAIN"),
+                rows.into(),
+            ))
+        }
+    })
+}
+
+/// Runs `CALL`, `DO`, a change of the schema, or a maintenance command.
+pub(super) fn utility<'a>(
+    cx: &'a mut Context,
+    prepared: &'a Prepared,
+    may_commit: bool,
+) -> flotilla_sql_store::Pending<'a, Result<Outcome>> {
+    Box::pin(async move {
+        let (Some(statement), types) = (&prepared.statement, &prepared.description.parameters)
+        else {
+            return Ok(Outcome::Done(String::new()));
+        };
+        match (&statement.kind, prepared.routine_command()) {
+            (_, Some(RoutineCommand::Do { language, body })) => {
+                cx.open_view().await?;
+                return routine::run_block(cx, language, body, may_commit).await;
+            }
+            (_, Some(RoutineCommand::Call(call))) => {
+                cx.open_view().await?;
+                return routine::run_procedure(cx, call, prepared, may_commit).await;
+            }
+            // `LOCK TABLE` takes no snapshot, so that a later one includes the work of the transactions that it waited for.
+            (StatementKind::Lock { .. }, _) => require_block(cx, "LOCK TABLE")?,
+            _ => {
+                cx.cancel.leave_shared_thread().await?;
+                cx.open_view().await?;
+            }
+        }
+        Ok(Outcome::Done(match (&statement.kind, prepared.command()) {
+            (_, Some(command)) => Box::pin(ddl::command::run(cx, command)).await?,
+            (StatementKind::Truncate(truncate), _) => {
+                Box::pin(write::triggers::truncate(cx, truncate))
+                    .await
+                    .map(|()| "TRUNCATE TABLE".to_owned())?
+            }
+            _ => Box::pin(ddl::run(cx, statement, types)).await?,
+        }))
+    })
 }

@@ -220,6 +220,7 @@ impl Context {
         oid: u32,
         object: Option<&Object>,
     ) -> Result<()> {
+        self.check_not_busy(oid)?;
         if !keys::is_temporary(oid) && object.is_some_and(Object::needs_objects_level) {
             self.require_objects_level().await?;
         }

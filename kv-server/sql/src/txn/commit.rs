@@ -25,6 +25,9 @@ pub(crate) struct Savepoint {
     state: State,
     mark: u32,
     notifications: usize,
+    notices: usize,
+    /// The number of the next portal.
+    pub(crate) portals: u64,
 }
 
 fn identity(notification: &Notification) -> u128 {
@@ -144,6 +147,8 @@ impl Context {
             state: self.txn.state.clone(),
             mark: self.txn.mark,
             notifications: self.txn.notifications.len(),
+            notices: self.notices.len(),
+            portals: self.routines.portals,
         }
     }
 
@@ -184,6 +189,8 @@ impl Context {
             state: self.txn.state.clone(),
             mark: self.txn.mark,
             notifications: self.txn.notifications.len(),
+            notices: self.notices.len(),
+            portals: self.routines.portals,
         }
     }
 
@@ -192,7 +199,8 @@ impl Context {
         self.txn.state = start.state.clone();
         self.apply_settings();
         self.undo_notifications(start.notifications);
-        self.notices.clear();
+        self.notices.truncate(start.notices);
+        self.routines.due = None;
     }
 
     fn undo_notifications(&mut self, kept: usize) {
@@ -265,6 +273,7 @@ impl Context {
             state.schema.stamp = None;
         }
         state.constraints = Queue::default();
+        self.routines.due = None;
         state.current_storages.clear();
         state.settings = state.lasting_settings.clone();
         self.view = View {

@@ -48,15 +48,16 @@ impl Context {
         !self.settings().is_replica && !table.is_disabled(constraint)
     }
 
+    pub(crate) fn is_deferred(&self, constraint: u32, timing: Timing) -> bool {
+        let modes = self.txn.state.constraints.modes.as_ref();
+        let mode = modes.and_then(|modes| modes.get(&constraint).or(modes.get(&0)));
+        timing.is_deferrable() && mode.copied().unwrap_or(timing == Timing::InitiallyDeferred)
+    }
+
     pub(crate) fn queue_check(&mut self, check: ConstraintCheck, timing: Timing) -> Result<()> {
+        let is_deferred = self.is_deferred(check.constraint, timing);
         let queue = &mut self.txn.state.constraints;
-        let mode = queue
-            .modes
-            .as_ref()
-            .and_then(|modes| modes.get(&check.constraint).or(modes.get(&0)));
-        let groups = match timing.is_deferrable()
-            && mode.copied().unwrap_or(timing == Timing::InitiallyDeferred)
-        {
+        let groups = match is_deferred {
             true => &mut queue.deferred,
             false => &mut queue.immediate,
         };
@@ -78,7 +79,31 @@ impl Context {
     }
 
     pub(crate) fn has_due_checks(&self) -> bool {
-        !self.txn.state.constraints.immediate.is_empty()
+        !self.txn.state.constraints.immediate.is_empty() || self.routines.due.is_some()
+    }
+
+    pub(super) fn replace_due_checks(&mut self, checks: Vec<Group>) -> Vec<Group> {
+        std::mem::replace(&mut self.txn.state.constraints.immediate, checks)
+    }
+
+    pub(crate) fn has_deferred_work(&self) -> bool {
+        !self.txn.state.constraints.deferred.is_empty()
+            || self.txn.state.deferred_triggers.is_some()
+    }
+
+    /// Makes the deferred triggers due, or if there are none the deferred checks. What they defer in turn waits for the next call.
+    pub(crate) fn end_deferral(&mut self) {
+        let state = &mut self.txn.state;
+        match state.deferred_triggers.take() {
+            Some(deferred) => {
+                let due = self.routines.due.get_or_insert_default();
+                (due.events, due.tables) = (deferred.events, deferred.tables);
+            }
+            None => state
+                .constraints
+                .immediate
+                .append(&mut state.constraints.deferred),
+        }
     }
 
     pub(crate) fn take_due_checks(&mut self) -> Vec<Group> {
@@ -103,6 +128,9 @@ impl Context {
         }
         modes.extend(oids.iter().map(|oid| (*oid, is_deferred)));
         if !is_deferred {
+            if self.txn.state.deferred_triggers.is_some() {
+                self.routines.due.get_or_insert_default().includes_deferred = true;
+            }
             let is_due = |((oid, _), _): &mut Group| oids.is_empty() || oids.contains(oid);
             queue
                 .immediate

@@ -19,6 +19,7 @@ use super::checks::Checks;
 use super::constraints::Queue;
 use super::held::Held;
 use super::memory::Reservation;
+use super::routines::{DeferredTriggers, Routines};
 use super::settings::Settings;
 use super::shared::{Shared, store_error};
 use super::spill::{Buffer, Spill};
@@ -33,6 +34,10 @@ pub(crate) const EMPTY_TEMPLATE: &str = "template0";
 pub(crate) const UNFINISHED_PREFIX: &str = "pg_unfinished_";
 /// The most notices that one statement sends; one more says that there were others.
 const NOTICES_MAX: usize = 1000;
+/// The most bytes of the notices that the routines of one statement raise.
+const RAISED_BYTES_MAX: usize = 8 << 20;
+/// The levels of `RAISE` that [`Severity`] lacks. The field `routine` of a notice carries them.
+const MINOR_LEVELS: [&str; 3] = ["INFO", "LOG", "DEBUG"];
 
 /// The permissions of a user in a database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -63,6 +68,21 @@ pub struct Notice {
     pub severity: Severity,
     /// The code and the texts.
     pub fields: Error,
+}
+
+impl Notice {
+    /// The severity as the protocol names it.
+    #[doc(hidden)]
+    pub fn level(&self) -> &'static str {
+        match self.severity {
+            Severity::Notice => self
+                .fields
+                .routine
+                .filter(|it| MINOR_LEVELS.contains(it))
+                .unwrap_or("NOTICE"),
+            Severity::Warning => "WARNING",
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -103,6 +123,7 @@ pub(super) struct State {
     pub(super) schema: Schema,
     pub(super) current_storages: BTreeSet<u32>,
     pub(super) constraints: Queue,
+    pub(super) deferred_triggers: Option<Box<DeferredTriggers>>,
     /// The settings in effect, and those that remain after the commit.
     pub(super) settings: Arc<Settings>,
     pub(super) lasting_settings: Arc<Settings>,
@@ -148,6 +169,7 @@ pub(crate) struct Context {
     /// The executor's results of subqueries, for one run of a statement.
     pub(crate) scratch: Option<Box<dyn Any + Send + Sync>>,
     pub(crate) notices: Vec<Notice>,
+    pub(crate) routines: Routines,
     pub(crate) access: Access,
     /// The access of other users, and to other databases.
     pub(super) permissions: Option<super::privileges::Permissions>,
@@ -229,6 +251,7 @@ impl Context {
             schema: Schema::empty(),
             current_storages: BTreeSet::new(),
             constraints: Queue::default(),
+            deferred_triggers: None,
             settings: settings.clone(),
             lasting_settings: settings.clone(),
             channels: Arc::default(),
@@ -251,6 +274,7 @@ impl Context {
             parameters: Vec::new(),
             scratch: None,
             notices: Vec::new(),
+            routines: Routines::default(),
             access: Access::Root,
             permissions: None,
             cancel,
@@ -359,6 +383,7 @@ impl Context {
         self.txn.statement += 1;
         self.end_shared_round();
         self.numbers.clear();
+        self.routines.due = None;
         self.cancel
             .start_timeout(self.settings().statement_timeout_ms);
         budget::release();
@@ -446,6 +471,47 @@ impl Context {
             _ => return,
         };
         self.notices.push(Notice { severity, fields });
+    }
+
+    /// Queues a message of `RAISE`, unless `client_min_messages` hides it.
+    pub(crate) fn raise_notice(&mut self, level: &str, mut fields: Error) -> Result<()> {
+        let least = self.show("client_min_messages")?;
+        let is_shown = match level {
+            "warning" => self.settings().shows_warnings,
+            "notice" => self.settings().shows_notices,
+            _ => level == "info" || level == least || least.starts_with("debug"),
+        };
+        let bytes = &mut self.routines.raised_bytes;
+        *bytes = if self.notices.is_empty() { 0 } else { *bytes };
+        if !is_shown || *bytes > RAISED_BYTES_MAX {
+            return Ok(());
+        }
+        let texts = [
+            &fields.detail,
+            &fields.hint,
+            &fields.context,
+            &fields.schema,
+            &fields.table,
+            &fields.column,
+            &fields.constraint,
+        ];
+        *bytes += size_of_val(&*fields)
+            + fields.message.len()
+            + texts.into_iter().flatten().map(String::len).sum::<usize>();
+        if *bytes > RAISED_BYTES_MAX {
+            fields = Error::new("00000", "further notices are omitted");
+        }
+        fields.routine = MINOR_LEVELS
+            .into_iter()
+            .find(|it| it.eq_ignore_ascii_case(level))
+            .or(fields.routine);
+        let severity = if level == "warning" {
+            Severity::Warning
+        } else {
+            Severity::Notice
+        };
+        self.notices.push(Notice { severity, fields });
+        Ok(())
     }
 
     /// A key that no row has had, for a table without a primary key. Nobody else can know it, so it needs no lock.

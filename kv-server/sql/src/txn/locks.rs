@@ -65,7 +65,8 @@ pub(crate) enum Locked {
 }
 
 pub(crate) fn is_restart(error: &Error) -> bool {
-    error.code == RESTART
+    // A routine can raise any code.
+    error.code == RESTART && error.routine.is_none()
 }
 
 pub(super) fn concurrent_update() -> Error {

@@ -23,6 +23,7 @@ mod memory;
 mod privileges;
 mod reads;
 mod rounds;
+mod routines;
 mod samples;
 mod send;
 mod sequences;
@@ -48,6 +49,9 @@ pub(crate) use listed_sessions::serve_members;
 pub(crate) use locks::{LockName, Locked, is_restart};
 pub(crate) use memory::{Reservation, output_size};
 pub(crate) use privileges::Permissions;
+pub(crate) use routines::{
+    Changed, Firing, Invocation, Purpose, Reference, Returned, RoutineCall, VariableType, Variables,
+};
 pub use shared::{Limits, SpillFile};
 pub(crate) use shared::{OpenSpill, Shared, store_error};
 pub(crate) use spill::{Records, RowQueue};

@@ -131,6 +131,11 @@ const KNOWN: &[(&str, &str, Kind)] = &[
     ("pg_trgm.strict_word_similarity_threshold", "0.5", Kind::Fraction),
     ("pg_trgm.word_similarity_threshold", "0.6", Kind::Fraction),
     ("plan_cache_mode", "auto", Choice(&["auto", "force_generic_plan", "force_custom_plan"])),
+    ("plpgsql.check_asserts", "on", Flag),
+    ("plpgsql.extra_errors", "none", Only(&["none"])),
+    ("plpgsql.extra_warnings", "none", Only(&["none"])),
+    ("plpgsql.print_strict_params", "off", Flag),
+    ("plpgsql.variable_conflict", "error", Only(&["error"])),
     ("random_page_cost", "4", Cost),
     ("role", "none", Text),
     ("row_security", "on", Flag),
@@ -225,7 +230,7 @@ pub(crate) struct Settings {
     has_iso_intervals: bool,
     escapes_bytes: bool,
     search: search::Settings,
-    pub(super) is_replica: bool,
+    pub(crate) is_replica: bool,
 }
 
 impl Default for Settings {
@@ -326,7 +331,7 @@ impl Settings {
 }
 
 /// The names in a value of `search_path`.
-fn schemas(text: &str) -> Option<Vec<String>> {
+pub(crate) fn schemas(text: &str) -> Option<Vec<String>> {
     let (mut names, mut rest) = (Vec::new(), text.trim());
     while !rest.is_empty() {
         let mut name = String::new();
@@ -541,6 +546,32 @@ fn known(name: &str) -> Option<(&'static str, &'static str, Kind)> {
     entry.copied()
 }
 
+/// The values of `SET` as one text; `None` for `DEFAULT`.
+pub(crate) fn joined(name: &str, values: &[String]) -> Result<Option<String>> {
+    match (name, values) {
+        (_, []) => Ok(None),
+        ("search_path", _) => Ok(Some(
+            values
+                .iter()
+                .map(|it| flotilla_sql_syntax::quote_identifier(it))
+                .collect::<Vec<_>>()
+                .join(", "),
+        )),
+        ("datestyle", _) | (_, [_]) => Ok(Some(values.join(", "))),
+        _ => Err(Error::new(
+            code::INVALID_PARAMETER_VALUE,
+            format!("SET {name} takes only one argument"),
+        )),
+    }
+}
+
+/// The settings around a routine with `SET` clauses.
+pub(crate) struct OuterSettings {
+    before: Arc<Settings>,
+    lasting: Arc<Settings>,
+    inside: Arc<Settings>,
+}
+
 /// The name as `SHOW` spells it.
 pub(crate) fn spelling(name: &str) -> &str {
     known(name).map_or(name, |(name, ..)| name)
@@ -617,6 +648,58 @@ impl Context {
         Arc::make_mut(&mut state.settings).store(name, &value)?;
         if !is_local {
             Arc::make_mut(&mut state.lasting_settings).store(name, &value)?;
+        }
+        self.apply_settings();
+        Ok(())
+    }
+
+    /// Applies the `SET` clauses of a routine.
+    pub(crate) fn override_settings(
+        &mut self,
+        clauses: &[(String, String)],
+    ) -> Result<OuterSettings> {
+        let (before, lasting) = (
+            self.settings().clone(),
+            self.txn.state.lasting_settings.clone(),
+        );
+        for (name, value) in clauses {
+            if name.starts_with("transaction_") {
+                return Err(Error::unsupported(format_args!(
+                    "setting {name} for a routine"
+                )));
+            }
+            self.set(name, Some(value), true)?;
+        }
+        Ok(OuterSettings {
+            before,
+            lasting,
+            inside: self.settings().clone(),
+        })
+    }
+
+    /// Undoes those clauses. A plain `SET` within the routine stays in effect.
+    pub(crate) fn restore_settings(
+        &mut self,
+        outer: OuterSettings,
+        clauses: &[(String, String)],
+    ) -> Result<()> {
+        let state = &mut self.txn.state;
+        if Arc::ptr_eq(&state.settings, &outer.inside) {
+            state.settings = outer.before;
+        } else {
+            for (name, _) in clauses.iter().filter(|it| {
+                state.lasting_settings.values.get(&it.0) == outer.lasting.values.get(&it.0)
+            }) {
+                let default = known(name).map_or("", |it| it.1);
+                Arc::make_mut(&mut state.settings).store(
+                    name,
+                    outer
+                        .before
+                        .values
+                        .get(name)
+                        .map_or(default, String::as_str),
+                )?;
+            }
         }
         self.apply_settings();
         Ok(())

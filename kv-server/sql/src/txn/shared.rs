@@ -70,6 +70,7 @@ pub(crate) type OpenSpill = Box<dyn Fn() -> io::Result<Box<dyn SpillFile>> + Sen
 
 pub(crate) struct Shared {
     pub(crate) open_spill: Option<OpenSpill>,
+    pub(crate) interpreter: Option<super::routines::Interpreter>,
     pub(crate) store: Arc<dyn Store>,
     pub(super) limits: Limits,
     /// The store is known to have uploads and interval locks.
@@ -113,6 +114,7 @@ impl Shared {
     pub(crate) fn new(store: Arc<dyn Store>, limits: Limits) -> Self {
         Self {
             open_spill: None,
+            interpreter: None,
             accepts_any_size: AtomicBool::new(false),
             sessions_max: AtomicUsize::new(i32::MAX as usize),
             start_us: store.clock_us(),

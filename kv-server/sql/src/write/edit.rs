@@ -5,7 +5,7 @@ use flotilla_sql_store::testing::{Bug, bug};
 use flotilla_sql_store::{Mode, Wait};
 use flotilla_sql_types::{Error, Result, Value};
 
-use super::{BATCH_ROWS, Row, constraints};
+use super::{BATCH_ROWS, Row, constraints, triggers};
 use crate::query::stored::TableRules;
 use crate::schema::Timing;
 use crate::txn::{Charge, ConstraintCheck, Context, Isolation, LockName};
@@ -26,6 +26,10 @@ pub(super) struct Edit {
     locks: Vec<(Bytes, Mode)>,
     writes: Vec<(Bytes, Option<Bytes>)>,
     pub(super) checks: Vec<(ConstraintCheck, Timing)>,
+    /// Whether a trigger has cancelled the change.
+    pub(super) is_skipped: bool,
+    /// The old row and whether there is a new one, if the table has `AFTER` triggers.
+    for_triggers: Option<(Option<Row>, bool)>,
     _memory: Option<Charge>,
 }
 
@@ -47,15 +51,30 @@ impl Claim {
 }
 
 impl Edit {
-    /// Checks the new row's constraints, except the unique ones. The caller holds the lock of the old row.
+    /// Fires the `BEFORE` triggers, and checks the new row's constraints except the unique ones. The caller holds the old row's lock.
     pub(super) async fn new(
         rules: &TableRules,
         old: Option<(&Bytes, &[Value])>,
-        new: Option<Row>,
+        mut new: Option<Row>,
         cx: &mut Context,
     ) -> Result<Self> {
         let (table, has_row) = (&rules.table, new.is_some());
         let (mut edit, old_key) = (Self::default(), old.map(|(key, _)| key));
+        if !table.triggers.is_empty() {
+            let old = old.map(|(_, row)| row);
+            edit.is_skipped = !Box::pin(triggers::before_row(rules, old, &mut new, cx)).await?;
+            if edit.is_skipped || table.view.is_some() {
+                return Ok(Self {
+                    row: new.unwrap_or_default(),
+                    ..edit
+                });
+            }
+            edit.for_triggers = cx
+                .routines
+                .due
+                .is_some()
+                .then(|| (old.map(<[Value]>::to_vec), has_row));
+        }
         if let Some(mut row) = new {
             rules.complete(&mut row, cx).await?;
             Value::reserve_copies(&row)?;
@@ -202,6 +221,14 @@ impl Edit {
                 cx.queue_check(check, timing)?;
             }
         }
+        if let Some((old, has_row)) = &self.for_triggers {
+            Box::pin(triggers::after_row(
+                rules,
+                [old.as_deref(), has_row.then_some(&self.row)],
+                cx,
+            ))
+            .await?;
+        }
         Ok(())
     }
 }
@@ -295,17 +322,18 @@ pub(super) async fn check_visible(key: &Bytes, cx: &mut Context) -> Result<()> {
     cx.get(keys).await.map(drop)
 }
 
-/// Inserts rows whose defaults are filled in. The caller holds the table's lock. An error comes with the position of its row.
+/// Inserts and counts rows whose defaults are filled in. The caller holds the table's lock. An error comes with the position of its row.
 pub(crate) async fn insert_rows(
     cx: &mut Context,
     rules: &TableRules,
     rows: Vec<Row>,
-) -> Result<(), (usize, Error)> {
+) -> Result<u64, (usize, Error)> {
+    let mut count = 0;
     let mut rows = rows.into_iter().enumerate().peekable();
     while let Some(&(first, _)) = rows.peek() {
         let mut edits = Vec::new();
         let mut failure = None;
-        for (at, row) in rows.by_ref().take(BATCH_ROWS) {
+        for (at, row) in rows.by_ref().take(rules.batch(BATCH_ROWS)) {
             match Edit::new(rules, None, Some(row), cx).await {
                 Ok(edit) => edits.push(edit),
                 // An earlier row may be a duplicate, and the first error is the one to report.
@@ -320,8 +348,9 @@ pub(crate) async fn insert_rows(
             .map_err(|error| (first, error))?;
         for (edit, at) in edits.iter_mut().zip(first..) {
             edit.write(rules, cx).await.map_err(|error| (at, error))?;
+            count += u64::from(!edit.is_skipped);
         }
         failure.map_or(Ok(()), Err)?;
     }
-    Ok(())
+    Ok(count)
 }

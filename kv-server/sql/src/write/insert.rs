@@ -1,7 +1,6 @@
 //! `INSERT`: its columns, and its rows from `VALUES` or a query.
 
 use flotilla_sql_syntax::ast::{self, ExprKind, Overriding, QueryBody};
-use flotilla_sql_types::functions::is_table_function;
 use flotilla_sql_types::{Error, Result, Type, Value, budget, code};
 
 use super::edit::Edit;
@@ -20,7 +19,7 @@ pub(super) struct Insert {
     /// One for each row of `VALUES`, or one over the rows of `query`.
     templates: Vec<Template>,
     pub(super) query: Option<Plan>,
-    upsert: Option<Upsert>,
+    pub(super) upsert: Option<Upsert>,
 }
 
 /// The columns that a statement names.
@@ -226,10 +225,9 @@ fn plain_values(query: &ast::Query) -> Option<&[Vec<ast::Expr>]> {
     }
 }
 
-fn returns_set(expr: &ast::Expr) -> bool {
-    let mut found =
-        matches!(&expr.kind, ExprKind::Call(call) if is_table_function(&call.name.name));
-    expr.for_each_child(&mut |child| found = found || returns_set(child));
+fn returns_set(expr: &ast::Expr, binder: &Binder<'_>) -> bool {
+    let mut found = matches!(&expr.kind, ExprKind::Call(call) if binder.may_return_set(call));
+    expr.for_each_child(&mut |child| found = found || returns_set(child, binder));
     found
 }
 
@@ -247,7 +245,7 @@ impl Insert {
         {
             None => (vec![targets.template(Vec::new())?], None),
             // PostgreSQL treats a single row as a select list, so `VALUES (generate_series(1, 3))` is three rows.
-            Some((query, Some([row]))) if row.iter().any(returns_set) => {
+            Some((query, Some([row]))) if row.iter().any(|value| returns_set(value, binder)) => {
                 let items = row
                     .iter()
                     .cloned()
@@ -293,6 +291,8 @@ impl Insert {
         let is_short = self.query.is_none() && self.templates.len() <= BATCH_ROWS;
         let may_wait = |template| expressions(template, rules).any(Expr::may_wait);
         if !is_short
+            || !rules.table.triggers.is_empty()
+            || rules.is_row_by_row
             || rules.table.primary_key.is_none()
             || !cx.can_lock_early()
             || self.templates.iter().any(may_wait)
@@ -319,7 +319,7 @@ impl Insert {
             return self.write_edits(early, rules, output, cx).await;
         }
         let Some(query) = &self.query else {
-            for templates in self.templates.chunks(BATCH_ROWS) {
+            for templates in self.templates.chunks(rules.batch(BATCH_ROWS)) {
                 if templates.len() > 1 {
                     cx.expect_numbers(&sequences_of(templates, rules, cx), 1);
                 }
@@ -332,12 +332,12 @@ impl Insert {
             return Ok(());
         };
         let (mut cursor, mut load) = (query.start(), Load::new(rules));
-        while let Some(mut rows) = cursor.next(cx).await? {
+        while let Some(mut rows) = cursor.next_at_most(cx, rules.batch(usize::MAX)).await? {
             cx.expect_numbers(&self.sequences(rules, cx), rows.len());
             for row in &mut rows {
                 *row = new_row(&self.templates[0], row, rules, cx).await?;
             }
-            if self.upsert.is_none() {
+            if self.upsert.is_none() && rules.table.triggers.is_empty() {
                 Box::pin(load.make_room(cx, &rows)).await?;
             }
             self.write(rows, load.rules(), output, cx).await?;
@@ -352,7 +352,7 @@ impl Insert {
         output: &mut Output<'_>,
         cx: &mut Context,
     ) -> Result<()> {
-        if rows.len() > 1 {
+        if rows.len() > 1 || rules.is_row_by_row {
             cx.checkpoint().await?;
         }
         let mut edits = Vec::with_capacity(rows.len());
@@ -375,8 +375,7 @@ impl Insert {
         }
         super::parents::lock(&mut edits, rules, cx).await?;
         for edit in &mut edits {
-            edit.write(rules, cx).await?;
-            output.add(&edit.row, cx).await?;
+            output.write(edit, &[], rules, cx).await?;
         }
         Ok(())
     }

@@ -122,6 +122,20 @@ impl Merge {
         Ok(Self { plan, on, clauses })
     }
 
+    /// Whether its clauses insert and delete, and the `SET` lists of those that update.
+    pub(super) fn changes(&self) -> (u8, Vec<&Assignments>) {
+        let (mut events, mut lists) = (0, Vec::new());
+        for clause in &self.clauses {
+            match &clause.action {
+                Action::Nothing => {}
+                Action::Delete => events |= super::DELETE,
+                Action::Insert(_) => events |= super::INSERT,
+                Action::Update(list) => lists.push(list),
+            }
+        }
+        (events, lists)
+    }
+
     pub(super) async fn run(
         &self,
         rules: &TableRules,
@@ -129,7 +143,7 @@ impl Merge {
         cx: &mut Context,
     ) -> Result<()> {
         let mut cursor = self.plan.start();
-        while let Some(rows) = cursor.next(cx).await? {
+        while let Some(rows) = cursor.next_at_most(cx, rules.batch(usize::MAX)).await? {
             let mut chosen = Vec::with_capacity(rows.len());
             for row in rows {
                 chosen.push((self.choose(&row, &rules.table, cx).await?, row));
@@ -214,16 +228,17 @@ async fn write(
     edit::lock(&mut edits, cx).await?;
     for (edit, key) in edits.iter_mut().zip(keys) {
         if let Some(key) = key
+            && !edit.is_skipped
             && cx.is_written_since_view(&key)?
         {
+            output.check_untouched(&key, !edit.row.is_empty(), cx)?;
             return Err(Error::new(
                 code::CARDINALITY_VIOLATION,
                 "MERGE command cannot affect row a second time",
             )
             .hint("Ensure that not more than one source row matches any one target row."));
         }
-        edit.write(rules, cx).await?;
-        output.add(&edit.row, cx).await?;
+        output.write(edit, &[], rules, cx).await?;
     }
     Ok(())
 }

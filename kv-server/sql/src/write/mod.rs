@@ -9,7 +9,8 @@ mod insert;
 mod merge;
 mod modify;
 mod parents;
-pub(crate) mod search_trigger;
+mod search_trigger;
+pub(crate) mod triggers;
 mod upsert;
 
 use std::sync::Arc;
@@ -18,10 +19,11 @@ use flotilla_sql_store::testing::{Bug, bug};
 use flotilla_sql_store::{Confirmation, Mode, Wait};
 use flotilla_sql_syntax::ast::{self, ExprKind, StatementKind};
 use flotilla_sql_syntax::lowered::is_merge;
+use flotilla_sql_syntax::routine::fires::{DELETE, INSERT, INSTEAD, ROW, UPDATE};
 use flotilla_sql_types::{Error, Result, Value, code};
 
-pub(crate) use constraints::enforce;
 pub(crate) use edit::insert_rows;
+pub(crate) use triggers::enforce;
 
 use crate::client::Column;
 use crate::query::explain::Subject;
@@ -42,6 +44,8 @@ pub(crate) struct Write {
     rules: TableRules,
     action: Action,
     returning: Vec<Expr>,
+    /// The kinds of change for which the triggers `FOR EACH STATEMENT` fire.
+    events: u8,
 }
 
 enum Action {
@@ -78,17 +82,11 @@ impl Write {
         if let Some(with) = with {
             binder.with(with)?;
         }
-        catalog.check_database(name)?;
-        if let Ok(Relation::Table(view)) = catalog.relation(name.schema.as_deref(), &name.name)
-            && (view.kind == Kind::View
-                || (view.view.is_some()
-                    && matches!(statement, StatementKind::Update(s) if is_merge(s))))
-        {
-            return Err(Error::unsupported("writing through a view").at(name.offset));
+        if binder.transition_table(name).is_some() {
+            return Err(Error::unsupported("writing to a transition table"));
         }
-        let table = catalog.table(name.schema.as_deref(), &name.name);
-        let table = table.map_err(|error| error.at(name.offset))?;
-        let rules = TableRules::new(catalog, table, types)?;
+        let table = target(statement, name, catalog).map_err(|error| error.at(name.offset))?;
+        let mut rules = TableRules::new(catalog, table, types)?;
         let mut outputs = (Vec::new(), Vec::new());
         let mut bind_returning = |binder: &mut Binder<'_>, scope: &Scope| -> Result<()> {
             if !returning.is_empty() {
@@ -125,8 +123,40 @@ impl Write {
             }
             _ => return Ok(None),
         };
+        let (events, lists) = match &action {
+            _ if table.triggers.is_empty() => (0, Vec::new()),
+            Action::Insert(insert) => (
+                INSERT,
+                Vec::from_iter(
+                    insert
+                        .upsert
+                        .iter()
+                        .flat_map(|it| &it.update)
+                        .map(|it| &it.0),
+                ),
+            ),
+            Action::Modify(modify) => (
+                if modify.assignments.is_some() {
+                    UPDATE
+                } else {
+                    DELETE
+                },
+                Vec::from_iter(&modify.assignments),
+            ),
+            Action::Merge(merge) => merge.changes(),
+        };
+        let events = if lists.is_empty() {
+            events
+        } else {
+            events | UPDATE
+        };
+        rules
+            .assigned
+            .extend(lists.iter().flat_map(|list| &list.0).map(|it| it.0));
+        rules.is_row_by_row |= binder.sees_writes;
         let (returning, columns) = outputs;
         Ok(Some(Self {
+            events,
             columns,
             rules,
             action,
@@ -209,19 +239,64 @@ impl Write {
     }
 
     pub(crate) async fn run_with(&self, early: EarlyRows, cx: &mut Context) -> Result<Written> {
+        let oid = self.rules.table.oid;
+        cx.routines.reentries += u64::from(cx.routines.busy.contains(&oid));
         let mut output = Output {
+            reentries: cx.routines.reentries,
             returning: &self.returning,
             written: Written {
                 count: 0,
                 rows: RowQueue::default(),
             },
         };
-        match &self.action {
-            Action::Insert(insert) => insert.run(early.0, &self.rules, &mut output, cx).await?,
-            Action::Merge(merge) => Box::pin(merge.run(&self.rules, &mut output, cx)).await?,
-            Action::Modify(modify) => modify.run(&self.rules, &mut output, cx).await?,
+        cx.routines.busy.push(oid);
+        let result = async {
+            if self.events != 0 {
+                Box::pin(triggers::before_statement(&self.rules, self.events, cx)).await?;
+            }
+            match &self.action {
+                Action::Insert(insert) => insert.run(early.0, &self.rules, &mut output, cx).await?,
+                Action::Merge(merge) => Box::pin(merge.run(&self.rules, &mut output, cx)).await?,
+                Action::Modify(modify) => modify.run(&self.rules, &mut output, cx).await?,
+            }
+            if cx.routines.due.is_some() {
+                Box::pin(triggers::after_statement(&self.rules, self.events, cx)).await?;
+            }
+            Ok(())
         }
-        Ok(output.written)
+        .await;
+        cx.routines.busy.pop();
+        result.map(|()| output.written)
+    }
+}
+
+/// The table that a statement changes, or a view with an `INSTEAD OF` trigger for it.
+fn target<'a>(
+    statement: &StatementKind,
+    name: &ast::QualifiedName,
+    catalog: &'a Catalog,
+) -> Result<&'a Arc<Table>> {
+    catalog.check_database(name)?;
+    let event = match statement {
+        StatementKind::Insert(_) => INSERT,
+        StatementKind::Update(s) if is_merge(s) => 0,
+        StatementKind::Update(_) => UPDATE,
+        _ => DELETE,
+    };
+    match catalog.relation(name.schema.as_deref(), &name.name)? {
+        Relation::Table(view)
+            if view
+                .triggers
+                .iter()
+                .any(|it| it.is_for(INSTEAD | ROW, event)) =>
+        {
+            Ok(view)
+        }
+        Relation::Table(view) if view.kind == Kind::View || (view.view.is_some() && event == 0) => {
+            Err(Error::unsupported("writing through a view")
+                .hint("Write to its table, or create an INSTEAD OF trigger."))
+        }
+        _ => catalog.table(name.schema.as_deref(), &name.name),
     }
 }
 
@@ -241,9 +316,37 @@ fn text_of(name: &Option<ast::Name>) -> Option<&str> {
 struct Output<'a> {
     returning: &'a [Expr],
     written: Written,
+    /// The session's count at the start of the statement.
+    reentries: u64,
 }
 
 impl Output<'_> {
+    /// Fails if a routine that the statement has called has changed a row since the statement read it.
+    fn check_untouched(&self, key: &[u8], is_update: bool, cx: &Context) -> Result<()> {
+        match cx.routines.reentries != self.reentries
+            && !key.is_empty()
+            && cx.is_written_since_view(key)?
+        {
+            true => Err(triggers::already_modified(is_update)),
+            false => Ok(()),
+        }
+    }
+
+    /// Writes an edit whose locks the transaction holds, and adds its row or else the old one.
+    async fn write(
+        &mut self,
+        edit: &mut edit::Edit,
+        old: &[Value],
+        rules: &TableRules,
+        cx: &mut Context,
+    ) -> Result<()> {
+        if edit.is_skipped {
+            return Ok(());
+        }
+        edit.write(rules, cx).await?;
+        self.add(if edit.row.is_empty() { old } else { &edit.row }, cx)
+            .await
+    }
     async fn add(&mut self, row: &[Value], cx: &mut Context) -> Result<()> {
         self.written.count += 1;
         if !self.returning.is_empty() {

@@ -18,7 +18,7 @@ pub(super) struct Modify {
     point: Option<Point>,
     mode: Mode,
     /// `None` for `DELETE`.
-    assignments: Option<Assignments>,
+    pub(super) assignments: Option<Assignments>,
 }
 
 impl Modify {
@@ -72,7 +72,9 @@ impl Modify {
         }
         let mut cursor = self.plan.start();
         while let Some(rows) = cursor.next(cx).await? {
-            self.write(&rows, rules, output, cx).await?;
+            for rows in rows.chunks(rules.batch(usize::MAX)) {
+                self.write(rows, rules, output, cx).await?;
+            }
         }
         Ok(())
     }
@@ -118,7 +120,8 @@ impl Modify {
         // An earlier row of a join, or another part of a statement with `WITH`, may have changed a row.
         let (all, mut rows) = (rows, Vec::with_capacity(rows.len()));
         for row in all {
-            if !cx.is_written_since_view(key_of(row))? {
+            output.check_untouched(key_of(row), self.assignments.is_some(), cx)?;
+            if rules.table.view.is_some() || !cx.is_written_since_view(key_of(row))? {
                 rows.push(row);
             }
         }
@@ -154,17 +157,10 @@ impl Modify {
         }
         super::parents::lock(&mut edits, rules, cx).await?;
         for (edit, old) in edits.iter_mut().zip(rows) {
-            edit.write(rules, cx).await?;
-            output
-                .add(
-                    if self.assignments.is_some() {
-                        &edit.row
-                    } else {
-                        old
-                    },
-                    cx,
-                )
-                .await?;
+            if !edit.is_skipped {
+                output.check_untouched(key_of(old), self.assignments.is_some(), cx)?;
+            }
+            output.write(edit, old, rules, cx).await?;
         }
         Ok(())
     }

@@ -18,7 +18,7 @@ pub(super) struct Upsert {
     /// The indexes whose conflicts the clause handles; `None` is the primary key.
     arbiters: Vec<Option<usize>>,
     /// The assignments and the condition of `DO UPDATE`, over the existing row and `excluded`.
-    update: Option<(Assignments, Option<Expr>)>,
+    pub(super) update: Option<(Assignments, Option<Expr>)>,
 }
 
 fn arbiters(
@@ -109,7 +109,7 @@ impl Upsert {
         let arbiters = match find(binder) {
             // The index may have the legacy rules.
             Err(error) if error.code == code::INVALID_COLUMN_REFERENCE => {
-                binder.with_rules(true, find)
+                binder.with_rules(true, find).map_err(|_| error)
             }
             found => found,
         }?;
@@ -213,8 +213,7 @@ impl Upsert {
             }
         }
         let Some((claim, value)) = conflict else {
-            edit.write(rules, cx).await?;
-            return output.add(&edit.row, cx).await.map(|()| None);
+            return output.write(edit, &[], rules, cx).await.map(|()| None);
         };
         check_visible(&claim.key, cx).await?;
         let Some((assignments, filter)) = &self.update else {
@@ -260,8 +259,13 @@ impl Upsert {
         let updated = assignments.apply(&row, rules, cx).await?;
         let mut update = Edit::new(rules, Some((&key, &row)), Some(updated), cx).await?;
         edit::lock(std::slice::from_mut(&mut update), cx).await?;
-        update.write(rules, cx).await?;
-        output.add(&update.row, cx).await.map(|()| None)
+        if !update.is_skipped {
+            output.check_untouched(&key, true, cx)?;
+        }
+        output
+            .write(&mut update, &[], rules, cx)
+            .await
+            .map(|()| None)
     }
 }
 

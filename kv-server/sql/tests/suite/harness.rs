@@ -183,11 +183,7 @@ impl Client for Transcript {
     }
 
     fn notice(&mut self, notice: &Notice) {
-        self.report(
-            &format!("{:?}", notice.severity).to_uppercase(),
-            &notice.fields,
-            "",
-        );
+        self.report(notice.level(), &notice.fields, "");
     }
 
     fn is_full(&self) -> bool {

@@ -20,6 +20,7 @@ mod privileges;
 mod protocol;
 mod queries;
 mod reading;
+mod routines;
 mod scripts;
 mod search;
 mod spilling;

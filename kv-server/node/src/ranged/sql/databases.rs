@@ -78,10 +78,8 @@ impl Ranges {
         }
     }
 
-    pub(super) async fn require_sql_rules(&self) -> Result<(), StoreError> {
-        let settled = self
-            .settle_level(Level::SQL_RULES, Confirmers::Reachable)
-            .await;
+    pub(super) async fn require_sql_level(&self, level: Level) -> Result<(), StoreError> {
+        let settled = self.settle_level(level, Confirmers::Reachable).await;
         settled.map(drop).map_err(|reason| {
             StoreError::new(
                 StoreErrorKind::NotReady,

@@ -104,7 +104,19 @@ impl Store for RangedStore {
     }
 
     fn require_upgrade(&self) -> Reply<'_, ()> {
-        Box::pin(self.0.ranges.require_sql_rules())
+        Box::pin(
+            self.0
+                .ranges
+                .require_sql_level(crate::levels::Level::SQL_RULES),
+        )
+    }
+
+    fn require_objects_level(&self) -> Reply<'_, ()> {
+        Box::pin(
+            self.0
+                .ranges
+                .require_sql_level(crate::levels::Level::SQL_OBJECTS),
+        )
     }
 
     fn ranges(&self, database: DatabaseId) -> Reply<'_, Vec<Range>> {

@@ -15,7 +15,7 @@ use crate::schema::BY_OID;
 use crate::schema::extensions;
 use crate::txn::session_function;
 
-const ARGUMENTS_MAX: usize = 100;
+pub(super) const ARGUMENTS_MAX: usize = 100;
 /// The deepest nesting of aggregates of outer queries. Each one binds its arguments twice.
 const OUTER_AGGREGATES_MAX: usize = 3;
 const RANGES_FUNCTION: &str = "flotilla_ranges";
@@ -66,7 +66,9 @@ pub(super) fn check_plain(call: &ast::Call, offset: usize) -> Result<()> {
 
 impl Binder<'_> {
     pub(super) fn call(&mut self, call: &ast::Call, offset: usize) -> Result<Typed> {
-        if call.is_within_group != ORDERED_SETS.contains(&&*call.name.name)
+        if let Some(value) = self.user_call(call, offset)? {
+            Ok(value)
+        } else if call.is_within_group != ORDERED_SETS.contains(&&*call.name.name)
             || (call.is_within_group && call.over.is_some())
         {
             unsupported(
@@ -269,6 +271,27 @@ impl Binder<'_> {
         ))
     }
 
+    /// Adds a set-returning function to the current level, and returns its column.
+    pub(super) fn add_set(&mut self, set: SetCall, offset: usize) -> Result<Expr> {
+        let level = self.level();
+        if !level.is_in_output() && level.clause != "GROUP BY" {
+            let message = format!(
+                "set-returning functions are not allowed in {}",
+                place(level.clause)
+            );
+            return fail(code::FEATURE_NOT_SUPPORTED, message, offset);
+        }
+        let slot = match level.sets.iter().find(|known| known.1.is_same(&set)) {
+            Some(known) => known.0,
+            None => {
+                let slot = level.allocate_call()?;
+                level.sets.push((slot, set));
+                slot
+            }
+        };
+        Ok(Expr::Column(slot, Position(offset)))
+    }
+
     /// A set-returning function outside of `FROM`.
     fn set_in_list(&mut self, call: &ast::Call, offset: usize) -> Result<Typed> {
         let (mut set, (columns, collation)) = self.set_call(call, offset)?;
@@ -279,24 +302,7 @@ impl Binder<'_> {
                 .collect()
         });
         set.shape.clone_from(&shape);
-        let level = self.level();
-        if !level.is_in_output() && level.clause != "GROUP BY" {
-            let message = format!(
-                "set-returning functions are not allowed in {}",
-                place(level.clause)
-            );
-            return fail(code::FEATURE_NOT_SUPPORTED, message, offset);
-        }
-
-        let slot = match level.sets.iter().find(|known| known.1.is_same(&set)) {
-            Some(known) => known.0,
-            None => {
-                let slot = level.allocate_call()?;
-                level.sets.push((slot, set));
-                slot
-            }
-        };
-        let expr = Expr::Column(slot, Position(offset));
+        let expr = self.add_set(set, offset)?;
         Ok(match shape {
             Some(shape) => self.shaped(
                 expr,

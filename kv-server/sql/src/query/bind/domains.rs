@@ -28,7 +28,11 @@ fn read_held(expr: &mut Expr) -> Result<()> {
 
 impl Binder<'_> {
     /// Binds an expression of a domain, which sees nothing of the statement. It counts as a view, since it too can refer to itself.
-    fn domain_expression(&mut self, stored: &Expression, scope: &Scope) -> Result<Typed> {
+    pub(super) fn domain_expression(
+        &mut self,
+        stored: &Expression,
+        scope: &Scope,
+    ) -> Result<Typed> {
         let outer = (
             std::mem::take(&mut self.levels),
             self.notes.take(),

@@ -175,6 +175,9 @@ impl Binder<'_> {
                 Type::NUMERIC,
             ),
             ExprKind::String(text) => (Value::text(text), Type::UNKNOWN),
+            ExprKind::Parameter(number) if self.variables.is_some() => {
+                return self.numbered_variable(*number, offset);
+            }
             ExprKind::Parameter(number) => {
                 self.has_parameters = true;
                 self.bounded_parameters.push(number - 1);
@@ -466,11 +469,20 @@ impl Binder<'_> {
         low: Option<&ast::Expr>,
         high: Option<&ast::Expr>,
     ) -> Result<Typed> {
-        let value = self.bind(value)?;
+        let mut value = self.bind(value)?;
         element_type(&value)?;
+        let starts_at_zero = value.ty == Type::TEXT_VECTOR;
+        if starts_at_zero {
+            value.ty = Type::TEXT_ARRAY;
+        }
         let mut operands = vec![value.expr];
         for (bound, default) in [(low, 1), (high, i32::MAX)] {
             operands.push(match bound.map(|bound| self.bind(bound)).transpose()? {
+                Some(bound) if starts_at_zero => {
+                    let one = Typed::new(Expr::Constant(Value::Int(1)), Type::INT4, bound.offset);
+                    let bound = self.operate("+", bound, one, value.offset)?;
+                    self.array_index(bound)?
+                }
                 Some(bound) => self.array_index(bound)?,
                 None => Expr::Constant(Value::Int(default.into())),
             });

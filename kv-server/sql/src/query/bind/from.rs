@@ -92,6 +92,9 @@ impl Binder<'_> {
             let source = Derived::new(query, own_name.unwrap_or(&name.name), 0..0);
             return self.add_source(source, kind, columns, renamed);
         }
+        if let Some(found) = self.transition_table(name) {
+            return self.transition_source(found, own_name.unwrap_or(&name.name), renamed);
+        }
         self.catalog.check_database(name)?;
         let (schema, shown) = (name.schema.as_deref(), own_name.unwrap_or(&name.name));
         let mut sources = match self
@@ -220,30 +223,38 @@ impl Binder<'_> {
         visible: &[Entry],
     ) -> Result<Sources> {
         self.level().scope.entries = visible.to_vec();
-        let ((query, (columns, collation)), dependencies) =
-            self.capturing(|binder| binder.function_rows(call))?;
+        let (name, names) = alias.map_or((column_name(call), &[][..]), |alias| {
+            (&alias.name.text, &alias.columns)
+        });
+        let ((query, mut columns), dependencies) =
+            self.capturing(|binder| match binder.routine_rows(call, name, names)? {
+                Some((query, column)) => Ok((query, vec![column])),
+                None => binder.built_in_rows(call, name),
+            })?;
+        let mut source = dependencies.derived(query, name);
+        if with_ordinality {
+            source.is_numbered = true;
+            columns.push(computed_column("ordinality", Type::INT8, NO_MODIFIER));
+        }
+        self.add_source(source, Kind::Function, columns, names)
+    }
+
+    fn built_in_rows(
+        &mut self,
+        call: &ast::Expr,
+        name: &str,
+    ) -> Result<(Query, Vec<OutputColumn>)> {
+        let (query, (columns, collation)) = self.function_rows(call)?;
         if !self.has_legacy_rules && columns.iter().any(|column| column.1 == Type::RECORD) {
             return unsupported("a function in FROM that returns records", call.offset);
         }
-        let name = alias.map_or(column_name(call), |alias| &alias.name.text);
         let column = |(own, ty): (Option<&str>, _)| OutputColumn {
             collation: Typed::column(0, ty, NO_MODIFIER)
                 .collated(collation)
                 .collation,
             ..computed_column(own.unwrap_or(name), ty, NO_MODIFIER)
         };
-        let mut columns: Vec<_> = columns.into_iter().map(column).collect();
-        let mut source = dependencies.derived(query, name);
-        if with_ordinality {
-            source.is_numbered = true;
-            columns.push(computed_column("ordinality", Type::INT8, NO_MODIFIER));
-        }
-        self.add_source(
-            source,
-            Kind::Function,
-            columns,
-            alias.map_or(&[], |alias| &alias.columns),
-        )
+        Ok((query, columns.into_iter().map(column).collect()))
     }
 
     fn function_rows(&mut self, expr: &ast::Expr) -> Result<(Query, SetColumns)> {

@@ -16,15 +16,18 @@ mod from;
 mod grouping;
 mod names;
 mod notes;
+mod overloads;
 mod paths;
 mod query;
 mod records;
 mod recursion;
+mod routines;
 mod rules;
 mod scope;
 mod select;
 mod size;
 mod target;
+mod variables;
 mod views;
 mod window;
 
@@ -194,6 +197,14 @@ pub(crate) struct Binder<'a> {
     outer_aggregates: Vec<Range<usize>>,
     /// See [`rules`].
     has_legacy_rules: bool,
+    /// Whether the names that are being bound come from a descriptor.
+    is_in_definition: bool,
+    /// Those of the routine whose statement this is.
+    variables: Option<Arc<crate::txn::Variables>>,
+    /// See [`Catalog::sees_writes`].
+    pub(crate) sees_writes: bool,
+    /// Whether the rows of the query end with the positions for `WHERE CURRENT OF`.
+    pub(crate) is_for_cursor: bool,
     pub(super) needs_current_rules: bool,
     /// Whether the plan will never run, so that it stays empty.
     pub(crate) is_dry_run: bool,
@@ -244,6 +255,10 @@ impl<'a> Binder<'a> {
             result_collations: Vec::new(),
             outer_aggregates: Vec::new(),
             has_legacy_rules: false,
+            is_in_definition: false,
+            variables: None,
+            sees_writes: false,
+            is_for_cursor: false,
             needs_current_rules: false,
             is_dry_run: false,
             depth: 0,
@@ -275,6 +290,7 @@ impl<'a> Binder<'a> {
     ) -> Self {
         Self {
             facts: Facts::new(cx, has_values),
+            variables: cx.routines.variables.clone(),
             ..Self::new(cx.catalog(), &cx.types, parameters)
         }
     }
@@ -309,6 +325,9 @@ impl<'a> Binder<'a> {
 
     /// The types of all parameters, or 42P18 if one has none.
     pub(crate) fn parameter_types(&self) -> Result<Vec<Type>> {
+        if self.variables.is_some() {
+            return Ok(Vec::new());
+        }
         let known = |(ty, number): (&Option<Type>, usize)| {
             ty.ok_or_else(|| {
                 let message = format!("could not determine data type of parameter ${number}");
@@ -329,7 +348,10 @@ impl<'a> Binder<'a> {
     /// Plans a query. Outputs of unknown type take those of `targets`, or else become text.
     pub(crate) fn query(&mut self, query: &ast::Query, targets: &[Type]) -> Result<Query> {
         let rows = self.rows(query)?;
-        let rows = self.resolve_outputs(rows, targets)?;
+        let mut rows = self.resolve_outputs(rows, targets)?;
+        if self.is_for_cursor {
+            variables::add_positions(&mut rows.query);
+        }
         let (locks_rows, has_side_effects) = (self.locks_rows, self.has_side_effects);
         let plan = Plan {
             root: match self.is_dry_run {

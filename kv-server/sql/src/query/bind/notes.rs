@@ -38,6 +38,12 @@ pub(crate) struct Notes {
     pub(crate) composites: BTreeSet<u32>,
     /// The nodes whose values belong to a domain.
     pub(crate) domains: HashSet<NodeId>,
+    /// By offset, the user's function that a call means.
+    pub(crate) routines: BTreeMap<usize, Arc<crate::schema::Named>>,
+    /// By offset, the parameter of a routine that a name means, and its field.
+    pub(crate) variables: BTreeMap<usize, (usize, Option<String>)>,
+    /// That routine, after its name.
+    pub(crate) body_of: Option<(String, crate::schema::routine::Routine)>,
     /// Whether a join relies on the names of columns.
     pub(crate) pins_names: bool,
     pub(crate) has_renamed_columns: bool,

@@ -158,7 +158,7 @@ impl Binder<'_> {
             relation.kind = Kind::Composite(only.column.ty);
         }
         for result in std::mem::take(&mut relation.fields) {
-            let Some(row) = self.row_type(result.column.ty, NO_MODIFIER) else {
+            let Some(row) = self.row_type(result.column.ty, result.column.modifier) else {
                 relation.fields.push(result);
                 continue;
             };
@@ -167,7 +167,15 @@ impl Binder<'_> {
                     collation: *collation,
                     ..computed_column(name, row.shape[at].1, *modifier)
                 };
-                let expr = Expr::Apply(Op::Field(at), vec![result.expr.clone()]);
+                let mut expr = Expr::Apply(Op::Field(at), vec![result.expr.clone()]);
+                if result.column.ty == Type::RECORD
+                    && self.catalog.base_modifier(*modifier) != NO_MODIFIER
+                {
+                    expr = Expr::Apply(
+                        Op::Fit(column.ty, self.catalog.base_modifier(*modifier), false),
+                        vec![expr],
+                    );
+                }
                 relation.fields.push(Field {
                     expr: self.checked(expr, column.ty, *modifier)?,
                     column,
@@ -286,6 +294,9 @@ impl Binder<'_> {
 
     /// The row of a relation. That of a function with a scalar result is the result itself.
     pub(super) fn whole_row(&mut self, qualifier: &[String], offset: usize) -> Result<Typed> {
+        if let Some(record) = self.starred_variable(qualifier, offset)? {
+            return Ok(record);
+        }
         let (depth, relation) = self.relation(qualifier, offset)?;
         let mut relation = relation.clone();
         if let Kind::Composite(ty) = relation.kind {

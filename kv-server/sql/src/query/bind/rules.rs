@@ -34,7 +34,12 @@ impl Binder<'_> {
         bind: impl FnOnce(&mut Self) -> T,
     ) -> T {
         let outer = std::mem::replace(&mut self.has_legacy_rules, is_legacy);
+        let names = (
+            self.variables.take(),
+            std::mem::replace(&mut self.is_in_definition, true),
+        );
         let bound = bind(self);
+        (self.variables, self.is_in_definition) = names;
         self.has_legacy_rules = outer;
         bound
     }
@@ -120,6 +125,7 @@ impl Binder<'_> {
         }
         let mut trial = Box::new(Binder::new(self.catalog, self.types, Vec::new()));
         (trial.depth, trial.views, trial.is_dry_run) = (self.depth, self.views, true);
+        trial.is_in_definition = true;
         let is_legacy = match trial.query(query, &[]) {
             Ok(bound) => {
                 let types = bound.columns.iter().map(|column| column.ty);

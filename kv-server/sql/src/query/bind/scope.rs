@@ -218,6 +218,11 @@ impl Binder<'_> {
 
     /// Resolves a column. Also returns the oid of its table and its number there, or zeros.
     pub(super) fn column(&mut self, names: &[String], offset: usize) -> Result<(Typed, u32, i16)> {
+        if self.variables.is_some()
+            && let Some(value) = self.variable(names, offset)?
+        {
+            return Ok((value, 0, 0));
+        }
         let (name, qualifier) = names.split_last().expect("a column has a name");
         let mut found = None;
         if qualifier.is_empty() {
@@ -308,6 +313,14 @@ impl Binder<'_> {
         outputs: &mut Vec<Typed>,
         columns: &mut Vec<OutputColumn>,
     ) -> Result<()> {
+        if let Some(record) = self.starred_variable(qualifier, offset)? {
+            return self.expand_variable(
+                &record,
+                &qualifier[qualifier.len() - 1],
+                outputs,
+                columns,
+            );
+        }
         let (depth, entries) = if qualifier.is_empty() {
             (self.levels.len() - 1, self.level().scope.entries.clone())
         } else {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use flotilla_sql_store::{KEY_BYTES_MAX, Mode};
 use flotilla_sql_syntax::ast::{self, LockWait};
+use flotilla_sql_syntax::routine::{CURRENT_OF, operands_of};
 use flotilla_sql_types::{Error, Result, Value, code};
 
 use super::from::Sources;
@@ -60,14 +61,23 @@ impl Binder<'_> {
         filter: Option<&ast::Expr>,
     ) -> Result<TargetRows> {
         self.enter(Scope::empty(), "FROM");
-        let target = self.add_table(table, alias)?;
+        let target = match table.view {
+            Some(_) => self.view_source(table, alias.unwrap_or(&table.name))?,
+            None => self.add_table(table, alias)?,
+        };
+        // A view has no key, but its slot is reserved.
+        self.level().scope.width = table.columns.len() + 1;
         let mut group = self.sources(target, from)?;
         if !from.is_empty() && group.reads(&(0..table.columns.len() + 1)) {
             let name = alias.unwrap_or(&table.name);
             let message = format!("invalid reference to FROM-clause entry for table \"{name}\"");
             return Err(Error::new(code::INVALID_COLUMN_REFERENCE, message));
         }
-        if let Some(filter) = filter {
+        if let Some([cursor]) = filter.and_then(|filter| operands_of(filter, CURRENT_OF)) {
+            group
+                .conditions
+                .push(self.current_of(cursor, table, alias)?);
+        } else if let Some(filter) = filter {
             self.clause(filter, "WHERE")?
                 .split_into(&mut group.conditions);
         }
@@ -171,12 +181,17 @@ impl Binder<'_> {
             group,
             ..Select::default()
         });
-        select.lock(vec![LockTarget {
-            table,
-            base: 0,
-            mode,
-            wait: LockWait::Wait,
-        }]);
+        if table.view.is_some() {
+            (select.outputs[table.columns.len()], select.locks_once) =
+                (Expr::Constant(Value::Null), false);
+        } else {
+            select.lock(vec![LockTarget {
+                table,
+                base: 0,
+                mode,
+                wait: LockWait::Wait,
+            }]);
+        }
         Ok(Plan {
             root: self.plan(Query::Select(select))?,
             locks_rows: true,

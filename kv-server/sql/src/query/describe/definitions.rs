@@ -157,6 +157,8 @@ pub(super) fn constraint(
                 Timing::NotDeferrable,
                 check.is_valid,
             )
+        } else if let Some(timing) = table.trigger(oid).and_then(|it| it.constraint) {
+            (Some("TRIGGER".to_owned()), timing, true)
         } else if let Some(key) = table.foreign_key(oid) {
             (foreign_key(cx, table, key), key.timing, key.is_valid)
         } else if let Some(index) = table.index_by_oid(oid).filter(|index| index.is_constraint) {

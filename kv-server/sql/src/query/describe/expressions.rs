@@ -26,7 +26,7 @@ enum Place {
     Other,
 }
 
-fn quoted(text: &str) -> String {
+pub(super) fn quoted(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
 }
 
@@ -86,7 +86,7 @@ impl Printer<'_> {
             .unwrap_or(self.type_of(expr))
     }
 
-    fn type_name(&mut self, ty: Type, modifier: Modifier) -> String {
+    pub(super) fn type_name(&mut self, ty: Type, modifier: Modifier) -> String {
         let (element, brackets) = ty
             .element()
             .filter(|_| !ty.is_vector() && self.catalog.domain(ty, modifier).is_none())
@@ -434,6 +434,9 @@ impl Printer<'_> {
                 self.constant(self.target_of(expr), &Value::Null)
             }
             K::Null => "NULL".to_owned(),
+            K::Column(_) | K::Parameter(_) if self.notes.variables.contains_key(&expr.offset) => {
+                self.parameter(expr).unwrap_or_default()
+            }
             K::Bool(value) => value.to_string(),
             K::Integer(number) if is_shown && self.type_of(expr) != Type::UNKNOWN => {
                 self.constant(self.type_of(expr), &Value::Int(*number))
@@ -576,6 +579,9 @@ impl Printer<'_> {
     }
 
     fn call(&mut self, call: &ast::Call) -> String {
+        if let Some(named) = self.notes.routines.get(&call.name.offset) {
+            return self.user_call(call, named);
+        }
         let (schema, name) = (call.name.schema.as_deref(), &*call.name.name);
         if (schema, name) == (Some(BY_OID), "grouping") {
             return format!("GROUPING({})", self.arguments(&call.arguments));

@@ -4,6 +4,7 @@ use flotilla_sql_syntax::ast::ExprKind;
 use flotilla_sql_types::functions::choose;
 use flotilla_sql_types::{Error, NO_MODIFIER, Names, Result, Type, Value, code, reference};
 
+use super::routines::{self, of_routine};
 use super::{Style, definitions, show_expression, show_view};
 use crate::query::bind::Binder;
 use crate::query::plan::{CatalogCall as Call, CatalogFunction};
@@ -208,16 +209,55 @@ static FUNCTIONS: &[CatalogFunction] = &[
         let name = c.cx.catalog().role_name(c.oid());
         Ok(name.map_or_else(|| format!("unknown (OID={})", c.oid()).cell(), Cell::cell))
     }),
-    function(
-        "pg_get_functiondef pg_get_function_result pg_get_function_arguments \
-         pg_get_function_identity_arguments pg_get_function_sqlbody",
-        &[&[OID]],
-        TEXT,
-        |c| match reference::function(c.oid()) {
-            Some(_) => Err(Error::unsupported("the definition of a built-in function")),
-            None => Ok(Value::Null),
-        },
-    ),
+    function("pg_get_functiondef", &[&[OID]], TEXT, |c| {
+        of_routine(c, &routines::definition)
+    }),
+    function("pg_get_function_result", &[&[OID]], TEXT, |c| {
+        of_routine(c, &routines::result)
+    }),
+    function("pg_get_function_sqlbody", &[&[OID]], TEXT, |c| {
+        of_routine(c, &routines::stored_body)
+    }),
+    function("pg_get_function_arguments", &[&[OID]], TEXT, |c| {
+        of_routine(c, &|cx, it| {
+            routines::parameters(cx, it.1, false, true).map(Some)
+        })
+    }),
+    function("pg_get_function_identity_arguments", &[&[OID]], TEXT, |c| {
+        of_routine(c, &|cx, it| {
+            routines::parameters(cx, it.1, false, false).map(Some)
+        })
+    }),
+    function("pg_get_function_arg_default", &[&[OID, INT4]], TEXT, |c| {
+        let at = (c.int(1).unwrap_or(0) - 1) as usize;
+        of_routine(c, &|cx, it| {
+            it.1.parameters
+                .get(at)
+                .map_or(Ok(None), |it| routines::default(cx, it))
+        })
+    }),
+    function("pg_function_is_visible", &[&[OID]], BOOL, |c| {
+        let is_visible =
+            c.cx.catalog()
+                .routine(c.oid())
+                .map(|it| c.cx.catalog().is_routine_visible(it.0));
+        Ok(is_visible
+            .or(reference::function(c.oid()).map(|_| true))
+            .cell())
+    }),
+    function("pg_get_triggerdef", &[&[OID], &[OID, BOOL]], TEXT, |c| {
+        let found =
+            c.cx.catalog()
+                .owner(c.oid())
+                .and_then(|table| Some((table, table.trigger(c.oid())?)));
+        found
+            .map(|(table, it)| routines::trigger(c.cx, table, it, c.style()))
+            .transpose()
+            .map(Cell::cell)
+    }),
+    function("pg_trigger_depth", &[&[]], INT4, |c| {
+        Ok(c.cx.routines.trigger_depth.cell())
+    }),
     function("pg_get_ruledef", &[&[OID], &[OID, BOOL]], TEXT, |c| match c
         .cx
         .catalog()
@@ -230,7 +270,7 @@ static FUNCTIONS: &[CatalogFunction] = &[
     }),
     // The system tables of these objects have no rows.
     function(
-        "pg_get_triggerdef pg_get_partkeydef pg_get_statisticsobjdef pg_get_statisticsobjdef_columns \
+        "pg_get_partkeydef pg_get_statisticsobjdef pg_get_statisticsobjdef_columns \
          pg_get_partition_constraintdef",
         &[&[OID], &[OID, BOOL]],
         TEXT,
@@ -269,7 +309,7 @@ static FUNCTIONS: &[CatalogFunction] = &[
     }),
     // All of these are built in.
     function(
-        "pg_function_is_visible pg_collation_is_visible pg_opclass_is_visible pg_operator_is_visible \
+        "pg_collation_is_visible pg_opclass_is_visible pg_operator_is_visible \
          pg_opfamily_is_visible pg_conversion_is_visible pg_statistics_obj_is_visible pg_ts_config_is_visible \
          pg_ts_dict_is_visible pg_ts_parser_is_visible pg_ts_template_is_visible",
         &[&[OID]],
@@ -290,9 +330,11 @@ static FUNCTIONS: &[CatalogFunction] = &[
             Some(Object::Table(table)) => table.comments.get(&key),
             Some(Object::Sequence(sequence)) => sequence.comment.as_ref(),
             Some(Object::Named(named)) => named.comment.as_ref(),
-            None => catalog
-                .owner(oid)
-                .and_then(|table| table.comments.get(&key)),
+            None => catalog.owner(oid).and_then(|table| {
+                table
+                    .trigger(oid)
+                    .map_or(table.comments.get(&key), |it| it.comment.as_ref())
+            }),
         }
         .cell())
     }),
@@ -361,7 +403,12 @@ fn expression(c: &Call<'_>) -> Result<Value> {
     let (place, text) = c.text(0).split_once(':').ok_or_else(invalid)?;
     let (number, domain) = place.split_once('@').unwrap_or((place, ""));
     let oid = domain.parse().unwrap_or(c.int(1).unwrap_or(0) as u32);
-    let Some(table) = c.cx.catalog().table_by_oid(oid) else {
+    let no_table = std::sync::Arc::default();
+    let Some(table) =
+        c.cx.catalog()
+            .table_by_oid(oid)
+            .or((oid == 0).then_some(&no_table))
+    else {
         return Ok(Value::Null);
     };
     let column = number

@@ -8,6 +8,7 @@ mod definitions;
 mod expressions;
 mod functions;
 mod queries;
+mod routines;
 
 use std::collections::BTreeSet;
 
@@ -18,6 +19,7 @@ use super::bind::{Binder, Notes, Scope};
 use crate::schema::keys::FIRST_OID;
 use crate::schema::{Catalog, Column, Expression, Table, View};
 use crate::txn::Context;
+pub(crate) use routines::bind_body;
 
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Style {
@@ -106,6 +108,20 @@ impl Binder<'_> {
                 .into_iter()
                 .filter(|oid| *oid >= FIRST_OID)
                 .collect(),
+        )
+    }
+
+    /// Like [`Self::stored_expression`], in a descriptor that no member with only the legacy rules reads.
+    pub(crate) fn current_expression(
+        &self,
+        expr: &ast::Expr,
+        qualifies: bool,
+    ) -> Result<Expression> {
+        let mut printer = self.printer(Style::Stored, qualifies)?;
+        let text = format!("{}{}", Expression::COMPATIBLE_MARK, printer.top(expr));
+        Expression::parse(
+            &text,
+            printer.uses.split_off(&FIRST_OID).into_iter().collect(),
         )
     }
 

@@ -360,6 +360,9 @@ impl Printer<'_> {
     }
 
     fn source(&mut self, item: &FromItem) -> String {
+        if let Some(text) = self.routine_source(item) {
+            return text;
+        }
         match item {
             FromItem::Table { name, alias } => self.table(name, alias.as_ref()),
             FromItem::Subquery {

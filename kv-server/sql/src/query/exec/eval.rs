@@ -15,7 +15,7 @@ use super::columns::Column;
 use super::lists::{self, HASHED_ELEMENTS_MIN, List};
 use super::{scratch, scratch_mut, subquery};
 use crate::query::plan::{Expr, Op, ascii};
-use crate::txn::Context;
+use crate::txn::{Context, Purpose};
 
 /// The most bytes of the computed operands of one operation.
 const OPERAND_BYTES_MAX: usize = 128 << 20;
@@ -103,6 +103,10 @@ async fn wait_for(expr: &Expr, values: Vec<Value>, cx: &mut Context) -> Result<V
                 .insert(lists::id(test, &operands[1]), list);
             Ok(Value::Null)
         }
+        Expr::Apply(Op::Routine(call), _) => Ok(cx
+            .invoke(call, values, Purpose::Call { may_commit: false })
+            .await?
+            .value),
         Expr::Apply(Op::Session(function, _), _) => {
             check_names(&values)?;
             cx.call(*function, &values).await
@@ -125,7 +129,7 @@ fn check_names(arguments: &[Value]) -> Result<()> {
 }
 
 /// Fails unless these can be the parts of an array or a record. A recursive query can nest records without end.
-pub(super) fn check_parts(parts: &[Value]) -> Result<()> {
+pub(crate) fn check_parts(parts: &[Value]) -> Result<()> {
     fn measure(parts: &[Value], depth: usize, bytes: &mut usize) -> Result<()> {
         if depth > MAX_DEPTH {
             let message = format!("a record is nested more than {MAX_DEPTH} levels deep");
@@ -298,7 +302,7 @@ impl<'a> Evaluator<'a> {
                 budget::check()?;
                 Ok(function.call(&values, self.session.ok_or_else(needs_session)?)?)
             }
-            Op::Session(..) | Op::Subquery(_) | Op::SubqueryValues(_) => {
+            Op::Routine(_) | Op::Session(..) | Op::Subquery(_) | Op::SubqueryValues(_) => {
                 self.remembered(expr, op, operands)
             }
             Op::Call(callee) if callee.0.volatility == Volatility::Volatile => {

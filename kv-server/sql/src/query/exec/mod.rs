@@ -12,6 +12,7 @@ mod columns;
 mod eval;
 mod hash_join;
 mod input;
+mod integers;
 mod inverted;
 mod json;
 mod kernels;
@@ -44,8 +45,10 @@ use crate::schema::is_temporary;
 use crate::txn::Context;
 use input::Input;
 
+pub(crate) use eval::check_parts;
 pub(crate) use pushdown::decode_filter;
 pub(crate) use sets::provide_rows;
+pub(crate) use user_types::replace as replace_part;
 
 /// The most rows that a cursor returns at once.
 const CURSOR_ROWS_MAX: usize = 256;
@@ -92,7 +95,7 @@ impl Plan {
             return false;
         };
         let is_plain = |expr: &Expr| {
-            !expr.any(&mut |part| matches!(part, Expr::Apply(op, _) if op.volatility() != Volatility::Immutable))
+            !expr.any(&mut |part| matches!(part, Expr::Apply(op, _) if op.may_wait() || op.volatility() != Volatility::Immutable))
         };
         !scan.table.is_system()
             && !is_temporary(scan.table.storage)

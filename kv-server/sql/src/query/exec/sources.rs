@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use flotilla_sql_types::{Record, Result, Value};
+use flotilla_sql_types::{Error, Record, Result, Value};
 
 use super::columns::{Batch, Column};
 use super::input::{Input, Next, Operator, Setup};
 use super::project::scalar;
 use super::{Row, eval_all, scratch_mut};
 use crate::query::plan::{self, Expr, Node, SetCall, SetFunction};
-use crate::txn::Context;
+use crate::txn::{Context, Purpose};
 
 type Rows = Box<dyn Iterator<Item = Result<Row>> + Send + Sync>;
 
@@ -99,6 +99,31 @@ async fn call(call: &SetCall, seed: &Batch, cx: &mut Context) -> Result<Rows> {
                     None => rows,
                 },
             );
+        }
+        (SetFunction::Routine(call), _) => {
+            let mut returned = cx
+                .invoke(call, values, Purpose::Call { may_commit: false })
+                .await?;
+            if call.routine.returns_set {
+                return Ok(Box::new(std::iter::from_fn(move || {
+                    returned.rows.pop().transpose()
+                })));
+            }
+            vec![vec![returned.value]]
+        }
+        (SetFunction::Transition(version, is_new), _) => {
+            let firing = cx
+                .routines
+                .firing
+                .as_ref()
+                .filter(|it| it.table.version == *version);
+            let firing = firing.ok_or_else(|| {
+                Error::unsupported("reading a transition table outside of its trigger")
+            })?;
+            let mut rows = firing.transitions[usize::from(*is_new)].clone();
+            return Ok(Box::new(std::iter::from_fn(move || {
+                rows.pop_row().transpose()
+            })));
         }
         (SetFunction::Ranges, Some(table)) => cx.table_ranges(table).await?,
         (SetFunction::Sequence, Some(oid)) => {

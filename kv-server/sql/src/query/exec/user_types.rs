@@ -64,7 +64,12 @@ impl TypeOp {
     }
 }
 
-fn replace(whole: &Value, path: &[PathStep], new: &Value, subscripts: &[Value]) -> Result<Value> {
+pub(crate) fn replace(
+    whole: &Value,
+    path: &[PathStep],
+    new: &Value,
+    subscripts: &[Value],
+) -> Result<Value> {
     match path {
         [] => Ok(new.clone()),
         [PathStep::Field(shape, at), rest @ ..] => {

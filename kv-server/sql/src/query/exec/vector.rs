@@ -23,7 +23,7 @@ pub(super) fn is_supported(expr: &Expr) -> bool {
 /// Whether it can succeed if the caller answers the correlated subqueries that pass a test.
 pub(super) fn is_supported_with(expr: &Expr, is_answered: &dyn Fn(&Subquery) -> bool) -> bool {
     !expr.any(&mut |part| match part {
-        Expr::Apply(Op::Session(..) | Op::Catalog(_), _) => true,
+        Expr::Apply(Op::Session(..) | Op::Catalog(_) | Op::Routine(_), _) => true,
         Expr::Apply(Op::Subquery(query), _) => query.is_correlated && !is_answered(query),
         Expr::Apply(op, _) => op.volatility() == Volatility::Volatile,
         _ => false,

@@ -199,6 +199,7 @@ impl Builder<'_> {
                 1 => format!("({name} {a})"),
                 _ => format!("({a} {name} {b})"),
             },
+            Op::Routine(call) => format!("{}({all})", call.named.name),
             Op::Session(function, _) => format!("{}({all})", function.name()),
             Op::Catalog(function) => format!(
                 "{}({all})",

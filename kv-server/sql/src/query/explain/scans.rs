@@ -10,11 +10,13 @@ use crate::query::describe::{Style, show_expression};
 use crate::query::plan::{Access, Actual, Common, Probe, Scan, SetCall, SetFunction, Source, Step};
 use crate::schema::{self, Part, Table};
 
-pub(super) fn function_name(call: &SetCall) -> &'static str {
+pub(super) fn function_name(call: &SetCall) -> &str {
     match &call.function {
         SetFunction::Builtin(function) => function.name,
         SetFunction::Ranges => "flotilla_ranges",
         SetFunction::Sequence => "sequence",
+        SetFunction::Routine(call) => &call.named.name,
+        SetFunction::Transition(..) => "transition table",
     }
 }
 

@@ -8,7 +8,7 @@ use flotilla_sql_types::functions::{Function, Volatility};
 use flotilla_sql_types::{Error, Modifier, Shape, Type, Value, budget, compare};
 
 use super::{CatalogFunction, Node};
-use crate::txn::SessionFunction;
+use crate::txn::{RoutineCall, SessionFunction};
 
 /// An expression over the slots of a row. Equality ignores positions in the statement.
 #[derive(Clone)]
@@ -55,6 +55,8 @@ pub(crate) enum Op {
     Compare(Comparison, Type),
     Session(SessionFunction, Volatility),
     Catalog(&'static CatalogFunction),
+    /// A function that a user has created.
+    Routine(Arc<RoutineCall>),
     Cast(Cast),
     /// Raises the error of a constant expression. It has no operands.
     Fail(Error),
@@ -208,7 +210,7 @@ impl Op {
     pub(crate) fn may_wait(&self) -> bool {
         matches!(
             self,
-            Self::Session(..) | Self::Subquery(_) | Self::SubqueryValues(_)
+            Self::Routine(_) | Self::Session(..) | Self::Subquery(_) | Self::SubqueryValues(_)
         )
     }
 
@@ -216,6 +218,7 @@ impl Op {
         match self {
             Self::Call(callee) => callee.0.volatility,
             Self::Session(_, volatility) => *volatility,
+            Self::Routine(call) => call.routine.volatility,
             Self::Cast(cast) if !cast.is_immutable() => Volatility::Stable,
             Self::Distinct(test) => test.volatility(),
             Self::UserType(op) if !op.is_immutable() => Volatility::Stable,

@@ -298,6 +298,10 @@ pub(crate) struct SetCall {
 #[derive(Clone)]
 pub(crate) enum SetFunction {
     Builtin(TableFunction),
+    /// A function that a user has created. It has one column, which can be a record.
+    Routine(Arc<crate::txn::RoutineCall>),
+    /// The old or the new transition table, for a table with this version.
+    Transition(u128, bool),
     /// `flotilla_ranges`.
     Ranges,
     /// The one row of a sequence.
@@ -308,8 +312,9 @@ impl SetCall {
     /// Whether both calls return the same rows.
     pub(super) fn is_same(&self, other: &Self) -> bool {
         let [ours, theirs] = [self, other].map(|call| match &call.function {
-            SetFunction::Builtin(f) => (Some((f.name, &f.arguments)), &call.arguments),
-            _ => (None, &call.arguments),
+            SetFunction::Builtin(f) => (Some((f.name, &f.arguments)), None, &call.arguments),
+            SetFunction::Routine(routine) => (None, Some(routine), &call.arguments),
+            _ => (None, None, &call.arguments),
         });
         ours == theirs && !self.arguments.iter().any(Expr::is_volatile)
     }

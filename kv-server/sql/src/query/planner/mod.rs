@@ -285,8 +285,16 @@ impl Planner<'_> {
     }
 
     fn function_rows(&self, call: &SetCall) -> Option<f64> {
-        let SetFunction::Builtin(function) = &call.function else {
-            return None;
+        let function = match &call.function {
+            SetFunction::Builtin(function) => function,
+            SetFunction::Routine(it) => {
+                return Some(if it.routine.returns_set {
+                    f64::from(it.routine.rows).min(1e12)
+                } else {
+                    1.0
+                });
+            }
+            _ => return None,
         };
         let size = |expr| self.facts.size(expr);
         match (function.name, &call.arguments[..]) {

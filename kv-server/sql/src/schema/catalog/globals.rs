@@ -66,8 +66,21 @@ impl Catalog {
                     .as_ref()
                     .is_none_or(|types| *types == function.parameters)
         });
+        let mut found: Vec<_> = found.iter().map(|function| function.oid).collect();
+        for (named, routine) in self.visible_routines(name.schema.as_deref(), &name.name) {
+            let types = routine
+                .input_types()
+                .into_iter()
+                .map(|ty| self.declared_type(ty.0, ty.1));
+            if parameters
+                .as_ref()
+                .is_none_or(|wanted| found.is_empty() && types.eq(wanted.iter().copied()))
+            {
+                found.push(named.oid);
+            }
+        }
         match found[..] {
-            [only] => Ok(only.oid),
+            [only] => Ok(only),
             [] => Err(Error::new(
                 code::UNDEFINED_FUNCTION,
                 format!("function \"{text}\" does not exist"),
@@ -87,7 +100,7 @@ impl Catalog {
                 let known = reference::TYPES.iter().find(|known| known.name == wanted);
                 Ok(known.map_or(Type::UNKNOWN, |known| known.ty))
             }
-            found => Ok(found?.0),
+            found => found.map(|(ty, modifier)| self.declared_type(ty, modifier)),
         }
     }
 

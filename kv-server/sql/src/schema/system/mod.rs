@@ -4,6 +4,7 @@
 //! not in the store: their keys are computed from the descriptors when a statement reads them, and cached with each descriptor.
 
 mod builtins;
+mod routines;
 mod rows;
 mod search;
 mod user_types;

@@ -79,15 +79,15 @@ pub(super) fn collation_oid(ty: Type, name: Option<&str>) -> u32 {
     }
 }
 
-fn array<T: Cell>(cells: impl IntoIterator<Item = T>) -> Value {
+pub(super) fn array<T: Cell>(cells: impl IntoIterator<Item = T>) -> Value {
     Value::Array(cells.into_iter().map(Cell::cell).collect())
 }
 
-fn numbers(positions: impl IntoIterator<Item = usize>) -> Value {
+pub(super) fn numbers(positions: impl IntoIterator<Item = usize>) -> Value {
     array(positions.into_iter().map(|position| position + 1))
 }
 
-fn tree(column: usize, expression: &Expression) -> String {
+pub(super) fn tree(column: usize, expression: &Expression) -> String {
     format!("{column}:{}", expression.unmarked())
 }
 
@@ -105,6 +105,14 @@ pub(super) type Address = (u32, u32, usize);
 
 impl Rows {
     pub(super) fn address(&self, oid: u32) -> Address {
+        if self
+            .entries
+            .as_ref()
+            .and_then(|all| all.get(&oid))
+            .is_some_and(|it| it.object.space() == crate::schema::Space::Routines)
+        {
+            return (super::routines::PG_PROC, oid, 0);
+        }
         let is_type = Type(oid).is_enum()
             || self
                 .descriptor(oid)
@@ -236,7 +244,9 @@ fn table(table: &Table, rows: &mut Rows) -> Result<()> {
         Kind::Composite | Kind::Domain => ("c", 0),
         Kind::MaterializedView | Kind::Unpopulated => ("m", 2),
     };
+    super::routines::triggers(table, rows)?;
     let has_triggers = table.references > 0
+        || !table.triggers.is_empty()
         || table.constraints().any(|c| c.2.is_deferrable())
         || !table.foreign_keys.is_empty();
     row!(
@@ -628,6 +638,9 @@ pub(super) fn data_type(rows: &mut Rows, element: Type, schema: u32, name: &str)
 fn named(it: &Named, rows: &mut Rows) -> Result<()> {
     let class = match &it.definition {
         Definition::Dropped => return Ok(()),
+        Definition::Routine(routine) => {
+            super::routines::routine(it, routine, rows).map(|()| super::routines::PG_PROC)?
+        }
         Definition::Schema => {
             row!(
                 rows,
@@ -729,6 +742,7 @@ fn built_in(rows: &mut Rows) -> Result<()> {
     }
     builtins::describe(rows)?;
     search::built_in(rows)?;
+    super::routines::built_in(rows)?;
 
     row!(rows, pg_tablespace, oid = 1663, spcname = "pg_default");
     Ok(())

@@ -133,16 +133,29 @@ FROM pg_sequence JOIN pg_class c ON c.oid = seqrelid JOIN pg_namespace n ON n.oi
 WHERE NOT EXISTS (SELECT FROM pg_depend WHERE objid = seqrelid AND deptype = 'i')
 
 -- information_schema.routines
-SELECT NULL::name AS specific_catalog, NULL::name AS specific_schema, NULL::name AS specific_name, NULL::name AS routine_catalog,
-    NULL::name AS routine_schema, NULL::name AS routine_name, NULL::varchar AS routine_type, NULL::varchar AS data_type,
-    NULL::varchar AS routine_definition, NULL::varchar AS external_language
-WHERE false
+SELECT current_database() AS specific_catalog, n.nspname AS specific_schema, (left(p.proname, 52) || '_' || p.oid)::name AS specific_name,
+    current_database() AS routine_catalog, n.nspname AS routine_schema, p.proname AS routine_name,
+    (CASE p.prokind WHEN 'f' THEN 'FUNCTION' WHEN 'p' THEN 'PROCEDURE' END)::varchar AS routine_type,
+    (CASE WHEN t.typcategory = 'A' THEN 'ARRAY' WHEN t.typnamespace = 11 THEN format_type(t.oid, NULL) WHEN t.oid > 0 THEN 'USER-DEFINED' END)::varchar AS data_type,
+    p.prosrc::varchar AS routine_definition, upper(l.lanname)::varchar AS external_language, s.nspname AS type_udt_schema,
+    t.typname AS type_udt_name, (CASE l.lanname WHEN 'sql' THEN 'SQL' ELSE 'EXTERNAL' END)::varchar AS routine_body,
+    (CASE p.provolatile WHEN 'i' THEN 'YES' ELSE 'NO' END)::varchar AS is_deterministic, 'MODIFIES'::varchar AS sql_data_access,
+    (CASE WHEN p.proisstrict THEN 'YES' WHEN p.prokind <> 'p' THEN 'NO' END)::varchar AS is_null_call,
+    (CASE WHEN p.prosecdef THEN 'DEFINER' ELSE 'INVOKER' END)::varchar AS security_type
+FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace JOIN pg_language l ON l.oid = p.prolang
+    LEFT JOIN pg_type t ON t.oid = p.prorettype AND p.prokind <> 'p' LEFT JOIN pg_namespace s ON s.oid = t.typnamespace
 
 -- information_schema.triggers
-SELECT NULL::name AS trigger_catalog, NULL::name AS trigger_schema, NULL::name AS trigger_name, NULL::varchar AS event_manipulation,
-    NULL::name AS event_object_catalog, NULL::name AS event_object_schema, NULL::name AS event_object_table,
-    NULL::varchar AS action_statement, NULL::varchar AS action_timing
-WHERE false
+SELECT current_database() AS trigger_catalog, n.nspname AS trigger_schema, g.tgname AS trigger_name, e.word::varchar AS event_manipulation,
+    current_database() AS event_object_catalog, n.nspname AS event_object_schema, c.relname AS event_object_table,
+    substring(pg_get_triggerdef(g.oid), 'EXECUTE FUNCTION .*')::varchar AS action_statement,
+    (CASE g.tgtype & 66 WHEN 0 THEN 'AFTER' WHEN 2 THEN 'BEFORE' ELSE 'INSTEAD OF' END)::varchar AS action_timing,
+    (row_number() OVER (PARTITION BY c.oid, e.mask, g.tgtype & 67 ORDER BY g.tgname))::int AS action_order,
+    substring(pg_get_triggerdef(g.oid), ' FOR EACH [A-Z]+ WHEN [(](.*)[)] EXECUTE FUNCTION ')::varchar AS action_condition,
+    (CASE g.tgtype & 1 WHEN 0 THEN 'STATEMENT' ELSE 'ROW' END)::varchar AS action_orientation,
+    g.tgoldtable AS action_reference_old_table, g.tgnewtable AS action_reference_new_table
+FROM pg_trigger g JOIN pg_class c ON c.oid = g.tgrelid JOIN pg_namespace n ON n.oid = c.relnamespace
+    JOIN (VALUES (4, 'INSERT'), (8, 'DELETE'), (16, 'UPDATE')) e (mask, word) ON g.tgtype & e.mask <> 0
 
 -- pg_catalog.pg_shadow
 SELECT rolname AS usename, oid AS usesysid, rolcreatedb AS usecreatedb, rolsuper AS usesuper, false AS userepl, false AS usebypassrls,
@@ -157,3 +170,15 @@ FROM pg_roles WHERE NOT rolcanlogin
 SELECT name, default_version AS version, installed_version IS NOT NULL AS installed, false AS superuser, true AS trusted,
     name <> 'plpgsql' AS relocatable, CASE name WHEN 'plpgsql' THEN 'pg_catalog'::name END AS schema, NULL::_name AS requires, comment
 FROM pg_available_extensions
+
+-- information_schema.parameters
+SELECT current_database() AS specific_catalog, n.nspname AS specific_schema, (left(p.proname, 52) || '_' || p.oid)::name AS specific_name,
+    a.number::int AS ordinal_position,
+    (CASE p.proargmodes[a.number] WHEN 'o' THEN 'OUT' WHEN 't' THEN 'OUT' WHEN 'b' THEN 'INOUT' ELSE 'IN' END)::varchar AS parameter_mode,
+    nullif(p.proargnames[a.number], '')::name AS parameter_name,
+    (CASE WHEN t.typcategory = 'A' THEN 'ARRAY' WHEN t.typnamespace = 11 THEN format_type(t.oid, NULL) WHEN t.oid > 0 THEN 'USER-DEFINED' END)::varchar AS data_type,
+    s.nspname AS udt_schema, t.typname AS udt_name,
+    (CASE WHEN p.proargdefaults IS NOT NULL THEN pg_get_function_arg_default(p.oid, a.number::int) END)::varchar AS parameter_default
+FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace
+    CROSS JOIN unnest(coalesce(p.proallargtypes, p.proargtypes::oid[])) WITH ORDINALITY a (type, number)
+    JOIN pg_type t ON t.oid = a.type JOIN pg_namespace s ON s.oid = t.typnamespace

@@ -1,0 +1,235 @@
+//! The interpreter of functions, procedures and `DO`. `docs/internals/routines.md` has the design.
+//!
+//! A call runs in a [`Frame`], which has the variables and the prepared fragments of one routine. The session keeps finished frames, so
+//! the next call of that routine parses and plans nothing.
+
+mod control;
+mod exceptions;
+mod fragments;
+mod frame;
+mod results;
+mod stack;
+mod statements;
+mod values;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use flotilla_sql_store::Pending;
+use flotilla_sql_syntax::ast;
+use flotilla_sql_types::{Error, NO_MODIFIER, Result, Type, Value, code, names_to_numbers};
+
+use super::portal::{Rows, Tag, state};
+use super::prepared::Prepared;
+use super::run::Outcome;
+use crate::client::Column;
+use crate::ddl;
+use crate::query::Binder;
+use crate::schema::routine::{Language, Routine};
+use crate::schema::{Definition, Named};
+use crate::txn::{Context, Invocation, Purpose, Returned, RoutineCall, is_restart};
+use frame::{Frame, Position};
+
+/// The most calls in progress in one session.
+const CALL_DEPTH_MAX: usize = 1000;
+/// The most finished frames that a session keeps.
+const IDLE_FRAMES_MAX: usize = 256;
+
+/// The interpreter's part of a session.
+#[derive(Default)]
+pub(super) struct Calls {
+    /// By the oids of the routine and of the trigger.
+    #[expect(clippy::vec_box, reason = "a call takes its frame without copying it")]
+    idle: BTreeMap<(u32, u32), Vec<Box<Frame>>>,
+    idle_count: usize,
+    /// One for each call in progress, outermost first.
+    positions: Vec<Position>,
+    stack: stack::Stack,
+    /// The last error that `RAISE` gave a `DATATYPE`, for which an [`Error`] has no field: its message, and that name.
+    datatype: Option<(String, String)>,
+}
+
+impl Calls {
+    pub(super) fn forget_plans(&mut self) {
+        (self.idle, self.idle_count) = Default::default();
+    }
+}
+
+pub(super) fn invoke(cx: &mut Context, invocation: Invocation) -> Pending<'_, Result<Returned>> {
+    if cx.routines.depth >= CALL_DEPTH_MAX {
+        let error = Error::new(code::STATEMENT_TOO_COMPLEX, "stack depth limit exceeded")
+            .hint(format!("Functions and triggers can nest {CALL_DEPTH_MAX} levels deep. Look for a recursion without end."));
+        return Box::pin(std::future::ready(Err(error)));
+    }
+    stack::run(cx, invocation)
+}
+
+/// Runs a routine with its role and its settings, while the caller's statement waits.
+async fn call(
+    cx: &mut Context,
+    Invocation {
+        call,
+        arguments,
+        purpose,
+    }: Invocation,
+) -> Result<Returned> {
+    let (routine, is_validation) = (&call.routine, matches!(purpose, Purpose::Validation));
+    let (may_commit, firing) = match purpose {
+        Purpose::Call { .. } if routine.is_strict && arguments.iter().any(Value::is_null) => {
+            return Ok(Returned::default());
+        }
+        Purpose::Call { may_commit } => (
+            may_commit && !routine.is_security_definer && routine.settings.is_empty(),
+            None,
+        ),
+        Purpose::Trigger(firing) => (false, Some(firing)),
+        Purpose::Validation => (false, None),
+    };
+    let key = (
+        call.named.oid,
+        firing
+            .as_ref()
+            .map_or(0, |it| it.table.triggers[it.trigger].oid),
+    );
+    let settings = (!routine.settings.is_empty())
+        .then(|| cx.override_settings(&routine.settings))
+        .transpose()?;
+    let (outer, commits) = (cx.suspend(firing), cx.routines.commits);
+    let result = async {
+        let mut frame = match take_idle(cx, key, &call) {
+            Some(frame) => frame,
+            None => Box::pin(Frame::new(&call, cx)).await?,
+        };
+        if is_validation || key.0 == 0 {
+            Box::pin(frame.validate(cx)).await?;
+        }
+        if is_validation {
+            return Ok(Returned::default());
+        }
+        frame.may_commit = may_commit && routine.language == Language::Plpgsql;
+        let result = frame.run(arguments, cx).await;
+        keep_idle(cx, key, frame);
+        result
+    }
+    .await;
+    cx.resume(outer);
+    let restored = settings.map_or(Ok(()), |outer| {
+        cx.restore_settings(outer, &routine.settings)
+    });
+    match result {
+        Err(error) if is_restart(&error) && cx.routines.commits != commits => Err(Error::new(
+            code::SERIALIZATION_FAILURE,
+            "could not serialize access due to concurrent update",
+        )),
+        Err(error) => Err(error.without_position()),
+        Ok(returned) => restored.map(|()| returned),
+    }
+}
+
+fn take_idle(cx: &mut Context, key: (u32, u32), call: &Arc<RoutineCall>) -> Option<Box<Frame>> {
+    let (catalog, calls) = (Arc::as_ptr(cx.catalog()), &mut state(cx).calls);
+    let frames = calls.idle.get_mut(&key)?;
+    let at = frames
+        .iter()
+        .rposition(|frame| frame.serves(call, catalog))?;
+    calls.idle_count -= 1;
+    Some(frames.swap_remove(at))
+}
+
+fn keep_idle(cx: &mut Context, key: (u32, u32), frame: Box<Frame>) {
+    let calls = &mut state(cx).calls;
+    if calls.idle_count >= IDLE_FRAMES_MAX {
+        calls.forget_plans();
+    }
+    if key.0 != 0 && !frame.is_outdated {
+        calls.idle_count += 1;
+        calls.idle.entry(key).or_default().push(frame);
+    }
+}
+
+/// `DO`. Its routine has the oid 0.
+pub(super) async fn run_block(
+    cx: &mut Context,
+    language: &str,
+    body: &str,
+    may_commit: bool,
+) -> Result<Outcome> {
+    if ddl::routines::language(cx, language)? != Language::Plpgsql {
+        return Err(Error::new(
+            code::FEATURE_NOT_SUPPORTED,
+            format!("language \"{language}\" does not support inline code execution"),
+        ));
+    }
+    let routine = Arc::new(Routine::new(Language::Plpgsql, body.to_owned()));
+    let named = Arc::new(Named::new(
+        0,
+        0,
+        "inline_code_block",
+        Definition::Routine(routine.clone()),
+    ));
+    let call = Arc::new(RoutineCall::new((&named, &routine), &Ok)?);
+    cx.invoke(&call, Vec::new(), Purpose::Call { may_commit })
+        .await?;
+    Ok(Outcome::Done("DO".to_owned()))
+}
+
+/// The columns of the row that `CALL` returns.
+pub(super) fn output_columns(call: &RoutineCall) -> Option<Arc<[Column]>> {
+    let column = |(name, ty): &(String, Type)| Column {
+        name: name.clone(),
+        ty: *ty,
+        modifier: NO_MODIFIER,
+        table: 0,
+        number: 0,
+    };
+    call.fields
+        .as_ref()
+        .map(|fields| fields.0.iter().map(column).collect())
+}
+
+/// `CALL`.
+pub(super) async fn run_procedure(
+    cx: &mut Context,
+    statement: &ast::Call,
+    prepared: &Prepared,
+    may_commit: bool,
+) -> Result<Outcome> {
+    let types = &prepared.description.parameters;
+    let bind = || {
+        let mut binder = Binder::for_session(cx, types.iter().copied().map(Some).collect(), false);
+        let bound = binder.procedure_call(statement)?;
+        match binder.parameter_types()?.len() {
+            count if count > types.len() => Err(Error::new(
+                code::UNDEFINED_PARAMETER,
+                format!("there is no parameter ${count}"),
+            )),
+            _ => Ok(bound),
+        }
+    };
+    let (bound, mut arguments) = (cx.cancel.compute(bind).await?, Vec::new());
+    for (ty, value) in types.iter().zip(&mut cx.parameters) {
+        names_to_numbers(*ty, value, &cx.types)?;
+    }
+    for argument in &bound.arguments {
+        arguments.push(argument.eval(&[], cx).await?);
+    }
+    let call = Arc::new(bound.call);
+    prepared.check_columns(output_columns(&call).as_deref())?;
+    match (
+        cx.invoke(&call, arguments, Purpose::Call { may_commit })
+            .await?
+            .value,
+        output_columns(&call),
+    ) {
+        (_, None) => Ok(Outcome::Done("CALL".to_owned())),
+        (Value::Record(row), Some(columns)) => Ok(Outcome::Rows(Rows::buffered(
+            columns,
+            Tag::Plain("CALL"),
+            vec![row.values.clone()].into(),
+        ))),
+        _ => Err(Error::new(
+            code::NULL_VALUE_NOT_ALLOWED,
+            "procedure returned null record",
+        )),
+    }
+}

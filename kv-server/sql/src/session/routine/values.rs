@@ -1,0 +1,350 @@
+//! Assignments and conversions.
+
+use std::sync::Arc;
+
+use flotilla_sql_store::Pending;
+use flotilla_sql_syntax::plpgsql::{FragmentId, Selector, Slot, Target};
+use flotilla_sql_types::composite::record;
+use flotilla_sql_types::{
+    Error, Modifier, NO_MODIFIER, Record, Result, Shape, Type, Value, budget, code,
+};
+
+use super::frame::Frame;
+use crate::client::Column;
+use crate::query::{Binder, PathStep, Typed, check_parts, replace_part};
+use crate::schema::routine::{Declared, TRIGGER};
+use crate::txn::Context;
+
+pub(super) type Fields = (Shape, Vec<Modifier>);
+
+pub(super) fn shape_of(columns: &[Column]) -> Shape {
+    columns.iter().map(|it| (it.name.clone(), it.ty)).collect()
+}
+
+/// A record of values that a routine could nest without end.
+pub(super) fn checked_record(shape: &Shape, values: Vec<Value>) -> Result<Value> {
+    check_parts(&values).map(|()| record(shape.clone(), values))
+}
+
+/// A variable, or a part of one.
+struct Place {
+    slot: Slot,
+    path: Vec<PathStep>,
+    subscripts: Vec<Value>,
+    ty: Declared,
+}
+
+impl Place {
+    /// The part, if it exists. Nothing is copied unless another value shares the variable's.
+    fn within<'a>(&self, mut value: &'a mut Value) -> Option<&'a mut Value> {
+        let mut subscripts = self.subscripts.iter();
+        for step in &self.path {
+            value = match (step, value) {
+                (PathStep::Field(_, at), Value::Record(record)) => {
+                    Arc::make_mut(record).values.get_mut(*at)?
+                }
+                (PathStep::Element, Value::Array(all)) => {
+                    let at = usize::try_from(subscripts.next()?.as_int()? - 1)
+                        .ok()
+                        .filter(|at| *at < all.len())?;
+                    &mut Arc::make_mut(all)[at]
+                }
+                _ => return None,
+            };
+        }
+        Some(value)
+    }
+}
+
+impl Frame {
+    /// Whether the type of a variable's value can differ between two assignments.
+    pub(super) fn takes_type_of_value(&self, declared: Type) -> bool {
+        declared.is_record()
+            || declared == Type::UNKNOWN
+            || (declared == Type::TEXT_ARRAY && self.call.result.0 == TRIGGER)
+    }
+
+    pub(super) fn fields_of(&self, ty: Type) -> Option<Fields> {
+        let table = self.catalog.composite(ty)?;
+        Some((
+            self.catalog.fields_of(table).shape.clone(),
+            table.live_columns().map(|it| it.1.modifier).collect(),
+        ))
+    }
+
+    /// Converts a value for a variable. Returns the type too, because `record` and `unknown` keep that of the value.
+    pub(super) async fn convert(
+        &mut self,
+        value: Value,
+        from: Type,
+        to: Declared,
+        cx: &mut Context,
+    ) -> Result<(Value, Type)> {
+        match to.0 {
+            Type::UNKNOWN => Ok((value, from)),
+            // A copy of `TG_ARGV` keeps its subscripts.
+            Type::TEXT_ARRAY
+                if from == Type::TEXT_VECTOR
+                    && to.1 == NO_MODIFIER
+                    && self.takes_type_of_value(to.0) =>
+            {
+                Ok((value, from))
+            }
+            Type::RECORD if from.is_record() => Ok((value, from)),
+            Type::RECORD if value.is_null() => Ok((value, to.0)),
+            Type::RECORD => Err(Error::new(
+                code::DATATYPE_MISMATCH,
+                "cannot assign non-composite value to a record variable",
+            )),
+            _ if to == (from, NO_MODIFIER) => Ok((value, from)),
+            _ => Ok((self.cast(value, from, to, cx).await?, to.0)),
+        }
+    }
+
+    fn cast<'a>(
+        &'a mut self,
+        mut value: Value,
+        mut from: Type,
+        to: Declared,
+        cx: &'a mut Context,
+    ) -> Pending<'a, Result<Value>> {
+        Box::pin(async move {
+            if let (Value::Record(row), Some(fields)) = (&value, self.fields_of(to.0)) {
+                (value, from) = (self.reshape(row, &fields, cx).await?, to.0);
+            }
+            let known = self.conversions.iter().position(|it| it.0 == (from, to));
+            if known.is_none() {
+                let _frame = budget::frame();
+                let expr = Binder::new(cx.catalog(), &cx.types, Vec::new())
+                    .assign_variable(Typed::column(0, from, NO_MODIFIER), to)?;
+                self.conversions.push(((from, to), expr));
+            }
+            cx.routines.is_view_stale |= self.is_volatile();
+            self.conversions[known.unwrap_or(self.conversions.len() - 1)]
+                .1
+                .eval(&[value], cx)
+                .await
+        })
+    }
+
+    /// Converts a record by the positions of its fields. Missing ones are null.
+    pub(super) async fn reshape(
+        &mut self,
+        row: &Record,
+        (shape, modifiers): &Fields,
+        cx: &mut Context,
+    ) -> Result<Value> {
+        let mut values = Vec::with_capacity(shape.len());
+        for (at, field) in shape.iter().enumerate() {
+            let (value, from) = (
+                row.values.get(at).cloned().unwrap_or_default(),
+                row.shape.get(at).unwrap_or(field).1,
+            );
+            values.push(
+                self.convert(value, from, (field.1, modifiers[at]), cx)
+                    .await?
+                    .0,
+            );
+        }
+        Ok(record(shape.clone(), values))
+    }
+
+    fn select_field(&self, place: &mut Place, name: &str) -> Result<()> {
+        let (variable, is_whole) = (
+            &self.compiled.program.variables[place.slot].name,
+            place.path.is_empty(),
+        );
+        let ty = if is_whole {
+            self.actual[place.slot]
+        } else {
+            place.ty.0
+        };
+        let table = self.catalog.composite(ty);
+        let shape = match (&self.values[place.slot], table) {
+            (Value::Record(record), _) if is_whole => record.shape.clone(),
+            (_, Some(table)) => self.catalog.fields_of(table).shape.clone(),
+            _ if ty == Type::RECORD => {
+                return Err(Error::new(
+                    code::OBJECT_NOT_IN_PREREQUISITE_STATE,
+                    format!("record \"{variable}\" is not assigned yet"),
+                ));
+            }
+            _ => {
+                return Err(Error::new(
+                    code::DATATYPE_MISMATCH,
+                    format!("cannot assign to field \"{name}\" because type {ty} is not composite"),
+                ));
+            }
+        };
+        let Some(at) = shape.iter().position(|it| it.0 == name) else {
+            return Err(Error::new(
+                code::UNDEFINED_COLUMN,
+                format!("record \"{variable}\" has no field \"{name}\""),
+            ));
+        };
+        let column = table
+            .and_then(|it| it.live_columns().nth(at))
+            .filter(|it| it.1.ty == shape[at].1);
+        place.ty = (shape[at].1, column.map_or(NO_MODIFIER, |it| it.1.modifier));
+        place.path.push(PathStep::Field(shape, at));
+        Ok(())
+    }
+
+    fn select_element(&self, place: &mut Place, subscript: Value) -> Result<()> {
+        let (ty, modifier) = place.ty;
+        place.ty = match ty.element() {
+            _ if self.actual[place.slot].is_vector() => {
+                return Err(Error::unsupported(
+                    "assigning to an array whose lower bound is not 1",
+                ));
+            }
+            Some(element) if !ty.is_vector() => {
+                (element, self.catalog.without_domain(ty, modifier))
+            }
+            _ if ty.is_vector() || place.path.last() == Some(&PathStep::Element) => {
+                return Err(Error::unsupported("a multidimensional array"));
+            }
+            _ => {
+                return Err(Error::new(
+                    code::DATATYPE_MISMATCH,
+                    format!("cannot subscript type {ty} because it does not support subscripting"),
+                ));
+            }
+        };
+        place.path.push(PathStep::Element);
+        place.subscripts.push(subscript);
+        Ok(())
+    }
+
+    async fn place(&mut self, target: &Target, cx: &mut Context) -> Result<Place> {
+        let mut place = Place {
+            slot: target.slot,
+            path: Vec::new(),
+            subscripts: Vec::new(),
+            ty: self.declared[target.slot],
+        };
+        for selector in &target.path {
+            match selector {
+                Selector::Field(name) => self.select_field(&mut place, name)?,
+                Selector::Element(_) if place.ty.0 == Type::JSONB => {
+                    return Err(Error::unsupported("assigning to a subscript of jsonb")
+                        .hint("Use jsonb_set."));
+                }
+                Selector::Element(id) => {
+                    let subscript = self
+                        .evaluate(*id, Some((Type::INT4, NO_MODIFIER)), cx)
+                        .await?
+                        .0;
+                    self.select_element(&mut place, subscript)?;
+                }
+            }
+        }
+        Ok(place)
+    }
+
+    pub(super) fn count(&mut self, slot: Slot, bytes: usize) -> Result<()> {
+        self.bytes = self.bytes + bytes - std::mem::replace(&mut self.sizes[slot], bytes);
+        self.memory
+            .grow_to(self.bytes)
+            .inspect_err(|_| self.memory.clear())
+    }
+
+    /// Writes a converted value.
+    async fn put(
+        &mut self,
+        place: Place,
+        (mut value, ty): (Value, Type),
+        cx: &mut Context,
+    ) -> Result<()> {
+        let (slot, declared) = (place.slot, self.declared[place.slot]);
+        let mut bytes = value.memory_size();
+        budget::spend(bytes)?;
+        if place.path.is_empty() {
+            let variable = &self.compiled.program.variables[slot];
+            if variable.is_not_null && value.is_null() {
+                let text = format!(
+                    "null value cannot be assigned to variable \"{}\" declared NOT NULL",
+                    variable.name
+                );
+                return Err(Error::new(code::NULL_VALUE_NOT_ALLOWED, text));
+            }
+            self.count(slot, bytes)?;
+            (self.values[slot], self.actual[slot]) = (value, ty);
+            return Ok(());
+        }
+        check_parts(std::slice::from_ref(&value))?;
+        // A domain over the whole variable, or over a part on the way, must accept the result first.
+        let needs_check =
+            declared.1 < NO_MODIFIER || (place.path.len() > 1 && self.actual[slot].is_composite());
+        if !needs_check && let Some(part) = place.within(&mut self.values[slot]) {
+            let old = std::mem::replace(part, value).memory_size();
+            return self.count(slot, self.sizes[slot].saturating_sub(old) + bytes);
+        }
+        value = replace_part(&self.values[slot], &place.path, &value, &place.subscripts)?;
+        if needs_check {
+            value = self
+                .cast(
+                    value,
+                    self.actual[slot],
+                    (self.actual[slot], declared.1),
+                    cx,
+                )
+                .await?;
+        }
+        bytes = value.memory_size();
+        self.count(slot, bytes).map(|()| self.values[slot] = value)
+    }
+
+    pub(super) async fn assign(
+        &mut self,
+        target: &Target,
+        id: FragmentId,
+        cx: &mut Context,
+    ) -> Result<()> {
+        let place = self.place(target, cx).await?;
+        let value = self.evaluate(id, Some(place.ty), cx).await?;
+        self.put(place, value, cx).await
+    }
+
+    pub(super) async fn store(
+        &mut self,
+        target: &Target,
+        value: Value,
+        ty: Type,
+        cx: &mut Context,
+    ) -> Result<()> {
+        let place = self.place(target, cx).await?;
+        let value = self.convert(value, ty, place.ty, cx).await?;
+        self.put(place, value, cx).await
+    }
+
+    /// Assigns a row to one record, or its columns to a list of targets. Without a row all are null.
+    pub(super) async fn store_row(
+        &mut self,
+        targets: &[Target],
+        row: Option<Vec<Value>>,
+        shape: &Shape,
+        cx: &mut Context,
+    ) -> Result<()> {
+        let mut row = row.unwrap_or_else(|| vec![Value::Null; shape.len()]);
+        if let [only] = targets
+            && only.path.is_empty()
+            && self.declared[only.slot].0.is_record()
+        {
+            return self
+                .store(only, checked_record(shape, row)?, Type::RECORD, cx)
+                .await;
+        }
+        row.resize(targets.len(), Value::Null);
+        for (at, (target, value)) in targets.iter().zip(row).enumerate() {
+            self.store(
+                target,
+                value,
+                shape.get(at).map_or(Type::TEXT, |it| it.1),
+                cx,
+            )
+            .await?;
+        }
+        Ok(())
+    }
+}

@@ -11,6 +11,7 @@ use super::checks::Checks;
 use super::constraints::Queue;
 use super::context::{Access, Context, Isolation, Severity, State, View};
 use super::shared::store_error;
+use super::spill::Snapshot;
 use super::writes::PERMANENT;
 
 const CHANNEL_BYTES_MAX: usize = 63;
@@ -24,6 +25,9 @@ pub(crate) struct Savepoint {
     state: State,
     mark: u32,
     notifications: usize,
+    notices: usize,
+    /// The number of the next portal.
+    pub(crate) portals: u64,
 }
 
 fn identity(notification: &Notification) -> u128 {
@@ -143,6 +147,8 @@ impl Context {
             state: self.txn.state.clone(),
             mark: self.txn.mark,
             notifications: self.txn.notifications.len(),
+            notices: self.notices.len(),
+            portals: self.routines.portals,
         }
     }
 
@@ -183,6 +189,8 @@ impl Context {
             state: self.txn.state.clone(),
             mark: self.txn.mark,
             notifications: self.txn.notifications.len(),
+            notices: self.notices.len(),
+            portals: self.routines.portals,
         }
     }
 
@@ -191,7 +199,8 @@ impl Context {
         self.txn.state = start.state.clone();
         self.apply_settings();
         self.undo_notifications(start.notifications);
-        self.notices.clear();
+        self.notices.truncate(start.notices);
+        self.routines.due = None;
     }
 
     fn undo_notifications(&mut self, kept: usize) {
@@ -250,8 +259,11 @@ impl Context {
 
     async fn end(&mut self, notifications: Option<Vec<Notification>>) {
         if self.buffers[PERMANENT].has_files() {
-            // Closing large files takes a while. A cancelled call closes them where it is.
-            let _ = self.cancel.leave_shared_thread().await;
+            // Closing large files takes a while.
+            let buffer = &mut self.buffers[PERMANENT];
+            self.cancel
+                .clean_up(|| buffer.roll_back(&Snapshot::default()))
+                .await;
         }
         self.end_writes();
         let txn = &mut self.txn;
@@ -261,6 +273,7 @@ impl Context {
             state.schema.stamp = None;
         }
         state.constraints = Queue::default();
+        self.routines.due = None;
         state.current_storages.clear();
         state.settings = state.lasting_settings.clone();
         self.view = View {

@@ -16,7 +16,9 @@ use crate::ranged::piece::Piece;
 use crate::ranged::uploads::{Upload, Uploads, read_piece};
 use crate::state::codec::RANGE_PAST;
 use flotilla_engine::EngineError;
-use raft_log::sort::ColdSort;
+
+/// The extents that a search for changes keeps in memory.
+const EXTENTS_MAX: usize = if cfg!(test) { 2 } else { 1_024 };
 
 /// The uploads of one view.
 pub(in crate::ranged) struct Overlay {
@@ -297,7 +299,30 @@ impl<'a> Reading<'a> {
         from: &(Timestamp, Bytes),
         see: &mut dyn FnMut(Timestamp, &[u8]) -> bool,
     ) -> Result<(), EngineError> {
-        let mut found = Vec::new();
+        let mut from = from.clone();
+        loop {
+            let found = self.oldest_extents(rows, span, &from)?;
+            let is_complete = found.len() < EXTENTS_MAX;
+            for ((at, within), extent) in found {
+                if !self.show_extent(&extent, at, &within, see)? {
+                    return Ok(());
+                }
+                from = (at, within.end);
+            }
+            if is_complete {
+                return Ok(());
+            }
+        }
+    }
+
+    /// The first committed extents from a timestamp and key on, by their timestamps and their parts of an interval.
+    fn oldest_extents(
+        &self,
+        rows: Rows<'_>,
+        span: &Span,
+        from: &(Timestamp, Bytes),
+    ) -> Result<BTreeMap<(Timestamp, Span), Extent>, EngineError> {
+        let mut found = BTreeMap::new();
         for extent in extents::all(self.snapshot, rows) {
             let extent = extent?;
             let at = match extent.is_piece() {
@@ -312,37 +337,43 @@ impl<'a> Reading<'a> {
                 within.start = within.start.max(from.1.clone());
             }
             if let Some(at) = at.filter(|at| (from.0..self.at).contains(at) && !within.is_empty()) {
-                found.push((at, within, extent));
+                found.insert((at, within), extent);
+            }
+            if found.len() > EXTENTS_MAX {
+                found.pop_last();
             }
         }
-        found.cold_sort_by_key(|(at, within, _)| (*at, within.start.clone()));
-        for (at, within, extent) in found {
-            let mut is_wanted = true;
-            let mut show = |key: &[u8]| {
-                let fits = see(at, key);
-                is_wanted &= fits;
-                fits
-            };
-            if extent.is_piece() {
-                let piece = self.piece(&extent)?;
-                let _ = piece.within(&within).all(|nth| show(piece.key(nth)));
-            } else {
-                let after = Reading {
-                    at: at.plus(1),
-                    ..*self
-                };
-                after.visit_overlaid(&within, false, &mut |key, written, _| {
-                    written != at || show(key)
-                })?;
-                if extent.record.deletes {
-                    Reading { at, ..*self }
-                        .visit_overlaid(&within, false, &mut |key, _, _| show(key))?;
-                }
-            }
-            if !is_wanted {
-                break;
-            }
+        Ok(found)
+    }
+
+    /// False if `see` has refused a key.
+    fn show_extent(
+        &self,
+        extent: &Extent,
+        at: Timestamp,
+        within: &Span,
+        see: &mut dyn FnMut(Timestamp, &[u8]) -> bool,
+    ) -> Result<bool, EngineError> {
+        if extent.is_piece() {
+            let piece = self.piece(extent)?;
+            return Ok(piece.within(within).all(|nth| see(at, piece.key(nth))));
         }
-        Ok(())
+        let mut is_wanted = true;
+        let mut show = |key: &[u8]| {
+            let fits = see(at, key);
+            is_wanted &= fits;
+            fits
+        };
+        let after = Reading {
+            at: at.plus(1),
+            ..*self
+        };
+        after.visit_overlaid(within, false, &mut |key, written, _| {
+            written != at || show(key)
+        })?;
+        if extent.record.deletes {
+            Reading { at, ..*self }.visit_overlaid(within, false, &mut |key, _, _| show(key))?;
+        }
+        Ok(is_wanted)
     }
 }

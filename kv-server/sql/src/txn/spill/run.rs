@@ -388,7 +388,9 @@ impl<'a> Writer<'a> {
             self.is_pinned(version..newer)
         } else {
             key.clone_into(&mut self.run.last);
-            value.is_some() || !self.drops_deletions || self.is_pinned(0..version)
+            value.is_some()
+                || !self.drops_deletions
+                || self.is_pinned(0..version) && !bug(Bug::MergeDropsDeletions)
         };
         if !is_needed {
             return Ok(());

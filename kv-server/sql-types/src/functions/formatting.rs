@@ -20,6 +20,20 @@ pub(super) static BUILTINS: &[Builtin] = &[
         format_number,
     )
     .stable(),
+    scalar("timeofday() text", |c| {
+        let values = [
+            Value::Timestamp(c.context.host.now_us()),
+            Value::text("Dy Mon DD HH24:MI:SS.US YYYY TZ"),
+        ];
+        format_moment(&Call::new(
+            c.name,
+            &values,
+            &[Type::TIMESTAMPTZ, Type::TEXT],
+            c.result,
+            c.context,
+        ))
+    })
+    .volatile(),
 ];
 
 /// No pattern comes after one that is its prefix.

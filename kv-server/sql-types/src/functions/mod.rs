@@ -36,6 +36,7 @@ mod system;
 mod timetz;
 mod transcendental;
 mod trigrams;
+mod variadic;
 
 use crate::cast::{self, Coercion};
 use crate::size::metered;
@@ -43,6 +44,8 @@ use crate::{Context, Result, Type, Value, budget};
 pub use call::Volatility;
 use call::{Body, Call, Rows, Scalar, Start, State};
 pub use missing::choose;
+#[doc(hidden)]
+pub use variadic::variadic;
 
 /// An operator or a function, resolved for the types of its arguments.
 #[derive(Clone, Debug)]

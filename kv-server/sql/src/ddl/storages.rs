@@ -127,6 +127,12 @@ pub(super) async fn write(cx: &mut Context, object: Object) -> Result<()> {
     }
     for &used in object.uses().difference(&known) {
         if is_temporary(used) && !is_temporary(oid) {
+            if matches!(&object, Object::Named(it) if it.routine().is_some()) {
+                return Err(Error::unsupported(
+                    "a permanent routine that depends on a temporary object",
+                )
+                .hint("Create it in the schema pg_temp."));
+            }
             return Err(Error::new(
                 code::INVALID_TABLE_DEFINITION,
                 "a permanent object cannot depend on a temporary one",

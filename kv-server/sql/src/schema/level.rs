@@ -9,6 +9,7 @@ impl Object {
             || match self {
                 Self::Table(table)
                     if !table.triggers.is_empty()
+                        || table.expressions().any(|it| it.text.contains("VARIADIC "))
                         || table.columns.iter().any(|it| it.ty.name() == "refcursor") =>
                 {
                     true

@@ -96,6 +96,7 @@ fn table() -> Table {
         options: vec!["o".to_owned()],
     };
     Table {
+        triggers: Vec::new(),
         composite: Default::default(),
         oid: 0x4000,
         name: "t".to_owned(),

@@ -156,10 +156,16 @@ pub(super) fn add(
             "FOR UPDATE in a cursor with SCROLL or WITH HOLD",
         ));
     }
+    let reads_nothing = matches!(prepared.kind(), Some(StatementKind::Declare(it)) if matches!(&it.query.body, ast::QueryBody::Select(select) if select.from.is_empty()));
     let mut portal = Portal::new(prepared, Vec::new());
     (portal.state, portal.is_held) = (PortalState::Rows(rows), is_held);
     portal.scroll = Some(Scroll::new(scrolls.or(locks.then_some(false)), cx));
-    add_portal(cx, name, portal, scrolls.unwrap_or(!locks))
+    add_portal(
+        cx,
+        name,
+        portal,
+        scrolls.unwrap_or(!locks && !reads_nothing),
+    )
 }
 
 pub(super) async fn declare(

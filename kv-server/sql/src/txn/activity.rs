@@ -97,6 +97,18 @@ impl Context {
         activity
     }
 
+    /// The text of the statement that the client has sent.
+    pub(crate) fn current_query(&self) -> Option<Arc<str>> {
+        let own = self
+            .shared
+            .caches()
+            .sessions
+            .iter()
+            .filter_map(std::sync::Weak::upgrade)
+            .find(|it| Arc::ptr_eq(&it.cancel, &self.cancel))?;
+        own.current().query.clone()
+    }
+
     /// Updates the session's entry. `query` is given when a statement starts.
     pub(crate) fn report(
         &self,

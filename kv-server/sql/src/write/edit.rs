@@ -348,7 +348,8 @@ pub(crate) async fn insert_rows(
             .map_err(|error| (first, error))?;
         for (edit, at) in edits.iter_mut().zip(first..) {
             edit.write(rules, cx).await.map_err(|error| (at, error))?;
-            count += u64::from(!edit.is_skipped);
+            // `COPY` counts the rows of a view, whatever its trigger returns.
+            count += u64::from(!edit.is_skipped || rules.table.view.is_some());
         }
         failure.map_or(Ok(()), Err)?;
     }

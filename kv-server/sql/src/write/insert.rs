@@ -1,6 +1,7 @@
 //! `INSERT`: its columns, and its rows from `VALUES` or a query.
 
 use flotilla_sql_syntax::ast::{self, ExprKind, Overriding, QueryBody};
+use flotilla_sql_syntax::command::ALL_FIELDS;
 use flotilla_sql_types::{Error, Result, Type, Value, budget, code};
 
 use super::edit::Edit;
@@ -225,6 +226,14 @@ fn plain_values(query: &ast::Query) -> Option<&[Vec<ast::Expr>]> {
     }
 }
 
+/// Whether a value stands for all fields of a record, as `NEW.*` does.
+fn is_star(expr: &ast::Expr) -> bool {
+    match &expr.kind {
+        ExprKind::Field { name, .. } => name == ALL_FIELDS,
+        kind => matches!(kind, ExprKind::Star(_)),
+    }
+}
+
 fn returns_set(expr: &ast::Expr, binder: &Binder<'_>) -> bool {
     let mut found = matches!(&expr.kind, ExprKind::Call(call) if binder.may_return_set(call));
     expr.for_each_child(&mut |child| found = found || returns_set(child, binder));
@@ -245,11 +254,18 @@ impl Insert {
         {
             None => (vec![targets.template(Vec::new())?], None),
             // PostgreSQL treats a single row as a select list, so `VALUES (generate_series(1, 3))` is three rows.
-            Some((query, Some([row]))) if row.iter().any(|value| returns_set(value, binder)) => {
-                let items = row
+            Some((query, Some([row])))
+                if row
                     .iter()
-                    .cloned()
-                    .map(|expr| ast::SelectItem::Expr { expr, alias: None });
+                    .any(|value| is_star(value) || returns_set(value, binder)) =>
+            {
+                let items = row.iter().cloned().map(|expr| match &expr.kind {
+                    ExprKind::Star(names) => ast::SelectItem::Star {
+                        qualifier: names.clone(),
+                        offset: expr.offset,
+                    },
+                    _ => ast::SelectItem::Expr { expr, alias: None },
+                });
                 let select = ast::Select {
                     items: items.collect(),
                     ..ast::Select::default()
@@ -263,8 +279,10 @@ impl Insert {
                     binder,
                 )?
             }
-            Some((_, Some(rows))) => (targets.values(rows, binder)?, None),
-            Some((query, None)) => targets.query(query, binder)?,
+            Some((_, Some(rows))) if !rows.iter().flatten().any(is_star) => {
+                (targets.values(rows, binder)?, None)
+            }
+            Some((query, _)) => targets.query(query, binder)?,
         };
         let clause = insert.on_conflict.as_deref();
         let upsert =

@@ -19,7 +19,7 @@ use flotilla_sql_store::testing::{Bug, bug};
 use flotilla_sql_store::{Confirmation, Mode, Wait};
 use flotilla_sql_syntax::ast::{self, ExprKind, StatementKind};
 use flotilla_sql_syntax::lowered::is_merge;
-use flotilla_sql_syntax::routine::fires::{DELETE, INSERT, INSTEAD, ROW, UPDATE};
+use flotilla_sql_syntax::routine::fires::{BEFORE, DELETE, INSERT, INSTEAD, ROW, UPDATE};
 use flotilla_sql_types::{Error, Result, Value, code};
 
 pub(crate) use edit::insert_rows;
@@ -153,6 +153,15 @@ impl Write {
         rules
             .assigned
             .extend(lists.iter().flat_map(|list| &list.0).map(|it| it.0));
+        if table
+            .triggers
+            .iter()
+            .any(|it| it.is_for(BEFORE | ROW, UPDATE))
+        {
+            // That trigger can change the inputs of any generated column.
+            let generated = table.live_columns().filter(|it| it.1.generated.is_some());
+            rules.assigned.extend(generated.map(|it| it.0));
+        }
         rules.is_row_by_row |= binder.sees_writes;
         let (returning, columns) = outputs;
         Ok(Some(Self {

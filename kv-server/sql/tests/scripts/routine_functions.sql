@@ -77,7 +77,7 @@ select count(*) from pg_proc where proname = 'mine' and pronamespace = pg_my_tem
 -- Definitions follow a rename, and need CASCADE.
 create table tagged (id int default lower(9), tag text check (label(tag) <> '[x]'), shown text generated always as (label(tag, close => '|')) stored);
 create unique index tagged_label on tagged (label(tag));
-create view shelf as select label(c.name) as label, s.step from cheap(1) c(id, name, price), steps(1) s(step);
+create view shelf as select label(c.name) as label, s.step from cheap(1) c, steps(1) s;
 create function twice(x int) returns int immutable return lower(x) * 2;
 create function name_of(wanted int) returns text begin atomic select name from item where id = wanted; end;
 alter function label rename to framed;
@@ -119,3 +119,21 @@ rollback;
 do 'begin begin commit; exception when division_by_zero then null; end; end';
 do 'declare t text; begin call batch(1, t); end';
 call total(1);
+
+-- A view follows changes of the type that its function returns.
+create table pair (gone int, a int, b int);
+insert into pair values (0, 1, 2);
+create function pairs() returns setof pair language sql as 'table pair';
+create view seconds as select b, ordinality from pairs() with ordinality;
+alter table pair rename b to c;
+alter table pair drop gone, add b int;
+table seconds;
+
+-- Forms of calls that audit triggers and dumps use.
+create function total_of(pair) returns int language sql as 'select $1.a + $1.c';
+create function rounded(n int default 1.6) returns int return n;
+select p.total_of, rounded(), current_query() like 'select p.%', timeofday()::timestamptz >= now() from pair p;
+create view spread as select jsonb_extract_path_text('{"a": [7]}', variadic array['a', '0']), concat(variadic l) as flat, concat(l), format('%s-%s', variadic l),
+  json_build_object(variadic l), num_nulls(variadic l) from (values (array[1, 2])) v (l);
+table spread;
+select concat(variadic null::int[]), format('a', variadic null::text[]), concat_ws(',', variadic '{}'::int[]), jsonb_build_array(variadic '{}'::int[]);

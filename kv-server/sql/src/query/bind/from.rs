@@ -236,7 +236,8 @@ impl Binder<'_> {
             source.is_numbered = true;
             columns.push(computed_column("ordinality", Type::INT8, NO_MODIFIER));
         }
-        self.add_source(source, Kind::Function, columns, names)
+        let names = self.result_names(call, &columns, names);
+        self.add_source(source, Kind::Function, columns, &names)
     }
 
     fn built_in_rows(

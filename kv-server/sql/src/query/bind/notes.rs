@@ -40,6 +40,10 @@ pub(crate) struct Notes {
     pub(crate) domains: HashSet<NodeId>,
     /// By offset, the user's function that a call means.
     pub(crate) routines: BTreeMap<usize, Arc<crate::schema::Named>>,
+    /// By the offset of such a call, the first argument that goes into its variadic parameter.
+    pub(crate) variadic: BTreeMap<usize, usize>,
+    /// By the offset of such a call in `FROM`, the names of its columns. A dropped column of its composite type has none.
+    pub(crate) results: BTreeMap<usize, Vec<Option<String>>>,
     /// By offset, the parameter of a routine that a name means, and its field.
     pub(crate) variables: BTreeMap<usize, (usize, Option<String>)>,
     /// That routine, after its name.

@@ -163,10 +163,17 @@ impl Binder<'_> {
                 continue;
             };
             for (at, (name, modifier, collation)) in row.fields.iter().enumerate() {
-                let column = OutputColumn {
+                let mut column = OutputColumn {
                     collation: *collation,
                     ..computed_column(name, row.shape[at].1, *modifier)
                 };
+                // A view depends on the columns of the type that it reads.
+                if self.notes.is_some()
+                    && let Some(table) = self.catalog.composite(result.column.ty)
+                    && let Some((position, _)) = table.live_columns().nth(at)
+                {
+                    (column.table, column.number) = (table.oid, position as i16 + 1);
+                }
                 let mut expr = Expr::Apply(Op::Field(at), vec![result.expr.clone()]);
                 if result.column.ty == Type::RECORD
                     && self.catalog.base_modifier(*modifier) != NO_MODIFIER

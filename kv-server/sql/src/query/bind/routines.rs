@@ -19,7 +19,7 @@ use super::query::{check_column_count, computed_column};
 use super::{Binder, Collation, OutputColumn, RowType, Scope, Typed, fail, unsupported};
 use crate::query::logical::Query;
 use crate::query::plan::{Expr, Op, SetCall, SetFunction};
-use crate::schema::routine::TRIGGER;
+use crate::schema::routine::{TRIGGER, polymorphism};
 use crate::schema::{BY_OID, FoundRoutine};
 use crate::txn::RoutineCall;
 
@@ -86,7 +86,11 @@ impl<'a> Binder<'a> {
         is_procedure: bool,
     ) -> Result<Option<Box<BoundCall>>> {
         let found = self.routines_for(&call.name);
-        if found.is_empty() && !is_procedure && !call.arguments.iter().any(is_marked) {
+        let has_names = call
+            .arguments
+            .iter()
+            .any(|it| Argument::of(it).name.is_some());
+        if found.is_empty() && !is_procedure && !has_names {
             return Ok(None);
         }
         let arguments: Vec<_> = call.arguments.iter().map(Argument::of).collect();
@@ -199,10 +203,15 @@ impl<'a> Binder<'a> {
                 .as_ref()
                 .filter(|_| !chosen.positions.contains(&position))
             {
-                values.push(Typed {
-                    offset,
-                    ..self.domain_expression(default, &Scope::empty())?
-                });
+                let mut value = self.domain_expression(default, &Scope::empty())?;
+                if polymorphism(parameter.ty.0).is_none() {
+                    value = Typed::new(
+                        self.coerce(value, parameter.ty.0, "DEFAULT")?,
+                        parameter.ty.0,
+                        offset,
+                    );
+                }
+                values.push(Typed { offset, ..value });
                 chosen.positions.push(position);
                 chosen.types.push(parameter.ty);
             }
@@ -244,6 +253,9 @@ impl<'a> Binder<'a> {
         }
         if let Some(notes) = &mut self.notes {
             notes.routines.insert(offset, named.clone());
+            if chosen.collects {
+                notes.variadic.insert(offset, arguments.len() - 1);
+            }
         }
         let outputs = routine.outputs().map(|it| sources[it.0]).collect();
         Ok(Some(Box::new(BoundCall {
@@ -279,10 +291,71 @@ impl<'a> Binder<'a> {
         }
     }
 
-    /// Binds a call in an expression, unless it means a built-in function.
+    fn variadic_built_in(&mut self, call: &ast::Call, offset: usize) -> Result<Option<Typed>> {
+        if !call.arguments.iter().any(is_marked) {
+            return Ok(None);
+        }
+        let (name, mut values) = (&*call.name.name, Vec::new());
+        for argument in &call.arguments {
+            values.push(self.bind(Argument::of(argument).value)?);
+        }
+        if reference::functions_named(name).is_empty()
+            || !matches!(call.name.schema.as_deref(), None | Some("pg_catalog"))
+            || call.over.is_some()
+        {
+            self.choose_routine(call, Vec::new(), &values, false)
+                .map_err(|error| error.at(offset))?;
+        }
+        check_plain(call, offset)?;
+        let function =
+            functions::variadic(name, &types_of(&values)).map_err(|error| error.at(offset))?;
+        self.call_function(function, values, offset).map(Some)
+    }
+
+    /// Binds `t.name` as `name(t)`, if a user's function of that name takes the row.
+    pub(super) fn computed_field(
+        &mut self,
+        qualifier: &[String],
+        name: &str,
+        offset: usize,
+    ) -> Result<Option<Typed>> {
+        let name = ast::QualifiedName {
+            database: None,
+            schema: None,
+            name: name.to_owned(),
+            offset,
+        };
+        if qualifier.is_empty() || self.routines_for(&name).is_empty() {
+            return Ok(None);
+        }
+        let arguments = vec![ast::Expr {
+            kind: ExprKind::Star(qualifier.to_vec()),
+            offset,
+        }];
+        let call = ast::Call {
+            name,
+            arguments,
+            is_star: false,
+            is_within_group: false,
+            is_distinct: false,
+            order_by: Vec::new(),
+            filter: None,
+            over: None,
+        };
+        match self.user_call(&call, offset) {
+            Err(error) if error.code == code::UNDEFINED_FUNCTION => Ok(None),
+            Ok(Some(_)) if self.notes.is_some() => unsupported(
+                "calling a function with the syntax of a column in a definition",
+                offset,
+            ),
+            result => result,
+        }
+    }
+
+    /// Binds a call in an expression, unless it is a plain call of a built-in function.
     pub(super) fn user_call(&mut self, call: &ast::Call, offset: usize) -> Result<Option<Typed>> {
         let Some(bound) = self.routine_call(call, false)? else {
-            return Ok(None);
+            return self.variadic_built_in(call, offset);
         };
         let (result, call) = (self.result_of(&bound.call, offset), Arc::new(bound.call));
         let expr = match call.routine.returns_set {
@@ -398,6 +471,60 @@ impl<'a> Binder<'a> {
         };
         self.leave();
         Ok(rows)
+    }
+
+    /// The aliases of the columns of a function in `FROM`. A stored list for a composite type goes by position, like that of a table.
+    pub(super) fn result_names(
+        &mut self,
+        expr: &ast::Expr,
+        columns: &[OutputColumn],
+        given: &[ast::Name],
+    ) -> Vec<ast::Name> {
+        let (ExprKind::Call(call), [result, rest @ ..]) = (&expr.kind, columns) else {
+            return given.to_vec();
+        };
+        let (table, mut names) = (self.catalog.composite(result.ty), given.to_vec());
+        if let Some(table) = table.filter(|_| call.name.database.as_deref() == Some(BY_OID)) {
+            let (stored, ordinality) = given.split_at(given.len().saturating_sub(rest.len()));
+            let added = |mut text: String| {
+                while given.iter().any(|it| it.text == text) {
+                    text += "_1";
+                }
+                ast::Name {
+                    text,
+                    offset: expr.offset,
+                }
+            };
+            let live = table.live_columns().map(|(at, it)| {
+                stored
+                    .get(at)
+                    .cloned()
+                    .unwrap_or_else(|| added(it.name.clone()))
+            });
+            names = live.chain(ordinality.iter().cloned()).collect();
+        }
+        let row = self.row_type(result.ty, result.modifier);
+        if let Some(notes) = self
+            .notes
+            .as_mut()
+            .filter(|it| it.routines.contains_key(&call.name.offset))
+        {
+            let mut all: Vec<_> = match (table, row) {
+                (Some(table), _) => table
+                    .columns
+                    .iter()
+                    .map(|it| (!it.is_dropped).then(|| it.name.clone()))
+                    .collect(),
+                (None, Some(row)) => row.fields.iter().map(|it| Some(it.0.clone())).collect(),
+                (None, None) => vec![Some(result.name.clone())],
+            };
+            all.extend(rest.iter().map(|it| Some(it.name.clone())));
+            for (own, alias) in all.iter_mut().flatten().zip(&names) {
+                own.clone_from(&alias.text);
+            }
+            notes.results.insert(expr.offset, all);
+        }
+        names
     }
 
     /// `json_to_record` and its relatives, which populate a record of nulls.

@@ -296,6 +296,9 @@ impl Binder<'_> {
                 offset,
             ));
         }
+        if let Some(value) = self.computed_field(qualifier, name, offset)? {
+            return Ok(value);
+        }
         if !qualifier.is_empty() && functions::function(name, &[Type::RECORD]).is_ok() {
             return unsupported(
                 &format!("calling {name} with the syntax of a column"),

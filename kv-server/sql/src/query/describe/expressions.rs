@@ -631,7 +631,7 @@ impl Printer<'_> {
         let arguments = if call.is_star {
             "*".to_owned()
         } else {
-            self.arguments(&call.arguments)
+            self.marked_arguments(&call.arguments)
         };
         let order = if call.order_by.is_empty() {
             String::new()

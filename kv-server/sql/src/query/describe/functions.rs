@@ -255,6 +255,11 @@ static FUNCTIONS: &[CatalogFunction] = &[
             .transpose()
             .map(Cell::cell)
     }),
+    function("current_query", &[&[]], TEXT, |c| {
+        Ok(c.cx
+            .current_query()
+            .map_or(Value::Null, |text| Value::text(&text)))
+    }),
     function("pg_trigger_depth", &[&[]], INT4, |c| {
         Ok(c.cx.routines.trigger_depth.cell())
     }),

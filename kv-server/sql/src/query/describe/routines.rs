@@ -16,17 +16,9 @@ use crate::txn::Context;
 use crate::txn::settings::schemas;
 
 impl Printer<'_> {
-    pub(super) fn user_call(&mut self, call: &ast::Call, named: &Named) -> String {
-        self.uses.insert(named.oid);
-        let name = match self.style {
-            Style::Stored => format!(
-                "{BY_OID}.\"{}\".{}",
-                named.oid,
-                quote_identifier(&call.name.name)
-            ),
-            _ => self.catalog.routine_name(named),
-        };
-        let arguments = self.list(&call.arguments, ", ", |printer, expr| {
+    /// Arguments, with their names and `VARIADIC`.
+    pub(super) fn marked_arguments(&mut self, arguments: &[ast::Expr]) -> String {
+        self.list(arguments, ", ", |printer, expr| {
             let Argument {
                 name,
                 is_variadic,
@@ -40,11 +32,37 @@ impl Printer<'_> {
                 if is_variadic { "VARIADIC " } else { "" },
                 printer.argument(value)
             )
-        });
+        })
+    }
+
+    pub(super) fn user_call(&mut self, call: &ast::Call, named: &Named) -> String {
+        self.uses.insert(named.oid);
+        let name = match self.style {
+            Style::Stored => format!(
+                "{BY_OID}.\"{}\".{}",
+                named.oid,
+                quote_identifier(&call.name.name)
+            ),
+            _ => self.catalog.routine_name(named),
+        };
+        let first = self
+            .notes
+            .variadic
+            .get(&call.name.offset)
+            .filter(|_| self.style != Style::Stored);
+        let (fixed, collected) = call
+            .arguments
+            .split_at(first.copied().unwrap_or(call.arguments.len()));
+        let mut arguments = self.marked_arguments(fixed);
+        if !collected.is_empty() {
+            let elements = self.list(collected, ", ", |printer, expr| printer.argument(expr));
+            arguments.extend((!fixed.is_empty()).then_some(", "));
+            arguments += &format!("VARIADIC ARRAY[{elements}]");
+        }
         format!("{name}({arguments})")
     }
 
-    /// A function in `FROM`, if it has a column definition list, or needs an alias because it can be renamed.
+    /// A function in `FROM`, if it has a column definition list, or is a user's. That needs aliases, as it and its columns can be renamed.
     pub(super) fn routine_source(&mut self, item: &ast::FromItem) -> Option<String> {
         let ast::FromItem::Function {
             call,
@@ -54,19 +72,27 @@ impl Printer<'_> {
         else {
             return None;
         };
-        let Some(alias) = alias else {
-            self.notes.routines.get(&call.offset)?;
-            return Some(format!(
-                "{}{} {}",
-                self.top(call),
-                if *with_ordinality {
-                    " WITH ORDINALITY"
-                } else {
-                    ""
-                },
-                quote_identifier(column_name(call))
-            ));
-        };
+        if let (Some(columns), None) = (
+            self.notes.results.get(&call.offset),
+            operands_of(call, DEFINED),
+        ) {
+            let dropped = (self.style == Style::Stored).then_some("?");
+            let columns = names(columns.iter().filter_map(|it| it.as_deref().or(dropped)));
+            let columns = if columns.is_empty() {
+                columns
+            } else {
+                format!("({columns})")
+            };
+            let alias =
+                quote_identifier(alias.as_ref().map_or(column_name(call), |it| &it.name.text));
+            let ordinality = if *with_ordinality {
+                " WITH ORDINALITY"
+            } else {
+                ""
+            };
+            return Some(format!("{}{ordinality} {alias}{columns}", self.top(call)));
+        }
+        let alias = alias.as_ref()?;
         let ((call, nulls), mut columns) = (operands_of(call, DEFINED)?.split_first()?, Vec::new());
         for (null, name) in nulls.iter().zip(&alias.columns) {
             let ExprKind::Cast { to, .. } = &null.kind else {

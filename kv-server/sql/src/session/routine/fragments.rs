@@ -303,6 +303,15 @@ impl Frame {
                     self.check_cursor(*cursor)?
                 }
                 Instruction::Fetch(fetch) => self.check_cursor(fetch.cursor)?,
+                Instruction::Diagnostic { target, .. }
+                    if target.path.is_empty() && self.declared[target.slot].0.is_record() =>
+                {
+                    let name = &compiled.program.variables[target.slot].name;
+                    return Err(Error::new(
+                        code::SYNTAX_ERROR,
+                        format!("\"{name}\" is not a scalar variable"),
+                    ));
+                }
                 Instruction::Run { targets, .. } | Instruction::Next(targets)
                     if targets.len() > 1
                         && targets.iter().any(|it| {

@@ -7,8 +7,7 @@ use crate::jsonb::Jsonb;
 use crate::network::{self, Network};
 use crate::numeric::Numeric;
 use crate::reader::Reader;
-use crate::search::query::Query;
-use crate::search::vector;
+use crate::search::{query, vector};
 use crate::text::{self, NAME_BYTES_MAX, utf8};
 use crate::timetz::TimeTz;
 use crate::types::Type;
@@ -76,7 +75,9 @@ pub fn from_binary(ty: Type, bytes: &[u8]) -> Result<Value> {
         Type::TID => tid::resolve(reader.array()?)?,
         Type::VOID => Value::void(),
         Type::TSVECTOR => Value::Bytes(vector::read_binary(reader)?),
-        Type::TSQUERY => Query::read(reader.rest()).map(|_| Value::bytes(bytes))?,
+        Type::TSQUERY => {
+            query::walk(reader.rest(), &mut |_, _| {}).map(|()| Value::bytes(bytes))?
+        }
         Type::BIT | Type::VARBIT => bits::read_binary(reader)?,
         Type::TIMETZ => TimeTz::read_binary(reader)?,
         _ if ty.is_enum() => Value::text(utf8(reader.rest())?),

@@ -211,7 +211,7 @@ pub(crate) fn printed(ty: Type, value: &Value, cx: &Context) -> Result<String> {
     budget::spend(bytes)?;
     budget::reserve(
         if ty.element().unwrap_or(ty) == Type::TSQUERY {
-            16
+            32
         } else {
             4
         } * bytes,

@@ -127,6 +127,47 @@ pub(crate) fn encode(nodes: &[Node<'_>]) -> Result<Arc<[u8]>> {
     Ok(out.into())
 }
 
+/// Validates a query, and visits its nodes in reverse postfix order, each with whether a phrase encloses it.
+pub(crate) fn walk<'a>(bytes: &'a [u8], visit: &mut dyn FnMut(Node<'a>, bool)) -> Result<()> {
+    if bytes.len() > CONTENT_BYTES_MAX {
+        return Err(too_large());
+    }
+    let (reader, mut visited) = (&mut Reader(bytes), 0);
+    let count = reader.i32()?.cast_unsigned() as usize;
+    let mut awaited = vec![false; count.min(1)];
+    while let Some(is_in_phrase) = awaited.pop() {
+        let node = match reader.array()? {
+            [TERM, weights @ ..16] => {
+                let is_prefix = reader.byte()? != 0;
+                Node::Term(Term {
+                    lexeme: read_lexeme(reader)?.into(),
+                    weights,
+                    is_prefix,
+                })
+            }
+            [OPERATOR, 1] => Node::Operator(Operator::Not),
+            [OPERATOR, 2] => Node::Operator(Operator::And),
+            [OPERATOR, 3] => Node::Operator(Operator::Or),
+            [OPERATOR, 4] => Node::Operator(Operator::phrase(
+                u16::from_be_bytes(reader.array()?).into(),
+            )?),
+            _ => return Err(invalid_binary("invalid tsquery: unrecognized node")),
+        };
+        if let Node::Operator(operator) = node {
+            awaited.resize(
+                awaited.len() + operator.arity(),
+                is_in_phrase || matches!(operator, Operator::Phrase(_)),
+            );
+        }
+        visit(node, is_in_phrase);
+        visited += 1;
+    }
+    if visited != count || !reader.0.is_empty() {
+        return Err(invalid_binary("malformed tsquery: extra nodes"));
+    }
+    Ok(())
+}
+
 /// The variant of CRC-32 by which PostgreSQL orders the terms of queries, and abbreviates trigrams.
 pub(crate) fn legacy_crc(bytes: &[u8]) -> u32 {
     let shift = |word: u32, _| word >> 1 ^ ((word & 1) * 0xEDB8_8320);
@@ -137,22 +178,19 @@ pub(crate) fn legacy_crc(bytes: &[u8]) -> u32 {
 
 /// Bytes that sort as queries do. As in PostgreSQL, weights and prefix marks do not count.
 pub(crate) fn sort_key(bytes: &[u8]) -> Vec<u8> {
-    let query = Query::read(bytes).unwrap_or_default();
-    let length: usize = query.terms().map(|(_, term)| term.lexeme.len() + 1).sum();
-    let mut key = [query.nodes.len() as u32, length as u32]
-        .map(u32::to_be_bytes)
-        .concat();
+    let (mut key, mut length) = (Vec::new(), 0);
     // The operators whose operands are incomplete, and how many they lack.
     let mut open = Vec::new();
-    for node in query.nodes.iter().rev() {
-        let lexeme = match node {
+    let walked = walk(bytes, &mut |node, _| {
+        let lexeme = match &node {
             Node::Term(term) => term.lexeme.as_bytes(),
             Node::Operator(operator) => {
                 key.push(!operator.code());
-                open.push((*operator, operator.arity()));
-                continue;
+                open.push((*operator, operator.arity() as u8));
+                return;
             }
         };
+        length += lexeme.len() as u32 + 1;
         key.push(u8::MAX);
         key.extend((legacy_crc(lexeme) ^ u32::MAX >> 1).to_be_bytes());
         key.extend_from_slice(lexeme);
@@ -165,55 +203,26 @@ pub(crate) fn sort_key(bytes: &[u8]) -> Vec<u8> {
         if let Some((_, lacking)) = open.last_mut() {
             *lacking -= 1;
         }
-    }
-    key
+    });
+    walked.map_or_else(
+        |_| bytes.to_vec(),
+        |()| [&bytes[..4], &length.to_be_bytes(), &key].concat(),
+    )
 }
 
 impl<'a> Query<'a> {
     /// Like [`Self::read`], within the statement's budget.
     pub(crate) fn decode(bytes: &'a [u8]) -> Result<Self> {
-        budget::allocate(bytes.len() * size_of::<Node<'_>>() / 2)?;
+        budget::allocate(bytes.len() * size_of::<Node<'_>>())?;
         Self::read(bytes)
     }
 
     pub(crate) fn read(bytes: &'a [u8]) -> Result<Self> {
-        if bytes.len() > CONTENT_BYTES_MAX {
-            return Err(too_large());
-        }
-        let (reader, mut query) = (&mut Reader(bytes), Self::default());
-        let count = reader.i32()?.cast_unsigned() as usize;
-        query.nodes.reserve(count.min(bytes.len() / 2));
-        let mut awaited = vec![false; count.min(1)];
-        while let Some(is_in_phrase) = awaited.pop() {
-            let node = match reader.array()? {
-                [TERM, weights @ ..16] => {
-                    let is_prefix = reader.byte()? != 0;
-                    Node::Term(Term {
-                        lexeme: read_lexeme(reader)?.into(),
-                        weights,
-                        is_prefix,
-                    })
-                }
-                [OPERATOR, 1] => Node::Operator(Operator::Not),
-                [OPERATOR, 2] => Node::Operator(Operator::And),
-                [OPERATOR, 3] => Node::Operator(Operator::Or),
-                [OPERATOR, 4] => Node::Operator(Operator::phrase(
-                    u16::from_be_bytes(reader.array()?).into(),
-                )?),
-                _ => return Err(invalid_binary("invalid tsquery: unrecognized node")),
-            };
-            if let Node::Operator(operator) = node {
-                awaited.resize(
-                    awaited.len() + operator.arity(),
-                    is_in_phrase || matches!(operator, Operator::Phrase(_)),
-                );
-            }
+        let mut query = Self::default();
+        walk(bytes, &mut |node, is_in_phrase| {
             query.nodes.push(node);
             query.is_in_phrase.push(is_in_phrase);
-        }
-        if query.nodes.len() != count || !reader.0.is_empty() {
-            return Err(invalid_binary("malformed tsquery: extra nodes"));
-        }
+        })?;
         query.nodes.reverse();
         query.is_in_phrase.reverse();
         Ok(query)

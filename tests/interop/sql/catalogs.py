@@ -57,6 +57,7 @@ def check(reference: Server, subject: Server, work: Path) -> str:
     load_schema(servers, "shop")
     for server in servers:
         psql(server, "shop", "--file", APPLICATIONS / "routines.sql")
+        psql(server, "shop", "--file", APPLICATIONS / "search.sql")
     # PostgreSQL has a second tablespace, which only its own catalogs use.
     commands = [command + " pg_default" * (command == "\\db") for command in COMMANDS]
     lines = sum(compare(servers, command, lambda server: psql(server, "shop", "--command", command)) for command in commands)

@@ -1,10 +1,15 @@
-"""Runs unmodified programs on both servers, and compares their output and the schemas that they leave."""
+"""Runs unmodified programs on both servers, and compares their output and the schemas that they leave.
 
+PROGRAMS can list the names of those to run.
+"""
+
+import os
 import shutil
+import sys
 from pathlib import Path
 
 from catalogs import compare
-from servers import APPLICATIONS, Failed, Server, downloaded, output, program
+from servers import APPLICATIONS, DEADLINE, Failed, Server, downloaded, free_ports, output, program
 
 UTILITIES = """
 psql -Xq -v ON_ERROR_STOP=1 -f "$0" -c '\\dx'
@@ -18,15 +23,17 @@ grep -c 'CREATE DATABASE renamed' all.sql
 """
 
 
-def run(server: Server, name: str, command: list[str | Path], modules: Path) -> str:
-    server.psql(f"CREATE DATABASE {name}")
+def run(server: Server, name: str, command: list[str | Path], home: Path) -> str:
+    server.psql(f"CREATE DATABASE {name}" + " TEMPLATE template0 LOCALE 'C'" * (name == "synapse"))
     work = server.directory / name
     work.mkdir()
-    (work / "node_modules").symlink_to(modules)
-    shutil.copy(APPLICATIONS / "with_drizzle.cjs", work)
+    (work / "node_modules").symlink_to(home / "node_modules")
+    for script in APPLICATIONS.glob("*.cjs"):
+        shutil.copy(script, work)
     env = server.client_environment | {"PGDATABASE": name, "HOME": str(work), "REDGATE_DISABLE_TELEMETRY": "true"}
-    env["PATH"] = f"{program('psql').parent}:{env['PATH']}"
-    printed = output(*command, env=env, cwd=work)
+    env["PATH"] = f"{program('psql').parent}:{home / name}/bin:{home}/debian/usr/bin:{home}/debian/usr/sbin:{env['PATH']}"
+    env["LD_LIBRARY_PATH"] += "".join(f":{path}" for path in home.glob("debian/usr/lib/*-linux-*"))
+    printed = output(*command, env=env, cwd=work, timeout=5 * DEADLINE)
     return printed + output(program("pg_dump"), "--schema-only", "--restrict-key=k", env=env).partition("-- Dumped by")[2]
 
 
@@ -53,11 +60,16 @@ def check(reference: Server, subject: Server) -> str:
         "rails": ["ruby", APPLICATIONS / "with_rails.rb"],
         "drizzle": ["node", "with_drizzle.cjs"],
         "utilities": ["sh", "-ec", UTILITIES, schema],
+        "sequelize": ["node", "with_sequelize.cjs"],
+        "wagtail": [home / "wagtail/bin/python", APPLICATIONS / "with_wagtail.py"],
     }
+    for name in "synapse", "prefect", "airflow", "pooler", "exporter":
+        commands[name] = [sys.executable, "-B", Path(__file__).with_name("services.py"), name, str(free_ports(1)[0])]
+    commands = {name: commands[name] for name in os.environ.get("PROGRAMS", "").split() or commands}
     lines, failures = 0, []
     for name, command in commands.items():
         try:
-            lines += compare([reference, subject], name, lambda server: run(server, name, command, home / "node_modules"))
+            lines += compare([reference, subject], name, lambda server: run(server, name, command, home))
         except Failed as error:
             failures.append(str(error))
     if failures:

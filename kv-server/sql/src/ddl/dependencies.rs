@@ -175,16 +175,14 @@ fn dependents(catalog: &Catalog, item: Item) -> (Vec<Item>, Vec<Item>) {
                     }
                     Object::Table(table) if table.schema != oid && table.view.is_none() => {
                         let typed = table.live_columns().filter(|(_, column)| {
-                            type_object(column.ty, column.modifier) == Some(oid)
+                            type_object(column.ty, column.modifier)
+                                .or(extensions::of_type(column.ty))
+                                == Some(oid)
                         });
                         others.extend(typed.map(|(position, _)| Item::Column(table.oid, position)));
                         others.extend(parts_where(table, &|expression| {
                             expression.uses.contains(&oid)
                         }));
-                        let typed = table
-                            .live_columns()
-                            .filter(|it| extensions::of_type(it.1.ty) == Some(oid));
-                        others.extend(typed.map(|(position, _)| Item::Column(table.oid, position)));
                         let indexes = table
                             .indexes
                             .iter()

@@ -132,11 +132,6 @@ impl Object {
                 );
                 uses.extend(table.expressions().flat_map(|expression| &expression.uses));
                 uses.extend(table.foreign_keys.iter().map(|key| key.parent));
-                uses.extend(
-                    table
-                        .live_columns()
-                        .filter_map(|it| super::extensions::of_type(it.1.ty)),
-                );
                 uses.extend(table.indexes.iter().flat_map(super::Index::extensions));
                 let read = table.view.iter().flat_map(|view| &view.uses);
                 uses.extend(read.filter(|used| used.1 != CONSTRAINT).map(|used| used.0));

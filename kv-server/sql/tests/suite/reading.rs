@@ -15,7 +15,11 @@ const TABLES: &str = "create table users (id int primary key, name text unique, 
     create view totals as select author, count(*) n from posts group by author";
 
 /// The result of a statement, its keys and its calls.
-fn measure(member: &Member, session: &mut Session, text: &str) -> (String, usize, usize) {
+pub(crate) fn measure(
+    member: &Member,
+    session: &mut Session,
+    text: &str,
+) -> (String, usize, usize) {
     let (keys, calls) = (member.store.counts().keys_read, member.store.read_calls());
     let result = member.query(session, text);
     (

@@ -4,6 +4,7 @@ use flotilla_effort::pick;
 use flotilla_sql::Session;
 
 use crate::harness::Member;
+use crate::reading::measure;
 
 /// Each `#` becomes a random number, and the small ones are common in the data.
 const CONDITIONS: &[&str] = &[
@@ -155,5 +156,37 @@ fn planner_uses_the_index_for_rare_terms_and_in_joins() {
     ] {
         let plan = member.query(session, &format!("explain {text}"));
         assert_eq!(plan.contains("using tags"), uses_index, "{text}: {plan}");
+    }
+    // A common term costs one page, and a count fetches no row.
+    for (tags, rows, keys_max) in [
+        ("{0,900}", "1", 70),
+        ("{900,0}", "1", 70),
+        ("{0}", "1000", 1000),
+    ] {
+        member.run(session, "set enable_seqscan = off");
+        let (result, keys, _) = measure(
+            &member,
+            session,
+            &format!("select count(*) from t where tags @> '{tags}'"),
+        );
+        assert!(
+            result == rows && keys <= keys_max,
+            "{tags}: {result} from {keys} keys"
+        );
+    }
+}
+
+#[test]
+fn serializable_search_conflicts_with_a_new_match() {
+    let member = Member::new();
+    let (a, b) = (&mut member.connect(), &mut member.connect());
+    member.run(
+        a,
+        "create table t (tags int[]); create index on t using gin (tags)",
+    );
+    for (inserted, outcome) in [(3, "COMMIT"), (1, "40001")] {
+        member.run(a, "begin isolation level serializable; select from t where tags @> '{1}'; insert into t values ('{2}')");
+        member.run(b, &format!("insert into t values ('{{{inserted}}}')"));
+        assert_eq!(member.query(a, "commit"), outcome);
     }
 }

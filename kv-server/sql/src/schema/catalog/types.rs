@@ -10,7 +10,7 @@ use flotilla_sql_types::composite::Composite;
 use flotilla_sql_types::{Modifier, NO_MODIFIER, Shape, Type, reference};
 
 use super::{BY_OID, Catalog};
-use crate::schema::extensions::CITEXT;
+use crate::schema::extensions::{self, CITEXT};
 use crate::schema::{Kind, Object, Space, Table};
 
 const DOMAIN_ARRAY_BIT: u32 = 1 << 28;
@@ -44,7 +44,7 @@ impl Table {
     /// The descriptors that define the types of its columns.
     pub(crate) fn column_types(&self) -> impl Iterator<Item = u32> {
         self.live_columns()
-            .filter_map(|(_, it)| type_object(it.ty, it.modifier))
+            .filter_map(|(_, it)| type_object(it.ty, it.modifier).or(extensions::of_type(it.ty)))
     }
 
     /// Whether it is, or stores, a domain or a composite type.

@@ -26,7 +26,7 @@ fn valid_statements_without_an_implementation_get_0a000() {
         "create view v as select t from t",
         "create view v (a, b) as select * from (select 1 x, 2 x) s",
         "alter table t alter n type bigint using id, drop id",
-        "declare no cursor for select 1; fetch no; fetch prior from no",
+        "declare no cursor for select generate_series(1, 20000); move all no; fetch first from no",
     ] {
         assert_eq!(member.query(&mut session, text), "0A000", "{text}");
     }

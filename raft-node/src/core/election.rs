@@ -391,6 +391,7 @@ impl Core {
             rounds: VecDeque::new(),
             last_round: 0,
             heartbeat_due: false,
+            thrifty: super::thrifty::Thrifty::default(),
             first_of_term,
             uncommitted: VecDeque::new(),
             uncommitted_bytes: 0,

@@ -70,6 +70,7 @@ mod rng;
 mod sleep;
 mod snapshot;
 mod solo;
+mod thrifty;
 mod transfer;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -158,6 +159,7 @@ struct Leader {
     handed_over: bool,
     /// A heartbeat is due in the next `ready`.
     heartbeat_due: bool,
+    thrifty: thrifty::Thrifty,
     /// The index of this leader's first entry.
     first_of_term: Index,
     /// Payload bytes of entries above the commit index.
@@ -213,6 +215,7 @@ pub struct Core {
     /// Messages that attest what is not durable yet.
     attesting: Vec<(NodeId, Message)>,
     asking: Asking,
+    is_thrifty: bool,
     sleep: Sleep,
     promise: Promise,
     incarnation: Incarnation,
@@ -272,6 +275,7 @@ impl Core {
             inflight: VecDeque::new(),
             attesting: Vec::new(),
             asking: Asking::default(),
+            is_thrifty: false,
             sleep: Sleep::default(),
             promise: Promise::None,
             incarnation: initial.incarnation,
@@ -508,6 +512,11 @@ impl Core {
         }
         let sole = self.membership.is_sole_voter(self.config.id);
         let (period, active) = match &self.role {
+            RoleState::Leader(leader)
+                if leader.thrifty.is_narrow() && !leader.rounds.is_empty() =>
+            {
+                return Some(1);
+            }
             RoleState::Leader(leader) => (
                 self.config.heartbeat_ticks,
                 !sole || leader.progress.len() > 1,
@@ -544,6 +553,9 @@ impl Core {
         match &mut self.role {
             RoleState::Leader(leader) => {
                 leader.now = leader.now.saturating_add(ticks);
+                if ticks > 0 {
+                    leader.thrifty.tick(!leader.rounds.is_empty());
+                }
                 if self.ticks_since_contact >= self.config.heartbeat_ticks {
                     self.ticks_since_contact = 0;
                     leader.heartbeat_due = true;

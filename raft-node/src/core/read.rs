@@ -191,7 +191,10 @@ impl Core {
         leader
             .rounds
             .push_back((leader.last_round, commit, readers));
-        leader.heartbeat_due = true;
+        match self.is_thrifty {
+            true => leader.thrifty.start(leader.last_round),
+            false => leader.heartbeat_due = true,
+        }
     }
 
     /// Ends the rounds that a majority has answered.
@@ -214,6 +217,11 @@ impl Core {
             if !confirmed {
                 return;
             }
+            let answered = leader
+                .progress
+                .iter()
+                .filter(|(_, progress)| progress.acked_round >= first);
+            leader.thrifty.end(first, answered.map(|(id, _)| *id));
             let (_, index, readers) = leader.rounds.pop_front().expect("the front was just seen");
             assert!(
                 leader.first_of_term <= index && index <= self.commit,

@@ -20,9 +20,10 @@ impl Core {
             leader.last_round += 1;
             leader.lease.sent(leader.last_round, leader.now);
         }
+        let is_round_due = std::mem::take(&mut leader.thrifty.is_due);
         let (round, now) = (leader.last_round, leader.now);
         for (&to, progress) in leader.progress.iter_mut().filter(|(id, _)| **id != me) {
-            if heartbeat {
+            if heartbeat || (is_round_due && leader.thrifty.asks(to, &self.membership)) {
                 let commit = if bug(Bug::HeartbeatCommitUnbounded) {
                     commit
                 } else {

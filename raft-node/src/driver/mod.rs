@@ -288,6 +288,12 @@ impl<S: StateMachine> Group<S> {
         self.events.extend(self.reads.drain(..).map(dropped));
     }
 
+    /// Sends read rounds to no learner, and frequent ones only to the fastest majority.
+    #[doc(hidden)]
+    pub fn use_thrifty_rounds(&mut self) {
+        self.core.use_thrifty_rounds();
+    }
+
     /// Says whether the group may sleep: while the stores of all other members are alive. Returns true when that woke it.
     pub fn allow_sleep(&mut self, allowed: bool) -> bool {
         self.core.allow_sleep(allowed)

@@ -14,7 +14,7 @@ use crate::config::LOG_BYTES;
 use crate::error::NodeError;
 use flotilla_engine::Engine;
 use flotilla_keyspace::mvcc::KvStateMachine;
-use flotilla_keyspace::mvcc::range::{AFTER_SPLIT, RangeMachine, RangeStore, marks};
+use flotilla_keyspace::mvcc::range::{AFTER_SPLIT, MAP_GROUP, RangeMachine, RangeStore, marks};
 use flotilla_keyspace::testing::{Bug, is_on};
 
 /// Where the ranges of a member lie. Cheap to clone.
@@ -104,6 +104,9 @@ impl Disk {
         let config = self.member.group_config(group)?;
         let mut joined = Group::open(group, config, self.log.clone(), machine)?;
         joined.keep_log_to(LOG_BYTES);
+        if group == MAP_GROUP {
+            joined.use_thrifty_rounds();
+        }
         Ok((joined, store))
     }
 

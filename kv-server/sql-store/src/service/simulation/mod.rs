@@ -260,15 +260,15 @@ fn each_seeded_bug_is_found() {
         (Bug::StampAfterBatch, 12, stale),
         (Bug::BlockOfOldTerm, 23, "numbers do not ascend"),
         (Bug::ListenerSurvivesTerm, 0, silent_loss),
-        (Bug::NotificationSentAgain, 81, "a notification came twice"),
-        (Bug::SilentCommitOfLostMember, 10, silent_loss),
-        (Bug::CallWithoutRound, 0, old_timestamp),
-        (Bug::RoundCoversLaterCalls, 0, old_timestamp),
-        (Bug::LeaseWithoutRound, 0, two_holders),
-        (Bug::TimestampSurvivesTerm, 0, old_timestamp),
+        (Bug::NotificationSentAgain, 15, "a notification came twice"),
+        (Bug::SilentCommitOfLostMember, 73, silent_loss),
+        (Bug::CallWithoutRound, 3, old_timestamp),
+        (Bug::RoundCoversLaterCalls, 46, old_timestamp),
+        (Bug::LeaseWithoutRound, 67, two_holders),
+        (Bug::TimestampSurvivesTerm, 11, old_timestamp),
         (Bug::CommandOvertakes, 0, "the work does not end"),
         (Bug::BatchTakesOneNumber, 0, "numbers do not ascend"),
-        (Bug::BucketNotAnnounced, 0, two_holders),
+        (Bug::BucketNotAnnounced, 17, two_holders),
     ] {
         if std::env::var("LOCK_BUG").is_ok_and(|only| only != format!("{bug:?}")) {
             continue;

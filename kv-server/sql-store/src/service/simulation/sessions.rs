@@ -328,7 +328,8 @@ impl Session {
     /// Runs transactions until a step. It leaves its last session open.
     pub(super) async fn work(mut self, end: u64) {
         while self.step() < end {
-            let _ = match self.below(20) {
+            let only_notifies = self.world().only_notifies;
+            let _ = match if only_notifies { 18 } else { self.below(20) } {
                 0..8 => {
                     let notifier = self.start_notifier(Some(usize::MAX));
                     let result = self.increment(notifier).await;
@@ -355,7 +356,7 @@ impl Session {
 
     /// Competes for the advisory lock until a step.
     pub(super) async fn lead(mut self, end: u64) {
-        while self.step() < end {
+        while self.step() < end && !self.world().only_notifies {
             let _ = self.guard().await;
             self.pause(30).await;
             if self.world().event(self.process.0, self.id).is_some() {

@@ -83,6 +83,8 @@ pub(super) struct World {
     random: u64,
     pub(super) step: u64,
     pub(super) faults: Faults,
+    /// Sessions take no locks, so the loss of a member disconnects no listener elsewhere.
+    pub(super) only_notifies: bool,
     pub(super) members: Vec<Member>,
     pub(super) rows: BTreeMap<u64, EpochRow>,
     /// By epoch.
@@ -121,6 +123,7 @@ impl World {
             random: seed,
             step: 0,
             faults,
+            only_notifies: seed % 16 == 15,
             members: (0..MEMBERS).map(|id| Member::new(id, 0)).collect(),
             rows: BTreeMap::new(),
             buckets: BTreeMap::new(),

@@ -278,7 +278,9 @@ async fn check_unique(
         vec![0_usize; distinct.len()],
     );
     distinct.iter().for_each(|prefix| spans.push_prefix(prefix));
+    spans.each_max = 2;
     while !spans.is_done() {
+        cx.checkpoint().await?;
         cx.read_spans(&mut spans, 2 * distinct.len(), &Bytes::new(), &mut page)
             .await?;
         (0..page.len()).for_each(|row| counts[page.span(row)] += 1);

@@ -270,7 +270,8 @@ pub(super) fn locks_of(edits: &[Edit]) -> Vec<(LockName<'_>, Mode)> {
     locks
 }
 
-/// Reads the locked claims of edits. In the same call it reads further keys, and returns their values.
+/// Reads the locked claims of edits. In the same call it reads further keys, and returns which of them exist. With further
+/// keys, all values may be empty.
 pub(super) async fn read_claims(
     edits: &mut [Edit],
     mut keys: Vec<Bytes>,
@@ -285,7 +286,7 @@ pub(super) async fn read_claims(
     );
     let mut found = match bug(Bug::UniqueKeyAtSnapshot) {
         true => Box::pin(cx.get(&keys)).await?,
-        false => cx.get_latest(&keys).await?,
+        false => cx.read_latest(&keys, further == 0).await?,
     };
     if cx.isolation() != Isolation::ReadCommitted {
         // A key that was freed after the snapshot would belong to two rows of the transaction's view.

@@ -160,6 +160,11 @@ impl<'a> Targets<'a> {
         scope: &Scope,
         binder: &mut Binder<'_>,
     ) -> Result<Template> {
+        if row.iter().any(is_star) {
+            return Err(
+                Error::unsupported("a star in the VALUES of MERGE").hint("List the fields.")
+            );
+        }
         self.check_count(row.len(), row.get(self.positions.len()))?;
         if !self.paths.is_empty() {
             let values =

@@ -137,3 +137,7 @@ create view spread as select jsonb_extract_path_text('{"a": [7]}', variadic arra
   json_build_object(variadic l), num_nulls(variadic l) from (values (array[1, 2])) v (l);
 table spread;
 select concat(variadic null::int[]), format('a', variadic null::text[]), concat_ws(',', variadic '{}'::int[]), jsonb_build_array(variadic '{}'::int[]);
+
+-- Cheaper conditions come first.
+create function picky(n int) returns bool language plpgsql as 'begin assert n < 3; return true; end';
+select count(*) from generate_series(1, 5) n where picky(n) and n + 0 < 3;

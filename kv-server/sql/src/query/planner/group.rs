@@ -13,6 +13,7 @@ use crate::query::plan::{
     Estimate, Expr, HashJoin, JoinKind, Key, NestedLoop, Node, Op, Source, Step,
 };
 use crate::query::rewrite::push_condition;
+use crate::schema::routine::Language;
 
 /// Planning a nested query twice at each level would take exponential time.
 pub(super) const ALTERNATIVES_MAX: usize = 64;
@@ -95,14 +96,15 @@ pub(super) struct Block<'b, 'a> {
     pub(super) uses: Vec<usize>,
 }
 
-/// Plain comparisons come first, and subqueries last. The others keep their order, because one may guard the next against an error.
+/// Plain comparisons come first, and PL/pgSQL and subqueries last. The others keep their order, because one may guard the next against an error.
 pub(super) fn conjunction(conditions: &[&Expr]) -> Option<Expr> {
     if conditions.len() < 2 {
         return conditions.first().map(|only| only.copy());
     }
     let mut ranks = [const { Vec::new() }; 3];
     for condition in conditions {
-        let rank = if condition.has_correlated_subquery() {
+        let calls_plpgsql = condition.any(&mut |it| matches!(it, Expr::Apply(Op::Routine(call), _) if call.routine.language == Language::Plpgsql));
+        let rank = if calls_plpgsql || condition.has_correlated_subquery() {
             2
         } else {
             let has_call = condition

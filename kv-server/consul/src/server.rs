@@ -236,8 +236,15 @@ impl<K: ConsulKeyspace> Datacenter<K> {
         let lines: Vec<_> = rows
             .filter_map(|op| Line::of(&self.keyspace.catalog(), op))
             .collect();
-        let command = Command::Consul(list);
-        match timeout(LEADER_WAIT, self.keyspace.commit(command)).await {
+        let mut commit = std::pin::pin!(self.keyspace.commit(Command::Consul(list)));
+        let output = loop {
+            let finished = self.keyspace.large_writes().start;
+            match timeout(LEADER_WAIT, &mut commit).await {
+                Err(_) if self.keyspace.large_writes().end > finished => {}
+                output => break output,
+            }
+        };
+        match output {
             Ok(Ok(CommandResult::Consul(done))) => {
                 if done.is_ok() {
                     for line in &lines {

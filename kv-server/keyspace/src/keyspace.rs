@@ -39,6 +39,13 @@ pub trait Keyspace: Clone + Send + Sync + 'static {
     /// Has all members apply a command. Once the future has begun, dropping it leaves the outcome open.
     fn commit(&self, op: Op) -> impl Future<Output = Result<CommandResult, Error>> + Send;
 
+    /// How often this member has finished work on a large write, up to how often it has started such work. If the end of one result exceeds
+    /// the start of an earlier one, it was working in between, and [`Self::commit`] deserves more time.
+    #[doc(hidden)]
+    fn large_writes(&self) -> std::ops::Range<u64> {
+        0..0
+    }
+
     /// Waits until this member has applied all that was acknowledged before the call, whoever acknowledged it.
     fn fresh(&self) -> impl Future<Output = Result<(), Error>> + Send;
 

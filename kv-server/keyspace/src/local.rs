@@ -128,7 +128,11 @@ impl<R: Replica> LocalKeyspace<R> {
             Op::Txn(txn) => check_txn(state, who, txn),
             _ => Ok(()),
         })?;
-        self.read(move |store| store.claim_space(&op)).await
+        self.read(move |store| {
+            let _active = store.large_writes.start();
+            store.claim_space(&op)
+        })
+        .await
     }
 
     /// Passes a preview barrier, and asks about the entries that were committed but not applied then.
@@ -199,6 +203,10 @@ impl<R: Replica> Keyspace for LocalKeyspace<R> {
         self.parts.replica.propose(payload, reply);
         let output = receiver.await.unwrap_or(Err(HostError::OutcomeUnknown));
         output?
+    }
+
+    fn large_writes(&self) -> std::ops::Range<u64> {
+        self.store().large_writes.counts()
     }
 
     async fn fresh(&self) -> Result<(), Error> {

@@ -155,6 +155,14 @@ impl<O> Lane<O> {
         }
     }
 
+    /// Extends the timeouts that end within a second.
+    pub(crate) fn postpone(&mut self, now: u64) {
+        let until = now + 1_000 / crate::TICK_MS;
+        for (at, _) in self.expiries.iter_mut().take_while(|(at, _)| *at < until) {
+            *at = until;
+        }
+    }
+
     /// Answers those whose time is over.
     pub(crate) fn expire(&mut self, now: u64) {
         while let Some((at, sequence)) = self.expiries.front().copied() {

@@ -448,6 +448,9 @@ impl<S: StateMachine> HostCore<S> {
             let away = away.get_mut(group).expect("an active group is known");
             let slot = slots.get(*group).expect(KNOWN);
             away.asks.release(slot.group.applied());
+            if slot.group.pause() == Some(raft_node::Pause::Working) {
+                away.lane.postpone(now);
+            }
             away.lane.expire(now);
             away.asks.expire(now);
             !(away.lane.is_empty() && away.asks.is_empty())

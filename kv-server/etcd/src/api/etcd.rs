@@ -210,7 +210,14 @@ impl<K: LinearKeyspace, C: Cluster> EtcdApi<K, C> {
         let keyspace = self.as_caller().await?;
         self.pending.fetch_add(1, Ordering::Relaxed);
         let _pending = Pending(&self.pending);
-        let output = timeout(self.options.request_timeout(), keyspace.commit(op)).await;
+        let mut commit = std::pin::pin!(keyspace.commit(op));
+        let output = loop {
+            let finished = keyspace.large_writes().start;
+            match timeout(self.options.request_timeout(), &mut commit).await {
+                Err(_) if keyspace.large_writes().end > finished => {}
+                output => break output,
+            }
+        };
         // Nobody knows what becomes of it.
         let output = output.unwrap_or(Err(HostError::OutcomeUnknown.into()));
         if let Err(Error::Group(_)) = output {

@@ -4,6 +4,7 @@
 //! Each kind applies its own commands: `mvcc` those of etcd, `consul::apply` those of Consul, and `ranged` those of a range.
 //! [`crate::mvcc`] re-exports the public items.
 
+mod activity;
 pub(crate) mod admission;
 pub(crate) mod backlog;
 pub(crate) mod backup;

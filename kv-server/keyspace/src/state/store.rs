@@ -77,6 +77,7 @@ pub struct Store {
     auth_changes: AtomicU64,
     retention: OnceLock<Retention>,
     counters: Counters,
+    pub(crate) large_writes: Arc<super::activity::Activity>,
     pub(super) claims: OnceLock<Arc<SpaceClaims>>,
 }
 
@@ -121,6 +122,7 @@ impl Store {
             compact: AtomicI64::new(meta.compact),
             compact_finished: AtomicI64::new(meta.compact_finished),
             bytes: AtomicU64::new(meta.bytes.unwrap_or(0)),
+            large_writes: Arc::default(),
             leases: RwLock::default(),
             members: RwLock::default(),
             keyspaces: RwLock::default(),

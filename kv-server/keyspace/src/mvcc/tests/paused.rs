@@ -227,6 +227,22 @@ fn reads_skip_a_deletion_only_while_no_member_can_have_applied_it() {
 }
 
 #[test]
+fn callers_wait_for_a_deletion_that_outlasts_their_timeout() {
+    for at in 0..2 {
+        let mut world = World::new(3);
+        let outputs = [delete("k", "l"), put("later", "v")].map(|op| world.propose(at, op));
+        world.run(15 * SECOND);
+        assert_eq!(world.at(at).keyspace.large_writes(), 0..1);
+        world.at(at).works = true;
+        world.run(5);
+        assert_eq!(world.at(at).keyspace.large_writes(), 1..1);
+        for output in outputs {
+            assert!(matches!(output.try_recv(), Ok(Ok(Ok(_)))));
+        }
+    }
+}
+
+#[test]
 fn renewals_are_served_during_a_deletion_also_by_a_new_leader() {
     let mut world = World::new(3);
     world.grant(1, 10);

@@ -168,8 +168,9 @@ impl LinearMachine {
         let (engine, readers) = (Arc::clone(&self.engine), Arc::clone(&self.readers));
         let (store, tables) = (Arc::clone(&self.audience.store), self.tables.clone());
         let (entry, keys, limits) = (entry.clone(), self.keys, self.large.limits);
-        let meta = self.meta.clone();
+        let (meta, active) = (self.meta.clone(), store.large_writes.start());
         Box::new(move |spill| {
+            let _until_dropped = &active;
             let mut tables = tables.clone();
             let mut batch = Batch::new(engine.as_ref(), &readers, keys, meta.clone(), &limits);
             batch.spill = Some(spill);

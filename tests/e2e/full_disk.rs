@@ -72,6 +72,19 @@ fn delete_in_parts(db: &Db) {
 }
 
 #[test]
+fn write_is_accepted_right_after_a_shrink_has_freed_the_log() {
+    for _ in 0..flotilla_effort::pick(2, 2, 40) {
+        let Some(disk) = SmallDisk::mount(32) else {
+            return;
+        };
+        let db = Db::open(disk.path().join("data")).unwrap();
+        (0..).find(|number| !put_hundred(&db, *number, 3_000));
+        db.shrink().unwrap();
+        db.put("a", "b").unwrap();
+    }
+}
+
+#[test]
 fn library_deletes_its_way_out_of_a_full_disk() {
     // The disk, the values, and after how many batches another program takes the rest of the disk.
     let cases = [

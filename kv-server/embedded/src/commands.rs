@@ -6,6 +6,7 @@ use bytes::Bytes;
 use flotilla_keyspace::mvcc::{CommandResult, SpaceClaim};
 use flotilla_keyspace::{Error as Refusal, reply};
 use flotilla_proto::command::command::Op;
+use multiraft::HostError;
 
 use crate::db::{Db, committed};
 use crate::health::timed;
@@ -91,7 +92,14 @@ impl Db {
             let (payload, _claim) = self.payload(proposal, true)?;
             let (output, took) = timed(|| keyspace.proposer.propose(keyspace.group, payload));
             self.shared().puts.observe(took);
-            match output.map_err(|error| self.shared().explain(error))? {
+            let explain = |error| match error {
+                // The host notices freed space only in its next turn.
+                HostError::NoSpace if keyspace.view.check_space(0).is_ok() => {
+                    HostError::Busy.into()
+                }
+                error => self.shared().explain(error),
+            };
+            match output.map_err(explain)? {
                 // Authentication was enabled, or users were changed, between the look at them and the command. Nothing was done.
                 Err(Refusal::AuthOldRevision | Refusal::UserEmpty) => {}
                 // The NOSPACE alarm was raised after the check of the quota. Nothing was done.

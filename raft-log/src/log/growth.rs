@@ -69,6 +69,11 @@ impl Log {
         }
         drop(ready);
         self.write(WriteBatch::new())?;
-        self.0.purge().map(drop)
+        self.0.purge()?;
+        // The log reports a full disk until it has a next segment.
+        if self.shortage().is_some() {
+            self.0.prepare_next();
+        }
+        Ok(())
     }
 }

@@ -15,12 +15,15 @@ impl Core {
         !self.deferral.is_on() && self.offset < syncs.max(1) * SMALL_SYNC_BYTES
     }
 
-    /// Whether to write zeros into the next segment now. A short run never needs it.
+    /// Whether to write more zeros into the next segment now. A short run never needs them. They delay syncs, so the log spreads them over
+    /// the time in which the current segment goes from an eighth to seven eighths full.
     pub(super) fn is_fill_due(&self) -> bool {
-        self.is_ready_unfilled
-            && self.ready.is_some()
-            && self.offset >= self.size / 4
-            && self.wants_zeros()
+        let progress = u128::from(self.offset.saturating_sub(self.size / 8));
+        self.ready.is_some_and(|size| {
+            self.ready_filled < size
+                && u128::from(self.ready_filled) * u128::from(self.size / 4 * 3)
+                    < progress * u128::from(size)
+        }) && self.wants_zeros()
     }
 
     /// Applies [`Log::limit_segments`]. Each segment takes a file descriptor, so a long log may exceed the limit.

@@ -94,7 +94,7 @@ impl Log {
             offset: found.offset,
             size: found.size,
             ready: None,
-            is_ready_unfilled: false,
+            ready_filled: u64::MAX,
             segment_limit: u64::MAX,
             syncs_before_segment: 0,
             error: None,

@@ -111,8 +111,8 @@ struct Core {
     size: u64,
     /// The length of the file that waits to become the next segment, until a segment is planned in it.
     ready: Option<u64>,
-    /// A part of that file is only allocated.
-    is_ready_unfilled: bool,
+    /// That file has zeros up to here, and is only allocated after that.
+    ready_filled: u64,
     segment_limit: u64,
     syncs_before_segment: u64,
     error: Option<LogError>,

@@ -178,7 +178,7 @@ impl Shared {
             if core.is_fill_due() {
                 drop(core);
                 let filled = prepared.fill_step();
-                self.core().is_ready_unfilled = filled.is_ok() && prepared.filled < prepared.size;
+                self.core().ready_filled = filled.as_ref().map_or(u64::MAX, |()| prepared.filled);
                 // Without space for the zeros, the file still reads as zeros.
                 if let Err(error) = filled
                     && error.kind() != ErrorKind::Full
@@ -202,7 +202,7 @@ impl Shared {
                 // A segment that is planned already takes this file.
                 let free = core.files.contains_key(&core.segment);
                 core.ready = free.then_some(prepared.size);
-                core.is_ready_unfilled = prepared.filled < prepared.size;
+                core.ready_filled = prepared.filled;
                 *ready = Some(prepared);
                 core.disk.has_next();
             }

@@ -72,7 +72,7 @@ impl Log {
         }
         drop(ready);
         self.write(WriteBatch::new())?;
-        self.0.purge()?;
+        self.0.purge()?.clear();
         // The log reports a full disk until it has a next segment.
         if self.shortage().is_some() {
             self.0.prepare_next();

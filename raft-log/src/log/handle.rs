@@ -133,7 +133,7 @@ impl Log {
             // A log with a thread leaves this to it: filling a segment takes longer than many a recovery.
             shared.prepare_next();
         }
-        shared.purge()?;
+        shared.purge()?.clear();
         if found.waits {
             let mut core = shared.core();
             shared.plan(&mut core, None, |checkpoint| smallest_size(checkpoint, 0));

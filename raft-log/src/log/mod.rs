@@ -85,8 +85,8 @@ struct Shared {
     synced: Arc<Syncs>,
     /// Wakes the thread that syncs deferred batches.
     sync_work: Condvar,
-    /// Purges must reach the manifest in order.
-    purging: Mutex<()>,
+    /// Removed segments that still take space. The lock also makes purges reach the manifest in order.
+    purging: Mutex<Vec<Arc<dyn VfsFile>>>,
     /// A close waits for [`Log::shrink`].
     shrinking: Mutex<()>,
 }

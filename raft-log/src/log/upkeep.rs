@@ -43,7 +43,7 @@ impl Shared {
     /// Removes segments that nobody needs any more, or lets the log's thread do it: whoever has just written has others waiting.
     pub(super) fn clean_up(&self) -> Result<(), LogError> {
         if self.options.io == IoMode::Inline {
-            return self.purge().map(drop);
+            return self.purge().map(|mut files| files.clear());
         }
         let mut core = self.core();
         if core.removable().is_some() {
@@ -53,11 +53,11 @@ impl Shared {
     }
 
     /// Removes the oldest segments that hold no live entry, once that fact is synced. They are struck off the manifest
-    /// first: a segment that is missing although it is named was lost. Returns their files, whose space is free once they are closed.
+    /// first: a segment that is missing although it is named was lost. Returns all removed files, whose space is free once they are closed.
     /// A failure stops the log.
-    pub(super) fn purge(&self) -> Result<Vec<Arc<dyn VfsFile>>, LogError> {
-        let _in_order = self.purging.lock().unwrap_or_else(PoisonError::into_inner);
-        let (mut gone, mut files) = (Vec::new(), Vec::new());
+    pub(super) fn purge(&self) -> Result<MutexGuard<'_, Vec<Arc<dyn VfsFile>>>, LogError> {
+        let mut files = self.purging.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut gone = Vec::new();
         let mut core = self.core();
         while let Some(oldest) = core.removable() {
             files.extend(core.files.remove(&oldest));
@@ -102,7 +102,7 @@ impl Shared {
     /// Gives back at the end what the next run does not need: old segments, the file that waits to become a segment, and the zeros
     /// behind the last batch. Nothing depends on it: the next start removes what is left.
     pub(super) fn leave(&self) {
-        let _ = self.purge();
+        let _ = self.purge().map(|mut files| files.clear());
         let ready = self
             .next
             .ready
@@ -126,7 +126,15 @@ impl Shared {
     /// Ends the log's thread and gives the directory up.
     pub(super) fn stop(&self) {
         self.end_thread();
+        self.close_removed();
         self.core().lock = None;
+    }
+
+    fn close_removed(&self) {
+        self.purging
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clear();
     }
 
     pub(super) fn end_thread(&self) {
@@ -267,8 +275,8 @@ impl Shared {
     pub(super) fn run(&self) {
         // When it is next looked whether a full disk has space.
         let mut look_at = Instant::now();
-        // Removed segments whose space has yet to be given back.
-        let mut gone: Vec<Arc<dyn VfsFile>> = Vec::new();
+        // Removed segments still take space.
+        let mut has_removed = false;
         loop {
             let mut core = self.core();
             if core.own == Thread::Closed || core.error.is_some() {
@@ -292,7 +300,7 @@ impl Shared {
                 };
                 let left = look_at.saturating_duration_since(Instant::now());
                 (core, _) = self.rest(core, own, Some(left));
-            } else if idle && !rotated && !gone.is_empty() {
+            } else if idle && !rotated && has_removed {
                 (core, _) = self.rest(core, Thread::Asleep, Some(SHORTEN_PAUSE));
             } else if idle && !rotated && core.worth_proving > core.proven && !core.has_deferred() {
                 // While somebody writes, this only looks on, and nobody pays for waking it. A batch on its way counts: without
@@ -317,7 +325,7 @@ impl Shared {
             drop(core);
             if wants_space {
                 // All of it at once, whoever waits for the disk.
-                gone.clear();
+                self.close_removed();
             }
             // Whoever waits learns of a failure by the state that it leaves.
             let _ = if mark {
@@ -326,14 +334,12 @@ impl Shared {
                 self.flush()
             };
             match self.purge() {
-                Ok(files) => gone.extend(files),
+                Ok(mut files) => {
+                    // Whoever reads one gives it back when it is done.
+                    files.pop_if(|file| Arc::strong_count(file) > 1 || !shorten(&**file));
+                    has_removed = !files.is_empty();
+                }
                 Err(error) => self.fail(error),
-            }
-            // Whoever reads one gives it back when it is done.
-            if let Some(file) = gone.last()
-                && (Arc::strong_count(file) > 1 || !shorten(&**file))
-            {
-                gone.pop();
             }
             if prepare {
                 self.prepare_next();

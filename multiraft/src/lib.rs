@@ -19,6 +19,7 @@
 
 mod error;
 pub mod forward;
+mod gather;
 mod handle;
 mod host;
 mod inbox;

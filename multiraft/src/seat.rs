@@ -11,7 +11,7 @@
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
 use std::thread::Thread;
 use std::time::{Duration, Instant};
@@ -21,6 +21,7 @@ use raft_log::{ErrorKind, GroupId, Log, Ticket};
 use raft_node::StateMachine;
 use raft_node::driver::GroupError;
 
+use crate::gather::Gather;
 use crate::handle::HostHandle;
 use crate::host::{HostCore, Solo, Turn};
 use crate::inbox::Request;
@@ -38,6 +39,7 @@ pub(crate) struct Held<S: StateMachine> {
     pub(crate) failure: Option<String>,
     /// The tick at which the host's thread looks by itself.
     due: u64,
+    gather: Gather,
 }
 
 pub(crate) struct Seat<S: StateMachine> {
@@ -48,6 +50,8 @@ pub(crate) struct Seat<S: StateMachine> {
     held: Mutex<Held<S>>,
     /// Callers may take the seat. Only the thread that has it changes this.
     is_open: AtomicBool,
+    /// Counts the calls of [`Self::queue`].
+    queued: AtomicU64,
     callers: Mutex<VecDeque<Arc<Caller<S::Output>>>>,
 }
 
@@ -63,6 +67,7 @@ impl<S: StateMachine> Seat<S> {
             core: Some(core),
             failure: None,
             due: 0,
+            gather: Gather::default(),
         };
         Self {
             handle,
@@ -71,6 +76,7 @@ impl<S: StateMachine> Seat<S> {
             start,
             held: Mutex::new(held),
             is_open: AtomicBool::new(false),
+            queued: AtomicU64::new(0),
             callers: Mutex::default(),
         }
     }
@@ -133,11 +139,17 @@ impl<S: StateMachine> Seat<S> {
     /// Runs turns on the thread of a caller whose proposal is in the inbox: until it has its answer, or cannot get it in this way.
     pub(crate) fn serve(&self, mut held: MutexGuard<'_, Held<S>>, caller: &Caller<S::Output>) {
         caller.had_seat.store(true, Ordering::SeqCst);
-        let due = held.due;
-        let is_left = match &mut held.core {
+        let Held {
+            core, due, gather, ..
+        } = &mut *held;
+        let is_left = match core {
             Some(core) if self.is_open() => caught(|| {
-                let turn = self.turns(core, caller)?;
-                let is_due = turn.deadline.is_some_and(|at| at < due);
+                while !gather.is_over(self.queued(), self.start.elapsed()) {
+                    std::thread::yield_now();
+                }
+                let turn = self.turns(core, gather, caller)?;
+                gather.responded(self.start.elapsed());
+                let is_due = turn.deadline.is_some_and(|at| at < *due);
                 // A stop may have come while nobody but this thread listened.
                 Ok(core.is_stopping() || turn.busy || turn.unsynced.is_some() || is_due)
             }),
@@ -153,7 +165,11 @@ impl<S: StateMachine> Seat<S> {
         group: GroupId,
         payload: Bytes,
     ) -> Result<S::Output, HostError> {
-        let (mut has_arrivals, is_quiet) = (false, self.is_open() && self.waker.watch_if_quiet());
+        let is_alone = !held.gather.expects_more_than(self.queued() + 1);
+        let (mut has_arrivals, is_quiet) = (
+            false,
+            is_alone && self.is_open() && self.waker.watch_if_quiet(),
+        );
         // The log announces this thread's own sync as an arrival.
         let mut waited = || {
             self.waker.watch();
@@ -200,6 +216,11 @@ impl<S: StateMachine> Seat<S> {
         } else if let Err((request, error)) = self.handle.inbox.queue(request) {
             request.refuse(error);
         }
+        self.queued.fetch_add(1, Ordering::Release);
+    }
+
+    fn queued(&self) -> u64 {
+        self.queued.load(Ordering::Acquire)
     }
 
     /// A caller leaves the seat: with or without work for the host, or after a failure.
@@ -223,11 +244,13 @@ impl<S: StateMachine> Seat<S> {
     fn turns(
         &self,
         core: &mut HostCore<S>,
+        gather: &mut Gather,
         caller: &Caller<S::Output>,
     ) -> Result<Turn, GroupError> {
         let mut turns = 0;
         loop {
             self.waker.watch();
+            let queued = self.queued();
             let turn = core.turn(self.now())?;
             turns += 1;
             if !turn.sole_voter {
@@ -237,7 +260,15 @@ impl<S: StateMachine> Seat<S> {
                 return Ok(turn);
             }
             match turn.unsynced {
-                Some(ticket) => self.open(self.sync(core, ticket)?),
+                Some(ticket) => {
+                    let began = self.start.elapsed();
+                    self.open(self.sync(core, ticket)?);
+                    gather.synced(
+                        queued,
+                        self.queued(),
+                        self.start.elapsed().saturating_sub(began),
+                    );
+                }
                 None if turn.busy => {}
                 // Only time brings the answer.
                 None => return Ok(turn),

@@ -19,6 +19,15 @@ use super::table::{Block, Section, Table};
 
 /// Once the cache is full, a page enters at this miss. A scan or a uniform load then evicts little.
 const MISSES: u8 = 32;
+/// A get also adds its page if nearly all gets miss pages that they have missed lately: their working set has changed, and fits in the
+/// cache. Such a miss adds one point, and any other subtracts this many. An evicted page counts as new, so gets that displace each
+/// other's pages stop doing so.
+const NEW_MISS_POINTS: u8 = 15;
+const ADMITTING_POINTS: u8 = 128;
+/// An epoch lasts until gets have missed an eighth of the budget.
+const RECENT_EPOCHS: u8 = 5;
+/// One page in this many advances the epoch, for all of them.
+const EPOCH_SAMPLE: u64 = 16;
 /// What a cached page costs beside its bytes: its reference counts, and what the allocator adds.
 const PAGE_OVERHEAD: u64 = 48;
 
@@ -83,16 +92,26 @@ impl Slots {
     }
 }
 
+/// The misses of a page since it was last cached.
+pub(super) struct Misses {
+    count: AtomicU8,
+    /// Twice the epoch of the last miss by a get, plus one; or zero.
+    stamp: AtomicU8,
+}
+
 /// The slots of a section's pages. They are filled and replaced only under the lock on the rings. A section with slots is in the ring of pages.
 pub(super) struct PageSlots {
     slots: ArcSwap<Slots>,
-    misses: Box<[AtomicU8]>,
+    misses: Box<[Misses]>,
 }
 
 impl PageSlots {
     /// Pages start with different counts, so that a repeated scan does not admit all of them at once.
     pub(super) fn new(pages: &[Block]) -> Self {
-        let misses = |page: &Block| AtomicU8::new(page.checksum as u8 % MISSES);
+        let misses = |page: &Block| Misses {
+            count: AtomicU8::new(page.checksum as u8 % MISSES),
+            stamp: AtomicU8::new(0),
+        };
         Self {
             slots: ArcSwap::default(),
             misses: pages.iter().map(misses).collect(),
@@ -174,6 +193,9 @@ pub(super) struct Cache {
     memtable_bytes: AtomicU64,
     page_bytes: AtomicU64,
     section_bytes: AtomicU64,
+    /// What gets have missed while the cache was full, and their points.
+    missed_bytes: AtomicU64,
+    points: AtomicU8,
     rings: Mutex<(Ring<Section>, Ring<Table>)>,
 }
 
@@ -184,6 +206,8 @@ impl Cache {
             memtable_bytes: AtomicU64::new(0),
             page_bytes: AtomicU64::new(0),
             section_bytes: AtomicU64::new(0),
+            missed_bytes: AtomicU64::new(0),
+            points: AtomicU8::new(0),
             rings: Mutex::new((Ring::new(), Ring::new())),
         }
     }
@@ -216,14 +240,42 @@ impl Cache {
         }
     }
 
+    /// Counts the miss of a get, and returns whether its page belongs to a new working set. A race only loses a point.
+    fn is_in_working_set(&self, misses: &Misses, block: Block, bytes: u64) -> bool {
+        let missed = match (block.checksum >> 8).is_multiple_of(EPOCH_SAMPLE) {
+            true => self.missed_bytes.fetch_add(EPOCH_SAMPLE * bytes, Relaxed),
+            false => self.missed_bytes.load(Relaxed),
+        };
+        let (now, last) = (
+            ((missed / (self.budget / 8).max(1)) as u8) << 1 | 1,
+            misses.stamp.load(Relaxed),
+        );
+        misses.stamp.store(now, Relaxed);
+        let (is_recent, points) = (
+            last != 0 && now.wrapping_sub(last) <= 2 * RECENT_EPOCHS,
+            self.points.load(Relaxed),
+        );
+        let next = if is_recent {
+            points.saturating_add(1)
+        } else {
+            points.saturating_sub(NEW_MISS_POINTS)
+        };
+        if next != points {
+            self.points.store(next, Relaxed);
+        }
+        is_recent && next >= ADMITTING_POINTS
+    }
+
     /// Offers a verified page that a reader has missed.
-    pub(super) fn offer_page(&self, section: &Arc<Section>, at: usize, page: &[u8]) {
+    pub(super) fn offer_page(&self, section: &Arc<Section>, at: usize, page: &[u8], is_get: bool) {
         let slots = &section.slots;
         let (bytes, limit) = (page.len() as u64 + PAGE_OVERHEAD, self.limit());
         let is_full = self.bytes() + bytes > limit;
         if bytes > limit / 16
             || IS_BULK.get()
-            || (is_full && slots.misses[at].fetch_add(1, Relaxed) < MISSES - 1)
+            || (is_full
+                && slots.misses[at].count.fetch_add(1, Relaxed) < MISSES - 1
+                && !(is_get && self.is_in_working_set(&slots.misses[at], section.pages[at], bytes)))
         {
             return;
         }
@@ -241,7 +293,8 @@ impl Cache {
         }
         // The hand may be just before this section, and the page needs time for its first hit.
         slots.load().0[at].is_used.store(true, Relaxed);
-        slots.misses[at].store(0, Relaxed);
+        slots.misses[at].count.store(0, Relaxed);
+        slots.misses[at].stamp.store(0, Relaxed);
         self.page_bytes.fetch_add(bytes, Relaxed);
         self.evict(&mut rings);
     }

@@ -111,7 +111,7 @@ fn search_section(
         };
         // The next lookup of these keys ends in a newer source. So the page is worth its copy only if most pages can stay.
         if cached.is_none() && all_bytes <= cache.limit() {
-            cache.offer_page(section, at, bytes);
+            cache.offer_page(section, at, bytes, false);
         }
         let page = Page::prefetched(bytes);
         while let Some((_, one)) = hits.next_if(|(next, _)| *next == at) {

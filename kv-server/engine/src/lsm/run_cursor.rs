@@ -385,7 +385,10 @@ impl RunCursor {
             } else {
                 self.place = self.window.page(table, section, at, scope)?;
                 if !scope.is_background() {
-                    table.files.cache.offer_page(section, at, self.page());
+                    table
+                        .files
+                        .cache
+                        .offer_page(section, at, self.page(), false);
                 }
             }
             let page = Page::prefetched(self.page());

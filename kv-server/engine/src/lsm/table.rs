@@ -22,7 +22,7 @@ use raft_log::vfs::{OpenMode, VfsFile, is_out_of_files};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::bugs::{Bug, bug};
-use super::cache::{Cache, PageSlots};
+use super::cache::{Cache, Misses, PageSlots};
 use super::codec::Reader;
 use super::compression::{decompress, decompressed_len};
 use super::correction::Corrections;
@@ -116,7 +116,7 @@ impl Section {
 
     fn memory_bytes(&self) -> u64 {
         let parts = self.fences.memory_bytes() + self.filter.memory_bytes();
-        let pages = self.pages.len() * (size_of::<Block>() + size_of::<AtomicU8>());
+        let pages = self.pages.len() * (size_of::<Block>() + size_of::<Misses>());
         // The allocator rounds each of the parts up to a size class.
         (size_of::<Self>() + pages + parts) as u64 * 9 / 8
     }
@@ -448,7 +448,7 @@ impl Table {
         drop(slots);
         let mut buffer = Buffer::default();
         let bytes = self.read_page(block, &mut buffer)?;
-        self.files.cache.offer_page(section, at, bytes);
+        self.files.cache.offer_page(section, at, bytes, true);
         Ok(section.count(hits, find(bytes)))
     }
 

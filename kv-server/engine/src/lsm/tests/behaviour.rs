@@ -562,6 +562,45 @@ fn cache_and_memtables_stay_within_one_budget() {
 }
 
 #[test]
+fn full_cache_admits_a_working_set_that_fits_and_resists_one_that_does_not() {
+    let (_fs, engine) = fresh(LsmOptions {
+        cache_bytes: 560 << 10,
+        table_bytes: 1 << 20,
+        ..small()
+    });
+    flush(&engine, puts(0..12_000, 0));
+    // Returns how many of the keys had a cached page.
+    let read = |keys: std::ops::Range<u64>| {
+        let view = engine.shared.view.load();
+        let was_cached = |key: &Bytes| {
+            let table = &view
+                .base
+                .runs
+                .iter()
+                .find_map(|run| run.find(key))
+                .unwrap()
+                .table;
+            let section = table
+                .section(table.directory().unwrap().fences.interval(key))
+                .unwrap();
+            let is_cached = section
+                .get()
+                .slots
+                .load()
+                .read(section.get().fences.interval(key))
+                .is_some();
+            assert!(engine.get(key).unwrap().is_some());
+            is_cached
+        };
+        keys.step_by(5).map(key).filter(was_cached).count()
+    };
+    let hits = [(); 3].map(|()| read(0..12_000));
+    assert!(hits[2] > 350, "{hits:?}");
+    let hits = [(); 4].map(|()| read(6_000..7_000));
+    assert!(hits[0] < 50 && hits[3] > 180, "{hits:?}");
+}
+
+#[test]
 fn open_reads_no_table_and_reads_keep_few_files_open() {
     let (fs, engine) = fresh(small_tables());
     flush(&engine, puts(0..600, 1));

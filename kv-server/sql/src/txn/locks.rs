@@ -160,7 +160,7 @@ impl Context {
                 continue;
             }
             // In a crowded table only an interval would do, and another transaction is in its way.
-            let is_taken = is_crowded && wait == Wait::Never && !self.txn.is_size_limited;
+            let is_taken = is_crowded && wait != Wait::Queue && !self.txn.is_size_limited;
             if !is_taken && let Some(grant) = reply? {
                 self.note_grant(locks, &request, &grant, &mut has);
             }

@@ -4,6 +4,7 @@ use std::task::Poll;
 
 use bytes::Bytes;
 use flotilla_sql_store::batch::{Read, Rows, Spans, Target};
+use flotilla_sql_store::upload::UPLOAD_KEYS;
 use flotilla_sql_store::{Check, Direction, Found, Pending, Span, Timestamp};
 use flotilla_sql_types::Result;
 
@@ -146,7 +147,11 @@ impl Context {
             );
         }
         let at = self.txn.latest.timestamp;
-        if unknown.len() > self.spill.count(UNSORTED_KEYS_MAX) {
+        // A sorted read marks all keys between its ends, so small transactions with random keys would make each other retry.
+        let [old, new] = [self.txn.state.writes.size, self.txn.state.writes.new_size];
+        let is_large =
+            old.keys + new.keys > self.spill.count(UPLOAD_KEYS) || unknown.len() > UPLOAD_KEYS / 2;
+        if unknown.len() > self.spill.count(UNSORTED_KEYS_MAX) && (is_large || keys.is_sorted()) {
             let mut spans = Spans::new(Direction::Forward);
             spans.needs_values = needs_values;
             let mut see = |position: usize, value: &[u8]| {

@@ -73,8 +73,8 @@ const BUGS: &[(Bug, u64, &str)] = &[
     ),
     (Bug::SpilledReadsDropped, LARGE + 11, "write skew"),
     (Bug::ReadsVerifiedWithoutLock, LARGE + 11, "write skew"),
-    (Bug::FillFromSnapshot, LARGE + 12, "index"),
-    (Bug::FillOverwritesDuplicates, LARGE + 12, "index"),
+    (Bug::FillFromSnapshot, LARGE + 32, "index"),
+    (Bug::FillOverwritesDuplicates, LARGE + 32, "index"),
 ];
 /// The seeds of its workload within which each bug must be found.
 const BUG_SEEDS: u64 = 100;

@@ -123,7 +123,7 @@ impl Inner {
             Step::Enter(to) => {
                 changed.replicas.push(Replica {
                     member: to.0,
-                    number: self.draws.draw().await?.0,
+                    number: self.timestamp().await?.0,
                     term: term.0,
                     leader: self.me.0,
                 });

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::task::{Context, Poll};
 
-use super::Inner;
 use super::locks::{Outcome, Started};
+use super::{Inner, MAP_GROUP};
 use flotilla_sql_store::extents::PlacedRequest;
 use flotilla_sql_store::service::{self, Client};
 use flotilla_sql_store::{
@@ -172,7 +172,17 @@ impl LockSession {
         &self,
         notifications: Option<Vec<Notification>>,
     ) -> impl Future<Output = ()> + use<> {
-        let (_, started) = self.start(|client, id| client.finish(id, notifications));
+        // Notifications that are in flight when the client learns of a new term count as lost.
+        let notifies = notifications.as_ref().is_some_and(|all| !all.is_empty());
+        let term = notifies
+            .then(|| self.0.ranges.handle.term(MAP_GROUP))
+            .flatten();
+        let (_, started) = self.start(|client, id| {
+            if let Some(term) = term {
+                client.enter_term(term.0);
+            }
+            client.finish(id, notifications)
+        });
         async { drop(outcome(started).await) }
     }
 

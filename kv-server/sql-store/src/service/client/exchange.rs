@@ -201,9 +201,18 @@ impl Client {
         self.now - sent >= u64::from(LEASE_TICKS)
     }
 
-    /// Forgets all that the former oracle has said and no session has received.
-    pub(super) fn enter_term(&mut self, term: u64) {
-        self.term = term;
+    /// If the term is new, forgets all that the former oracle has said and no session has received.
+    #[doc(hidden)]
+    pub fn enter_term(&mut self, term: u64) {
+        if term <= self.term {
+            return;
+        }
+        // The former oracle may have published them, and the new one might choose another order.
+        if std::mem::replace(&mut self.term, term) != 0 && matches!(self.epoch, Epoch::Held(_)) {
+            for call in self.calls.values_mut() {
+                call.command.lose_notifications();
+            }
+        }
         if !bug(Bug::TimestampSurvivesTerm) {
             self.draws.append(&mut self.drawn);
         }

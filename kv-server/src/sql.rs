@@ -7,7 +7,7 @@ use std::time::Duration;
 use axum::Router;
 use bytes::Bytes;
 use flotilla_http::Protocol;
-use flotilla_keyspace::{Keyspace as _, LocalKeyspace};
+use flotilla_keyspace::{Cluster as _, Keyspace as _, LocalKeyspace};
 use flotilla_postgres::{Options, Server, Users};
 use flotilla_sql::store::Pending;
 use flotilla_sql::{Engine, Limits};
@@ -16,7 +16,7 @@ use tokio::time::timeout;
 
 use crate::api::ScanPool;
 use crate::auth::{AuthState, Authenticator};
-use crate::node::{Front, GroupReplica, Ranges};
+use crate::node::{Front, GroupReplica, NodeView, Ranges};
 use crate::server::Metrics;
 use crate::sql_page::{self, Api};
 
@@ -28,6 +28,7 @@ pub(crate) struct KeyspaceUsers {
     keyspace: LocalKeyspace<GroupReplica>,
     authenticator: Arc<Authenticator>,
     barrier_max: Duration,
+    view: NodeView,
 }
 
 impl KeyspaceUsers {
@@ -41,6 +42,7 @@ impl KeyspaceUsers {
         Self {
             keyspace: LocalKeyspace::new(replica, NodeId(front.member), state, scans),
             authenticator,
+            view: front.view.clone(),
             barrier_max: BARRIER_WAIT + 2 * Duration::from_millis(election_ms),
         }
     }
@@ -62,6 +64,10 @@ impl Users for KeyspaceUsers {
 
     fn state(&self) -> Arc<AuthState> {
         self.keyspace.users()
+    }
+
+    fn has_access_control(&self) -> bool {
+        self.view.protections().any()
     }
 
     fn changes(&self) -> u64 {

@@ -56,6 +56,10 @@ impl Member for RangedMember {
         Some(DATA_GROUP)
     }
 
+    fn users(&self) -> Option<&mvcc::Store> {
+        Some(&self.registry)
+    }
+
     fn stores(&self) -> Vec<Store> {
         let roster = Roster::staying(&self.registry, &self.peers);
         if self.peers.is_ahead_of(roster.table.index) || !roster.leaving.is_empty() {

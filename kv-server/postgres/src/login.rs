@@ -102,6 +102,7 @@ impl Logins {
         output: &mut Output,
         transport: &Transport,
         user: &str,
+        now_us: i64,
     ) -> Result<Option<Arc<str>>> {
         // A member that lags must not take a client for root after `auth enable`, or accept an old password.
         self.users.read_barrier().await.map_err(unavailable)?;
@@ -133,6 +134,7 @@ impl Logins {
                 return Err(Error::new(code::INVALID_AUTHORIZATION_SPECIFICATION, text).hint(hint));
             }
         };
+        let is_right = is_right && !state.has_expired(user, || now_us);
         if is_right && hash.is_some() && hash == hash_of(&self.users.state(), user) {
             return Ok(Some(user.into()));
         }

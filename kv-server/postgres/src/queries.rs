@@ -51,8 +51,7 @@ pub(crate) struct Queries<'a> {
     output: &'a mut Output,
     registry: &'a Registry,
     owner: Owner<'a>,
-    access: Access,
-    /// The value of [`Users::changes`] for which `access` holds.
+    /// The value of [`Users::changes`] that the session knows.
     changes: Option<u64>,
     phase: Phase,
     is_due: bool,
@@ -81,7 +80,7 @@ impl<'a> Queries<'a> {
             output,
             registry,
             owner,
-            access: Access::None,
+
             changes: None,
             phase: Phase::Ready,
             is_due: false,
@@ -161,9 +160,9 @@ impl<'a> Queries<'a> {
         if changes != self.changes {
             let state = users.state();
             users::check_session(&state, user.as_ref())?;
-            (self.access, self.changes) = (users::access(&state, user.as_ref(), database), changes);
-            self.session.set_access(self.access);
-            users::publish(state, self.access, &mut self.session);
+            self.session
+                .set_access(users::access(&state, user.as_ref(), database));
+            self.changes = changes;
         }
         Ok(())
     }
@@ -209,7 +208,7 @@ impl<'a> Queries<'a> {
             return Ok(false);
         }
         self.refresh_access()?;
-        if self.access == Access::None {
+        if self.session.access() == Access::None {
             let text =
                 "terminating connection because its user may no longer listen in this database";
             return Err(Error::new(code::ADMIN_SHUTDOWN, text));

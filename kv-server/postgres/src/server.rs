@@ -10,7 +10,7 @@ use flotilla_http::{Incoming, Protocol};
 use flotilla_keyspace::series::SeriesSource;
 use flotilla_sql::store::Pending;
 use flotilla_sql::types::{Error, Result, code};
-use flotilla_sql::{Access, Engine, Startup};
+use flotilla_sql::{Engine, Startup};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::decode::{self, First, STARTUP_BYTES_MAX, violation};
@@ -230,11 +230,19 @@ impl Shared {
                     parameters,
                 } => {
                     let request = request(minor_version, parameters, &mut output)?;
-                    let login =
-                        self.logins
-                            .authenticate(&socket, &mut output, &transport, &request.user);
+                    let login = self.logins.authenticate(
+                        &socket,
+                        &mut output,
+                        &transport,
+                        &request.user,
+                        self.engine.store().clock_us(),
+                    );
                     let user = before(deadline, login).await?;
-                    self.session(&socket, &mut output, request, user).await?;
+                    let is_anonymous = user.is_none()
+                        && transport.certified.is_none()
+                        && !from.ip().to_canonical().is_loopback();
+                    self.session(&socket, &mut output, request, user, is_anonymous)
+                        .await?;
                 }
                 First::Cancel(key) if !self.registry.cancel(key) => {
                     self.engine.store().forward_cancel(key)
@@ -263,15 +271,12 @@ impl Shared {
         output: &mut Output,
         request: Request,
         user: Option<Arc<str>>,
+        is_anonymous: bool,
     ) -> Result<()> {
         output.authentication(0, "");
         let (users, database) = (&*self.logins.users, request.database);
         let access = users::access(&users.state(), user.as_ref(), &database);
-        if access == Access::None {
-            let text = format!("permission denied for database \"{database}\"");
-            let hint = format!("The user needs read permission on the prefix @sql:{database}/.");
-            return Err(Error::new(code::INSUFFICIENT_PRIVILEGE, text).hint(hint));
-        }
+
         let registration = self
             .registry
             .register(user.clone(), Arc::clone(&socket.handle))?;
@@ -284,7 +289,11 @@ impl Shared {
             access,
             settings: &request.settings,
         };
-        let session = self.engine.connect(startup).await?;
+        let mut session = self.engine.log_in(startup).await?;
+        if is_anonymous {
+            let shared = Arc::clone(self);
+            session.protect_users(Box::new(move || shared.logins.users.has_access_control()));
+        }
         socket.handle.attach(session.cancel());
         output.raw(b'K', &registration.key.to_be_bytes());
         let cancel = session.cancel();

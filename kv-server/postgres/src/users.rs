@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use flotilla_keyspace::auth::{AuthState, Identity};
+use flotilla_sql::Access;
 use flotilla_sql::store::Pending;
 use flotilla_sql::types::{Error, Result, code};
-use flotilla_sql::{Access, Session};
 
 /// The users of a cluster, as one member knows them.
 pub trait Users: Send + Sync {
@@ -18,6 +18,12 @@ pub trait Users: Send + Sync {
 
     /// A number that changes after each change of the state. It is read for every message.
     fn changes(&self) -> u64;
+
+    /// Whether any front end has access control. Then a remote client needs credentials to change users.
+    #[doc(hidden)]
+    fn has_access_control(&self) -> bool {
+        false
+    }
 
     /// Checks a password against a bcrypt hash, on another thread. Without a hash it takes as long, and is false.
     fn verify(&self, password: String, hash: Option<Bytes>) -> Pending<'_, Result<bool, String>>;
@@ -54,16 +60,4 @@ pub(crate) fn access(state: &AuthState, user: Option<&Arc<str>>, database: &str)
     } else {
         Access::Write
     }
-}
-
-/// Gives a session's catalog the users and their permissions. Only root may list users.
-pub(crate) fn publish(state: Arc<AuthState>, own: Access, session: &mut Session) {
-    let names = match own {
-        Access::Root => state.users().map(str::to_owned).collect(),
-        _ => Vec::new(),
-    };
-    session.set_users(
-        names,
-        Box::new(move |user, database| access(&state, Some(&user.into()), database)),
-    );
 }

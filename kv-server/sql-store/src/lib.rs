@@ -5,6 +5,8 @@
 //! The futures need no runtime, and the traits are object safe, so no SQL code is generic over the store.
 
 #[doc(hidden)]
+pub mod accounts;
+#[doc(hidden)]
 pub mod batch;
 mod error;
 #[doc(hidden)]

@@ -1,5 +1,7 @@
 //! A store in memory, for tests of the layers above. It has one range, no disk and no network, and its time passes only when told to.
 
+mod accounts;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::future::{poll_fn, ready};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -44,6 +46,7 @@ struct Owner {
 }
 
 struct State {
+    accounts: crate::accounts::Accounts,
     decode_filter: Option<crate::DecodeFilter>,
     moment: Moment,
     clock_us: i64,
@@ -201,6 +204,7 @@ impl MemoryStore {
     /// A store without databases, whose clock shows the start of 2024.
     pub fn new() -> Self {
         Self(Arc::new(Mutex::new(State {
+            accounts: Default::default(),
             decode_filter: None,
             moment: Moment::default(),
             clock_us: 1_704_067_200_000_000,
@@ -272,6 +276,10 @@ impl MemoryStore {
 }
 
 impl Store for MemoryStore {
+    fn directory(&self) -> Option<&dyn crate::accounts::Directory> {
+        Some(self)
+    }
+
     fn databases(&self) -> Reply<'_, Vec<(String, DatabaseId)>> {
         done(Ok(self.state().names.clone().into_iter().collect()))
     }

@@ -95,6 +95,12 @@ pub trait Store: Send + Sync {
         Box::pin(async { Ok(()) })
     }
 
+    /// The cluster's users, if the store has any.
+    #[doc(hidden)]
+    fn directory(&self) -> Option<&dyn crate::accounts::Directory> {
+        None
+    }
+
     /// The ranges of a database, in key order.
     fn ranges(&self, database: DatabaseId) -> Reply<'_, Vec<Range>>;
 

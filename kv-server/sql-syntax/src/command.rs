@@ -16,6 +16,7 @@ pub type Commands = Vec<(usize, Command)>;
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Command {
+    Role(Box<crate::roles::RoleCommand>),
     Type(Box<TypeCommand>),
     /// `CONCURRENTLY` is given as an option.
     Reindex {

@@ -33,6 +33,8 @@ mod parser;
 #[doc(hidden)]
 pub mod plpgsql;
 #[doc(hidden)]
+pub mod roles;
+#[doc(hidden)]
 pub mod routine;
 mod size;
 mod text;

@@ -16,6 +16,7 @@ mod objects;
 pub(crate) mod plpgsql;
 mod primary;
 mod query;
+mod roles;
 mod routine;
 mod session;
 mod statement;

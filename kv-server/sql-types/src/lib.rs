@@ -12,6 +12,8 @@
 //! # Ok::<(), flotilla_sql_types::Error>(())
 //! ```
 
+#[doc(hidden)]
+pub mod acl;
 mod array;
 mod binary;
 mod bits;
@@ -46,6 +48,8 @@ mod record;
 pub mod reference;
 mod regex;
 pub mod row;
+#[doc(hidden)]
+pub mod scram;
 #[doc(hidden)]
 pub mod search;
 mod size;

@@ -98,7 +98,8 @@ pub fn from_text(ty: Type, text: &str, cx: &Context) -> Result<Value> {
         Type::BIT | Type::VARBIT => bits::parse(text)?,
         Type::JSONPATH => Value::Text(jsonpath::normalized(text)?),
         Type::INET | Type::CIDR => network::parse(ty, text)?,
-        Type::RECORD | Type::NODE_TREE | Type::ACLITEM => {
+        Type::ACLITEM => crate::acl::Item::parse(text, cx)?.value(cx),
+        Type::RECORD | Type::NODE_TREE => {
             return Err(Error::unsupported(format_args!("input of type {ty}")));
         }
         _ if ty.is_named() => cx.number(ty, text)?,

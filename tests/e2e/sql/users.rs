@@ -316,7 +316,57 @@ fn catalog_reports_the_current_permissions_of_other_users_only_to_root() {
     let writers = "SELECT array_agg((rolname, has_table_privilege(oid, 't', 'DELETE')) ORDER BY rolname) \
         FROM pg_roles WHERE rolcanlogin";
     assert_eq!(root.value(writers), r#"{"(app,f)","(root,t)"}"#);
-    assert_eq!(app.value(writers), r#"{"(app,f)"}"#);
+    assert_eq!(app.value(writers), r#"{"(app,f)","(root,t)"}"#);
     grant(url, "app", Type::Readwrite);
     assert_eq!(root.value(writers), r#"{"(app,t)","(root,t)"}"#);
+    add_user(url, "other", "pw");
+    assert!(root.value(writers).contains("other") && !app.value(writers).contains("other"));
+}
+
+#[test]
+fn roles_of_sql_are_the_users_of_all_front_ends() {
+    let running = alone(&["--bcrypt-cost=4"]);
+    let (url, port) = (&running.setup.url(), running.setup.port);
+    let has_token = |password: &str| {
+        let request = pb::AuthenticateRequest {
+            name: "app".to_owned(),
+            password: password.to_owned(),
+        };
+        cluster::Client::new(url, PATIENCE)
+            .run(async |channel| AuthClient::new(channel).authenticate(request.clone()).await)
+            .is_ok()
+    };
+    Client::connect(port).run("CREATE USER root SUPERUSER PASSWORD 'top'; CREATE USER app PASSWORD 'pw'; CREATE TABLE t (id int)");
+    auth!(url, auth_enable, pb::AuthEnableRequest {});
+    let mut root = log_in(port, "root", "top").1.unwrap();
+    let mut app = log_in(port, "app", "pw").1.unwrap();
+    assert!(has_token("pw") && !has_token("wrong"));
+    assert_eq!(app.ask(&query("TABLE t")).code(), Some("42501"));
+    root.run("GRANT SELECT ON t TO app");
+    app.run("TABLE t; ALTER USER app PASSWORD 'new'");
+    assert!(has_token("new") && !has_token("pw"));
+    for (change, expected) in [
+        ("NOLOGIN", "scram 28000"),
+        ("LOGIN VALID UNTIL '2001-01-01'", "scram 28P01"),
+    ] {
+        root.run(&format!("ALTER USER app {change}"));
+        expect_login(port, "app", "new", expected);
+        assert!(!has_token("new"));
+    }
+    assert_eq!(
+        root.ask(&query("ALTER USER root NOLOGIN")).code(),
+        Some("22023")
+    );
+    auth!(
+        url,
+        user_delete,
+        pb::AuthUserDeleteRequest {
+            name: "app".to_owned()
+        }
+    );
+    add_user(url, "app", "pw");
+    assert_eq!(
+        root.value("SELECT has_table_privilege('app', 't', 'SELECT')"),
+        "f"
+    );
 }

@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
+use flotilla_sql_types::composite::Composite;
 use flotilla_sql_types::key::{self, Order};
 use flotilla_sql_types::row::{self, Row};
 use flotilla_sql_types::{
-    Context, Host, Result, Type, compare, from_binary, from_text, functions, to_text, utf8,
-    write_binary,
+    Context, Host, Names, Result, Type, compare, from_binary, from_text, functions,
+    names_to_numbers, to_text, utf8, write_binary,
 };
 
 const TYPES: [Type; 27] = [
@@ -55,11 +56,61 @@ impl Host for FixedHost {
     }
 }
 
+/// Has the composite types of the relations 1 and 2. The second contains the first.
+struct FixedCatalog;
+
+impl Names for FixedCatalog {
+    fn number(&self, _: Type, text: &str) -> Result<i64> {
+        Ok(text.len() as i64)
+    }
+
+    fn text(&self, _: Type, number: i64) -> String {
+        number.to_string()
+    }
+
+    fn fields(&self, ty: Type) -> Option<Arc<Composite>> {
+        let types = [
+            Type::TEXT,
+            if ty.relation()? == 2 {
+                Type::row_of(1).array()?
+            } else {
+                Type::INT4
+            },
+        ];
+        Some(Arc::new(Composite {
+            shape: types.map(|ty| (ty.0.to_string(), ty)).into(),
+            modifiers: vec![-1; 2],
+            declared: types.map(|ty| (ty.0, ty.element().map(|it| it.0))).into(),
+        }))
+    }
+}
+
+fn check_with_catalog(input: &[u8]) {
+    let cx = Context {
+        names: Some(Arc::new(FixedCatalog)),
+        ..Context::new(Arc::new(FixedHost))
+    };
+    let (ty, text) = (Type::row_of(2), utf8(input).unwrap_or_default());
+    let _ = from_text(Type::ACLITEM, text, &cx);
+    let binary = from_binary(ty, input)
+        .and_then(|mut value| names_to_numbers(ty, &mut value, &cx).map(|()| value));
+    for value in [binary, from_text(ty, text, &cx)].into_iter().flatten() {
+        assert_eq!(
+            from_text(ty, &to_text(ty, &value, &cx), &cx),
+            Ok(value.clone())
+        );
+        let mut stored = Vec::new();
+        row::write(&[ty], std::slice::from_ref(&value), &mut stored);
+        assert_eq!(Row::new(&stored).and_then(|row| row.get(0, ty)), Ok(value));
+    }
+}
+
 // The first byte chooses the type, an array of it (32), and the binary form (64). The rest is a value from a client.
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {
     let Some((&choice, input)) = data.split_first() else {
         return;
     };
+    check_with_catalog(input);
     let ty = TYPES[usize::from(choice & 31) % TYPES.len()];
     let ty = ty.array().filter(|_| choice & 32 != 0).unwrap_or(ty);
     let cx = Context::new(Arc::new(FixedHost));

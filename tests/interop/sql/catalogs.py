@@ -69,6 +69,40 @@ def check(reference: Server, subject: Server, work: Path) -> str:
     return f"psql prints the same {lines} lines, and pg_dump the same {len(wanted.splitlines())}, also after a load in each direction"
 
 
+def check_roles(reference: Server, subject: Server, work: Path) -> str:
+    """Each server loads the other's pg_dumpall of roles, privileges, domains and composite types."""
+    servers = [reference, subject]
+
+    def dump_all(server: Server) -> str:
+        others = psql(server, "postgres", "-Atc", "SELECT datname FROM pg_database WHERE datname <> 'harbour'").split()
+        text = output(program("pg_dumpall"), *(f"--exclude-database={name}" for name in others), env=server.client_environment)
+        return re.sub(r"^(\\(un)?restrict|-- Dumped from|(CREATE|ALTER) ROLE postgres)\b.*\n", "", text, flags=re.MULTILINE)
+
+    def canonical(text: str) -> str:
+        # Salts are random, and memberships and settings come in the order of oids.
+        return "\n".join(sorted(re.sub(r"SCRAM-SHA-256\$[^']*", "", text).splitlines()))
+
+    def remove(server: Server) -> None:
+        server.psql("DROP DATABASE harbour")
+        server.psql("DROP ROLE master, pilot, crew")
+
+    for server in servers:
+        output(program("createuser"), "--createdb", "master", env=server.client_environment)
+        output(program("createdb"), "--owner=master", "harbour", env=server.client_environment)
+        psql(server, "harbour", "--file", APPLICATIONS / "roles.sql")
+    for command in ["\\du+", "\\dp", "\\ddp", "\\drds", "\\dn+", "\\dD+", "\\dT", "\\d", "\\d berth", "\\d ships", "\\l harbour"]:
+        compare(servers, command, lambda server: psql(server, "harbour", "--command", command))
+    dumps = [dump_all(server) for server in servers]
+    lines = expect_same("pg_dumpall", *map(canonical, dumps))
+    for server, text in zip(servers, reversed(dumps)):
+        remove(server)
+        (work / "all.sql").write_text(text)
+        psql(server, "postgres", "--file", work / "all.sql")
+        expect_same("a loaded pg_dumpall", canonical(text), canonical(dump_all(server)))
+        remove(server)
+    return f"pg_dumpall prints the same {lines} lines, also after a load in each direction"
+
+
 def check_libraries(reference: Server, subject: Server) -> str:
     servers = [reference, subject]
     load_schema(servers, "jdbc")

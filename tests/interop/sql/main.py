@@ -48,6 +48,7 @@ def main() -> int:
         "differential": (1, lambda members: differential.check(reference(), members[0], size("cases"), options.seed)),
         "joins": (1, lambda members: joins.check(reference(), members[0], size("queries"), options.seed)),
         "catalogs": (1, lambda members: catalogs.check(reference(), members[0], work)),
+        "roles": (1, lambda members: catalogs.check_roles(reference(), members[0], work)),
         "queue": (1, lambda members: jobs.check(members[0], size("jobs"))),
         "pgbench": (1, lambda members: pgbench.check_alone(members[0], size("seconds"))),
         "faults": (3, lambda members: pgbench.check_cluster(members, size("rounds"), options.seed)),

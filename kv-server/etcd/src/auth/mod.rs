@@ -135,10 +135,14 @@ impl Authenticator {
                 Sight::Known(identity) => Ok(Some(identity)),
                 Sight::After(_) | Sight::Invalid => Err(ApiError::InvalidAuthToken),
             },
-            None => Ok(caller.common_name.as_ref().map(|name| Identity {
-                user: Arc::clone(name),
-                revision: state.revision(),
-            })),
+            None => Ok(caller
+                .common_name
+                .as_ref()
+                .filter(|name| !state.is_locked(name))
+                .map(|name| Identity {
+                    user: Arc::clone(name),
+                    revision: state.revision(),
+                })),
         }
     }
 

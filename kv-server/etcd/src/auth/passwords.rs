@@ -110,19 +110,38 @@ impl Passwords {
                 let hash = hash.unwrap_or_else(|| Bytes::copy_from_slice(nobody.as_bytes()));
                 let hash = std::str::from_utf8(&hash).unwrap_or_default();
                 // What is no hash is nobody's password.
-                let is_right = bcrypt::verify(password.as_bytes(), hash).unwrap_or(false);
+                let is_right = matches_verifier(&password, hash)
+                    .unwrap_or_else(|| bcrypt::verify(password.as_bytes(), hash).unwrap_or(false));
                 Ok(is_known && is_right)
             })
             .await
     }
 }
 
-/// The keys of RFC 5802, section 3, in the text form of RFC 5803.
+/// A password that was set in SQL has a SCRAM verifier as its hash. `None` for any other hash.
+fn matches_verifier(password: &str, hash: &str) -> Option<bool> {
+    let (iterations, salt) = hash
+        .strip_prefix("SCRAM-SHA-256$")?
+        .split_once('$')?
+        .0
+        .split_once(':')?;
+    let computed = derive_verifier(password, &decode(salt)?, iterations.parse().ok()?);
+    // The time of comparing digests reveals nothing about the verifier.
+    let [computed, stored] =
+        [&computed, hash].map(|text| digest::digest(&digest::SHA256, text.as_bytes()));
+    Some(computed.as_ref() == stored.as_ref())
+}
+
 fn scram_verifier(password: &str, salt: &[u8]) -> String {
+    derive_verifier(password, salt, SCRAM_ITERATIONS)
+}
+
+/// The keys of RFC 5802, section 3, in the text form of RFC 5803.
+fn derive_verifier(password: &str, salt: &[u8], iterations: NonZeroU32) -> String {
     let (algorithm, mut salted) = (pbkdf2::PBKDF2_HMAC_SHA256, [0; 32]);
     pbkdf2::derive(
         algorithm,
-        SCRAM_ITERATIONS,
+        iterations,
         salt,
         password.as_bytes(),
         &mut salted,
@@ -130,7 +149,7 @@ fn scram_verifier(password: &str, salt: &[u8]) -> String {
     let salted = hmac::Key::new(hmac::HMAC_SHA256, &salted);
     let stored = digest::digest(&digest::SHA256, hmac::sign(&salted, b"Client Key").as_ref());
     format!(
-        "SCRAM-SHA-256${SCRAM_ITERATIONS}:{}${}:{}",
+        "SCRAM-SHA-256${iterations}:{}${}:{}",
         encode(salt),
         encode(stored.as_ref()),
         encode(hmac::sign(&salted, b"Server Key").as_ref())

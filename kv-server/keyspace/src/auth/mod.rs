@@ -27,6 +27,8 @@ pub(crate) use check::check_op;
 pub use check::{check_delete, check_put, check_range, check_txn};
 pub use identity::{Caller, Identity};
 pub use ranges::KeySet;
+#[doc(hidden)]
+pub use state::sql;
 pub use state::{AuthState, has_no_password};
 pub(crate) use state::{NAME_BYTES_MAX, TokenNews, Touched};
 pub use tokens::{TTL_DEFAULT, TokenSink, TokenTable, index_of};

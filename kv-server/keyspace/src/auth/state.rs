@@ -2,6 +2,8 @@
 //!
 //! Deterministic: no clock, no hashing, no randomness. The checks, their order and their errors are etcd's.
 
+pub mod sql;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -85,6 +87,8 @@ pub struct AuthState {
     roles: BTreeMap<String, Arc<Role>>,
     /// The SCRAM verifiers of the users that have one.
     verifiers: BTreeMap<String, Verifier>,
+    /// What SQL has recorded about users and databases, by [`sql::Edit::key`].
+    pub(crate) sql: BTreeMap<String, sql::Record>,
 }
 
 /// A SCRAM verifier in PostgreSQL's text form. It is not shown: it allows guessing the password offline.
@@ -106,6 +110,7 @@ impl Default for AuthState {
             users: BTreeMap::new(),
             roles: BTreeMap::new(),
             verifiers: BTreeMap::new(),
+            sql: BTreeMap::new(),
         }
     }
 }
@@ -115,6 +120,7 @@ impl Default for AuthState {
 pub(crate) struct Touched {
     pub(crate) users: BTreeSet<String>,
     pub(crate) roles: BTreeSet<String>,
+    pub(crate) sql: BTreeSet<String>,
     /// Whether it is enabled, or the revision.
     pub(crate) config: bool,
 }
@@ -346,6 +352,9 @@ impl AuthState {
             Op::AssignToken(request) => return self.assign_token(request, index, news),
             Op::UserAdd(request) => self.add_user(request, touched)?,
             Op::UserDelete(request) => self.delete_user(&request.name, touched, news)?,
+            Op::UserChangePassword(request) if sql::is_change(request) => {
+                self.change_sql(request, touched, news)?
+            }
             Op::UserChangePassword(request) => self.change_password(request, touched, news)?,
             Op::UserGrantRole(request) => self.grant_role(request, touched)?,
             Op::UserRevokeRole(request) => self.revoke_role(request, touched)?,
@@ -385,6 +394,7 @@ impl AuthState {
         if !root.has(ROOT_ROLE) {
             return Err(Error::RootRoleNotExist);
         }
+        self.check_root_stays()?;
         self.enabled = true;
         touched.config = true;
         Ok(())
@@ -450,6 +460,7 @@ impl AuthState {
         if !options.no_password {
             self.set_verifier(&request.name, &request.password);
         }
+        self.number_user(&request.name, touched);
         self.put_user(&request.name, record, touched);
         self.bump(touched);
         Ok(())
@@ -465,6 +476,7 @@ impl AuthState {
             return Err(Error::InvalidAuthManagement);
         }
         self.users.remove(name).ok_or(Error::UserNotFound)?;
+        self.take_sql(&sql::user_key(name), touched);
         self.verifiers.remove(name);
         touched.users.insert(name.to_owned());
         self.bump(touched);

@@ -96,6 +96,12 @@ pub trait Member: Send + Sync + 'static {
     /// The group whose applied state tells the members, and whether the map is registered. None where that is always known.
     fn registry(&self) -> Option<GroupId>;
 
+    /// The state of that group, which also has the users.
+    #[doc(hidden)]
+    fn users(&self) -> Option<&flotilla_keyspace::mvcc::Store> {
+        None
+    }
+
     /// All members, ascending. None while they are changing, or this member knows only an older list.
     fn stores(&self) -> Vec<Store>;
 

@@ -38,6 +38,12 @@ impl Parser<'_> {
     }
 
     pub(super) fn role(&mut self) -> Result<Option<Name>> {
+        if self.commands.is_some() && self.eat("session_user") {
+            return Ok(Some(Name {
+                text: crate::roles::SESSION_USER.to_owned(),
+                offset: self.offset(),
+            }));
+        }
         if self.eat("current_user") || self.eat("current_role") || self.eat("session_user") {
             return Ok(None);
         }
@@ -46,11 +52,18 @@ impl Parser<'_> {
 
     pub(super) fn create_schema(&mut self) -> Result<StatementKind> {
         let if_not_exists = self.if_not_exists()?;
-        self.refuse("authorization", "CREATE SCHEMA without a name")?;
-        let (name, owner) = (
-            self.name()?,
-            self.after("authorization", Self::role)?.flatten(),
-        );
+        let name = if self.word == "authorization" {
+            None
+        } else {
+            Some(self.name()?)
+        };
+        let owner = self.after("authorization", Self::role)?.flatten();
+        let Some(name) = name.or(owner
+            .clone()
+            .filter(|it| it.text != crate::roles::SESSION_USER))
+        else {
+            return self.unsupported("CREATE SCHEMA without a name");
+        };
         self.refuse_any("create,grant", "CREATE SCHEMA with")?;
         Ok(StatementKind::CreateSchema {
             name,

@@ -37,6 +37,11 @@ impl Parser<'_> {
 
     fn statement(&mut self) -> Result<StatementKind> {
         if self.commands.is_some()
+            && let Some(command) = self.role_statement()?
+        {
+            return Ok(self.command(command));
+        }
+        if self.commands.is_some()
             && let Some(command) = self.type_statement()?
         {
             return Ok(self.command(command));

@@ -4,6 +4,7 @@
 //! A caller passes the types of the arguments, with [`Type::UNKNOWN`] for a string literal, `NULL`
 //! or a parameter without a type. It then casts each argument to the type in `arguments`.
 
+mod acl;
 mod aggregates;
 mod arithmetic;
 mod arrays;

@@ -38,6 +38,7 @@ static SIGNATURES: LazyLock<BTreeMap<&str, Vec<Signature>>> = LazyLock::new(|| {
         math::BUILTINS,
         network::BUILTINS,
         patterns::BUILTINS,
+        super::acl::BUILTINS,
         super::populate::BUILTINS,
         scanning::BUILTINS,
         series::BUILTINS,

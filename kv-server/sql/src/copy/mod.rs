@@ -16,7 +16,7 @@ use flotilla_sql_types::{Error, Result, code};
 use self::options::Options;
 use crate::client::Client;
 
-use crate::schema::{Kind, Relation, Table};
+use crate::schema::{Kind, Privileges, Relation, Table};
 use crate::txn::{Context, is_restart};
 
 /// The start of data in the binary format.
@@ -48,6 +48,13 @@ pub(crate) async fn run(cx: &mut Context, copy: &Copy, client: &mut dyn Client) 
             let options = Options::new(copy)?;
             let positions = positions(&table, columns)?;
             if copy.is_from {
+                catalog.require(table.schema, Privileges::USAGE)?;
+                catalog.require_columns(
+                    &catalog.actor,
+                    table.oid,
+                    Privileges::INSERT,
+                    &positions,
+                )?;
                 Box::pin(from::run(cx, table, positions, &options, client)).await
             } else {
                 let query = to::select(&table, &positions)?;

@@ -2,9 +2,9 @@
 
 use flotilla_sql_syntax::command::{Command, OtherObject, Reindexed};
 use flotilla_sql_syntax::routine::{Parameter, RoutineName, TypeReference};
-use flotilla_sql_types::{Error, Result, Value, code, reference};
+use flotilla_sql_types::{Error, Result, code, reference};
 
-use super::{databases, names, objects, properties, reindex};
+use super::{databases, names, properties, reindex};
 use crate::schema::wrong_kind;
 use crate::txn::Context;
 
@@ -30,6 +30,7 @@ pub(crate) fn forbids_block(command: &Command) -> Option<&'static str> {
 /// Returns the command tag.
 pub(crate) async fn run(cx: &mut Context, command: &Command) -> Result<String> {
     let tag = match command {
+        Command::Role(command) => return Box::pin(super::roles::run(cx, command)).await,
         Command::Type(command) => return Box::pin(super::domains::run(cx, command)).await,
         Command::Routine(command) => return Box::pin(super::routines::run(cx, command)).await,
         Command::Reindex { .. } => "REINDEX".to_owned(),
@@ -47,8 +48,7 @@ pub(crate) async fn run(cx: &mut Context, command: &Command) -> Result<String> {
         Command::Alter(alter, changes) => properties::alter(cx, alter, changes).await?,
         Command::RenameDatabase { name, to } => databases::rename(cx, &name.text, &to.text).await?,
         Command::SetDatabaseOwner { name, owner } => {
-            cx.database_argument(&Value::text(&name.text)).await?;
-            objects::check_owner(cx, owner.as_ref())?;
+            super::owners::set_of_database(cx, &name.text, owner.as_ref()).await?;
         }
         Command::DropOther {
             kind,

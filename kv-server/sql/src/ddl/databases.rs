@@ -7,8 +7,9 @@ use flotilla_sql_syntax::ast::{NamedOption, OptionValue};
 use flotilla_sql_types::{Error, Result, Value, code};
 
 use super::options::{orders_by_bytes, simplified};
-use super::{names, templates};
+use super::{names, owners, templates};
 use crate::schema::Locale;
+use crate::schema::roles::{BOOTSTRAP, Database};
 use crate::txn::settings::{duration_ms, invalid_value};
 use crate::txn::{
     Access, Context, EMPTY_TEMPLATE, IMPLICIT_DATABASES, UNFINISHED_PREFIX, store_error,
@@ -19,7 +20,7 @@ const SESSION_POLLS: usize = 50;
 const SESSION_POLL: Duration = Duration::from_millis(100);
 
 /// Fails unless an option asks for what every database has.
-fn check_option(cx: &Context, option: &NamedOption) -> Result<()> {
+fn check_option(option: &NamedOption) -> Result<()> {
     let (name, offset) = (&*option.name.text, option.name.offset);
     let OptionValue::Text(value) = &option.value else {
         return Ok(());
@@ -29,12 +30,11 @@ fn check_option(cx: &Context, option: &NamedOption) -> Result<()> {
         "locale" | "lc_collate" | "lc_ctype" => orders_by_bytes(value),
         "locale_provider" => value == "libc",
 
-        "owner" => *value == cx.user,
         "tablespace" => value == "pg_default",
         "connection_limit" => value == "-1",
         "allow_connections" => matches!(&**value, "true" | "on" | "1"),
         "is_template" => matches!(&**value, "false" | "off" | "0"),
-        "strategy" | "template" => true,
+        "owner" | "strategy" | "template" => true,
         "collation_version" | "icu_locale" | "oid" => false,
         _ => {
             let text = format!("option \"{name}\" not recognized");
@@ -72,10 +72,9 @@ async fn check_new_name(cx: &Context, name: &str) -> Result<()> {
 }
 
 pub(super) async fn create(cx: &mut Context, name: &str, options: &[NamedOption]) -> Result<()> {
-    cx.check_access(Access::Root)?;
-    for option in options {
-        check_option(cx, option)?;
-    }
+    cx.refresh_roles().await?;
+    owners::check_creates_databases(cx)?;
+    options.iter().try_for_each(check_option)?;
     let given = |name: &str| {
         options.iter().find_map(|option| match &option.value {
             OptionValue::Text(value) if option.name.text == name => Some(&**value),
@@ -94,7 +93,28 @@ pub(super) async fn create(cx: &mut Context, name: &str, options: &[NamedOption]
             format!("template database \"{source}\" does not exist"),
         ));
     };
+    if !matches!(source, "template0" | "template1") {
+        owners::check_of_database(cx, source)?;
+    }
     check_new_name(cx, name).await?;
+    // A user of etcd's API who loses the role root must lose the databases too.
+    let actor = &cx.catalog().actor;
+    let creator = if actor.is_superuser() && !cx.catalog().roles.is_native(actor.oid) {
+        BOOTSTRAP
+    } else {
+        actor.oid
+    };
+    let owner = given("owner").map_or(Ok(creator), |name| cx.catalog().role(name))?;
+    owners::check_member(cx, owner)?;
+    let owner = cx.recorded_owner(owner).await?;
+    // This takes effect with the commit, so only if the database was created.
+    cx.stage_database(
+        name,
+        Database {
+            owner,
+            ..Database::default()
+        },
+    );
     let mut locale = cx.locale_of(template).await?;
     let was_ascii = locale.is_ascii();
     for (name, value) in [
@@ -128,8 +148,10 @@ pub(super) async fn create(cx: &mut Context, name: &str, options: &[NamedOption]
 
 /// Only the sessions of this member prevent it. Those of other members continue in the renamed database.
 pub(super) async fn rename(cx: &mut Context, name: &str, to: &str) -> Result<()> {
-    cx.check_access(Access::Root)?;
+    cx.refresh_roles().await?;
+    owners::check_creates_databases(cx)?;
     let found = cx.database_argument(&Value::text(name)).await?;
+    owners::check_of_database(cx, name)?;
     check_new_name(cx, to).await?;
     if name == cx.database_name {
         return Err(Error::new(
@@ -143,11 +165,19 @@ pub(super) async fn rename(cx: &mut Context, name: &str, to: &str) -> Result<()>
     };
     for _ in 0..SESSION_POLLS {
         if cx.sessions_in(name) == 0 {
-            return cx
-                .store()
-                .rename_database(database, name, to)
-                .await
-                .map_err(store_error);
+            // The database has its privileges under either name, whenever this fails.
+            cx.stage_database(to, cx.catalog().roles.database(name).clone());
+            cx.commit_roles_now().await?;
+            let renamed = cx.store().rename_database(database, name, to).await;
+            match &renamed {
+                Ok(()) => cx.stage_database(name, Database::default()),
+                Err(error) if error.kind == StoreErrorKind::Exists => {
+                    cx.stage_database(to, Database::default())
+                }
+                Err(_) => {}
+            }
+            cx.commit_roles_now().await?;
+            return renamed.map_err(store_error);
         }
         cx.cancel
             .interruptible(cx.store().sleep(SESSION_POLL), 0)
@@ -191,7 +221,13 @@ pub(super) async fn set_history(cx: &mut Context, name: &str, value: Option<&str
 
 /// Other sessions of the database do not prevent this. Their next statement fails.
 pub(super) async fn drop(cx: &mut Context, name: &str, if_exists: bool) -> Result<()> {
-    cx.check_access(Access::Root)?;
+    cx.refresh_roles().await?;
+    if !cx.catalog().roles.is_native(cx.catalog().actor.oid)
+        || cx.databases().await?.iter().any(|it| it.0 == name)
+    {
+        owners::check_of_database(cx, name)?;
+    }
+    cx.stage_database(name, Database::default());
     if name == cx.database_name {
         let text = "cannot drop the currently open database";
         return Err(Error::new(code::OBJECT_IN_USE, text));
@@ -199,6 +235,7 @@ pub(super) async fn drop(cx: &mut Context, name: &str, if_exists: bool) -> Resul
     let all = cx.store().databases().await.map_err(store_error)?;
     match all.into_iter().find(|(found, _)| found == name) {
         Some((_, database)) => {
+            owners::check_of_database(cx, name)?;
             let dropped = cx.store().drop_database(database).await;
             cx.shared.forget_database(database);
             dropped.map_err(store_error)

@@ -8,7 +8,7 @@ use super::dependencies::{self, Item};
 use super::names::{self, Found};
 use super::{alter, sequences, storages};
 use crate::schema::keys::TEMPORARY;
-use crate::schema::{Object, Space, Table};
+use crate::schema::{Object, Privileges, Space, Table};
 use crate::txn::{Context, Severity};
 
 /// The item to drop, unless it is a part of another object that cannot go alone.
@@ -40,24 +40,31 @@ fn item(cx: &Context, found: &Found, name: &str) -> Result<Item> {
 pub(super) async fn objects(cx: &mut Context, objects: &DropObjects) -> Result<()> {
     let mut roots = Vec::new();
     for name in &objects.names {
-        let missing =
-            match names::lock(cx, Space::of(objects.kind), name, Mode::AccessExclusive).await {
-                Ok(Some(found)) => {
-                    let hint = format!(
-                        "Use DROP {} to remove {}.",
-                        found.kind().words().to_uppercase(),
-                        names::with_article(found.kind())
-                    );
-                    found
-                        .expect(objects.kind, &name.name)
-                        .map_err(|error| error.hint(hint))?;
-                    roots.push(item(cx, &found, &name.name)?);
-                    continue;
-                }
-                Ok(None) => names::missing(objects.kind, name),
-                Err(error) if error.code == code::INVALID_SCHEMA_NAME => error,
-                Err(error) => return Err(error),
-            };
+        let missing = match names::lock_for(
+            cx,
+            names::Need::Removal,
+            Space::of(objects.kind),
+            name,
+            Mode::AccessExclusive,
+        )
+        .await
+        {
+            Ok(Some(found)) => {
+                let hint = format!(
+                    "Use DROP {} to remove {}.",
+                    found.kind().words().to_uppercase(),
+                    names::with_article(found.kind())
+                );
+                found
+                    .expect(objects.kind, &name.name)
+                    .map_err(|error| error.hint(hint))?;
+                roots.push(item(cx, &found, &name.name)?);
+                continue;
+            }
+            Ok(None) => names::missing(objects.kind, name),
+            Err(error) if error.code == code::INVALID_SCHEMA_NAME => error,
+            Err(error) => return Err(error),
+        };
         names::skip_missing(cx, objects.if_exists, missing)?;
     }
     dependencies::remove(cx, &roots, objects.is_cascade).await
@@ -70,7 +77,7 @@ pub(crate) async fn lock_truncated(
 ) -> Result<Vec<std::sync::Arc<Table>>> {
     let (mut oids, mut tables) = (Vec::new(), Vec::new());
     for name in &truncate.tables {
-        let oid = names::lock_table(cx, name, Mode::AccessExclusive)
+        let oid = names::lock_table_with(cx, Privileges::TRUNCATE, name, Mode::AccessExclusive)
             .await?
             .oid;
         oids.extend((!oids.contains(&oid)).then_some(oid));
@@ -105,6 +112,7 @@ pub(crate) async fn lock_truncated(
                 code::SUCCESSFUL_COMPLETION,
                 format!("truncate cascades to table \"{}\"", child.name),
             );
+            catalog.require(child.oid, Privileges::TRUNCATE)?;
             oids.push(child.oid);
         }
         tables.push(table.clone());
@@ -121,6 +129,7 @@ pub(crate) async fn truncate(cx: &mut Context, oid: u32, restarts_identity: bool
     storages::renew(cx, &mut table).await?;
     storages::save(cx, &table).await?;
     for sequence in catalog.owned_sequences(oid).filter(|_| restarts_identity) {
+        catalog.check_owner(sequence.oid)?;
         sequences::alter_by_oid(cx, sequence.oid, &[SequenceOption::Restart(None)]).await?;
     }
     Ok(())

@@ -6,7 +6,7 @@ use flotilla_sql_types::cast::{self, Coercion};
 use flotilla_sql_types::{Error, Result, code};
 
 use super::{indexes, names, storages};
-use crate::schema::{ForeignKey, Index, Table, Timing, is_temporary};
+use crate::schema::{ForeignKey, Index, Privileges, Table, Timing, is_temporary};
 use crate::txn::Context;
 
 fn positions(table: &Table, names: &[Name]) -> Result<Vec<usize>> {
@@ -109,8 +109,16 @@ pub(super) async fn add(
         .is_none_or(|schema| cx.catalog().schema(schema) == Ok(table.schema));
     let mut other = None;
     if !(is_new && is_in_schema && key.table.name == table.name) {
-        other = Some(names::lock_table(cx, &key.table, Mode::ShareRowExclusive).await?)
-            .filter(|parent| parent.oid != table.oid);
+        other = Some(
+            names::lock_table_with(
+                cx,
+                Privileges::REFERENCES,
+                &key.table,
+                Mode::ShareRowExclusive,
+            )
+            .await?,
+        )
+        .filter(|parent| parent.oid != table.oid);
     }
     let parent = other.as_deref().unwrap_or(table);
     if is_temporary(parent.oid) != is_temporary(table.oid) {
@@ -128,6 +136,14 @@ pub(super) async fn add(
         positions(table, &key.columns)?,
         referenced(parent, &key.referenced)?,
     );
+    if other.is_some() {
+        cx.catalog().require_columns(
+            &cx.catalog().actor,
+            parent.oid,
+            Privileges::REFERENCES,
+            &referenced,
+        )?;
+    }
     if columns.len() != referenced.len() {
         return Err(Error::new(
             code::INVALID_FOREIGN_KEY,

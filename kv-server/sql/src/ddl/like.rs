@@ -5,7 +5,9 @@ use flotilla_sql_syntax::ast::{Like, ObjectKind, SequenceOption};
 use flotilla_sql_types::{Error, Result, code};
 
 use super::{columns, names, sequences, storages};
-use crate::schema::{CONSTRAINT, Check, Column, Index, Object, Source, Table, wrong_kind};
+use crate::schema::{
+    CONSTRAINT, Check, Column, Index, Object, Privileges, Source, Space, Table, wrong_kind,
+};
 use crate::txn::Context;
 
 /// Appends the columns of another table, with what the options include.
@@ -16,8 +18,15 @@ pub(super) async fn copy(cx: &mut Context, table: &mut Table, like: &Like) -> Re
             .rfind(|option| option.0 == word || option.0 == "all")
             .is_some_and(|option| option.1)
     };
-    let found =
-        names::lock_existing(cx, ObjectKind::Table, &like.table, Mode::AccessShare, false).await;
+    let need = names::Need::Privilege(Privileges::SELECT | Privileges::USAGE);
+    let found = match names::lock_for(cx, need, Space::Relations, &like.table, Mode::AccessShare)
+        .await
+    {
+        Ok(None) => {
+            names::lock_existing(cx, ObjectKind::Table, &like.table, Mode::AccessShare, false).await
+        }
+        found => found,
+    };
     let Some(Object::Table(source)) = found
         .map_err(|error| error.at(like.table.offset))?
         .map(|found| found.object)

@@ -8,7 +8,7 @@ use flotilla_sql_types::{Error, Result, code};
 
 use super::analyze;
 use super::names::{self, LOOKUPS_MAX};
-use crate::schema::{Relation, wrong_kind};
+use crate::schema::{Privileges, Relation, wrong_kind};
 use crate::txn::{Access, Context, LockName, Severity};
 
 const ANALYZE_OPTIONS: &str = "skip_locked verbose";
@@ -75,6 +75,14 @@ async fn lock(cx: &mut Context, name: &QualifiedName, mode: Mode, wait: Wait) ->
             return Err(wrong_kind(&name.name, "a table"));
         };
         let oid = table.oid;
+        let weak = match mode {
+            Mode::AccessShare => Privileges::SELECT,
+            Mode::RowExclusive => Privileges::INSERT,
+            _ => Privileges::NONE,
+        };
+        let strong = (Privileges::UPDATE | Privileges::DELETE | Privileges::TRUNCATE)
+            .only_if(mode != Mode::AccessShare);
+        catalog.require(oid, weak | strong)?;
         if locked.replace(oid) == Some(oid) {
             return Ok(());
         }
@@ -113,6 +121,23 @@ async fn maintain(
             let (name, verb) = (&name.name, command.to_lowercase());
             let text = format!(
                 "skipping \"{name}\" --- cannot {verb} non-tables or special system tables"
+            );
+            cx.notice(Severity::Warning, code::WARNING, text);
+        }
+    }
+    for table in std::mem::take(&mut chosen) {
+        if cx
+            .catalog()
+            .check_owner(table.oid)
+            .or_else(|_| super::owners::check_of_database(cx, &cx.database_name))
+            .is_ok()
+        {
+            chosen.push(table);
+        } else {
+            let text = format!(
+                "skipping \"{}\" --- only table or database owner can {} it",
+                table.name,
+                command.to_lowercase()
             );
             cx.notice(Severity::Warning, code::WARNING, text);
         }

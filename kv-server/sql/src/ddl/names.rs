@@ -7,7 +7,7 @@ use flotilla_sql_syntax::ast::{ObjectKind, QualifiedName};
 use flotilla_sql_types::{Error, Result, code};
 
 use crate::schema::keys::{FIRST_OID, TEMPORARY};
-use crate::schema::{Catalog, Object, Space, Table, system, wrong_kind};
+use crate::schema::{Catalog, Object, Privileges, Space, Table, system, wrong_kind};
 use crate::txn::{Context, LockName, Severity};
 
 const NAME_BYTES_MAX: usize = 63;
@@ -46,6 +46,7 @@ pub(super) fn with_article(kind: ObjectKind) -> String {
 
 /// Fails unless the qualifiers of a name are the session's database and one of its schemas.
 pub(super) fn check(cx: &Context, name: &QualifiedName) -> Result<()> {
+    cx.catalog().check_qualifier(name.schema.as_deref())?;
     cx.catalog().check_database(name)?;
     name.schema
         .iter()
@@ -64,9 +65,59 @@ pub(super) async fn lock_oid(cx: &mut Context, oid: u32, mode: Mode) -> Result<(
     cx.advance().await
 }
 
-/// Locks the object that has a name once the lock is granted. The lock of an index is that of its table.
+/// What a statement needs in order to lock an object.
+#[derive(Clone, Copy)]
+pub(super) enum Need {
+    Ownership,
+    /// The owner of the schema may drop it too.
+    Removal,
+    /// One of these, on the object or on any column.
+    Privilege(Privileges),
+}
+
+impl Need {
+    pub(super) fn check(self, catalog: &Catalog, object: &Object) -> Result<()> {
+        match self {
+            Self::Removal
+                if object.schema() != 0 && catalog.check_owner(object.schema()).is_ok() =>
+            {
+                Ok(())
+            }
+            Self::Ownership | Self::Removal => catalog.check_owner(object.oid()),
+            Self::Privilege(wanted) => {
+                catalog.require_columns(&catalog.actor, object.oid(), wanted, &[])
+            }
+        }
+    }
+}
+
+/// Like [`lock_for`], for the object's owner.
 pub(super) async fn lock(
     cx: &mut Context,
+    space: Space,
+    name: &QualifiedName,
+    mode: Mode,
+) -> Result<Option<Found>> {
+    lock_for(cx, Need::Ownership, space, name, mode).await
+}
+
+/// Like [`lock_table`], for a role with a privilege.
+pub(super) async fn lock_table_with(
+    cx: &mut Context,
+    wanted: Privileges,
+    name: &QualifiedName,
+    mode: Mode,
+) -> Result<Arc<Table>> {
+    lock_for(cx, Need::Privilege(wanted), Space::Relations, name, mode).await?;
+    cx.catalog()
+        .table(name.schema.as_deref(), &name.name)
+        .cloned()
+}
+
+/// Locks the object that has a name once the lock is granted. The lock of an index is that of its table.
+pub(super) async fn lock_for(
+    cx: &mut Context,
+    need: Need,
     space: Space,
     name: &QualifiedName,
     mode: Mode,
@@ -87,6 +138,7 @@ pub(super) async fn lock(
         {
             return Err(system::is_read_only(&name.name));
         }
+        need.check(cx.catalog(), &object)?;
         if locked.replace(oid) == Some(oid) {
             let index = match &object {
                 Object::Table(table) => table
@@ -225,6 +277,10 @@ pub(super) async fn reserve(
     name: &str,
     if_not_exists: bool,
 ) -> Result<bool> {
+    // `CREATE EXTENSION IF NOT EXISTS` needs no privilege if it does nothing.
+    if place.0 != Space::Extensions {
+        cx.catalog().check_create(place.1)?;
+    }
     let is_free = try_reserve(cx, place, changed, name).await?;
     // In PostgreSQL each table is also a type.
     let find = |space| cx.catalog().in_schema(space, place.1, name);

@@ -9,7 +9,8 @@ use flotilla_sql_syntax::ast::{
 use flotilla_sql_types::{Error, Result, Type, code};
 
 use super::names::{self, Found};
-use super::{indexes, rename, storages};
+use super::{indexes, owners, rename, storages};
+use crate::schema::acl::Class;
 use crate::schema::system::{EXTENSIONS, PG_CATALOG};
 use crate::schema::{
     CONSTRAINT, Definition, Named, Object, Space, extensions, is_temporary, wrong_kind,
@@ -19,17 +20,6 @@ use crate::txn::{Context, LockName};
 /// The distance between the ranks of new labels. Each label that is put between two others halves it there.
 const RANK_STEP: i64 = 1 << 32;
 const LABEL_BYTES_MAX: usize = 63;
-
-/// Objects have no owners, and the catalog reports the session's user.
-pub(super) fn check_owner(cx: &Context, owner: Option<&Name>) -> Result<()> {
-    match owner {
-        Some(owner) if owner.text != cx.user => {
-            let hint = "Permissions apply to whole databases. Create a dump with --no-owner.";
-            Err(Error::unsupported("an owner other than the session's user").hint(hint))
-        }
-        _ => Ok(()),
-    }
-}
 
 fn check_schema_name(name: &str) -> Result<()> {
     if name.starts_with("pg_") {
@@ -71,13 +61,23 @@ pub(super) async fn create_schema(
     owner: Option<&Name>,
 ) -> Result<()> {
     check_schema_name(name)?;
-    check_owner(cx, owner)?;
+    let (owner, is_new) = (
+        owners::new_owner(cx, owner, false).await?,
+        cx.catalog().schema(name).is_err(),
+    );
     create(
         cx,
         Named::new(0, 0, name, Definition::Schema),
         if_not_exists,
     )
-    .await
+    .await?;
+    let (catalog, oid) = (cx.catalog().clone(), cx.catalog().schema(name)?);
+    // Another transaction may have created it meanwhile.
+    if is_new && owner != catalog.actor.stored_oid() && catalog.check_owner(oid).is_ok() {
+        cx.write_security(oid, &catalog.new_security(owner, Class::Schema, 0))
+            .await?;
+    }
+    Ok(())
 }
 
 pub(super) async fn create_extension(
@@ -320,7 +320,13 @@ pub(super) async fn alter(cx: &mut Context, alter: &AlterObject) -> Result<()> {
     let Found { mut object, index } = found;
     let (space, schema) = (object.space(), object.schema());
     match (&alter.change, &mut object, index) {
-        (ObjectChange::SetOwner(owner), ..) => return check_owner(cx, owner.as_ref()),
+        // An index always belongs to the owner of its table.
+        (ObjectChange::SetOwner(owner), _, Some(_)) => {
+            return owners::new_owner(cx, owner.as_ref(), false).await.map(drop);
+        }
+        (ObjectChange::SetOwner(owner), object, None) => {
+            return Box::pin(owners::set(cx, object, owner.as_ref())).await;
+        }
         (ObjectChange::SetSchema(name), object, None) => {
             let schema = cx.catalog().creation_schema(Some(&name.text))?;
             return set_schema(cx, object, schema).await;

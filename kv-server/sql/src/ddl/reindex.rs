@@ -11,7 +11,7 @@ use super::change::Change;
 use super::expressions::{self, Usage};
 use super::{concurrent, names, options, storages};
 use crate::schema::{Index, Kind, Relation, Source, Table, Timing, is_temporary, wrong_kind};
-use crate::txn::{Context, Severity};
+use crate::txn::{Access, Context, Severity};
 
 pub(super) fn is_set(options: &[NamedOption], name: &str) -> Result<bool> {
     options
@@ -90,6 +90,14 @@ pub(super) async fn run(
 fn select(cx: &Context, target: Reindexed, name: &QualifiedName) -> Result<Vec<u32>> {
     names::check(cx, name)?;
     let catalog = cx.catalog().clone();
+    match target {
+        Reindexed::Index | Reindexed::Table => {
+            catalog.check_owner(catalog.relation(name.schema.as_deref(), &name.name)?.oid())?
+        }
+        Reindexed::Schema => catalog.check_owner(catalog.schema(&name.name)?)?,
+        _ if catalog.actor.blanket >= Access::Write => {}
+        _ => super::owners::check_of_database(cx, &cx.database_name)?,
+    }
     let tables: Vec<_> = match target {
         Reindexed::Index | Reindexed::Table => match (
             target,

@@ -12,6 +12,7 @@ use flotilla_sql_types::functions::Volatility;
 use flotilla_sql_types::{Error, NO_MODIFIER, Result, Type, code};
 
 use super::dependencies::{self, Item};
+use super::names::Need;
 use super::{expressions, names, storages, triggers};
 use crate::query::{Binder, Scope, bind_body};
 use crate::schema::routine::{Declared, Language, Parameter, Routine, TRIGGER, polymorphism};
@@ -235,6 +236,9 @@ fn set_attribute(cx: &mut Context, routine: &mut Routine, attribute: &Attribute)
         Attribute::Volatility(_) => routine.volatility = Volatility::Volatile,
         Attribute::Parallel(letter) => routine.parallel = *letter,
         Attribute::Strict(is_on) => routine.is_strict = *is_on,
+        Attribute::Leakproof(true) if !cx.catalog().actor.is_superuser() => {
+            return super::roles::denied("only superuser can define a leakproof function");
+        }
         Attribute::Leakproof(is_on) => routine.is_leakproof = *is_on,
         Attribute::Cost(cost) => routine.cost = *cost,
         Attribute::Rows(rows) if routine.returns_set => routine.rows = *rows,
@@ -370,7 +374,10 @@ async fn reserve(cx: &mut Context, named: &Named, routine: &Routine) -> Result<O
 }
 
 /// Locks a routine, and restarts the statement if another transaction has changed it meanwhile.
-async fn lock(cx: &mut Context, oid: u32) -> Result<(Named, Routine)> {
+async fn lock(cx: &mut Context, need: Need, oid: u32) -> Result<(Named, Routine)> {
+    cx.catalog()
+        .object(oid)
+        .map_or(Ok(()), |it| need.check(cx.catalog(), it))?;
     let version = cx.catalog().version(oid);
     names::lock_oid(cx, oid, LockMode::AccessExclusive).await?;
     let found = cx
@@ -393,10 +400,11 @@ async fn create(cx: &mut Context, statement: &CreateRoutine) -> Result<()> {
         &statement.name.name,
         Definition::Routine(routine.clone()),
     );
+    cx.catalog().check_create(schema)?;
     match reserve(cx, &named, &routine).await? {
         None => named.oid = storages::new_id(cx, schema).await?,
         Some(oid) if statement.replaces => {
-            let old = lock(cx, oid).await?;
+            let old = lock(cx, Need::Ownership, oid).await?;
             check_replacement(&old.1, &routine)
                 .map_err(|error| error.hint(format!("Drop the {} first.", old.1.noun())))?;
             (named.oid, named.comment) = (oid, old.0.comment);
@@ -422,7 +430,7 @@ async fn create(cx: &mut Context, statement: &CreateRoutine) -> Result<()> {
 
 async fn change(cx: &mut Context, name: &RoutineName, how: &RoutineChange) -> Result<()> {
     let oid = cx.catalog().find_routine(name)?.oid;
-    let (mut named, mut routine) = lock(cx, oid).await?;
+    let (mut named, mut routine) = lock(cx, Need::Ownership, oid).await?;
     match how {
         RoutineChange::Attributes(all) => all
             .iter()
@@ -473,7 +481,7 @@ async fn remove(
     for name in all {
         cx.checkpoint().await?;
         match cx.catalog().find_routine(name).map(|it| it.oid) {
-            Ok(oid) => roots.push(Item::Object(lock(cx, oid).await?.0.oid)),
+            Ok(oid) => roots.push(Item::Object(lock(cx, Need::Removal, oid).await?.0.oid)),
             Err(mut error) => {
                 if error.code == code::FEATURE_NOT_SUPPORTED {
                     error = super::command::built_in_obstacle(cx, name, if_exists).unwrap_or(error);

@@ -157,6 +157,16 @@ async fn set_owner(
     sequence.owner = None;
     if let Some((table, column)) = owner {
         let table = names::lock_table(cx, table, Mode::AccessShare).await?;
+        let catalog = cx.catalog();
+        if catalog.roles.is_native(catalog.actor.oid)
+            && catalog.object(sequence.oid).is_some()
+            && catalog.owner_of(sequence.oid) != catalog.owner_of(table.oid)
+        {
+            return Err(Error::new(
+                code::OBJECT_NOT_IN_PREREQUISITE_STATE,
+                "sequence must have same owner as table it is linked to",
+            ));
+        }
         if table.schema != sequence.schema {
             return Err(Error::new(
                 code::OBJECT_NOT_IN_PREREQUISITE_STATE,

@@ -9,7 +9,7 @@ use flotilla_sql_types::{Error, Result, code, reference};
 use super::{expressions, indexes, names, storages};
 use crate::query::{Binder, Scope};
 use crate::schema::routine::{TRIGGER, Trigger};
-use crate::schema::{Expression, Kind, Object, Table, Timing};
+use crate::schema::{Expression, Kind, Object, Privileges, Space, Table, Timing};
 use crate::txn::Context;
 
 const BUILT_IN: [&str; 3] = [
@@ -32,6 +32,10 @@ async fn lock_table(
         if_exists,
     )
     .await?;
+    table_of(found, name)
+}
+
+fn table_of(found: Option<names::Found>, name: &QualifiedName) -> Result<Option<Table>> {
     match found.map(|it| (it.object, it.index)) {
         None => Ok(None),
         Some((Object::Table(table), None)) if matches!(table.kind, Kind::Table | Kind::View) => {
@@ -125,6 +129,7 @@ fn function(cx: &Context, name: &QualifiedName) -> Result<u32> {
         name: name.clone(),
         parameters: Some(Vec::new()),
     })?;
+    cx.catalog().check_execute(named.oid)?;
     match named.routine() {
         Some(routine) if routine.result.0 == TRIGGER && !routine.returns_set => Ok(named.oid),
         _ => Err(Error::new(
@@ -170,8 +175,19 @@ pub(super) fn position(table: &Table, name: &str) -> Result<usize> {
 }
 
 pub(super) async fn create(cx: &mut Context, it: &CreateTrigger) -> Result<()> {
-    let Some(mut table) = lock_table(cx, &it.table, false).await? else {
-        return Ok(());
+    let found = names::lock_for(
+        cx,
+        names::Need::Privilege(Privileges::TRIGGER),
+        Space::Relations,
+        &it.table,
+        Mode::ShareRowExclusive,
+    )
+    .await?;
+    let Some(mut table) = table_of(found, &it.table)? else {
+        return cx
+            .catalog()
+            .relation(it.table.schema.as_deref(), &it.table.name)
+            .map(drop);
     };
     check_form(it, &table)?;
     let mut columns = Vec::new();

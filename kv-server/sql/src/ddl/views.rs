@@ -8,7 +8,7 @@ use super::{columns, create, names, storages};
 use crate::query::{Binder, Plan, load_samples};
 use crate::schema::keys::TEMPORARY;
 use crate::schema::{Column, Kind, Object, Space, Table, is_temporary};
-use crate::txn::{Context, Severity};
+use crate::txn::{Access, Context, Severity};
 
 /// Gives a new table or view the columns of a query, and a view its definition. Returns the plan.
 pub(super) fn define(
@@ -178,10 +178,24 @@ pub(super) async fn refresh(cx: &mut Context, name: &QualifiedName, with_data: b
     };
     storages::renew(cx, &mut view).await?;
     if with_data {
-        let query = view.query()?;
-        load_samples(cx, &query, &[]).await?;
-        let query = Binder::for_session(cx, Vec::new(), false).view_query(&view, &query);
-        create::fill(cx, &view, &query.map_err(Error::without_position)?.plan).await?;
+        // The owner may have lost its permission on the database, which must not affect those who have one.
+        let catalog = cx.catalog();
+        let is_covered = catalog.actor.blanket >= Access::Write
+            && !catalog.roles.is_native(catalog.owner_of(view.oid));
+        let outer = cx.descend_to_owner(view.oid);
+        let filled = async {
+            let query = view.query()?;
+            load_samples(cx, &query, &[]).await?;
+            let query = {
+                let binder = Binder::for_session(cx, Vec::new(), false);
+                let mut binder = if is_covered { binder.trusted() } else { binder };
+                binder.view_query(&view, &query)
+            };
+            create::fill(cx, &view, &query.map_err(Error::without_position)?.plan).await
+        }
+        .await;
+        cx.ascend(outer);
+        filled?;
     }
     storages::save(cx, &view).await.map(drop)
 }

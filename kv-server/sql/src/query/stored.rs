@@ -231,8 +231,8 @@ impl TableRules {
             "Failing row contains ({}).",
             values.collect::<Vec<_>>().join(", ")
         );
-        Error::new(code, text)
-            .detail(detail)
+        cx.catalog()
+            .with_values(Error::new(code, text), self.table.oid, detail)
             .schema(&self.schema)
             .table(&self.table.name)
     }
@@ -248,7 +248,7 @@ impl TableRules {
         // All sessions must compute the same entry, also from the text of a `bytea`.
         let _hex = cx.cancel.print_hex();
         if let Some(predicate) = &self.indexes[index].predicate
-            && !predicate.is_true(row, cx).await?
+            && self.index_value(predicate, row, cx).await? != Value::Bool(true)
         {
             return Ok(None);
         }
@@ -277,7 +277,7 @@ impl TableRules {
     ) -> Result<Vec<(Bytes, Bytes)>> {
         let _hex = cx.cancel.print_hex();
         if let Some(predicate) = &self.indexes[index].predicate
-            && !predicate.is_true(row, cx).await?
+            && self.index_value(predicate, row, cx).await? != Value::Bool(true)
         {
             return Ok(Vec::new());
         }
@@ -285,6 +285,16 @@ impl TableRules {
         cx.cancel
             .compute(|| self.table.indexes[index].postings(&values, row_key, &cx.types))
             .await
+    }
+
+    /// Evaluates an expression of an index. A superuser who builds the index must not run the owner's functions with its own rights.
+    async fn index_value(&self, expr: &Expr, row: &[Value], cx: &mut Context) -> Result<Value> {
+        let outer = expr.may_wait().then(|| cx.descend_to_owner(self.table.oid));
+        let value = expr.eval(row, cx).await;
+        if let Some(outer) = outer {
+            cx.ascend(outer);
+        }
+        value
     }
 
     /// An index by its position; `None` is the primary key.
@@ -311,7 +321,10 @@ impl TableRules {
         };
         let mut values = Vec::with_capacity(self.indexes[index].parts.len());
         for part in &self.indexes[index].parts {
-            values.push(part.eval(row, cx).await?);
+            values.push(match part.as_column() {
+                Some(at) => row[at].clone(),
+                None => self.index_value(part, row, cx).await?,
+            });
         }
         Ok(values)
     }
@@ -351,8 +364,12 @@ impl TableRules {
             (Err(error), _) | (_, Err(error)) => return error,
         };
         let text = format!("duplicate key value violates unique constraint \"{name}\"");
-        Error::new(code::UNIQUE_VIOLATION, text)
-            .detail(format!("Key {key} already exists."))
+        cx.catalog()
+            .with_values(
+                Error::new(code::UNIQUE_VIOLATION, text),
+                self.table.oid,
+                format!("Key {key} already exists."),
+            )
             .schema(&self.schema)
             .table(&self.table.name)
             .constraint(name)

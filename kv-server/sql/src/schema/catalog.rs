@@ -3,6 +3,7 @@
 mod globals;
 mod routines;
 mod search;
+mod rights;
 mod types;
 
 use std::ops::Deref;
@@ -23,6 +24,7 @@ use super::extensions;
 pub(crate) use routines::Found as FoundRoutine;
 
 use super::keys::TEMPORARY;
+use super::roles::{Actor, Roles};
 use super::system::{self, INFORMATION_SCHEMA, PG_CATALOG};
 use super::{Kind, Locale, Object, Objects, Sequence, Space, Table};
 
@@ -63,10 +65,10 @@ pub(crate) struct Catalog {
     /// The schemas of that setting that exist.
     pub(crate) path: Vec<u32>,
     pub(crate) has_ascii_locale: bool,
-    pub(crate) user: String,
     database: String,
-    /// The users besides `user` that the session may see.
-    pub(crate) other_users: Arc<[String]>,
+    pub(crate) roles: Arc<Roles>,
+    /// The current role. It is a part of the catalog, so that a plan is valid only for the role whose privileges the binder has checked.
+    pub(crate) actor: Actor,
 }
 
 impl Deref for Catalog {
@@ -89,7 +91,8 @@ impl Catalog {
     pub(crate) fn new(
         objects: Arc<Objects>,
         search_path: Arc<[String]>,
-        user: &str,
+        roles: Arc<Roles>,
+        actor: Actor,
         database: &str,
     ) -> Self {
         let mut catalog = Self {
@@ -97,14 +100,16 @@ impl Catalog {
             objects,
             search_path: search_path.clone(),
             path: Vec::new(),
-            user: user.to_owned(),
+            roles: roles.clone(),
+            actor,
             database: database.to_owned(),
-            other_users: Arc::default(),
         };
+        let user = roles.get(catalog.actor.oid).map_or("", |role| role.name());
         for name in &*search_path {
             let schema = catalog
                 .schema(if name == "$user" { user } else { name })
-                .ok();
+                .ok()
+                .filter(|schema| catalog.may_use_schema(*schema));
             catalog
                 .path
                 .extend(schema.filter(|schema| !catalog.path.contains(schema)));
@@ -192,6 +197,7 @@ impl Catalog {
 
     /// Resolves a name. The error is 42P01, or 0A000 for a system catalog that is not implemented.
     pub(crate) fn relation(&self, schema: Option<&str>, name: &str) -> Result<Relation<'_>> {
+        self.check_qualifier(schema)?;
         match self.find(Space::Relations, schema, name) {
             Some(Object::Sequence(sequence)) => return Ok(Relation::Sequence(sequence)),
             Some(Object::Table(table)) if table.is_type() => {
@@ -295,6 +301,7 @@ impl Catalog {
         }: &TypeName,
     ) -> Result<(Type, Modifier)> {
         let schema = schema.as_deref();
+        self.check_qualifier(schema)?;
         let missing = match schema.map(|schema| (schema, self.schema(schema))) {
             None => match Type::by_name(name, modifiers) {
                 Err(error)

@@ -7,18 +7,23 @@ use bytes::Bytes;
 use flotilla_sql_syntax::ast::{OnCommit, ReferentialAction};
 use flotilla_sql_syntax::routine::Mode;
 use flotilla_sql_types::functions::Volatility;
+use flotilla_sql_types::acl::{Item, Privileges};
 use flotilla_sql_types::key::Order;
 use flotilla_sql_types::row::{self, Row};
 use flotilla_sql_types::{Error, Result, Type, Value};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::routine::{Language, Parameter, Routine, TRIGGER, Trigger, polymorphism};
+use super::acl::{Class, Defaults, Security};
+use super::roles::{Database, Membership, Role};
 use super::{
     Check, Column, Definition, Expression, ForeignKey, Identity, Index, Kind, Named, Object, Part,
     Sequence, Source, Statistics, Table, Timing, View,
 };
 
 const FORMAT: u8 = 2;
+/// In place of the format: a [`Security`] follows, and then the descriptor.
+const SECURED: u8 = 3;
 
 /// The value of [`Table::version`] for a stored descriptor.
 pub(super) fn version(bytes: &[u8]) -> u128 {
@@ -113,6 +118,48 @@ fields!(Routine: is_procedure, parameters, result, returns_set, language, body, 
     is_security_definer, settings, parallel, is_leakproof, cost, rows; calls);
 fields!(Trigger: oid, name, function, arguments, kind, state, columns, condition, constraint, referenced,
     old_table, new_table, comment);
+choices!(Class: Self::Table, Self::Sequence, Self::Routine, Self::Type, Self::Schema, Self::Database, Self::Column);
+fields!(Item: grantee, grantor, granted, options);
+fields!(Defaults: role, class, acl);
+fields!(Security: owner, acl, columns, defaults);
+fields!(Membership: role, grantor, is_admin);
+fields!(Role: oid, is_native, inherits, creates_roles, creates_databases, replicates, bypasses_policies, connection_limit, memberships, comment; account, is_stored);
+fields!(Database: owner, acl, settings);
+
+impl Field for Privileges {
+    fn write(&self, out: &mut Vec<u8>) {
+        self.0.write(out);
+    }
+    fn read(input: &mut &[u8]) -> Result<Self> {
+        u32::read(input).map(Self)
+    }
+}
+
+impl Security {
+    /// Puts itself in front of the descriptor of an object, unless it says nothing.
+    pub(crate) fn wrap(&self, object: &Object) -> Bytes {
+        if self == Self::initial(object.oid()) {
+            return object.encode();
+        }
+        let mut out = vec![SECURED];
+        self.write(&mut out);
+        out.extend(object.encode());
+        out.into()
+    }
+
+    pub(super) fn unwrap(oid: u32, bytes: &mut &[u8]) -> Result<Option<Self>> {
+        let [SECURED, rest @ ..] = *bytes else {
+            return Ok(None);
+        };
+        *bytes = rest;
+        Self::read(bytes).map(Some).map_err(|error| {
+            Error::corrupt(format!(
+                "cannot read the privileges of object {oid}: {}",
+                error.message
+            ))
+        })
+    }
+}
 
 impl Field for usize {
     fn write(&self, out: &mut Vec<u8>) {

@@ -5,6 +5,7 @@
 //! immutable snapshot of all descriptors, and a [`Catalog`] adds a session's search path. This module does no IO.
 
 pub(crate) mod arena;
+pub(crate) mod acl;
 mod cache;
 mod catalog;
 mod codec;
@@ -19,6 +20,7 @@ mod named;
 mod objects;
 pub(crate) mod properties;
 pub(crate) mod routine;
+pub(crate) mod roles;
 mod sample;
 mod sequence;
 pub(crate) mod system;
@@ -31,6 +33,7 @@ pub(crate) use catalog::{
     wrong_kind,
 };
 pub(crate) use constraint::{Check, ForeignKey, Timing};
+pub(crate) use flotilla_sql_types::acl::Privileges;
 pub(crate) use keys::{is_temporary, storage_span};
 pub(crate) use locale::Locale;
 pub(crate) use named::{Definition, Named};

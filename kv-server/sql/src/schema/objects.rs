@@ -9,6 +9,7 @@ use flotilla_sql_syntax::ast::ObjectKind;
 use flotilla_sql_types::Result;
 use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 
+use super::acl::Security;
 use super::cache::{Cache, Contents, Journal, Pairs};
 use super::{
     CONSTRAINT, Definition, ForeignKey, Named, Sequence, Statistics, Table, codec, format_1, keys,
@@ -68,6 +69,16 @@ impl Object {
                 Definition::Extension | Definition::Routine(_) => ObjectKind::Extension,
             },
         }
+    }
+
+    /// The word for its kind.
+    pub(crate) fn noun(&self) -> &'static str {
+        let routine = if let Self::Named(named) = self {
+            named.routine()
+        } else {
+            None
+        };
+        routine.map_or(self.kind().words(), |it| it.noun())
     }
 
     pub(crate) fn space(&self) -> Space {
@@ -143,7 +154,7 @@ impl Object {
         uses
     }
 
-    fn is_dropped(&self) -> bool {
+    pub(crate) fn is_dropped(&self) -> bool {
         matches!(self, Self::Named(named) if named.definition == Definition::Dropped)
     }
 }
@@ -173,6 +184,7 @@ pub(super) struct Entry {
     /// A hash of the stored descriptor; 0 for a built-in one.
     version: u128,
     pub(super) object: Object,
+    security: Option<Security>,
     pub(super) rows: Cache<Pairs>,
 }
 
@@ -215,6 +227,7 @@ impl Objects {
                 Some(Arc::new(Entry {
                     version: 0,
                     object,
+                    security: None,
                     rows: Cache::default(),
                 })),
             )
@@ -367,6 +380,20 @@ impl Objects {
         self.entries.get(&oid).map(|entry| entry.version)
     }
 
+    pub(crate) fn security(&self, oid: u32) -> &Security {
+        self.entries
+            .get(&oid)
+            .and_then(|entry| entry.security.as_ref())
+            .unwrap_or_else(|| Security::initial(oid))
+    }
+
+    /// The objects that have an owner or privileges of their own.
+    pub(crate) fn secured(&self) -> impl Iterator<Item = (&Object, &Security)> {
+        self.entries
+            .values()
+            .filter_map(|entry| Some((&entry.object, entry.security.as_ref()?)))
+    }
+
     pub(crate) fn object(&self, oid: u32) -> Option<&Object> {
         self.entries
             .get(&oid)
@@ -450,6 +477,14 @@ impl Objects {
             .filter_map(|(_, user)| self.object(*user))
     }
 
+    /// The existing table to whose column a sequence belongs.
+    pub(crate) fn table_of_sequence(&self, object: &Object) -> Option<u32> {
+        match object {
+            Object::Sequence(sequence) => self.object(sequence.owner?.0).map(Object::oid),
+            _ => None,
+        }
+    }
+
     /// The sequences that the columns of a table own.
     pub(crate) fn owned_sequences(&self, table: u32) -> impl Iterator<Item = &Arc<Sequence>> {
         self.users(table)
@@ -480,13 +515,18 @@ impl Entry {
         statistics: Option<Statistics>,
         all: &[(Bytes, Bytes)],
     ) -> Result<Arc<Self>> {
-        let mut object = format_1::decode_any(oid, bytes, all)?;
+        let mut descriptor = bytes;
+        let security = Security::unwrap(oid, &mut descriptor)?;
+        let mut object = format_1::decode_any(oid, descriptor, all)?;
+        let version = codec::version(bytes);
         if let Object::Table(table) = &mut object {
-            Arc::make_mut(table).statistics = statistics;
+            let table = Arc::make_mut(table);
+            (table.version, table.statistics) = (version, statistics);
         }
         Ok(Arc::new(Self {
-            version: codec::version(bytes),
+            version,
             object,
+            security,
             rows: Cache::default(),
         }))
     }

@@ -74,6 +74,9 @@ impl Session {
                 if matches!(what, Discard::All | Discard::Temp) && self.cx.has_temporary() {
                     Box::pin(ddl::discard_temporary(&mut self.cx)).await?;
                 }
+                if matches!(what, Discard::All) {
+                    self.cx.set("session_authorization", None, false)?;
+                }
                 self.discard(*what)
             }
 

@@ -178,6 +178,8 @@ pub(super) async fn declare(
         return Err(Error::unsupported("DECLARE BINARY CURSOR"));
     } else if !declare.with_hold {
         require_block(cx, "DECLARE CURSOR")?;
+    } else {
+        cx.check_unrestricted("create a cursor WITH HOLD")?;
     }
     check_portal_name(cx, &declare.name.text)?;
     let Outcome::Rows(mut rows) = run_plan(cx, prepared, kind).await? else {

@@ -80,11 +80,21 @@ impl Engine {
 
     /// Opens a session. It fails with 3D000 if the database does not exist.
     pub async fn connect(&self, startup: Startup<'_>) -> Result<Session> {
-        self.connect_boxed(startup).await
+        self.connect_boxed(startup, false).await
+    }
+
+    /// Like [`Self::connect`], for a client whose role must be allowed to log in to the database.
+    #[doc(hidden)]
+    pub async fn log_in(&self, startup: Startup<'_>) -> Result<Session> {
+        self.connect_boxed(startup, true).await
     }
 
     #[inline(never)]
-    fn connect_boxed<'a>(&'a self, startup: Startup<'a>) -> Pending<'a, Result<Session>> {
+    fn connect_boxed<'a>(
+        &'a self,
+        startup: Startup<'a>,
+        is_login: bool,
+    ) -> Pending<'a, Result<Session>> {
         Box::pin(async move {
             let mut cx = Context::new(
                 self.0.clone(),
@@ -92,7 +102,11 @@ impl Engine {
                 startup.database,
                 startup.process_id,
             );
-            cx.access = startup.access;
+            cx.start_as(startup.access)?;
+            if is_login {
+                cx.check_login()?;
+            }
+            cx.apply_stored_settings();
             for (name, value) in startup.settings {
                 cx.set(name, Some(value), false)?;
             }

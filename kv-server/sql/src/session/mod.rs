@@ -432,13 +432,19 @@ impl Session {
 
     /// Changes the user's permissions, from the next statement on.
     pub fn set_access(&mut self, access: Access) {
-        self.cx.access = access;
+        self.cx.set_access(access);
     }
 
-    /// Sets the users that the catalog lists, and the source of their permissions.
+    /// What the current role may do, apart from its privileges on objects.
     #[doc(hidden)]
-    pub fn set_users(&mut self, names: Vec<String>, permissions: crate::txn::Permissions) {
-        self.cx.set_users(names, permissions);
+    pub fn access(&self) -> Access {
+        self.cx.access
+    }
+
+    /// Forbids the session to change users while a test holds.
+    #[doc(hidden)]
+    pub fn protect_users(&mut self, test: Box<dyn Fn() -> bool + Send + Sync>) {
+        self.cx.protect_users(test);
     }
 
     /// Whether a prepared statement uses a parameter, counted from 0, only as the array of `ANY` or `ALL`.

@@ -67,6 +67,8 @@ pub(super) struct Planned {
     pub(super) action: Action,
     /// Whether it is a query that can run outside a transaction.
     pub(super) is_lookup: bool,
+    /// The first privilege that the role lacks. Such a plan only describes its statement.
+    denial: Option<Error>,
     memory: Charge,
 }
 
@@ -199,13 +201,14 @@ impl Prepared {
                 }
                 let (planned, parameters) = cx
                     .cancel
-                    .compute(|| Planned::new(kind, types.clone(), false, cx))
+                    .compute(|| Planned::unchecked(kind, types.clone(), false, cx))
                     .await?;
                 let columns = planned
                     .columns
                     .clone()
                     .filter(|_| !matches!(kind, StatementKind::Declare(_)));
-                plan = Some(planned);
+                // As in PostgreSQL, a statement needs its privileges only when it runs.
+                plan = planned.denial.is_none().then_some(planned);
                 (parameters, columns)
             }
             _ if call.is_some() => {
@@ -470,8 +473,19 @@ impl Planned {
         has_values: bool,
         cx: &Context,
     ) -> Result<(Arc<Self>, Vec<Type>)> {
+        let planned = Self::unchecked(kind, types, has_values, cx)?;
+        planned.0.denial.clone().map_or(Ok(planned), Err)
+    }
+
+    fn unchecked(
+        kind: &StatementKind,
+        types: Vec<Option<Type>>,
+        has_values: bool,
+        cx: &Context,
+    ) -> Result<(Arc<Self>, Vec<Type>)> {
         let frame = budget::frame();
         let mut binder = Binder::for_session(cx, types, has_values);
+        binder.defer_denial();
         let (steps, rest) = bind_steps(kind, &mut binder, cx)?;
         let (action, mut columns) = bind(rest.as_ref().unwrap_or(kind), &mut binder, cx)?;
         // A client sees the base type of a domain.
@@ -493,6 +507,7 @@ impl Planned {
             Arc::new(Self {
                 is_lookup,
                 premises,
+                denial: binder.take_denial(),
                 settings: cx.settings().planner.clone(),
                 memory: cx.cancel.charge(bytes)?,
                 catalog,

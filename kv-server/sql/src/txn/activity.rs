@@ -5,10 +5,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use flotilla_sql_types::{Error, Result, Value, code};
 
 use super::cancel::Cancel;
-use super::context::{Access, Context, Severity};
+use super::context::{Context, Severity};
 use super::listed_sessions::Listed;
 use super::settings::Settings;
-use crate::schema::system::{OWNER, Rows, row};
+use crate::schema::system::{Rows, row};
 
 /// The part of a session that other sessions see.
 pub(crate) struct Activity {
@@ -145,23 +145,32 @@ impl Context {
             .count()
     }
 
+    /// The number of this member's sessions of a user.
+    pub(super) fn sessions_of(&self, user: &str) -> usize {
+        self.shared
+            .sessions()
+            .iter()
+            .filter(|session| session.user == user)
+            .count()
+    }
+
     /// A user sees the locks in the databases that it may read.
     pub(super) async fn list_locks(&mut self, rows: &mut Rows) -> Result<()> {
         for session in self.all_sessions().await? {
-            if self.access_of(OWNER, &session.database) >= Access::Read {
+            if self.may_inspect(&session.database) {
                 session.describe_locks(super::system::database_oid(&session.database), rows)?;
             }
         }
         Ok(())
     }
 
-    /// Only root sees the sessions of other users.
+    /// A role sees only the sessions that it may watch.
     pub(super) async fn list_sessions(&mut self, rows: &mut Rows) -> Result<()> {
         for session in self
             .all_sessions()
             .await?
             .iter()
-            .filter(|other| other.user == self.user || self.access == Access::Root)
+            .filter(|other| self.may_watch(&other.user))
         {
             let wait = session
                 .awaited()
@@ -176,6 +185,7 @@ impl Context {
                 pid = session.process_id,
                 leader_pid = Value::Null,
                 usename = &session.user,
+                usesysid = self.catalog.role(&session.user).ok(),
                 application_name = &session.application,
                 wait_event_type = wait.map(|wait| wait.0),
                 wait_event = wait.map(|wait| wait.1),
@@ -205,10 +215,10 @@ impl Context {
             );
             return Ok(false);
         };
-        if session.user != self.user && self.access != Access::Root {
+        if !self.may_signal(&session.user) {
             return Err(Error::new(
                 code::INSUFFICIENT_PRIVILEGE,
-                "only root can signal the session of another user",
+                "must be a member of the session's role, or of pg_signal_backend",
             ));
         }
         self.send_signal(&session, terminates).await

@@ -12,6 +12,7 @@ use super::context::{Context, Isolation};
 use super::locks::concurrent_update;
 use super::shared::store_error;
 use super::writes::Writes;
+use crate::schema::acl::Security;
 use crate::schema::{Catalog, Locale, Object, Objects, Statistics, Table, keys, system};
 
 const PAGE_KEYS: usize = 1024;
@@ -46,21 +47,10 @@ impl Context {
         let (objects, path) = (&self.txn.state.schema.objects, &self.settings().search_path);
         if !Arc::ptr_eq(objects, &self.catalog.objects)
             || !Arc::ptr_eq(path, &self.catalog.search_path)
+            || self.has_other_roles()
         {
-            let catalog = Catalog::new(
-                objects.clone(),
-                path.clone(),
-                &self.user,
-                &self.database_name,
-            );
-            self.set_catalog(catalog, self.catalog.other_users.clone());
+            self.rebuild_catalog();
         }
-    }
-
-    pub(super) fn set_catalog(&mut self, mut catalog: Catalog, other_users: Arc<[String]>) {
-        catalog.other_users = other_users;
-        self.catalog = Arc::new(catalog);
-        self.types.names = Some(self.catalog.clone());
     }
 
     /// Whether the store confirms, without waiting, that no change of schema has begun to commit since the session read its catalog.
@@ -82,6 +72,7 @@ impl Context {
     }
 
     pub(super) async fn use_schema_of(&mut self, moment: Moment) -> Result<()> {
+        self.follow_roles()?;
         if self.txn.state.schema.stamp != Some(moment.stamp) {
             self.txn.state.schema = Box::pin(self.schema_at(moment)).await?;
             self.refresh_catalog();
@@ -225,7 +216,24 @@ impl Context {
             self.require_objects_level().await?;
         }
         self.advance().await?;
-        let bytes = object.map(Object::encode);
+        let bytes = match object {
+            Some(object) => Some(Box::pin(self.security_for(object)).await?.wrap(object)),
+            None => None,
+        };
+        self.store_descriptor(oid, bytes).await
+    }
+
+    /// Changes the owner or the privileges of an object that the transaction has locked.
+    pub(crate) async fn write_security(&mut self, oid: u32, security: &Security) -> Result<()> {
+        if security == self.catalog.security(oid) {
+            return Ok(());
+        }
+        self.start_using_roles().await?;
+        let bytes = security.wrap(self.catalog.object(oid).ok_or_else(|| self.restart())?);
+        self.store_descriptor(oid, Some(bytes)).await
+    }
+
+    async fn store_descriptor(&mut self, oid: u32, bytes: Option<Bytes>) -> Result<()> {
         let objects = self.catalog.with(oid, bytes.as_deref())?;
         self.write(keys::descriptor(oid), bytes)?;
         (self.txn.state.schema.objects, self.txn.state.changes_schema) = (objects, true);

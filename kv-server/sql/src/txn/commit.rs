@@ -213,7 +213,10 @@ impl Context {
 
     /// Commits the transaction, or rolls it back and fails. Its locks are free when this returns.
     pub(crate) async fn commit(&mut self) -> Result<()> {
-        let result = self.try_commit().await;
+        let result = match self.txn.state.role_changes.take() {
+            None => self.try_commit().await,
+            Some(changes) => self.commit_with_roles(changes).await,
+        };
         let is_unknown = matches!(&result, Err(e) if e.code == code::STATEMENT_COMPLETION_UNKNOWN);
         let notifications = match result {
             Ok(()) => Some(std::mem::take(&mut self.txn.notifications)),
@@ -231,7 +234,7 @@ impl Context {
         result
     }
 
-    async fn try_commit(&mut self) -> Result<()> {
+    pub(super) async fn try_commit(&mut self) -> Result<()> {
         if self.changes_channels() {
             self.register(&self.txn.state.channels).await?;
         }

@@ -13,17 +13,21 @@ use flotilla_sql_types::calendar::UNIX_EPOCH_US;
 use flotilla_sql_types::{self as types, Error, Result, Value, budget};
 
 use super::account::{Account, Charge, Ledger};
+use super::authority::Authority;
 use super::cancel::Cancel;
 use super::catalog::Schema;
 use super::checks::Checks;
 use super::constraints::Queue;
 use super::held::Held;
 use super::memory::Reservation;
+use super::role_changes::RoleChanges;
 use super::routines::{DeferredTriggers, Routines};
 use super::settings::Settings;
 use super::shared::{Shared, store_error};
 use super::spill::{Buffer, Spill};
 use super::writes::Writes;
+pub use crate::schema::roles::Access;
+use crate::schema::roles::Actor;
 use crate::schema::{Catalog, Table, arena, is_temporary};
 
 /// The databases that exist, empty, before anything has been stored.
@@ -38,19 +42,6 @@ const NOTICES_MAX: usize = 1000;
 const RAISED_BYTES_MAX: usize = 8 << 20;
 /// The levels of `RAISE` that [`Severity`] lacks. The field `routine` of a notice carries them.
 const MINOR_LEVELS: [&str; 3] = ["INFO", "LOG", "DEBUG"];
-
-/// The permissions of a user in a database.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Access {
-    /// Every statement fails with 42501.
-    None,
-    /// Queries, and `LISTEN`.
-    Read,
-    /// Everything within the database.
-    Write,
-    /// Also creating and dropping databases.
-    Root,
-}
 
 /// The severity of a [`Notice`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -120,6 +111,7 @@ pub(super) struct State {
     pub(super) is_uncommitted: bool,
     pub(super) writes: Writes,
     pub(super) changes_schema: bool,
+    pub(super) role_changes: Option<Arc<RoleChanges>>,
     pub(super) schema: Schema,
     pub(super) current_storages: BTreeSet<u32>,
     pub(super) constraints: Queue,
@@ -170,14 +162,15 @@ pub(crate) struct Context {
     pub(crate) scratch: Option<Box<dyn Any + Send + Sync>>,
     pub(crate) notices: Vec<Notice>,
     pub(crate) routines: Routines,
+    /// What the current role may do apart from its privileges on objects.
     pub(crate) access: Access,
-    /// The access of other users, and to other databases.
-    pub(super) permissions: Option<super::privileges::Permissions>,
+    pub(super) authority: Box<Authority>,
     pub(crate) cancel: Arc<Cancel>,
     pub(crate) shared: Arc<Shared>,
     pub(crate) connection: Arc<dyn Connection>,
     pub(crate) view: View,
     pub(crate) process_id: i32,
+    /// The name with which the client logged in.
     pub(crate) user: String,
     pub(crate) database_name: String,
     /// `None` while the default database has not been created.
@@ -248,6 +241,7 @@ impl Context {
             is_uncommitted: false,
             writes: Writes::default(),
             changes_schema: false,
+            role_changes: None,
             schema: Schema::empty(),
             current_storages: BTreeSet::new(),
             constraints: Queue::default(),
@@ -259,7 +253,8 @@ impl Context {
         let catalog = Arc::new(Catalog::new(
             state.schema.objects.clone(),
             settings.search_path.clone(),
-            user,
+            Arc::default(),
+            Actor::bootstrap(),
             database,
         ));
         Self {
@@ -276,7 +271,7 @@ impl Context {
             notices: Vec::new(),
             routines: Routines::default(),
             access: Access::Root,
-            permissions: None,
+            authority: Box::default(),
             cancel,
             connection: shared.store.connect().into(),
             spill: Spill::new(shared.clone()),
@@ -434,6 +429,10 @@ impl Context {
     /// Fails unless the user and the transaction may write. `command` is for the message.
     pub(crate) fn check_writable(&self, command: &str) -> Result<()> {
         self.check_access(Access::Write)?;
+        self.check_not_read_only(command)
+    }
+
+    pub(crate) fn check_not_read_only(&self, command: &str) -> Result<()> {
         if self.txn.state.is_read_only {
             let text = format!("cannot execute {command} in a read-only transaction");
             return Err(Error::new("25006", text));
@@ -441,11 +440,11 @@ impl Context {
         Ok(())
     }
 
-    /// Like [`Self::check_writable`], for the content of a relation. A read-only transaction may change a temporary one.
+    /// Fails unless the transaction may change the content of a relation. A read-only transaction may change a temporary one.
     pub(crate) fn check_relation_writable(&self, oid: u32, command: &str) -> Result<()> {
         match is_temporary(oid) {
-            true => self.check_access(Access::Write),
-            false => self.check_writable(command),
+            true => Ok(()),
+            false => self.check_not_read_only(command),
         }
     }
 
@@ -456,7 +455,7 @@ impl Context {
         }
         let name = &self.database_name;
         let hint = match needed {
-            Access::Root => "Only a user with the role root can do this.".to_owned(),
+            Access::Root => "Only a superuser, who has the role root, can do this.".to_owned(),
             Access::Write => format!("The user needs write permission on the prefix @sql:{name}/."),
             _ => format!("The user needs read permission on the prefix @sql:{name}/."),
         };

@@ -14,7 +14,7 @@ use super::locks::LockName;
 use super::privileges::Securable;
 use super::shared::store_error;
 use crate::schema::keys::PREFIX_BYTES;
-use crate::schema::{Sequence, Table, wrong_kind};
+use crate::schema::{Privileges, Sequence, Table, wrong_kind};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SessionFunction {
@@ -31,6 +31,7 @@ pub(crate) enum SessionFunction {
     SetConfig,
     SetSimilarityLimit,
     User,
+    SessionUser,
     Database,
     Version,
     ProcessId,
@@ -119,7 +120,8 @@ pub(crate) fn session_function(name: &str, arguments: &[Type]) -> Option<Result<
             &[&[Type::TEXT, Type::TEXT, Type::BOOL]],
             Type::TEXT,
         ),
-        "current_user" | "current_role" | "session_user" | "user" => (F::User, NONE, Type::NAME),
+        "session_user" => (F::SessionUser, NONE, Type::NAME),
+        "current_user" | "current_role" | "user" => (F::User, NONE, Type::NAME),
         "current_database" | "current_catalog" => (F::Database, NONE, Type::NAME),
 
         "version" => (F::Version, NONE, Type::TEXT),
@@ -139,7 +141,13 @@ pub(crate) fn session_function(name: &str, arguments: &[Type]) -> Option<Result<
     };
     let is_stable = matches!(
         function,
-        F::CurrentSetting | F::User | F::Database | F::Version | F::ProcessId | F::Privilege(_)
+        F::CurrentSetting
+            | F::User
+            | F::SessionUser
+            | F::Database
+            | F::Version
+            | F::ProcessId
+            | F::Privilege(_)
     );
     Some(
         choose(name, candidates, arguments).map(|chosen| SessionSignature {
@@ -181,6 +189,8 @@ impl Context {
             }
             F::CurrentValue => {
                 let sequence = self.sequence(number)?;
+                self.catalog
+                    .require(sequence.oid, Privileges::USAGE | Privileges::SELECT)?;
                 let (name, value) = (&sequence.name, self.sequence_values.get(&sequence.oid));
                 let text =
                     format!("currval of sequence \"{name}\" is not yet defined in this session");
@@ -191,17 +201,24 @@ impl Context {
                     .last_sequence
                     .filter(|oid| self.catalog().sequence_by_oid(*oid).is_some())
                     .and_then(|oid| self.sequence_values.get(&oid));
+                if let Some(oid) = value.and(self.last_sequence) {
+                    self.catalog
+                        .require(oid, Privileges::USAGE | Privileges::SELECT)?;
+                }
                 let text = "lastval is not yet defined in this session".to_owned();
                 Value::Int(*value.ok_or_else(|| undefined(text))?)
             }
             F::SetValue => {
                 let sequence = self.sequence(number)?;
+                self.catalog.require(sequence.oid, Privileges::UPDATE)?;
                 let (value, is_called) = (values[1].as_int().unwrap_or(0), flag(2).unwrap_or(true));
                 Box::pin(self.set_value(&sequence, value, is_called)).await?;
                 Value::Int(value)
             }
             F::SequenceValue => {
                 let sequence = self.sequence(number)?;
+                self.catalog
+                    .require(sequence.oid, Privileges::USAGE | Privileges::SELECT)?;
                 let state = Box::pin(self.sequence_state(&sequence)).await?;
                 if state.is_called {
                     Value::Int(state.last)
@@ -246,7 +263,8 @@ impl Context {
                 self.set(text(0), values[1].as_str(), flag(2) == Some(true))?;
                 Value::text(&self.show(text(0))?)
             }
-            F::User => Value::text(&self.user),
+            F::User => Value::text(self.name_of(self.catalog.actor.oid)?),
+            F::SessionUser => Value::text(self.name_of(self.session_role())?),
             F::Database => Value::text(&self.database_name),
 
             F::Version => Value::text(&format!("PostgreSQL {}", self.show("server_version")?)),
@@ -377,6 +395,8 @@ impl Context {
             .table_by_oid(oid as u32)
             .cloned()
             .ok_or_else(|| self.is_not(oid, "a table"))?;
+        // The bounds of ranges are values of rows.
+        self.catalog.require(table.oid, Privileges::SELECT)?;
         let (span, database) = (table.span(), self.ensure_database().await?);
         let ranges = self.store().ranges(database).await.map_err(store_error)?;
         let mut rows = Vec::new();

@@ -6,6 +6,7 @@
 
 mod account;
 mod activity;
+mod authority;
 mod background;
 mod batches;
 mod cancel;
@@ -22,6 +23,8 @@ mod locks;
 mod memory;
 mod privileges;
 mod reads;
+mod role_changes;
+mod role_rows;
 mod rounds;
 mod routines;
 mod samples;
@@ -48,10 +51,11 @@ pub(crate) use functions::{SessionFunction, session_function};
 pub(crate) use listed_sessions::serve_members;
 pub(crate) use locks::{LockName, Locked, is_restart};
 pub(crate) use memory::{Reservation, output_size};
-pub(crate) use privileges::Permissions;
+
 pub(crate) use routines::{
     Changed, Firing, Invocation, Purpose, Reference, Returned, RoutineCall, VariableType, Variables,
 };
+
 pub use shared::{Limits, SpillFile};
 pub(crate) use shared::{OpenSpill, Shared, store_error};
 pub(crate) use spill::{Records, RowQueue};

@@ -1,17 +1,16 @@
 //! `has_table_privilege` and its relatives.
-//!
-//! A user has one [`Access`] to a whole database, so each privilege maps to the access that it needs.
-//! Only root may ask about other users, as in etcd's API.
 
 use flotilla_sql_types::{Error, Names, Result, Type, Value, code, reference};
 
 use super::context::{Access, Context};
+use crate::schema::acl::{Class, Held};
 use crate::schema::keys::FIRST_OID;
-use crate::schema::system::{Cell, DATABASE_OWNER, OWNER};
-use crate::schema::{Space, wrong_kind};
+use crate::schema::roles::{Actor, PUBLIC};
+use crate::schema::system::Cell;
+use crate::schema::{Privileges, SYSTEM_COLUMNS, Space, wrong_kind};
 
-/// Returns the access of a user, the first argument, to a database.
-pub(crate) type Permissions = Box<dyn Fn(&str, &str) -> Access + Send + Sync>;
+/// Stands for `MEMBER` among the privileges on a role.
+const MEMBER: Privileges = Privileges::CREATE;
 
 /// The kind of object that a function asks about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,75 +61,56 @@ impl Securable {
         }
     }
 
-    /// Returns the least access that grants one of the privileges in a list.
-    fn needed(self, list: &str) -> Result<Access> {
-        let mut least = Access::Root;
+    /// Parses a list of privileges, of which one is enough.
+    fn wanted(self, list: &str) -> Result<Held> {
+        let valid = match self {
+            Self::Table => Class::Table,
+            Self::AnyColumn | Self::Column => Class::Column,
+            Self::Sequence => Class::Sequence,
+            Self::Schema => Class::Schema,
+            Self::Database => Class::Database,
+            Self::Type | Self::Role => Class::Type,
+            Self::Function => Class::Routine,
+        }
+        .all();
+        let mut wanted = Held::default();
         for text in list.split(',').map(str::trim) {
             let lower = text.to_ascii_lowercase();
-            let (privilege, option) = lower.split_once(' ').unwrap_or((&lower, ""));
-            let unknown = || {
-                Error::new(
-                    code::INVALID_PARAMETER_VALUE,
-                    format!("unrecognized privilege type: \"{text}\""),
-                )
+            let (name, option) = lower.split_once(' ').unwrap_or((&lower, ""));
+            let privilege = match (self, name) {
+                (Self::Role, "member") => Some(MEMBER),
+                (Self::Table, "rule") => Some(Privileges::NONE),
+                _ => Privileges::by_name(name).filter(|it| valid.has(*it)),
             };
-            let needed = match (self, privilege) {
-                (Self::Type, "usage") | (Self::Function, "execute") => Access::None,
-                (Self::Table | Self::AnyColumn | Self::Column | Self::Sequence, "select")
-                | (Self::Schema, "usage")
-                | (Self::Database, "connect")
-                | (Self::Role, "usage" | "member") => Access::Read,
-                (
-                    Self::Table | Self::AnyColumn | Self::Column,
-                    "insert" | "update" | "references",
-                )
-                | (Self::Table, "delete" | "truncate" | "trigger")
-                | (Self::Sequence, "usage" | "update")
-                | (Self::Schema, "create")
-                | (Self::Database, "create" | "temp" | "temporary") => Access::Write,
-                _ => return Err(unknown()),
-            };
-            match (self, option) {
-                (_, "") => least = least.min(needed),
-                (_, "with grant option") | (Self::Role, "with admin option") => {}
-                _ => return Err(unknown()),
+            match (privilege, option, self) {
+                (Some(it), "", _) => wanted.granted |= it,
+                (Some(it), "with grant option", _)
+                | (Some(it), "with admin option", Self::Role) => wanted.options |= it,
+                _ => {
+                    return Err(Error::new(
+                        code::INVALID_PARAMETER_VALUE,
+                        format!("unrecognized privilege type: \"{text}\""),
+                    ));
+                }
             }
         }
-        Ok(least)
+        Ok(wanted)
     }
 }
 
 impl Context {
-    pub(crate) fn set_users(&mut self, mut names: Vec<String>, permissions: Permissions) {
-        self.permissions = Some(permissions);
-        names.retain(|name| *name != self.user);
-        if *names != *self.catalog.other_users {
-            self.set_catalog((*self.catalog).clone(), names.into());
-        }
-    }
-
-    /// Returns the access of a role to a database.
-    pub(super) fn access_of(&self, role: u32, database: &str) -> Access {
-        match (self.catalog().role_name(role), &self.permissions) {
-            _ if role == OWNER
-                && (database == self.database_name || self.access == Access::Root) =>
-            {
-                self.access
-            }
-            (Some(user), Some(permissions)) if role != DATABASE_OWNER.0 => {
-                permissions(user, database)
-            }
-            _ => Access::None,
-        }
-    }
-
-    /// Resolves a role's name or oid, without telling anyone but root whether another user exists.
+    /// Resolves a role's name or oid. As in etcd's API, a user who was not created in SQL learns nothing about other such users.
     fn role_argument(&self, role: &Value) -> Result<u32> {
-        let oid = match role.as_str() {
-            Some(name) => self.catalog().role(name),
-            None => Ok(role.as_int().unwrap_or(0) as u32),
-        };
-        if !matches!(oid, Ok(..FIRST_OID)) {
+        let (roles, own) = (&self.catalog.roles, self.catalog.actor.oid);
+        let oid = role
+            .as_str()
+            .map_or(Ok(role.as_int().unwrap_or(0) as u32), |name| {
+                self.catalog.role(name)
+            });
+        if !roles.is_native(own)
+            && role.as_str().is_some()
+            && !matches!(oid, Ok(oid) if oid == own || oid < FIRST_OID || roles.is_native(oid))
+        {
             self.check_access(Access::Root)?;
         }
         oid
@@ -140,38 +120,38 @@ impl Context {
     pub(super) async fn has_privilege(&self, kind: Securable, values: &[Value]) -> Result<Value> {
         let (user, values) = values.split_at(values.len() - kind.signatures()[0].len());
         let role = match user.first() {
-            None => OWNER,
-            Some(user) if user.as_str() == Some("public") && kind != Securable::Role => 0,
+            None => self.catalog.actor.oid,
+            Some(user) if user.as_str() == Some("public") && kind != Securable::Role => PUBLIC,
             Some(user) => self.role_argument(user)?,
         };
-        let access = self.access_of(role, &self.database_name);
-        let access = match kind {
+        let (roles, actor) = (&self.catalog.roles, self.actor(role, &self.database_name));
+        let held = match kind {
             Securable::Database => self
                 .database_argument(&values[0])
                 .await?
-                .map(|found| self.access_of(role, &found.0)),
+                .map(|(name, _)| roles.on_database(&self.actor(role, &name), &name)),
             Securable::Role => {
                 let other = self.role_argument(&values[0])?;
-                let is_member = other == role || (role, other) == (OWNER, DATABASE_OWNER.0);
-                Some(match access {
-                    Access::Root => access,
-                    _ if is_member => Access::Read,
-                    _ => Access::None,
+                Some(Held {
+                    granted: Privileges::USAGE.only_if(actor.inherits(other))
+                        | MEMBER.only_if(self.catalog.is_member(&actor, other)),
+                    options: (Privileges::USAGE | MEMBER).only_if(roles.is_admin(&actor, other)),
                 })
             }
-            _ => self
-                .object_argument(kind, values)?
-                .map(|is_system| match access {
-                    Access::Write if is_system => Access::Read,
-                    _ => access,
-                }),
+            _ => self.held_on_argument(&actor, kind, values)?,
         };
-        let needed = kind.needed(values.last().and_then(Value::as_str).unwrap_or_default())?;
-        Ok(access.map(|access| access >= needed).cell())
+        let wanted = kind.wanted(values.last().and_then(Value::as_str).unwrap_or_default())?;
+        Ok(held
+            .map(|held| held.granted.has(wanted.granted) || held.options.has(wanted.options))
+            .cell())
     }
 
-    /// Returns whether the object belongs to the system, if it exists.
-    fn object_argument(&self, kind: Securable, values: &[Value]) -> Result<Option<bool>> {
+    fn held_on_argument(
+        &self,
+        actor: &Actor,
+        kind: Securable,
+        values: &[Value],
+    ) -> Result<Option<Held>> {
         let catalog = self.catalog();
         let oid = match (values[0].as_str(), kind) {
             (None, _) => values[0].as_int().unwrap_or(0),
@@ -180,37 +160,51 @@ impl Context {
             (Some(name), Securable::Function) => catalog.number(Type::REGPROCEDURE, name)?,
             (Some(name), _) => catalog.number(Type::REGCLASS, name)?,
         } as u32;
-        let exists = match (kind, catalog.relation_name(oid)) {
-            (Securable::Schema, _) => {
-                let schema = catalog
-                    .object(oid)
-                    .filter(|object| object.space() == Space::Schemas);
-                return Ok(
-                    schema.map(|schema| catalog.creation_schema(Some(schema.name())).is_err())
-                );
-            }
+        let built_in = |class: Class| Held {
+            granted: class.all(),
+            options: class.all().only_if(actor.is_superuser()),
+        };
+        let (held, class) = (catalog.held(actor, oid), catalog.object(oid).map(Class::of));
+        Ok(match (kind, catalog.relation_name(oid)) {
+            (Securable::Schema, _) => catalog
+                .object(oid)
+                .filter(|it| it.space() == Space::Schemas)
+                .map(|_| held),
             (Securable::Type, _) => {
-                let ty = Type(oid).element().unwrap_or(Type(oid));
-                reference::data_type(ty).is_some() || catalog.object(ty.0).is_some()
+                match catalog.type_descriptor(oid).map(|oid| catalog.object(oid)) {
+                    Some(Some(object)) if Class::of(object) == Class::Type => {
+                        Some(catalog.held(actor, object.oid()))
+                    }
+                    Some(object) => object.map(|_| built_in(Class::Type)),
+                    None => catalog.type_by_oid(oid).map(|_| built_in(Class::Type)),
+                }
             }
-            (Securable::Function, _) => reference::function(oid).is_some(),
-            (Securable::Sequence, Some((_, name))) if catalog.sequence_by_oid(oid).is_none() => {
+            (Securable::Function, _) if class == Some(Class::Routine) => Some(held),
+            (Securable::Function, _) => reference::function(oid).map(|_| built_in(Class::Routine)),
+            (_, None) => None,
+            (Securable::Sequence, Some((_, name))) if class != Some(Class::Sequence) => {
                 return Err(wrong_kind(name, "a sequence"));
             }
-            (Securable::Column, Some(_)) => match (catalog.table_by_oid(oid), values[1].as_str()) {
+            (Securable::AnyColumn, _) => Some(catalog.held_on_column(actor, oid, None)),
+            (Securable::Column, _) => match (
+                catalog
+                    .table_by_oid(oid)
+                    .filter(|it| !it.columns.is_empty()),
+                &values[1],
+            ) {
                 // The columns of indexes, sequences and system views have no descriptors.
-                (None, _) => true,
-                (Some(table), _) if table.is_system() && table.view.is_some() => true,
-                (Some(table), Some(name)) => table.find_column(name).map(|_| true)?,
-                (Some(table), None) => {
-                    let position = usize::try_from(values[1].as_int().unwrap_or(0) - 1).ok();
-                    position
-                        .and_then(|at| table.columns.get(at))
-                        .is_some_and(|column| !column.is_dropped)
+                (None, _) | (_, Value::Int(-6..0)) => Some(held),
+                (_, Value::Text(name)) if SYSTEM_COLUMNS.contains(&&**name) => Some(held),
+                (_, Value::Text(name)) if name.starts_with("........pg.dropped.") => None,
+                (Some(table), Value::Text(name)) => {
+                    Some(catalog.held_on_column(actor, oid, Some(table.find_column(name)?)))
                 }
+                (Some(table), number) => table
+                    .live_columns()
+                    .find(|it| number.as_int() == Some(it.0 as i64 + 1))
+                    .map(|it| catalog.held_on_column(actor, oid, Some(it.0))),
             },
-            (_, relation) => relation.is_some(),
-        };
-        Ok(exists.then_some(oid < FIRST_OID))
+            _ => Some(held),
+        })
     }
 }

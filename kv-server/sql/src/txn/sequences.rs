@@ -106,6 +106,7 @@ impl Context {
 
     /// `nextval`.
     pub(crate) async fn next_value(&mut self, sequence: &Sequence) -> Result<i64> {
+        self.catalog.check_next_value(sequence)?;
         self.check_relation_writable(sequence.oid, "nextval()")?;
         let key = self.open_sequence(sequence).await?;
         let value = if let Some(state) = self.txn.state.writes.map.get(&key) {

@@ -231,6 +231,8 @@ pub(crate) struct Settings {
     escapes_bytes: bool,
     search: search::Settings,
     pub(crate) is_replica: bool,
+    /// The roles of `SET SESSION AUTHORIZATION` and of `SET ROLE`; 0 for none.
+    pub(super) roles: [u32; 2],
 }
 
 impl Default for Settings {
@@ -258,6 +260,7 @@ impl Default for Settings {
             escapes_bytes: false,
             search: search::Settings::DEFAULT,
             is_replica: false,
+            roles: [0; 2],
         }
     }
 }
@@ -599,7 +602,12 @@ impl Context {
             "transaction_deferrable" => on_off(self.txn.state.is_deferrable),
             "lc_collate" => crate::schema::Locale::of(self.catalog()).collate,
             "lc_ctype" => crate::schema::Locale::of(self.catalog()).ctype,
-            "session_authorization" => self.user.clone(),
+            "session_authorization" => self.name_of(self.session_role())?.to_owned(),
+            "role" => self
+                .catalog
+                .role_name(self.settings().roles[1])
+                .unwrap_or(default)
+                .to_owned(),
             "max_connections" => self.shared.sessions_max.load(Relaxed).to_string(),
             "is_superuser" => on_off(self.access == Access::Root),
             _ => values.get(name).map_or(default, String::as_str).to_owned(),
@@ -614,13 +622,8 @@ impl Context {
             None if lower.contains('.') && !lower.starts_with("flotilla.") => (&*lower, "", Text),
             None => return Err(unknown(name)),
         };
-        if name == "session_authorization" {
-            return match value {
-                Some(user) if user != self.user => {
-                    Err(Error::unsupported("SET SESSION AUTHORIZATION"))
-                }
-                _ => Ok(()),
-            };
+        if matches!(name, "session_authorization" | "role") {
+            return self.set_role(name, value, is_local);
         }
         let initial = self.initial_settings.values.get(name);
         let value = value.or(initial.map(String::as_str)).unwrap_or(default);
@@ -630,15 +633,7 @@ impl Context {
                 self.txn.state.is_uncommitted = value == "read uncommitted";
                 return self.set_isolation(isolation(&value));
             }
-            "role" if value != "none" && value != self.user => {
-                self.check_access(Access::Root)?;
-                self.catalog().role(&value).map_err(|error| {
-                    Error::new(code::INVALID_PARAMETER_VALUE, error.message.clone())
-                })?;
-                return Err(
-                    Error::unsupported("SET ROLE to another user").hint("Connect as that user.")
-                );
-            }
+
             "session_replication_role" if value != default => self.check_access(Access::Root)?,
             "transaction_read_only" => return self.set_read_only(value == "on"),
             "transaction_deferrable" => return self.set_deferrable(value == "on"),
@@ -690,6 +685,9 @@ impl Context {
             for (name, _) in clauses.iter().filter(|it| {
                 state.lasting_settings.values.get(&it.0) == outer.lasting.values.get(&it.0)
             }) {
+                if matches!(&**name, "role" | "session_authorization") {
+                    Arc::make_mut(&mut state.settings).roles = outer.before.roles;
+                }
                 let default = known(name).map_or("", |it| it.1);
                 Arc::make_mut(&mut state.settings).store(
                     name,
@@ -705,10 +703,17 @@ impl Context {
         Ok(())
     }
 
-    /// `RESET ALL`.
+    /// `RESET ALL`, which keeps the roles.
     pub(crate) fn reset_settings(&mut self) {
-        self.txn.state.settings = self.initial_settings.clone();
-        self.txn.state.lasting_settings = self.initial_settings.clone();
+        for settings in [
+            &mut self.txn.state.settings,
+            &mut self.txn.state.lasting_settings,
+        ] {
+            let roles = std::mem::replace(settings, self.initial_settings.clone()).roles;
+            if settings.roles != roles {
+                Arc::make_mut(settings).roles = roles;
+            }
+        }
         self.apply_settings();
     }
 

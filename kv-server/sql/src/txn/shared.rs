@@ -85,6 +85,8 @@ pub(crate) struct Shared {
 
 #[derive(Default)]
 pub(crate) struct Caches {
+    /// The newest roles that a session has read.
+    pub(super) roles: Option<Arc<crate::schema::roles::Roles>>,
     /// The newest committed schema that a session has read.
     pub(super) schemas: BTreeMap<DatabaseId, Schema>,
     /// The size of each sequence's last block, and the time of its reservation.

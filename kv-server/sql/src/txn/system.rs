@@ -8,11 +8,11 @@ use flotilla_sql_store::{DatabaseId, Direction, Span, Timestamp};
 use flotilla_sql_types::{Error, Result, Value, code};
 
 use super::batches::{bounds, next_in};
-use super::context::{Access, Context, EMPTY_TEMPLATE, IMPLICIT_DATABASES, UNFINISHED_PREFIX};
+use super::context::{Context, EMPTY_TEMPLATE, IMPLICIT_DATABASES, UNFINISHED_PREFIX};
 use super::settings;
 use super::shared::store_error;
 use super::spill::storage_of;
-use crate::schema::system::{Cell, Contents, DATABASE_OWNER, EXTENSIONS, OWNER, Rows, row};
+use crate::schema::system::{Contents, EXTENSIONS, Rows, row};
 use crate::schema::{Locale, Space, Table, storage_span};
 
 /// A database has no oid of its own, so the catalog derives one from its name.
@@ -92,12 +92,15 @@ impl Context {
         match &*rows.table.name {
             "pg_database" => {
                 for (name, id) in &self.databases().await? {
+                    let access = self.catalog.roles.database(name);
                     let Locale { collate, ctype } = self.locale_of(*id).await?;
                     row!(
                         rows,
                         pg_database,
                         oid = database_oid(name),
                         datname = name,
+                        datdba = self.catalog.shown_role(access.owner),
+                        datacl = access.acl.as_ref().map(|acl| self.acl_value(acl)),
                         datistemplate = matches!(&**name, "template0" | "template1"),
                         datallowconn = id.is_some() || name != EMPTY_TEMPLATE,
                         datcollate = collate,
@@ -105,20 +108,11 @@ impl Context {
                     );
                 }
             }
-            table @ ("pg_roles" | "pg_authid") => {
-                if table == "pg_authid" {
-                    self.check_access(Access::Root)?;
-                }
-                for (oid, name) in self.catalog().roles() {
-                    let is_root = self.access_of(oid, &self.database_name) == Access::Root;
-                    rows.add(vec![
-                        ("oid", oid.cell()),
-                        ("rolname", name.cell()),
-                        ("rolsuper", is_root.cell()),
-                        ("rolcreatedb", is_root.cell()),
-                        ("rolcanlogin", (oid != DATABASE_OWNER.0).cell()),
-                    ])?;
-                }
+            "pg_roles" | "pg_authid" | "pg_auth_members" | "pg_shdescription" => {
+                self.list_roles(&mut rows)?
+            }
+            "pg_db_role_setting" | "pg_default_acl" | "pg_shdepend" => {
+                self.list_uses_of_roles(&mut rows)?
             }
             "pg_settings" => {
                 for name in settings::names() {
@@ -267,7 +261,7 @@ impl Context {
         let Some((name, database)) = self.database_argument(database).await? else {
             return Ok(Value::Null);
         };
-        if self.access_of(OWNER, &name) == Access::None {
+        if !self.may_inspect(&name) {
             return Err(Error::new(
                 code::INSUFFICIENT_PRIVILEGE,
                 format!("permission denied for database {name}"),

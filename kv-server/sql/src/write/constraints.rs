@@ -297,10 +297,11 @@ async fn check_unique(
                 index.name
             );
             let key = key_text(cx, table, &index.columns().collect::<Vec<_>>(), values);
-            return Err(
-                violation(cx, code::UNIQUE_VIOLATION, table, &index.name, text)
-                    .detail(format!("{key} already exists.")),
-            );
+            return Err(cx.catalog().with_values(
+                violation(cx, code::UNIQUE_VIOLATION, table, &index.name, text),
+                table.oid,
+                format!("{key} already exists."),
+            ));
         }
     }
     Ok(())
@@ -419,7 +420,8 @@ async fn check_children(
             "insert or update on table \"{}\" violates foreign key constraint \"{}\"",
             child.name, key.name
         );
-        Err(violation(cx, code::FOREIGN_KEY_VIOLATION, child, &key.name, text).detail(detail))
+        let error = violation(cx, code::FOREIGN_KEY_VIOLATION, child, &key.name, text);
+        Err(cx.catalog().with_values(error, child.oid, detail))
     };
     if rows.iter().any(|values| has_null(values)) {
         return fail(
@@ -508,7 +510,8 @@ async fn release_children(cx: &mut Context, oid: u32, cause: Cause, rows: &[Row]
         key_text(cx, parent, &key.referenced, &values),
         child.name
     );
-    Err(violation(cx, code::FOREIGN_KEY_VIOLATION, child, &key.name, text).detail(detail))
+    let error = violation(cx, code::FOREIGN_KEY_VIOLATION, child, &key.name, text);
+    Err(cx.catalog().with_values(error, parent.oid, detail))
 }
 
 /// Ordinary statements on the rows of a child that have given values.
@@ -595,6 +598,7 @@ impl Children<'_> {
         };
         cx.advance().await?;
         let plan = Binder::new(cx.catalog(), &cx.types, types)
+            .trusted()
             .query(&query, &[])
             .map_err(Error::without_position)?
             .plan;
@@ -619,7 +623,7 @@ impl Children<'_> {
         })?;
         let write = Write::plan(
             &statement,
-            &mut Binder::new(cx.catalog(), &cx.types, types),
+            &mut Binder::new(cx.catalog(), &cx.types, types).trusted(),
             cx.catalog(),
             &cx.types,
         );

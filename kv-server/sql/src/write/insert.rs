@@ -10,7 +10,7 @@ use super::{BATCH_ROWS, Output, Row, bind_value, text_of, why_generated};
 use crate::ddl::Load;
 use crate::query::stored::TableRules;
 use crate::query::{Binder, Expr, Plan, Scope, Typed, split_target};
-use crate::schema::Table;
+use crate::schema::{Privileges, Table};
 use crate::txn::Context;
 
 /// The expression of each column of the table; `None` for its default.
@@ -166,6 +166,11 @@ impl<'a> Targets<'a> {
             );
         }
         self.check_count(row.len(), row.get(self.positions.len()))?;
+        binder.require(
+            self.table.oid,
+            Privileges::INSERT,
+            &self.positions[..row.len()],
+        );
         if !self.paths.is_empty() {
             let values =
                 row.iter()
@@ -195,6 +200,11 @@ impl<'a> Targets<'a> {
         }
         let query = binder.query(query, &types)?;
         self.check_count(query.columns.len(), None)?;
+        binder.require(
+            self.table.oid,
+            Privileges::INSERT,
+            &self.positions[..query.columns.len()],
+        );
         if !self.paths.is_empty() {
             let values = query
                 .columns
@@ -257,7 +267,7 @@ impl Insert {
             .as_ref()
             .map(|query| (query, plain_values(query)))
         {
-            None => (vec![targets.template(Vec::new())?], None),
+            None => (vec![targets.row(&[], &Scope::empty(), binder)?], None),
             // PostgreSQL treats a single row as a select list, so `VALUES (generate_series(1, 3))` is three rows.
             Some((query, Some([row])))
                 if row

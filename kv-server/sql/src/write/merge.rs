@@ -16,7 +16,7 @@ use super::insert::{Targets, Template, new_row};
 use super::{Assignments, Output, Row, text_of};
 use crate::query::stored::TableRules;
 use crate::query::{Binder, Expr, Plan};
-use crate::schema::Table;
+use crate::schema::{Privileges, Table};
 use crate::txn::{Context, Locked};
 
 pub(super) struct Merge {
@@ -87,8 +87,14 @@ impl Merge {
                 .map(|it| binder.condition(it, scope, "WHEN"))
                 .transpose()?;
             let action = match clause.action {
-                MergeAction::Nothing => Action::Nothing,
-                MergeAction::Delete => Action::Delete,
+                MergeAction::Nothing => {
+                    binder.require(table.oid, Privileges::SELECT, &[]);
+                    Action::Nothing
+                }
+                MergeAction::Delete => {
+                    binder.require(table.oid, Privileges::DELETE, &[]);
+                    Action::Delete
+                }
                 MergeAction::Update(list) => {
                     Action::Update(Assignments::bind(list, table, scope, binder)?)
                 }

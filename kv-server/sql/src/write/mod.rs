@@ -29,7 +29,7 @@ use crate::client::Column;
 use crate::query::explain::Subject;
 use crate::query::stored::TableRules;
 use crate::query::{Binder, Expr, Scope, split_target};
-use crate::schema::{self, Catalog, Identity, Kind, Relation, Table};
+use crate::schema::{self, Catalog, Identity, Kind, Privileges, Relation, Table};
 use crate::txn::{Context, Isolation, LockName, RowQueue};
 
 type Row = Vec<Value>;
@@ -97,7 +97,9 @@ impl Write {
         let action = match statement {
             StatementKind::Insert(insert) => {
                 let plan = insert::Insert::plan(insert, &rules, binder)?;
-                bind_returning(binder, &Scope::table(table, text_of(&insert.alias)))?;
+                let mut scope = Scope::table(table, text_of(&insert.alias));
+                binder.restrict(&mut scope, table);
+                bind_returning(binder, &scope)?;
                 Action::Insert(plan)
             }
             StatementKind::Update(s) if is_merge(s) => {
@@ -116,6 +118,7 @@ impl Write {
                 )?)
             }
             StatementKind::Delete(s) => {
+                binder.require(table.oid, Privileges::DELETE, &[]);
                 let rows =
                     binder.target_rows(table, text_of(&s.alias), &s.using, s.filter.as_ref())?;
                 bind_returning(binder, &rows.scope)?;
@@ -163,6 +166,7 @@ impl Write {
             rules.assigned.extend(generated.map(|it| it.0));
         }
         rules.is_row_by_row |= binder.sees_writes;
+        binder.raise_denial()?;
         let (returning, columns) = outputs;
         Ok(Some(Self {
             events,
@@ -388,6 +392,7 @@ impl Assignments {
         {
             let (offset, (name, path)) = (name.offset, split_target(&name.text));
             let position = table.find_column(name).map_err(|e| e.at(offset))?;
+            binder.require(table.oid, Privileges::UPDATE, &[position]);
             let column = &table.columns[position];
             let expr = match path {
                 "" => bind_value(value, column, scope, "UPDATE", binder)?,

@@ -316,6 +316,7 @@ impl Event {
                 .events
                 .push_row(&row, &cx.spill);
         }
+        cx.check_unrestricted("fire deferred trigger")?;
         let mut deferred = cx.deferred_triggers().take().unwrap_or_default();
         if !deferred.tables.contains(&self.table.oid) {
             deferred.tables.push(self.table.oid);

@@ -9,6 +9,7 @@ use super::edit::{self, Edit, KEY_MODE, check_visible};
 use super::{Assignments, Output};
 use crate::query::stored::TableRules;
 use crate::query::{Binder, Expr, Scope};
+use crate::schema::Privileges;
 use crate::txn::{Context, LockName};
 
 /// How often one row may find its conflict in another locked row before the statement gives up.
@@ -105,6 +106,16 @@ impl Upsert {
         binder: &mut Binder<'_>,
     ) -> Result<Self> {
         let mut scope = Scope::table(&rules.table, alias);
+        binder.restrict(&mut scope, &rules.table);
+        if let ConflictTarget::Constraint(name) = &clause.target
+            && let Some(index) = rules.table.all_indexes().find(|it| it.name == name.text)
+        {
+            binder.require(
+                rules.table.oid,
+                Privileges::SELECT,
+                &Vec::from_iter(index.columns()),
+            );
+        }
         let find = |binder: &mut Binder<'_>| arbiters(&clause.target, &scope, rules, binder);
         let arbiters = match find(binder) {
             // The index may have the legacy rules.
@@ -120,6 +131,7 @@ impl Upsert {
                 filter,
             } => {
                 scope.push_table(&rules.table, Some("excluded"));
+                binder.restrict(&mut scope, &rules.table);
                 let assignments = Assignments::bind(assignments, &rules.table, &scope, binder)?;
                 let filter = filter
                     .as_ref()

@@ -65,6 +65,9 @@ select typname, typtype, typcategory, format_type(typbasetype, typtypmod), typno
     obj_description(oid, 'pg_type') from pg_type where typtype = 'd' and typnamespace = 2200 order by 1;
 select conname, pg_get_constraintdef(oid), obj_description(oid, 'pg_constraint') from pg_constraint where contypid = 'small'::regtype;
 select attname, format_type(atttypid, atttypmod), atttypmod from pg_attribute where attrelid = 'stock'::regclass and attnum > 0 order by attnum;
+select column_name, is_nullable, data_type, character_maximum_length, domain_name, udt_name from information_schema.columns
+    where table_name = 'stock' order by ordinal_position;
+select domain_name, data_type, domain_default, udt_name from information_schema.domains where domain_schema = 'public' order by 1;
 drop domain stock;
 -- only code
 drop domain amount;

@@ -357,7 +357,7 @@ fn databases_are_created_and_dropped_and_missing_features_are_named() {
         ("SET work_mem = 'banana'", "22023"),
         ("SET work_mem = '1GB'", "SET"),
         ("CREATE INDEX ON t USING gist (a)", "0A000"),
-        ("ALTER TABLE t OWNER TO other", "0A000"),
+        ("GRANT SELECT ON pg_class TO PUBLIC", "0A000"),
     ] {
         assert_eq!(member.query(&mut a, statement), result, "{statement}");
     }

@@ -1,24 +1,66 @@
 //! What the catalog reports about users, their privileges, and other databases.
 
-use flotilla_sql::Access;
+use flotilla_sql::store::StoreErrorKind;
+use flotilla_sql::store::accounts::Account;
+use flotilla_sql::{Access, Session, Startup};
+use std::sync::Arc;
 
 use crate::harness::Member;
 
-fn permissions(user: &str, database: &str) -> Access {
-    match (user, database) {
-        ("admin", _) => Access::Root,
-        ("writer", "postgres") => Access::Write,
-        ("reader", "postgres") | ("stranger", "other") => Access::Read,
-        _ => Access::None,
+/// A member with users of another front end.
+fn with_users() -> Member {
+    let member = Member::new();
+    member.store.edit_accounts(|all| {
+        let user = |name: &str| Account {
+            name: name.to_owned(),
+            is_root: name == "admin",
+            has_roles: true,
+            ..Account::default()
+        };
+        all.users = ["admin", "reader", "stranger", "writer"].map(user).into();
+        all.permissions = Some(Arc::new(|user, database| {
+            (
+                matches!(
+                    (user, database),
+                    ("reader" | "writer", "postgres") | ("stranger", "other")
+                ),
+                user == "writer",
+            )
+        }));
+    });
+    member
+}
+
+fn log_in(
+    member: &Member,
+    user: &str,
+    database: &str,
+    access: Access,
+) -> Result<Session, &'static str> {
+    let startup = Startup {
+        user,
+        database,
+        process_id: 2,
+        access,
+        settings: &[],
+    };
+    member
+        .finish(member.engine.log_in(startup))
+        .map_err(|error| error.code)
+}
+
+/// Each line is a statement, ` -> `, and its result.
+#[track_caller]
+fn expect(member: &Member, session: &mut Session, lines: &str) {
+    for (text, result) in lines.lines().map(|line| line.split_once(" -> ").unwrap()) {
+        assert_eq!(member.query(session, text), result, "{text}");
     }
 }
 
 #[test]
 fn each_privilege_belongs_to_the_users_whose_access_grants_it() {
-    let member = Member::new();
+    let member = with_users();
     let mut session = member.connect();
-    let names = ["admin", "reader", "stranger", "writer"].map(str::to_owned);
-    session.set_users(names.into(), Box::new(permissions));
     member.run(&mut session, "create database other");
     member.run(&mut session, "create table t (id serial)");
     for (function, arguments, expected) in [
@@ -60,14 +102,13 @@ fn each_privilege_belongs_to_the_users_whose_access_grants_it() {
     ] {
         for user in ["rolname", "oid"] {
             let text = format!(
-                "select oid::regrole from pg_roles where oid <> 10 and {function}({user}, {arguments}) order by rolname"
+                "select oid::regrole from pg_roles where oid > 16383 and {function}({user}, {arguments}) order by rolname"
             );
             assert_eq!(member.query(&mut session, &text), expected, "{text}");
         }
     }
 
-    session.set_access(Access::Read);
-    session.set_users(Vec::new(), Box::new(permissions));
+    let mut session = log_in(&member, "reader", "postgres", Access::Read).unwrap();
     for (call, expected) in [
         ("has_table_privilege(current_user, 't', 'select')", "t"),
         ("has_table_privilege('t', 'insert')", "f"),
@@ -95,4 +136,142 @@ fn every_database_has_a_size_before_the_first_write() {
     let sizes =
         "select count(pg_database_size(datname)), count(pg_database_size(oid)) from pg_database";
     assert_eq!(member.query(&mut session, sizes), "4 | 4");
+}
+
+#[test]
+fn users_of_other_front_ends_have_exactly_the_rights_of_their_permissions() {
+    let member = with_users();
+    let mut root = member.connect();
+    member.run(&mut root, "create table t (id serial); create role boss createrole; create function f() returns int security definer return 1");
+    assert_eq!(
+        log_in(&member, "stranger", "postgres", Access::None).err(),
+        Some("42501")
+    );
+    let mut writer = log_in(&member, "writer", "postgres", Access::Write).unwrap();
+    expect(&member, &mut writer, "alter table t add v text; create table own (); create view w as table t; insert into t default values -> INSERT 0 1
+         select tableowner from pg_tables where tablename = 'own' -> writer
+         create or replace function f() returns int security definer return 2 -> 42501
+         create function g() returns int security definer return 1; alter function g owner to postgres -> 42501
+         create role r -> 42501
+         set role admin -> 42501
+         drop database template1 -> 42501");
+    writer.set_access(Access::Read);
+    expect(
+        &member,
+        &mut writer,
+        "insert into own default values -> 42501
+         drop table own -> 42501
+         create temp table u () -> 42501
+         select nextval('t_id_seq') -> 42501
+         select from t for update -> 42501
+         notify c -> 42501",
+    );
+    expect(&member, &mut root, "set role boss; alter role writer password 'x' -> 42501
+         set role boss; grant writer to boss -> 42501
+         grant connect on database postgres to stranger; grant select on t to stranger; grant delete on t to reader -> GRANT");
+    let mut stranger = log_in(&member, "stranger", "postgres", Access::None).unwrap();
+    expect(
+        &member,
+        &mut stranger,
+        "select id from t -> 1\n table own -> 42501",
+    );
+
+    // A later user of the same name is another role.
+    member.store.edit_accounts(|all| all.users[3].serial = 7);
+    let mut reader = log_in(&member, "reader", "postgres", Access::Read).unwrap();
+    expect(
+        &member,
+        &mut reader,
+        "select id from w -> 1
+         delete from t -> DELETE 1
+         select tableowner from pg_tables where tablename = 'own' -> postgres",
+    );
+}
+
+#[test]
+fn login_obeys_the_attributes_and_settings_of_role_and_database() {
+    let member = Member::new();
+    let mut root = member.connect();
+    member.run(
+        &mut root,
+        "create user app connection limit 1; create user other; create role team",
+    );
+    member.run(&mut root, "create database draft owner app");
+    member.run(&mut root, "revoke connect on database draft from public; alter database draft set timezone = 'Asia/Tokyo';
+         alter database draft set lock_timeout = 1; alter role app set lock_timeout = 2; alter role app set my.x = 'all';
+         alter role app in database draft set my.x = 'one'");
+    member.run(&mut root, "alter database draft rename to shop");
+    let mut app = log_in(&member, "app", "shop", Access::None).unwrap();
+    for (user, code) in [("app", "53300"), ("other", "42501"), ("team", "28000")] {
+        assert_eq!(
+            log_in(&member, user, "shop", Access::Root).err(),
+            Some(code)
+        );
+    }
+    expect(&member, &mut app, "reset all; select current_setting('timezone'), current_setting('lock_timeout'), current_setting('my.x') -> Asia/Tokyo | 2ms | one
+         create table t (); grant select on t to team -> GRANT
+         set session authorization postgres -> 42501
+         create database mine -> 42501");
+    expect(
+        &member,
+        &mut root,
+        "drop role team -> 2BP01
+         alter role app rename to seller -> ALTER ROLE",
+    );
+    expect(
+        &member,
+        &mut app,
+        "select current_user, count(*) from t -> seller | 0",
+    );
+    expect(
+        &member,
+        &mut root,
+        "drop database shop -> DROP DATABASE\n drop role team, seller -> DROP ROLE",
+    );
+}
+
+#[test]
+fn changes_of_roles_commit_with_their_transaction_or_not_at_all() {
+    let member = Member::new();
+    let (mut first, mut second) = (member.connect(), member.connect());
+    member.run(&mut first, "create table t (); create role old");
+    member.run(
+        &mut first,
+        "begin; create role fresh; grant select on t to fresh; drop role old",
+    );
+    member.store.fail_commit(0, StoreErrorKind::NoSpace);
+    expect(
+        &member,
+        &mut first,
+        "commit -> 53100\n select rolname from pg_roles where oid > 16383 -> old",
+    );
+    member.run(&mut first, "begin; alter role old login; drop table t");
+    member.run(&mut second, "alter role old createdb");
+    expect(
+        &member,
+        &mut first,
+        "commit -> 40001\n select count(*) from t -> 0",
+    );
+}
+
+#[test]
+fn cached_lookups_and_names_by_oid_need_their_privileges() {
+    let member = Member::new();
+    let mut root = member.connect();
+    member.run(&mut root, "create user app; create schema s; create table s.t (id int primary key); insert into s.t values (1);
+         create function s.f() returns int return 1; grant usage on schema s to app; grant select on s.t to app");
+    let mut app = log_in(&member, "app", "postgres", Access::None).unwrap();
+    let [table, function] = ["'s.t'::regclass", "'s.f'::regproc"]
+        .map(|name| member.query(&mut root, &format!("select {name}::oid")));
+    let texts = [
+        "select id from s.t where id = 1".to_owned(),
+        format!("table pg_oid.\"{table}\""),
+        format!("select pg_oid.\"{function}\".f()"),
+    ];
+    for expected in ["1", "42501"] {
+        for text in texts.iter().chain(&texts) {
+            assert_eq!(member.query(&mut app, text), expected, "{text}");
+        }
+        member.run(&mut root, "revoke usage on schema s from app");
+    }
 }

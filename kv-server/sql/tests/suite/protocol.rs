@@ -305,3 +305,33 @@ fn repeated_unnamed_statement_follows_the_schema_and_the_clock() {
     member.run(&mut member.connect(), "alter table t add w int default 7");
     assert!(run(row).contains(&"1 | NULL | 7".to_owned()));
 }
+
+#[test]
+fn composite_parameters_and_results_have_a_binary_form_that_names_domains() {
+    use flotilla_sql::types::{composite, from_binary, from_text};
+    let (member, mut session) = with_table();
+    member.run(&mut session, "create domain d as int check (value > 0); create type c as (a d, b d[], v text); create table u (c c primary key)");
+    block_on(session.parse("put", "insert into u values ($1)", &[])).unwrap();
+    let ty = session.statement("put").unwrap().parameters[0];
+    let domain: u32 = member
+        .query(&mut session, "select 'd'::regtype::oid")
+        .parse()
+        .unwrap();
+    for (text, expected) in [("(1,{2},)", Ok(())), ("(1,{0},x)", Err("23514"))] {
+        let mut bytes = Vec::new();
+        composite::write_binary(
+            ty,
+            &from_text(ty, text, session.context()).unwrap(),
+            session.context(),
+            &mut bytes,
+        );
+        assert_eq!([&bytes[4..8], &bytes[32..36]], [domain.to_be_bytes(); 2]);
+        session
+            .bind("", "put", vec![from_binary(ty, &bytes).unwrap()])
+            .unwrap();
+        let result = block_on(session.execute("", 0, true, &mut Transcript::default()));
+        assert_eq!(result.map(drop).map_err(|error| error.code), expected);
+    }
+    block_on(session.fail());
+    assert_eq!(member.query(&mut session, "table u"), "(1,{2},)");
+}

@@ -421,6 +421,9 @@ fn auth(command: &AuthCommand) -> String {
         Some(AuthOp::AssignToken(assign)) => format!("a token for user {}", name(&assign.user)),
         Some(AuthOp::UserAdd(add)) => format!("add user {}", name(&add.name)),
         Some(AuthOp::UserDelete(delete)) => format!("delete user {}", name(&delete.name)),
+        Some(AuthOp::UserChangePassword(change)) if change.name.is_empty() => {
+            "change SQL roles".to_owned()
+        }
         Some(AuthOp::UserChangePassword(change)) => {
             format!("change the password of user {}", name(&change.name))
         }

@@ -2,6 +2,7 @@
 //! are read linearizably; all changes are commands.
 
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use super::{CommandResult, EtcdApi, Op, mismatch};
 use crate::ApiError;
@@ -17,6 +18,16 @@ use tonic::Code;
 const LOGIN_TRIES_MAX: u32 = 5;
 
 type Header = Option<pb::ResponseHeader>;
+
+#[expect(
+    clippy::disallowed_methods,
+    reason = "a password expires at a time of day"
+)]
+fn now_us() -> i64 {
+    SystemTime::now()
+        .duration_since(SystemTime::UNIX_EPOCH)
+        .map_or(0, |time| time.as_micros() as i64)
+}
 
 impl<K: LinearKeyspace, C: Cluster> EtcdApi<K, C> {
     pub(super) fn authenticator(&self) -> Result<&Arc<Authenticator>, ApiError> {
@@ -179,7 +190,7 @@ impl<K: LinearKeyspace, C: Cluster> EtcdApi<K, C> {
             }
             let hash = user.map(|user| user.password.clone());
             let verified = authenticator.passwords().verify(password.clone(), hash);
-            if !verified.await? {
+            if !verified.await? || state.is_locked(&name) || state.has_expired(&name, now_us) {
                 tracing::info!(user = name, "refused a login");
                 return Err(ApiError::AuthFailed);
             }

@@ -57,6 +57,9 @@ impl Auth {
         for name in &touched.roles {
             write(ROLE, name, state.role(name).map(encode), rows);
         }
+        for key in &touched.sql {
+            write(AUTH, key, state.sql.get(key).map(encode), rows);
+        }
         if touched.config {
             let record = encode_config(state.is_enabled(), state.revision());
             rows.put(rows.keys.first(AUTH), record);
@@ -92,6 +95,12 @@ impl Table for Auth {
         let mut state = AuthState::restore(config, users, roles);
         for (name, verifier) in verifiers {
             state.set_verifier(&name, &verifier);
+        }
+        for pair in read.scan(&keys.with_rest(AUTH, &[0]), &keys.end(AUTH)) {
+            let (key, record) = pair?;
+            let record = Message::decode(Fields::of(record)?.rest())
+                .map_err(|_| damaged("the SQL record of a user or a database cannot be decoded"))?;
+            state.sql.insert(name_in(&key)?, record);
         }
         self.state = Arc::new(state);
         self.changed = true;

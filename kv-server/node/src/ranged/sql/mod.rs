@@ -2,6 +2,7 @@
 //!
 //! Reads and commits run on the task of their session. On the member that leads the range, a short read changes no thread.
 
+mod accounts;
 mod batches;
 mod data;
 mod databases;
@@ -88,6 +89,10 @@ impl Store for RangedStore {
             let removed = self.0.ranges.remove_keyspace(name, Some(database.0));
             removed.await.map_err(of_error)
         })
+    }
+
+    fn directory(&self) -> Option<&dyn flotilla_sql_store::accounts::Directory> {
+        self.0.ranges.0.disk.member.users().map(|_| self as _)
     }
 
     fn renames_databases(&self) -> bool {

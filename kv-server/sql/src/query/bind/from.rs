@@ -16,7 +16,7 @@ use super::{Binder, Dependencies, OutputColumn, Scope, Typed, fail, unsupported}
 use crate::query::logical::{BoundIndex, Derived, Group, Item, Query, TableItem};
 use crate::query::plan::{Expr, Op};
 use crate::query::rewrite::normalize;
-use crate::schema::{self, BY_OID, Table};
+use crate::schema::{self, BY_OID, Privileges, Table};
 
 /// The most slots of one `FROM`.
 const SLOTS_MAX: usize = 32_767;
@@ -109,7 +109,10 @@ impl Binder<'_> {
                     name.offset,
                 );
             }
-            schema::Relation::Sequence(sequence) => self.sequence_source(sequence, shown)?,
+            schema::Relation::Sequence(sequence) => {
+                self.require(sequence.oid, Privileges::SELECT, &[]);
+                self.sequence_source(sequence, shown)?
+            }
             schema::Relation::Table(table) => {
                 if let Some(notes) = &mut self.notes {
                     notes.tables.insert(name.offset, table.clone());
@@ -120,6 +123,7 @@ impl Binder<'_> {
                         .zip(renamed)
                         .any(|(column, old)| !column.is_dropped && column.name != old.text);
                 }
+                self.require(table.oid, Privileges::SELECT, &[]);
                 match table.kind {
                     schema::Kind::View => self.view_source(table, shown)?,
                     schema::Kind::Unpopulated if !self.is_dry_run => {
@@ -171,8 +175,8 @@ impl Binder<'_> {
             return Ok(Vec::new());
         }
         let mut scope = Scope {
-            entries: Vec::new(),
             width: base,
+            ..Scope::empty()
         };
         scope.push_table(table, None);
         let notes = self.notes.take();
@@ -317,6 +321,7 @@ impl Binder<'_> {
         names: &[ast::Name],
     ) -> Result<Sources> {
         self.expand_composite_result(&mut relation)?;
+        self.secure(&mut relation)?;
         relation.rename(names)?;
         if self.level().is_in_outer_join {
             // The last slot has the row's key or its number.
@@ -486,6 +491,9 @@ impl Binder<'_> {
         right: &Field,
     ) -> Result<(Field, Expr)> {
         count_copy(&left.expr).and(count_copy(&right.expr))?;
+        for field in [left, right] {
+            self.check_read(self.levels.len() - 1, &field.expr);
+        }
         let (ours, theirs) = (left.typed(0), right.typed(0));
         let (ty, modifier) = common_type("JOIN/USING", &[&ours, &theirs])?;
         let collation = self.common_collation([&ours, &theirs])?;

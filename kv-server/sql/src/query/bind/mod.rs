@@ -21,6 +21,7 @@ mod paths;
 mod query;
 mod records;
 mod recursion;
+mod rights;
 mod routines;
 mod rules;
 mod scope;
@@ -195,6 +196,7 @@ pub(crate) struct Binder<'a> {
     result_collations: Vec<(usize, Collation)>,
     /// For each aggregate of an outer query that is being bound, the positions in `commons` that it must not read.
     outer_aggregates: Vec<Range<usize>>,
+    rights: rights::Rights,
     /// See [`rules`].
     has_legacy_rules: bool,
     /// Whether the names that are being bound come from a descriptor.
@@ -254,6 +256,7 @@ impl<'a> Binder<'a> {
             written_rows: BTreeMap::new(),
             result_collations: Vec::new(),
             outer_aggregates: Vec::new(),
+            rights: rights::Rights::default(),
             has_legacy_rules: false,
             is_in_definition: false,
             variables: None,
@@ -349,6 +352,7 @@ impl<'a> Binder<'a> {
     pub(crate) fn query(&mut self, query: &ast::Query, targets: &[Type]) -> Result<Query> {
         let rows = self.rows(query)?;
         let mut rows = self.resolve_outputs(rows, targets)?;
+        self.raise_denial()?;
         if self.is_for_cursor {
             variables::add_positions(&mut rows.query);
         }
@@ -398,6 +402,7 @@ impl<'a> Binder<'a> {
         self.enter(scope.clone(), clause);
         let mut typed = self.bind(expr)?;
         self.leave();
+        self.raise_denial()?;
         self.plan_subqueries(&mut typed.expr)?;
         Ok(typed)
     }
@@ -477,6 +482,7 @@ impl<'a> Binder<'a> {
 
     /// An expression over the row of the level at `depth`, as the current level reads it.
     fn capture(&mut self, depth: usize, mut expr: Expr) -> Expr {
+        self.check_read(depth, &expr);
         self.levels[depth].reads += 1;
         if depth + 1 == self.levels.len() {
             return expr;

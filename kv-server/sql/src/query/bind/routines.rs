@@ -20,7 +20,7 @@ use super::{Binder, Collation, OutputColumn, RowType, Scope, Typed, fail, unsupp
 use crate::query::logical::Query;
 use crate::query::plan::{Expr, Op, SetCall, SetFunction};
 use crate::schema::routine::{TRIGGER, polymorphism};
-use crate::schema::{BY_OID, FoundRoutine};
+use crate::schema::{BY_OID, FoundRoutine, Privileges};
 use crate::txn::RoutineCall;
 
 type Fields = (Shape, Vec<Modifier>);
@@ -181,6 +181,9 @@ impl<'a> Binder<'a> {
         let (Some((named, routine)), offset) = (chosen.found, call.name.offset) else {
             return Ok(None);
         };
+        if !self.is_in_definition {
+            self.catalog.require(named.schema, Privileges::USAGE)?;
+        }
         check_plain(call, offset)?;
         if call.over.is_some() || call.is_within_group {
             return fail(

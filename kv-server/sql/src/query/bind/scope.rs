@@ -166,6 +166,8 @@ impl Entry {
 pub(crate) struct Scope {
     pub(super) entries: Vec<Entry>,
     pub(super) width: usize,
+    /// The slots that the role may not read, each with the oid of its relation.
+    pub(super) forbidden: Vec<(usize, u32)>,
 }
 
 impl Scope {

@@ -16,7 +16,7 @@ use super::size::count_copy;
 use super::{Binder, Level, OutputColumn, Scope, Typed, fail};
 use crate::query::logical::{Derived, Query};
 use crate::query::plan::{Expr, LockTarget, Op, Window};
-use crate::schema::{CONSTRAINT, system};
+use crate::schema::{CONSTRAINT, Privileges, system};
 
 /// The values that a `SELECT` computes: its columns, then those that only its clauses need.
 pub(super) struct Targets {
@@ -384,6 +384,9 @@ impl Binder<'_> {
                 return Err(cannot_lock(locking, obstacle));
             }
             let locks = lock_targets(&level, &query.locking, self.has_legacy_rules)?;
+            for lock in &locks {
+                self.require(lock.table.oid, Privileges::UPDATE, &[]);
+            }
             self.locks_rows |= !locks.is_empty();
             self.volatile_calls += locks.len();
             plan.select.lock(locks);

@@ -66,7 +66,9 @@ impl Binder<'_> {
             self.notes.take(),
             self.reach,
         );
+        let reader = self.enter_view(view);
         let rows = self.resolved_rows(query).map_err(Error::without_position);
+        self.rights.reader = reader;
         (self.levels, self.commons, self.notes, self.reach) = outer;
         let mut rows = rows?;
         rows.columns.iter_mut().zip(0..).for_each(declare);

@@ -20,6 +20,7 @@ impl Binder<'_> {
     ) -> Option<Result<(&'static CatalogFunction, &'static [Type])>> {
         let function = FUNCTIONS
             .iter()
+            .chain(super::rights::FUNCTIONS)
             .find(|function| function.names.split_whitespace().any(|known| known == name))?;
         Some(
             choose(name, function.signatures, arguments)
@@ -29,18 +30,18 @@ impl Binder<'_> {
 }
 
 impl Call<'_> {
-    fn int(&self, at: usize) -> Option<i64> {
+    pub(super) fn int(&self, at: usize) -> Option<i64> {
         self.values.get(at).and_then(Value::as_int)
     }
 
-    fn text(&self, at: usize) -> &str {
+    pub(super) fn text(&self, at: usize) -> &str {
         self.values
             .get(at)
             .and_then(Value::as_str)
             .unwrap_or_default()
     }
 
-    fn oid(&self) -> u32 {
+    pub(super) fn oid(&self) -> u32 {
         self.int(0).unwrap_or(0) as u32
     }
 
@@ -62,7 +63,7 @@ impl Call<'_> {
         }
     }
 
-    fn lookup(&self, ty: Type) -> Result<Value> {
+    pub(super) fn lookup(&self, ty: Type) -> Result<Value> {
         match self.cx.catalog().number(ty, self.text(0)) {
             Err(error)
                 if matches!(error.code, code::SYNTAX_ERROR | code::FEATURE_NOT_SUPPORTED) =>
@@ -74,7 +75,7 @@ impl Call<'_> {
     }
 }
 
-const fn function(
+pub(super) const fn function(
     names: &'static str,
     signatures: &'static [&'static [Type]],
     result: Type,
@@ -351,9 +352,6 @@ static FUNCTIONS: &[CatalogFunction] = &[
             .and_then(|table| table.comments.get(&key))
             .cell())
     }),
-    function("shobj_description", &[&[OID, NAME]], TEXT, |_| {
-        Ok(Value::Null)
-    }),
     function("to_regclass", &[&[TEXT]], Type::REGCLASS, |c| {
         c.lookup(Type::REGCLASS)
     }),
@@ -369,12 +367,6 @@ static FUNCTIONS: &[CatalogFunction] = &[
     function("to_regprocedure", &[&[TEXT]], Type::REGPROCEDURE, |c| {
         c.lookup(Type::REGPROCEDURE)
     }),
-    function(
-        "acldefault",
-        &[&[Type::CHAR, OID]],
-        Type::ACLITEM_ARRAY,
-        |_| Ok(Value::Array([].into())),
-    ),
     function("pg_char_to_encoding", &[&[NAME]], INT4, |c| {
         Ok(Value::Int(if c.text(0).eq_ignore_ascii_case("UTF8") {
             6

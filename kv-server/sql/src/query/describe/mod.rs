@@ -9,6 +9,7 @@ mod expressions;
 mod functions;
 mod queries;
 mod routines;
+mod rights;
 
 use std::collections::BTreeSet;
 

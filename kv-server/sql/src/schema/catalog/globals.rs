@@ -7,7 +7,6 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::Catalog;
 use crate::schema::keys::FIRST_OID;
-use crate::schema::system::{DATABASE_OWNER, OWNER};
 
 /// An oid for an object that is known only by its name.
 pub(crate) fn derived_oid(name: &str) -> u32 {
@@ -15,29 +14,12 @@ pub(crate) fn derived_oid(name: &str) -> u32 {
 }
 
 impl Catalog {
-    /// The oids and names of the roles that the session may see.
-    pub(crate) fn roles(&self) -> impl Iterator<Item = (u32, &str)> {
-        let others = self
-            .other_users
-            .iter()
-            .map(|name| (derived_oid(name), &**name));
-        [(OWNER, &*self.user), DATABASE_OWNER]
-            .into_iter()
-            .chain(others)
-    }
-
     pub(crate) fn role_name(&self, oid: u32) -> Option<&str> {
-        self.roles().find(|role| role.0 == oid).map(|role| role.1)
+        self.roles.get(oid).map(|role| role.name())
     }
 
     pub(crate) fn role(&self, name: &str) -> Result<u32> {
-        let oid = self.roles().find(|role| role.1 == name).map(|role| role.0);
-        oid.ok_or_else(|| {
-            Error::new(
-                code::UNDEFINED_OBJECT,
-                format!("role \"{name}\" does not exist"),
-            )
-        })
+        self.roles.find(name).map(|role| role.oid)
     }
 
     /// Parses a `regproc`, or a `regprocedure` with its list of types.

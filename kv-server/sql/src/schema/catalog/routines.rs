@@ -115,6 +115,7 @@ impl Catalog {
             &*wanted.name.name,
         );
         self.check_database(&wanted.name)?;
+        self.check_qualifier(schema)?;
         schema.map(|schema| self.schema(schema)).transpose()?;
         let inputs = wanted
             .parameters

@@ -27,10 +27,7 @@ pub(crate) use rows::operator_class;
 pub(crate) const PG_CATALOG: u32 = 11;
 pub(crate) const PUBLIC: u32 = 2200;
 pub(crate) const INFORMATION_SCHEMA: u32 = 13_000;
-/// Objects have no owners. The catalog reports this role, which has the name of the session's user.
-pub(crate) const OWNER: u32 = 10;
-/// The owner of `public`. pg_dump treats any other as a change.
-pub(crate) const DATABASE_OWNER: (u32, &str) = (6171, "pg_database_owner");
+
 /// The extension that every database has.
 pub(crate) const PLPGSQL: u32 = 12_999;
 
@@ -147,6 +144,7 @@ pub(crate) fn objects() -> &'static Arc<Objects> {
         let files = [
             (include_str!("views.sql"), INFORMATION_SCHEMA + 1),
             (include_str!("statistics.sql"), INFORMATION_SCHEMA + 500),
+            (include_str!("privileges.sql"), INFORMATION_SCHEMA + 800),
         ];
         let views = files
             .into_iter()

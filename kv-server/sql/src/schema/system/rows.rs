@@ -5,10 +5,7 @@
 use flotilla_sql_syntax::ast::ReferentialAction;
 use flotilla_sql_types::{Category, Result, Type, Value, reference};
 
-use super::{
-    Cell, DATABASE_OWNER, EXTENSIONS, OWNER, PG_CATALOG, PUBLIC, Rows, builtins, row, search,
-    user_types,
-};
+use super::{Cell, EXTENSIONS, PG_CATALOG, Rows, builtins, row, search, user_types};
 use crate::schema::keys::is_temporary;
 use crate::schema::properties::{COLUMN_OPTIONS, name_of};
 use crate::schema::{
@@ -642,27 +639,7 @@ fn named(it: &Named, rows: &mut Rows) -> Result<()> {
             super::routines::routine(it, routine, rows).map(|()| super::routines::PG_PROC)?
         }
         Definition::Schema => {
-            row!(
-                rows,
-                pg_namespace,
-                oid = it.oid,
-                nspname = &it.name,
-                nspowner = if it.oid == PUBLIC {
-                    DATABASE_OWNER.0
-                } else {
-                    OWNER
-                },
-                nspacl = match it.oid {
-                    PUBLIC => Value::Array(
-                        [
-                            format!("{0}=UC/{0}", DATABASE_OWNER.1).cell(),
-                            format!("=U/{}", DATABASE_OWNER.1).cell()
-                        ]
-                        .into()
-                    ),
-                    _ => Value::Null,
-                }
-            );
+            row!(rows, pg_namespace, oid = it.oid, nspname = &it.name);
             NAMESPACE
         }
         Definition::Enum(labels) => {

@@ -121,8 +121,7 @@ pub(super) fn domain(table: &Table, rows: &mut Rows) -> Result<()> {
         typtypmod = modifier,
         typndims = i32::from(ty.element().is_some()),
         typcollation = collation,
-        typdefaultbin = default.map(|text| format!("1@{oid}:{text}")),
-        typdefault = default
+        typdefaultbin = default.map(|text| format!("1@{oid}:{text}"))
     );
     if ty.array().is_some() {
         array(table, domain_array(oid), oid, collation, rows)?;

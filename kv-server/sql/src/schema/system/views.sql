@@ -21,11 +21,11 @@ FROM pg_index JOIN pg_class t ON t.oid = indrelid JOIN pg_class i ON i.oid = ind
 -- pg_catalog.pg_sequences
 SELECT nspname AS schemaname, relname AS sequencename, pg_get_userbyid(relowner) AS sequenceowner, seqtypid::regtype AS data_type,
     seqstart AS start_value, seqmin AS min_value, seqmax AS max_value, seqincrement AS increment_by, seqcycle AS cycle,
-    seqcache AS cache_size, pg_sequence_last_value(seqrelid) AS last_value
+    seqcache AS cache_size, CASE WHEN has_sequence_privilege(seqrelid, 'SELECT, USAGE') THEN pg_sequence_last_value(seqrelid) END AS last_value
 FROM pg_sequence JOIN pg_class c ON c.oid = seqrelid JOIN pg_namespace n ON n.oid = relnamespace
 
 -- pg_catalog.pg_user
-SELECT rolname AS usename, oid AS usesysid, rolcreatedb AS usecreatedb, rolsuper AS usesuper, false AS userepl, false AS usebypassrls,
+SELECT rolname AS usename, oid AS usesysid, rolcreatedb AS usecreatedb, rolsuper AS usesuper, rolreplication AS userepl, rolbypassrls AS usebypassrls,
     '********'::text AS passwd, rolvaliduntil AS valuntil, rolconfig AS useconfig
 FROM pg_roles WHERE rolcanlogin
 
@@ -33,7 +33,7 @@ FROM pg_roles WHERE rolcanlogin
 SELECT current_database() AS catalog_name, nspname AS schema_name, pg_get_userbyid(nspowner) AS schema_owner,
     NULL::name AS default_character_set_catalog, NULL::name AS default_character_set_schema, NULL::name AS default_character_set_name,
     NULL::varchar AS sql_path
-FROM pg_namespace
+FROM pg_namespace WHERE flotilla_is_accessible(oid)
 
 -- information_schema.tables
 SELECT current_database() AS table_catalog, nspname AS table_schema, relname AS table_name,
@@ -41,19 +41,20 @@ SELECT current_database() AS table_catalog, nspname AS table_schema, relname AS 
     NULL::name AS self_referencing_column_name, NULL::varchar AS reference_generation, NULL::name AS user_defined_type_catalog,
     NULL::name AS user_defined_type_schema, NULL::name AS user_defined_type_name,
     CASE relkind WHEN 'r' THEN 'YES' ELSE 'NO' END::varchar AS is_insertable_into, 'NO'::varchar AS is_typed, NULL::varchar AS commit_action
-FROM pg_class JOIN pg_namespace n ON n.oid = relnamespace WHERE relkind IN ('r', 'v')
+FROM pg_class JOIN pg_namespace n ON n.oid = relnamespace WHERE relkind IN ('r', 'v') AND flotilla_is_accessible(pg_class.oid)
 
 -- information_schema.views
 SELECT current_database() AS table_catalog, schemaname AS table_schema, viewname AS table_name, definition::varchar AS view_definition,
     'NONE'::varchar AS check_option, 'NO'::varchar AS is_updatable, 'NO'::varchar AS is_insertable_into,
     'NO'::varchar AS is_trigger_updatable, 'NO'::varchar AS is_trigger_deletable, 'NO'::varchar AS is_trigger_insertable_into
-FROM pg_views
+FROM (SELECT nspname AS schemaname, relname AS viewname, pg_get_viewdef(c.oid) AS definition
+    FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE relkind = 'v' AND flotilla_is_accessible(c.oid)) v
 
 -- information_schema.columns
 SELECT current_database() AS table_catalog, n.nspname AS table_schema, relname AS table_name, attname AS column_name,
     attnum::int AS ordinal_position, CASE WHEN attgenerated = '' THEN pg_get_expr(adbin, adrelid) END::varchar AS column_default,
-    CASE WHEN attnotnull THEN 'NO' ELSE 'YES' END::varchar AS is_nullable,
-    CASE WHEN typcategory = 'A' THEN 'ARRAY' WHEN tn.nspname <> 'pg_catalog' THEN 'USER-DEFINED' ELSE format_type(atttypid, NULL) END::varchar AS data_type,
+    CASE WHEN attnotnull OR is_required THEN 'NO' ELSE 'YES' END::varchar AS is_nullable,
+    CASE WHEN typcategory = 'A' THEN 'ARRAY' WHEN typnamespace <> 11 THEN 'USER-DEFINED' ELSE format_type(atttypid, NULL) END::varchar AS data_type,
     information_schema._pg_char_max_length(atttypid, atttypmod) AS character_maximum_length,
     CASE WHEN typname IN ('text', 'varchar', 'bpchar') THEN coalesce(4 * (nullif(atttypmod, -1) - 4), 1 << 30) END AS character_octet_length,
     CASE typname WHEN 'int2' THEN 16 WHEN 'int4' THEN 32 WHEN 'int8' THEN 64 WHEN 'float4' THEN 24 WHEN 'float8' THEN 53
@@ -65,7 +66,7 @@ SELECT current_database() AS table_catalog, n.nspname AS table_schema, relname A
     NULL::int AS interval_precision, NULL::name AS character_set_catalog, NULL::name AS character_set_schema, NULL::name AS character_set_name,
     CASE WHEN collname IS NOT NULL THEN current_database() END AS collation_catalog,
     CASE WHEN collname IS NOT NULL THEN 'pg_catalog'::name END AS collation_schema, collname AS collation_name,
-    NULL::name AS domain_catalog, NULL::name AS domain_schema, NULL::name AS domain_name,
+    CASE WHEN domain_name IS NOT NULL THEN current_database() END AS domain_catalog, domain_schema, domain_name,
     current_database() AS udt_catalog, tn.nspname AS udt_schema, typname AS udt_name,
     NULL::name AS scope_catalog, NULL::name AS scope_schema, NULL::name AS scope_name, NULL::int AS maximum_cardinality,
     attnum::name AS dtd_identifier, 'NO'::varchar AS is_self_referencing,
@@ -76,13 +77,17 @@ SELECT current_database() AS table_catalog, n.nspname AS table_schema, relname A
     CASE attgenerated WHEN '' THEN 'NEVER' ELSE 'ALWAYS' END::varchar AS is_generated,
     CASE WHEN attgenerated <> '' THEN pg_get_expr(adbin, adrelid) END::varchar AS generation_expression,
     CASE relkind WHEN 'r' THEN 'YES' ELSE 'NO' END::varchar AS is_updatable
-FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace JOIN pg_attribute ON attrelid = c.oid
+FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
+    JOIN (SELECT attrelid, attnum, attname, attnotnull, attgenerated, attidentity, attcollation, typnotnull AS is_required,
+            CASE typtype WHEN 'd' THEN typbasetype ELSE atttypid END AS atttypid, greatest(atttypmod, typtypmod) AS atttypmod,
+            CASE typtype WHEN 'd' THEN typname END AS domain_name, CASE typtype WHEN 'd' THEN nspname END AS domain_schema
+        FROM pg_attribute JOIN pg_type d ON d.oid = atttypid JOIN pg_namespace dn ON dn.oid = typnamespace) a ON attrelid = c.oid
     JOIN pg_type t ON t.oid = atttypid JOIN pg_namespace tn ON tn.oid = typnamespace
     LEFT JOIN pg_attrdef ON adrelid = attrelid AND adnum = attnum
     LEFT JOIN pg_collation co ON co.oid = attcollation AND collname <> 'default'
     LEFT JOIN pg_depend ON refobjid = attrelid AND refobjsubid = attnum AND deptype = 'i'
     LEFT JOIN pg_sequence ON seqrelid = objid
-WHERE relkind IN ('r', 'v')
+WHERE relkind IN ('r', 'v') AND flotilla_is_accessible(attrelid, attnum)
 
 -- information_schema.table_constraints
 SELECT current_database() AS constraint_catalog, nspname AS constraint_schema, conname AS constraint_name,
@@ -92,6 +97,7 @@ SELECT current_database() AS constraint_catalog, nspname AS constraint_schema, c
     CASE WHEN condeferred THEN 'YES' ELSE 'NO' END::varchar AS initially_deferred, 'YES'::varchar AS enforced,
     CASE WHEN contype <> 'u' THEN NULL WHEN indnullsnotdistinct THEN 'NO' ELSE 'YES' END::varchar AS nulls_distinct
 FROM pg_constraint JOIN pg_class c ON c.oid = conrelid JOIN pg_namespace n ON n.oid = relnamespace LEFT JOIN pg_index ON indexrelid = conindid
+WHERE flotilla_is_accessible(conrelid)
 
 -- information_schema.key_column_usage
 SELECT current_database() AS constraint_catalog, nspname AS constraint_schema, conname AS constraint_name,
@@ -99,7 +105,7 @@ SELECT current_database() AS constraint_catalog, nspname AS constraint_schema, c
     k.at::int AS ordinal_position, array_position(indkey, confkey[k.at]) + 1 AS position_in_unique_constraint
 FROM pg_constraint JOIN pg_class c ON c.oid = conrelid JOIN pg_namespace n ON n.oid = relnamespace JOIN pg_index ON indexrelid = conindid,
     unnest(conkey) WITH ORDINALITY k (number, at), pg_attribute
-WHERE attrelid = conrelid AND attnum = k.number
+WHERE attrelid = conrelid AND attnum = k.number AND flotilla_is_accessible(attrelid, attnum)
 
 -- information_schema.constraint_column_usage
 SELECT current_database() AS table_catalog, n.nspname AS table_schema, relname AS table_name, attname AS column_name,
@@ -130,7 +136,7 @@ SELECT current_database() AS sequence_catalog, nspname AS sequence_schema, relna
     seqstart::varchar AS start_value, seqmin::varchar AS minimum_value, seqmax::varchar AS maximum_value, seqincrement::varchar AS increment,
     CASE WHEN seqcycle THEN 'YES' ELSE 'NO' END::varchar AS cycle_option
 FROM pg_sequence JOIN pg_class c ON c.oid = seqrelid JOIN pg_namespace n ON n.oid = relnamespace JOIN pg_type t ON t.oid = seqtypid
-WHERE NOT EXISTS (SELECT FROM pg_depend WHERE objid = seqrelid AND deptype = 'i')
+WHERE flotilla_is_accessible(seqrelid) AND NOT EXISTS (SELECT FROM pg_depend WHERE objid = seqrelid AND deptype = 'i')
 
 -- information_schema.routines
 SELECT current_database() AS specific_catalog, n.nspname AS specific_schema, (left(p.proname, 52) || '_' || p.oid)::name AS specific_name,
@@ -158,12 +164,12 @@ FROM pg_trigger g JOIN pg_class c ON c.oid = g.tgrelid JOIN pg_namespace n ON n.
     JOIN (VALUES (4, 'INSERT'), (8, 'DELETE'), (16, 'UPDATE')) e (mask, word) ON g.tgtype & e.mask <> 0
 
 -- pg_catalog.pg_shadow
-SELECT rolname AS usename, oid AS usesysid, rolcreatedb AS usecreatedb, rolsuper AS usesuper, false AS userepl, false AS usebypassrls,
-    NULL::text AS passwd, NULL::timestamptz AS valuntil, NULL::_text AS useconfig
+SELECT rolname AS usename, oid AS usesysid, rolcreatedb AS usecreatedb, rolsuper AS usesuper, rolreplication AS userepl, rolbypassrls AS usebypassrls,
+    rolpassword AS passwd, rolvaliduntil AS valuntil, (SELECT setconfig FROM pg_db_role_setting WHERE (setdatabase, setrole) = (0, oid)) AS useconfig
 FROM pg_authid WHERE rolcanlogin
 
 -- pg_catalog.pg_group
-SELECT rolname AS groname, oid AS grosysid, '{}'::oid[] AS grolist
+SELECT rolname AS groname, oid AS grosysid, ARRAY(SELECT member FROM pg_auth_members WHERE roleid = oid) AS grolist
 FROM pg_roles WHERE NOT rolcanlogin
 
 -- pg_catalog.pg_available_extension_versions

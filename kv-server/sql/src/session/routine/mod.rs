@@ -91,9 +91,28 @@ async fn call(
             .as_ref()
             .map_or(0, |it| it.table.triggers[it.trigger].oid),
     );
+    // A trigger needs the privilege only when it is created.
+    if firing.is_none() && !is_validation {
+        cx.catalog().check_execute(key.0)?;
+    }
+    if routine.is_security_definer && cx.catalog().routine(key.0).is_none() {
+        return Err(Error::new(
+            code::UNDEFINED_FUNCTION,
+            format!("function {} was dropped", call.named.name),
+        ));
+    }
+    let caller = routine
+        .is_security_definer
+        .then(|| cx.run_as(Some(cx.catalog().owner_of(key.0))));
+    let leave = |cx: &mut Context| {
+        if let Some(caller) = caller {
+            cx.run_as(caller);
+        }
+    };
     let settings = (!routine.settings.is_empty())
         .then(|| cx.override_settings(&routine.settings))
-        .transpose()?;
+        .transpose()
+        .inspect_err(|_| leave(cx))?;
     let (outer, commits) = (cx.suspend(firing), cx.routines.commits);
     let result = async {
         let mut frame = match take_idle(cx, key, &call) {
@@ -116,6 +135,7 @@ async fn call(
     let restored = settings.map_or(Ok(()), |outer| {
         cx.restore_settings(outer, &routine.settings)
     });
+    leave(cx);
     match result {
         Err(error) if is_restart(&error) && cx.routines.commits != commits => Err(Error::new(
             code::SERIALIZATION_FAILURE,

@@ -1,0 +1,37 @@
+CREATE ROLE crew;
+CREATE USER pilot PASSWORD 'secret' IN ROLE crew CONNECTION LIMIT 5 VALID UNTIL 'infinity';
+COMMENT ON ROLE crew IS 'all who sail';
+ALTER ROLE pilot SET search_path = public, office;
+ALTER ROLE pilot IN DATABASE harbour SET statement_timeout = '5s';
+ALTER DATABASE harbour SET timezone = 'UTC';
+REVOKE TEMPORARY ON DATABASE harbour FROM PUBLIC;
+GRANT CREATE ON DATABASE harbour TO pilot;
+
+SET ROLE master;
+CREATE SCHEMA office;
+GRANT USAGE ON SCHEMA office TO crew;
+GRANT CREATE ON SCHEMA public TO pilot;
+CREATE DOMAIN tonnage AS integer DEFAULT 1 NOT NULL CHECK (VALUE > 0);
+CREATE DOMAIN sign AS varchar(8) COLLATE "C";
+ALTER DOMAIN sign ADD CONSTRAINT filled CHECK (VALUE <> '') NOT VALID;
+COMMENT ON DOMAIN tonnage IS 'gross';
+CREATE TYPE berth AS (pier text, capacity tonnage);
+COMMENT ON TYPE berth IS 'a place';
+COMMENT ON COLUMN berth.pier IS 'its name';
+CREATE TABLE ships (id serial PRIMARY KEY, sign sign, weight tonnage, home berth, visited berth[]);
+CREATE TABLE office.archive (ship ships);
+CREATE VIEW piers AS SELECT (ships.home).pier FROM ships;
+CREATE FUNCTION weight_of(ship ships) RETURNS tonnage LANGUAGE sql SECURITY DEFINER AS 'SELECT ship.weight';
+INSERT INTO ships (sign, home, visited) VALUES ('AB1', ('North "A"', 5), '{"(South,7)"}');
+INSERT INTO office.archive SELECT ships FROM ships;
+GRANT SELECT ON ships TO pilot WITH GRANT OPTION;
+GRANT UPDATE (home) ON ships TO crew;
+GRANT USAGE ON ships_id_seq TO crew;
+GRANT SELECT ON piers TO PUBLIC;
+GRANT USAGE ON TYPE berth, tonnage TO crew;
+REVOKE EXECUTE ON FUNCTION weight_of FROM PUBLIC;
+ALTER DEFAULT PRIVILEGES IN SCHEMA office GRANT SELECT ON TABLES TO crew;
+ALTER DEFAULT PRIVILEGES REVOKE EXECUTE ON FUNCTIONS FROM PUBLIC;
+
+SET ROLE pilot;
+GRANT SELECT ON ships TO crew;

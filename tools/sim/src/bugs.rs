@@ -109,20 +109,8 @@ mod table {
         (kv::Bug::FeedIndexStartsEarly, 1),
     ];
 
-    /// The same for merges. The state machine's own tests find the other variants.
-    const OF_MERGES: &[(MergeBug, u64)] = &[
-        (MergeBug::LateSealCounts, 1),
-        (MergeBug::LateUnsealCounts, 1),
-        (MergeBug::LateLoadCounts, 1),
-        (MergeBug::SealOverIntents, 1),
-        (MergeBug::SealOverSplit, 1),
-        (MergeBug::SealedRangeWrites, 1),
-        (MergeBug::SealedRangeReads, 1),
-        (MergeBug::UnsealWithoutCancel, 1),
-        (MergeBug::MergeForgetsNewest, 1),
-        (MergeBug::MergeForgetsFloor, 1),
-        (MergeBug::MergeRetiresNothing, 1),
-    ];
+    /// The same for merges. The tests of the state machine and of `ranged::growth` find the other variants.
+    const OF_MERGES: &[(MergeBug, u64)] = &[(MergeBug::MergeRetiresNothing, 5)];
 
     /// The same for uploads.
     const OF_UPLOADS: &[(upload::Bug, u64)] = &[

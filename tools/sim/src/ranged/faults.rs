@@ -34,6 +34,8 @@ pub(super) enum Fault {
     /// Messages on these links all arrive at the end.
     Hold(Vec<(usize, usize)>, u64),
     Deaf(usize, GroupId, u64),
+    /// A store's directory stays as it is.
+    Stale(usize, u64),
     /// A group is parted into these stores and the others, in the place of its former rift.
     Rift(GroupId, Vec<NodeId>, u64),
     /// Groups that do not exist yet get no messages.
@@ -204,6 +206,9 @@ impl World {
                     .iter_mut()
                     .for_each(|process| process.freeze(now));
                 self.at(now + ms, Event::Fault(Fault::Thaw(store)));
+            }
+            Fault::Stale(store, ms) => {
+                self.jams.stale.insert(store, self.now + ms);
             }
             Fault::Thaw(store) => self.stores[store]
                 .up

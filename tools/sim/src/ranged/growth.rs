@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flotilla_effort::pick;
-use flotilla_keyspace::ranged::{MAP_GROUP, RangedError, RangedKeyspaces as _};
+use flotilla_keyspace::ranged::{MAP_GROUP, RangedAdmin as _, RangedError, RangedKeyspaces as _};
 use flotilla_node::ranged::Ranges;
 use flotilla_proto::v1::CreateRequest;
-use multiraft::ranged::{Operation, Timestamp};
-use raft_log::GroupId;
+use multiraft::ranged::{Done, Operation, Outcome, Span, Timestamp};
 use raft_log::vfs::sim::{CrashKind, Rng};
+use raft_log::{GroupId, NodeId};
 
 use super::SECOND;
 use super::faults::Crash;
@@ -24,8 +24,19 @@ fn ask<T: Send + 'static, F>(world: &mut World, request: impl FnOnce(Ranges) -> 
 where
     F: Future<Output = Result<T, RangedError>> + Send + 'static,
 {
+    ask_at(world, 0, request)
+}
+
+fn ask_at<T: Send + 'static, F>(
+    world: &mut World,
+    store: usize,
+    request: impl FnOnce(Ranges) -> F,
+) -> T
+where
+    F: Future<Output = Result<T, RangedError>> + Send + 'static,
+{
     let (process, outcome) = (
-        world.stores[0].up.as_ref().unwrap(),
+        world.stores[store].up.as_ref().unwrap(),
         Shared::<Option<T>>::default(),
     );
     let (request, for_task) = (request(process.ranges.clone()), outcome.clone());
@@ -37,7 +48,7 @@ where
 }
 
 /// A keyspace on the first three stores. The others do not run yet.
-fn cluster(stores: usize, ranges: usize) -> World {
+fn cluster(stores: usize, ranges: usize, replicas: u32) -> World {
     let mut rng = Rng::new(1);
     let settings = Settings {
         stores,
@@ -58,6 +69,7 @@ fn cluster(stores: usize, ranges: usize) -> World {
         name: BANK.to_owned(),
         split_keys: (1..ranges).map(|nth| format!("k{nth:05}").into()).collect(),
         split_bytes: 1 << 20,
+        replicas,
         history_seconds: 180,
         ..CreateRequest::default()
     };
@@ -119,7 +131,7 @@ fn assert_falls_silent(world: &mut World) {
 #[test]
 fn grown_cluster_evens_out_sleeps_beside_a_dead_store_and_replaces_it() {
     let (stores, ranges) = pick((5, 20), (5, 30), (30, 600));
-    let mut world = cluster(stores, ranges);
+    let mut world = cluster(stores, ranges, 3);
     (3..stores).for_each(|store| world.start(store));
     wait_until_even(&mut world, ranges);
     assert_falls_silent(&mut world);
@@ -143,7 +155,7 @@ fn grown_cluster_evens_out_sleeps_beside_a_dead_store_and_replaces_it() {
 
 #[test]
 fn store_with_a_slow_disk_leads_nothing_until_all_are_equally_slow() {
-    let mut world = cluster(3, 12);
+    let mut world = cluster(3, 12, 3);
     let leads = |world: &World, store: usize, group: GroupId| {
         world.stores[store]
             .up
@@ -171,7 +183,7 @@ fn store_with_a_slow_disk_leads_nothing_until_all_are_equally_slow() {
 #[test]
 fn emptied_ranges_merge_and_a_manual_split_stays() {
     for stores in [1, 3] {
-        let mut world = cluster(stores, 1);
+        let mut world = cluster(stores, 1, 3);
         ask(&mut world, |ranges| async move {
             ranges.split(BANK, "z".into()).await
         });
@@ -197,5 +209,77 @@ fn emptied_ranges_merge_and_a_manual_split_stays() {
         }
         world.wait_for(|world| super::rest::check_ranges(&world.stores));
         world.end();
+    }
+}
+
+fn execute(world: &mut World, operation: Operation, at: Timestamp) -> Done {
+    ask(world, |ranges| async move {
+        ranges.execute(transaction(BANK, &[operation], at)).await
+    })
+    .0
+}
+
+fn value_in(done: &Done) -> Option<&[u8]> {
+    match &done.outcomes[0] {
+        Outcome::Found(found) => found.pairs.first().map(|(_, value)| value),
+        _ => None,
+    }
+}
+
+/// The only replica of a source is on a store that does not learn of the merge, and that a client then asks.
+fn merge_behind_the_back_of_a_source() {
+    let mut world = cluster(3, 3, 1);
+    let listed = ask(&mut world, |ranges| async move {
+        ranges.lead(BANK, MAP_GROUP, NodeId(1)).await?;
+        ranges.list(BANK).await
+    });
+    let source = listed[0].ranges[1..]
+        .iter()
+        .find(|range| range.leader != 1)
+        .unwrap();
+    let (key, stale, now) = (
+        source.start.clone(),
+        source.leader as usize - 1,
+        Timestamp::ZERO,
+    );
+    execute(&mut world, Operation::Put(key.clone(), "old".into()), now);
+    let deleted = execute(&mut world, Operation::Delete(key.clone()), now).at;
+    world.jams.stale.insert(stale, u64::MAX);
+    ask(&mut world, |ranges| async move {
+        ranges.merge(BANK, Span::default()).await
+    });
+    assert_eq!(
+        value_in(&execute(&mut world, Operation::Get(key.clone()), deleted)),
+        Some(&b"old"[..])
+    );
+    execute(&mut world, Operation::Put(key.clone(), "new".into()), now);
+    world.jams.stale.insert(stale, world.now + SECOND / 2);
+    let (read, _) = ask_at(&mut world, stale, |ranges| async move {
+        ranges
+            .execute(transaction(BANK, &[Operation::Get(key)], now))
+            .await
+    });
+    assert_eq!(value_in(&read), Some(&b"new"[..]));
+    world.run_until(world.now + 3 * SECOND);
+    super::rest::check_ranges(&world.stores).unwrap();
+    world.end();
+}
+
+#[test]
+fn source_that_misses_its_merge_serves_nothing_stale_unless_a_rule_is_broken() {
+    merge_behind_the_back_of_a_source();
+    #[cfg(feature = "seeded-bugs")]
+    {
+        use flotilla_keyspace::ranged::merge::{MergeBug::*, with_bug};
+        for bug in [
+            SealedRangeReads,
+            UnsealWithoutCancel,
+            MergeForgetsNewest,
+            MergeRetiresNothing,
+        ] {
+            let outcome =
+                std::panic::catch_unwind(|| with_bug(bug, merge_behind_the_back_of_a_source));
+            assert!(outcome.is_err(), "{bug:?} is not found");
+        }
     }
 }

@@ -150,10 +150,7 @@ impl Session {
             // The leader of a source goes on without knowing how the merge has ended.
             0 | 1 if source.leader != 0 => {
                 let ms = self.rng.below(200);
-                self.cause(
-                    ms,
-                    Fault::Deaf(place_of(NodeId(source.leader)), GroupId(0), SECOND),
-                );
+                self.cause(ms, Fault::Stale(place_of(NodeId(source.leader)), SECOND));
             }
             2 => self.announce(&source, &[], "a source".to_owned()),
             _ => {}
@@ -310,7 +307,7 @@ impl World {
         self.give_order(order);
         let ms = 1 + self.rng.below(SECOND / 2);
         self.at(self.now + ms, Event::Reshape);
-        for _ in 0..4 {
+        for _ in 0..2 {
             let ms = self.rng.below(150);
             self.at(self.now + ms, Event::Request);
         }

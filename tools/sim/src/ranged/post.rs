@@ -7,7 +7,7 @@ use multiraft::forward::ForwardMessage;
 use multiraft::liveness::Beat;
 use multiraft::{Outbox, SnapshotTransfer};
 use raft_log::{GroupId, NodeId};
-use raft_node::core::Message;
+use raft_node::core::{Body, Message};
 
 use super::SECOND;
 use super::settings::{id_of, place_of};
@@ -80,6 +80,8 @@ pub(super) struct Jams {
     pub(super) delay_ms: u64,
     /// The store gets no message of the group. Its replica lags, while the store counts as alive.
     pub(super) deaf: BTreeMap<(usize, GroupId), u64>,
+    /// The store gets no entry of the directory, but still timestamps.
+    pub(super) stale: BTreeMap<usize, u64>,
     /// Messages from the one store to the other all arrive at the end.
     pub(super) held: BTreeMap<(usize, usize), u64>,
     /// Messages of the group do not pass between these stores and the others.
@@ -140,6 +142,12 @@ impl World {
     fn post(&mut self, from: usize, to: usize, letter: Letter) {
         let now = self.now;
         if (letter.group()).is_some_and(|group| self.jams.stop(now, group, from, to)) {
+            return;
+        }
+        if let Letter::Raft(GroupId(0), message) = &letter
+            && matches!(message.body, Body::Append { .. })
+            && self.jams.stale.get(&to).is_some_and(|end| *end > now)
+        {
             return;
         }
         #[cfg(test)]

@@ -134,7 +134,7 @@ impl Member for Cluster {
     }
 
     fn merge_page_rows(&self) -> usize {
-        16
+        64
     }
 
     fn check_interval(&self) -> Option<Duration> {

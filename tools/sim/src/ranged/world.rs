@@ -105,6 +105,10 @@ impl World {
             settings = settings.checked();
         }
         settings.merges = plan.seed % 5 < 2;
+        if plan.seed.is_multiple_of(5) {
+            // Frequent faults would cancel nearly every merge.
+            (settings.fault_ms_max, settings.stalls) = (4 * SECOND, 0);
+        }
         if has_uploads {
             settings = settings.uploading(&mut rng);
         }

@@ -26,13 +26,22 @@ pub(super) struct Redundancy {
 /// The members of the cluster, as the member `me` sees them.
 pub(super) struct Census<'a> {
     pub(super) me: NodeId,
+    /// Ascending by id.
     pub(super) members: &'a [MemberSample],
 }
 
 impl Census<'_> {
     fn count(&self, voters: &[NodeId], counts: impl Fn(&MemberSample) -> bool) -> usize {
-        let members = self.members.iter();
-        (members.filter(|member| voters.contains(&member.id) && counts(member))).count()
+        let place = |id| {
+            self.members
+                .binary_search_by_key(id, |member| member.id)
+                .ok()
+        };
+        voters
+            .iter()
+            .filter_map(place)
+            .filter(|at| counts(&self.members[*at]))
+            .count()
     }
 
     fn may_fail(&self, voters: &[NodeId]) -> usize {

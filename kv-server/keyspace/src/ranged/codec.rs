@@ -67,6 +67,11 @@ impl RangeMeta {
         }
     }
 
+    /// Whether all of its rows, if any, come from an unfinished merge.
+    pub(super) fn is_loading(&self) -> bool {
+        !self.standing.has_begun && self.newest == Timestamp::ZERO
+    }
+
     pub(super) fn keys(&self) -> Keys {
         let (group, generation) = self.home;
         Keys { group, generation }

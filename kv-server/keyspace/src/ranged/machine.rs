@@ -114,6 +114,9 @@ impl Cut for RangeCut {
         for (table, _) in RANGE_TABLES {
             let (from, to) = rows.of(table);
             let found = match table {
+                RANGE_VERSION if self.meta.is_loading() => {
+                    merging::stored_versions(&self.snapshot, rows)
+                }
                 RANGE_VERSION => versions::canonical(&self.snapshot, rows),
                 _ => self.snapshot.scan(&from, &to),
             };
@@ -503,7 +506,9 @@ impl Install {
             };
             bytes += rest.len() + record.len() + PAIR_OVERHEAD_BYTES;
             let key = self.meta.keys().with_rest(table, &rest);
-            if table == RANGE_VERSION {
+            if table == RANGE_VERSION && self.meta.is_loading() {
+                merging::put(self.meta.keys(), &rest, &record, &mut changes);
+            } else if table == RANGE_VERSION {
                 self.versions.add(&key, &record, &mut changes)?;
             } else if changes.get(&key).is_none() {
                 changes.set((&key, Some(&record)));

@@ -75,11 +75,7 @@ impl Place {
 
     /// Proposes a step of a merge at once. The result is true once the step has taken effect.
     pub(super) fn merge(&self, step: Step) -> impl Future<Output = bool> + use<> {
-        let (sender, fate) = reply::channel();
-        self.propose(
-            step.into_payload(self.term()),
-            Box::new(|fate| sender.send(fate)),
-        );
+        let fate = self.submit(step.into_payload(self.term()));
         async { fate.await == Ok(Fate::Applied) }
     }
 

@@ -1,9 +1,39 @@
 //! Applies the entries of a merge, in its sources and in the new range.
 
+use std::sync::Arc;
+
+use flotilla_engine::Snapshot;
 use multiraft::ranged::Timestamp;
 
 use super::{Changes, Expiry, RangeMachine};
+use crate::mvcc::read::{Pairs, Read as _};
+use crate::ranged::home::Rows;
 use crate::ranged::merge::{MergeBug, Step};
+use crate::state::codec::{Keys, PREFIX, RANGE_LIVE, RANGE_PAST};
+
+/// Stores a row whose key is its table, and then its engine key without the home.
+pub(super) fn put(home: Keys, key: &[u8], record: &[u8], changes: &mut Changes) {
+    if let Some((table, rest)) = key.split_first() {
+        changes.set((&home.with_rest(*table, rest), Some(record)));
+    }
+}
+
+/// The versions of a range that is still loading, for a snapshot, with such keys after the prefix. They have no canonical form yet: the
+/// live row of a long value arrives before the value.
+pub(super) fn stored_versions<'a>(snapshot: &'a Arc<dyn Snapshot>, rows: Rows<'_>) -> Pairs<'a> {
+    let ((live, live_end), (past, past_end)) = (rows.of(RANGE_LIVE), rows.of(RANGE_PAST));
+    let stored = snapshot
+        .scan(&live, &live_end)
+        .chain(snapshot.scan(&past, &past_end));
+    Box::new(stored.map(|pair| {
+        pair.map(|(row, record)| {
+            (
+                [&row[..PREFIX], &row[..1], &row[PREFIX..]].concat().into(),
+                record,
+            )
+        })
+    }))
+}
 
 impl RangeMachine {
     /// Returns false if the step does nothing.
@@ -34,9 +64,7 @@ impl RangeMachine {
             }
             Step::Load(page) => {
                 for row in &page.rows {
-                    if let Some((table, rest)) = row.key.split_first() {
-                        changes.set((&meta.keys().with_rest(*table, rest), Some(&row.record)));
-                    }
+                    put(meta.keys(), &row.key, &row.record, changes);
                 }
             }
             Step::Loaded(total) => {

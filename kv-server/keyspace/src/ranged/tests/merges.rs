@@ -102,6 +102,9 @@ fn check(seed: u64) {
         from = page.next.clone();
         pages.push(page.clone());
         assert!(step(&mut merged, Step::Load(page)));
+        if rng.random_range(0..4) == 0 {
+            merged = copied(&merged);
+        }
     }
     let summary = |view: &RangeView| view.merged_rows().summary(u64::MAX).unwrap();
     assert_eq!(

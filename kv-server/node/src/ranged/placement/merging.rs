@@ -30,9 +30,9 @@ use flotilla_keyspace::ranged::merge::{Bounds, MergeBug, Step, Summary};
 /// The bytes of rows, history included, that an automatic merge and a manual one may copy.
 pub(super) const AUTOMATIC_BYTES_MAX: u64 = 8 << 20;
 pub(super) const MANUAL_BYTES_MAX: u64 = 64 << 20;
-/// The election timeouts after which a sealed source cancels an automatic merge, and a manual one.
+/// The election timeouts after which a sealed source cancels an automatic merge, and a manual one. Waiting requests outlast both.
 const AUTOMATIC_SEAL_ELECTIONS: u32 = 2;
-const MANUAL_SEAL_ELECTIONS: u32 = 20;
+const MANUAL_SEAL_ELECTIONS: u32 = 5;
 /// The election timeouts after which the leader of the directory cancels any merge.
 pub(super) const MERGE_ELECTIONS: u32 = 60;
 const PAUSE: Duration = Duration::from_millis(20);

@@ -80,7 +80,6 @@ impl<'a> Queries<'a> {
             output,
             registry,
             owner,
-
             changes: None,
             phase: Phase::Ready,
             is_due: false,

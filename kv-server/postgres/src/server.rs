@@ -276,7 +276,6 @@ impl Shared {
         output.authentication(0, "");
         let (users, database) = (&*self.logins.users, request.database);
         let access = users::access(&users.state(), user.as_ref(), &database);
-
         let registration = self
             .registry
             .register(user.clone(), Arc::clone(&socket.handle))?;

@@ -68,29 +68,21 @@ fn refusal(error: Error) -> StoreError {
     StoreError::new(kind, format!("cannot change the roles: {error}"))
 }
 
+impl RangedStore {
+    pub(super) fn users(&self) -> Option<&mvcc::Store> {
+        self.0.ranges.0.disk.member.users()
+    }
+}
+
 impl Directory for RangedStore {
     fn version(&self) -> u64 {
-        self.0
-            .ranges
-            .0
-            .disk
-            .member
-            .users()
-            .map_or(0, mvcc::Store::auth_changes)
+        self.users().map_or(0, mvcc::Store::auth_changes)
     }
 
     fn accounts(&self) -> Accounts {
         // The state may be newer than the version, which only costs another call.
         let version = self.version();
-        let state = self
-            .0
-            .ranges
-            .0
-            .disk
-            .member
-            .users()
-            .map(mvcc::Store::auth)
-            .unwrap_or_default();
+        let state = self.users().map(mvcc::Store::auth).unwrap_or_default();
         let account = |name: &str| {
             let (user, record) = (
                 state.user(name)?,

@@ -92,7 +92,7 @@ impl Store for RangedStore {
     }
 
     fn directory(&self) -> Option<&dyn flotilla_sql_store::accounts::Directory> {
-        self.0.ranges.0.disk.member.users().map(|_| self as _)
+        self.users().map(|_| self as _)
     }
 
     fn renames_databases(&self) -> bool {

@@ -18,7 +18,6 @@ use crate::query::plan::{Expr, Op, Position};
 #[derive(Default, PartialEq)]
 pub(super) struct RowType {
     pub(super) shape: Shape,
-
     /// The name in this statement, the modifier and the collation of each field, if they are known.
     pub(super) fields: Vec<(String, Modifier, Collation)>,
 }

@@ -110,7 +110,8 @@ fn each_seeded_bug_is_found_within_its_seeds() {
     let mut all = bugs::of_ranges();
     all.retain(|(bug, _)| one.as_ref().is_none_or(|one| one == bug));
     assert!(!all.is_empty(), "there is no bug {one:?}");
-    all.truncate(pick(1, usize::MAX, usize::MAX));
+    // The bugs of uploads and merges come last, and need an optimised build.
+    all.truncate(pick(1, 9, usize::MAX));
     all.retain(|(bug, known)| {
         let Some(failure) = find(bug, *known) else {
             return true;

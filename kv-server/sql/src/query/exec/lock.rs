@@ -9,13 +9,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use flotilla_sql_store::Wait;
 use flotilla_sql_syntax::ast::LockWait;
-use flotilla_sql_types::{Result, Type};
+use flotilla_sql_types::Result;
 
-use super::columns::{Batch, Column, KeyColumn, Seen};
+use super::columns::{Batch, Column};
 use super::input::{Input, Next, Operator, Setup};
 use super::project::scalar;
 use crate::query::plan::{self, LockTarget};
 use crate::schema::arena;
+use crate::txn::spill::SeenKeys;
 use crate::txn::{Context, Locked};
 
 /// `SKIP LOCKED` offers at least this many rows in one request, since other workers of a queue hold
@@ -30,7 +31,7 @@ pub(super) struct Lock {
     setup: Setup,
     /// The rows that `SKIP LOCKED` has not tried.
     untried: Batch,
-    seen: Seen,
+    seen: Option<Box<SeenKeys>>,
 }
 
 /// A row of the batch, and its new version if a part of it has been replaced.
@@ -43,7 +44,7 @@ impl Lock {
             input: setup.input(&plan.input),
             setup,
             untried: Batch::default(),
-            seen: Seen::default(),
+            seen: None,
         })
     }
 
@@ -146,12 +147,17 @@ impl Operator for Lock {
             }
             batch = batch.gather(&rows);
             if plan.is_distinct {
-                if self.seen.should_spill(cx) {
-                    // The statement has written those rows, and skips them for that reason.
-                    self.seen = Seen::default();
+                let (keys, seen) = (
+                    batch.column(first.key_slot()),
+                    self.seen.get_or_insert_default(),
+                );
+                rows.clear();
+                for row in 0..batch.len {
+                    if seen.insert(keys.bytes(row), &cx.spill)? {
+                        rows.push(row as u32);
+                    }
                 }
-                let key = KeyColumn::new(batch.column(first.key_slot()), Type::BYTEA);
-                batch = batch.gather(&self.seen.insert(&[key], batch.len, cx)?);
+                batch = batch.gather(&rows);
             }
             Ok(Some(batch.only(&self.setup.needed)))
         })

@@ -369,6 +369,25 @@ impl Buffer {
     }
 }
 
+/// A set of stored keys of any size.
+#[derive(Default)]
+pub(crate) struct SeenKeys(Buffer, Snapshot);
+
+impl SeenKeys {
+    /// Returns whether the key is new.
+    pub(crate) fn insert(&mut self, key: &[u8], spill: &Spill) -> Result<bool> {
+        let Self(buffer, snapshot) = self;
+        let is_new = buffer.get(key, snapshot, &Snapshot::default())?.is_none();
+        if is_new {
+            buffer.insert(snapshot, key, None, spill);
+        }
+        if buffer.is_due() {
+            buffer.maintain(spill)?;
+        }
+        Ok(is_new)
+    }
+}
+
 /// The oldest run that starts a series of at least `count` runs, and is small beside their sum.
 fn first_to_merge(runs: &[Run], count: usize) -> Option<usize> {
     let mut bytes: u64 = runs.iter().map(|run| run.bytes).sum();

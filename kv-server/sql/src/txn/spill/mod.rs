@@ -13,6 +13,7 @@ mod scan;
 mod tests;
 mod values;
 
+pub(crate) use buffer::SeenKeys;
 pub(super) use buffer::{Buffer, Snapshot, Written};
 pub(crate) use file::{Spill, damaged, file_error};
 pub(super) use memtable::{Entry, storage_of};

@@ -36,7 +36,7 @@ impl Seen {
         Ok(new)
     }
 
-    pub(crate) fn should_spill(&self, cx: &Context) -> bool {
+    fn should_spill(&self, cx: &Context) -> bool {
         self.memory
             .as_ref()
             .is_some_and(|memory| memory.should_spill(cx))

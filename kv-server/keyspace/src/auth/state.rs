@@ -2,6 +2,7 @@
 //!
 //! Deterministic: no clock, no hashing, no randomness. The checks, their order and their errors are etcd's.
 
+#[doc(hidden)]
 pub mod sql;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,9 +1,9 @@
 //! The objects of a database as one session names them: through its search path.
 
 mod globals;
+mod rights;
 mod routines;
 mod search;
-mod rights;
 mod types;
 
 use std::ops::Deref;

@@ -6,16 +6,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 use flotilla_sql_syntax::ast::{OnCommit, ReferentialAction};
 use flotilla_sql_syntax::routine::Mode;
-use flotilla_sql_types::functions::Volatility;
 use flotilla_sql_types::acl::{Item, Privileges};
+use flotilla_sql_types::functions::Volatility;
 use flotilla_sql_types::key::Order;
 use flotilla_sql_types::row::{self, Row};
 use flotilla_sql_types::{Error, Result, Type, Value};
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::routine::{Language, Parameter, Routine, TRIGGER, Trigger, polymorphism};
 use super::acl::{Class, Defaults, Security};
 use super::roles::{Database, Membership, Role};
+use super::routine::{Language, Parameter, Routine, TRIGGER, Trigger, polymorphism};
 use super::{
     Check, Column, Definition, Expression, ForeignKey, Identity, Index, Kind, Named, Object, Part,
     Sequence, Source, Statistics, Table, Timing, View,

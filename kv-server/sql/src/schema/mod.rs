@@ -4,8 +4,8 @@
 //! the stored definition of a table, with its indexes, or of another object. [`Objects`] is an
 //! immutable snapshot of all descriptors, and a [`Catalog`] adds a session's search path. This module does no IO.
 
-pub(crate) mod arena;
 pub(crate) mod acl;
+pub(crate) mod arena;
 mod cache;
 mod catalog;
 mod codec;
@@ -19,8 +19,8 @@ mod locale;
 mod named;
 mod objects;
 pub(crate) mod properties;
-pub(crate) mod routine;
 pub(crate) mod roles;
+pub(crate) mod routine;
 mod sample;
 mod sequence;
 pub(crate) mod system;

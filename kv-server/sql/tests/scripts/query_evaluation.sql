@@ -21,6 +21,9 @@ select n, generate_series(1, 9) from (select nextval('s') n from a) q limit 3;
 select currval('s');
 with q as (select nextval('s') n from a) select n from q where n % 10 = 0 limit 2;
 select currval('s');
+create function take(int) returns setof bigint language sql as $$select nextval('s')$$;
+select n from (select take(k) n from a) q where n = 39 limit 1;
+select currval('s');
 
 -- Window functions show the order of ties.
 select n, (select md5(string_agg(g::text, ',' order by r)) from (select g, row_number() over (order by g * g % 11 desc) r from generate_series(1, n) g) q)

@@ -8,8 +8,8 @@ mod definitions;
 mod expressions;
 mod functions;
 mod queries;
-mod routines;
 mod rights;
+mod routines;
 
 use std::collections::BTreeSet;
 

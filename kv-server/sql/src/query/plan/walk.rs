@@ -2,7 +2,9 @@
 
 use flotilla_sql_types::functions::Volatility;
 
-use super::{Access, Estimate, Expr, JoinKind, Key, Node, Op, Probe, Scan, Step};
+use super::{
+    Access, Estimate, Expr, JoinKind, Key, Node, Op, Probe, Scan, SetCall, SetFunction, Step,
+};
 
 /// A run that costs more reads whole batches by itself.
 const BATCHED_COST_MAX: f64 = 500.0;
@@ -140,7 +142,10 @@ impl Step {
 impl Node {
     /// Whether computing a row may lock it, or call a function such as `nextval`.
     pub(crate) fn has_effects(&self) -> bool {
+        let is_volatile = |call: &SetCall| matches!(&call.function, SetFunction::Routine(it) if it.routine.volatility == Volatility::Volatile);
         let mut is_found = match &self.step {
+            Step::Function(call) => is_volatile(call),
+            Step::ProjectSet(plan) => plan.1.iter().any(|set| is_volatile(&set.1)),
             Step::Lock(_) => true,
             Step::Common(plan) => plan.has_effects,
             _ => false,

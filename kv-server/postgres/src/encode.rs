@@ -126,9 +126,10 @@ impl Output {
                 put_text(out, &column.name);
                 out.put_u32(column.table);
                 out.put_i16(column.number);
-                out.put_u32(column.ty.0);
+                let (oid, modifier) = column.wire_type();
+                out.put_u32(oid);
                 out.put_i16(column.ty.size());
-                out.put_i32(column.modifier);
+                out.put_i32(modifier);
                 out.put_u16(is_binary(formats, at).into());
             }
         });
@@ -154,7 +155,13 @@ impl Output {
                 }
                 let before = out.len();
                 match is_binary(formats, at) {
-                    true => types::composite::write_binary(column.ty, value, context, out),
+                    true => {
+                        types::composite::write_binary(column.ty, value, context, out);
+                        types::composite::name_elements(
+                            &mut out[before..],
+                            column.element_domain(),
+                        );
+                    }
                     false => types::write_text(column.ty, value, context, out),
                 }
                 if out.len() - start > ROW_BYTES_MAX {

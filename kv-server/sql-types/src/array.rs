@@ -3,6 +3,7 @@
 use std::iter::Peekable;
 use std::str::Chars;
 
+use crate::composite::is_mismatch;
 use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::reader::{Reader, is_space, trim_space};
@@ -163,7 +164,7 @@ pub(crate) fn read_binary(element: Type, reader: &mut Reader<'_>) -> Result<Valu
         )));
     } else if !matches!(flags, 0 | 1) {
         return Err(invalid("invalid array flags"));
-    } else if found != element {
+    } else if is_mismatch(found.0, element.0) {
         let message = format!(
             "binary data has array element type {} ({found}) instead of expected {} ({element})",
             found.0, element.0

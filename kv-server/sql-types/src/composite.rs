@@ -16,6 +16,12 @@ use crate::{
 /// The place of the elements' type in the binary form of an array.
 const ELEMENT_TYPE: std::ops::Range<usize> = 8..12;
 
+/// Whether binary input names a wrong type. Assigned oids differ between databases, so PostgreSQL does not compare them.
+pub(crate) fn is_mismatch(found: u32, expected: u32) -> bool {
+    const FIRST_ASSIGNED_OID: u32 = 10_000;
+    found != expected && found.max(expected) < FIRST_ASSIGNED_OID
+}
+
 /// The fields of a composite type. The shape and the modifiers have the base types of domains.
 #[derive(Debug)]
 pub struct Composite {
@@ -101,8 +107,6 @@ pub(crate) fn from_text(ty: Type, input: &str, cx: &Context) -> Result<Value> {
 }
 
 pub(crate) fn from_binary(ty: Type, bytes: &[u8], cx: &Context) -> Result<Value> {
-    /// The oids from here on differ between databases, so PostgreSQL does not compare them.
-    const FIRST_ASSIGNED_OID: u32 = 10_000;
     let (fields, mut reader) = (Composite::of(ty, cx)?, Reader(bytes));
     let mismatch = |message| Err(Error::new(code::DATATYPE_MISMATCH, message));
     let (count, expected) = (reader.i32()?, fields.shape.len());
@@ -112,19 +116,18 @@ pub(crate) fn from_binary(ty: Type, bytes: &[u8], cx: &Context) -> Result<Value>
         ));
     }
     let value = fields.build(&mut |at, ty| {
-        let (found, (declared, element)) = (reader.i32()? as u32, fields.declared[at]);
-        if found != declared && found.max(declared) < FIRST_ASSIGNED_OID {
+        let (found, declared) = (reader.i32()? as u32, fields.declared[at].0);
+        if is_mismatch(found, declared) {
             return mismatch(format!(
                 "binary data has type {found} instead of expected {declared} in record column {}",
                 at + 1
             ));
         }
-        let mut field = match reader.i32()? {
+        let field = match reader.i32()? {
             -1 => return Ok(Value::Null),
-            length => reader.take(length as usize)?.to_vec(),
+            length => reader.take(length as usize)?,
         };
-        replace_element_type(&mut field, element, ty.element().map(|it| it.0));
-        let mut value = binary::from_binary(ty, &field)?;
+        let mut value = binary::from_binary(ty, field)?;
         names_to_numbers(ty, &mut value, cx).map(|()| value)
     })?;
     match reader.0 {
@@ -136,11 +139,11 @@ pub(crate) fn from_binary(ty: Type, bytes: &[u8], cx: &Context) -> Result<Value>
     }
 }
 
-fn replace_element_type(array: &mut [u8], from: Option<u32>, to: Option<u32>) {
-    if let (Some(place), Some(from), Some(to)) = (array.get_mut(ELEMENT_TYPE), from, to)
-        && *place == from.to_be_bytes()
-    {
-        place.copy_from_slice(&to.to_be_bytes());
+/// Writes the oid of the elements' domain, if there is one, into the binary form of an array.
+#[inline]
+pub fn name_elements(array: &mut [u8], domain: Option<u32>) {
+    if let (Some(domain), Some(place)) = (domain, array.get_mut(ELEMENT_TYPE)) {
+        place.copy_from_slice(&domain.to_be_bytes());
     }
 }
 
@@ -174,7 +177,7 @@ fn name_domains(ty: Type, mut bytes: &mut [u8], cx: &Context) -> Option<()> {
             .split_off_mut(..4)?
             .copy_from_slice(&declared.to_be_bytes());
         let field = part(&mut bytes)?;
-        replace_element_type(field, ty.element().map(|it| it.0), element);
+        name_elements(field, element);
         name_domains(ty, field, cx);
     }
     Some(())

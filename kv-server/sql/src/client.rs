@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 use flotilla_sql_store::Pending;
-use flotilla_sql_types::{Context, Modifier, Result, Type, Value};
+use flotilla_sql_types::{Context, Modifier, NO_MODIFIER, Result, Type, Value};
 
+use crate::schema::{domain_array, domain_of};
 use crate::txn::Notice;
 
 /// A column of a result.
@@ -13,12 +14,27 @@ pub struct Column {
     pub name: String,
     /// Its type.
     pub ty: Type,
-    /// The modifier of its type; -1 if there is none.
+    /// The modifier of its type; -1 if there is none, and less for an array of a domain.
     pub modifier: Modifier,
     /// The oid of the table from which it comes unchanged, or whose whole row it is; otherwise 0.
     pub table: u32,
     /// Its number in that table, from 1; otherwise 0.
     pub number: i16,
+}
+
+impl Column {
+    /// The oid of its elements' domain, if it is an array of one.
+    pub fn element_domain(&self) -> Option<u32> {
+        domain_of(self.modifier)
+    }
+
+    /// The oid and the modifier of its type in the wire protocol.
+    pub fn wire_type(&self) -> (u32, Modifier) {
+        match self.element_domain() {
+            Some(domain) => (domain_array(domain), NO_MODIFIER),
+            None => (self.ty.0, self.modifier),
+        }
+    }
 }
 
 /// The receiver of a statement's results. The methods without a future only fill a buffer.

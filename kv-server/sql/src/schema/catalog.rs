@@ -214,8 +214,8 @@ impl Catalog {
             }
             _ => {}
         }
-        let is_system =
-            reference::has_relation(&dotted(schema.filter(|it| *it != "pg_catalog"), name));
+        let is_system = schema == Some("pg_toast")
+            || reference::has_relation(&dotted(schema.filter(|it| *it != "pg_catalog"), name));
         let name = dotted(schema, name);
         Err(if is_system {
             Error::unsupported(format_args!("system catalog \"{name}\""))
@@ -383,6 +383,14 @@ impl Catalog {
         }
         if matches!(ty, Type::REGPROC | Type::REGPROCEDURE) {
             return self.function_oid(ty, text);
+        }
+        // The name of a role needs no quotes for characters such as `-` and `@`.
+        if ty == Type::REGROLE
+            && !text.is_empty()
+            && !text.starts_with('"')
+            && !text.contains([' ', '.'])
+        {
+            return self.role(&text.to_ascii_lowercase());
         }
         let name =
             parse_name(text).map_err(|_| Error::new(code::INVALID_NAME, "invalid name syntax"))?;

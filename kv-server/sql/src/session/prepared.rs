@@ -490,7 +490,7 @@ impl Planned {
         let (action, mut columns) = bind(rest.as_ref().unwrap_or(kind), &mut binder, cx)?;
         // A client sees the base type of a domain.
         for column in columns.iter_mut().flat_map(Arc::make_mut) {
-            column.modifier = cx.catalog().base_modifier(column.modifier);
+            column.modifier = cx.catalog().without_domain(column.ty, column.modifier);
         }
         let (catalog, time_zone) = (cx.catalog().clone(), cx.types.time_zone.name().to_owned());
         // An interruption may have left the plan incomplete.

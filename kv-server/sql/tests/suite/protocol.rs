@@ -334,4 +334,11 @@ fn composite_parameters_and_results_have_a_binary_form_that_names_domains() {
     }
     block_on(session.fail());
     assert_eq!(member.query(&mut session, "table u"), "(1,{2},)");
+
+    block_on(session.parse("get", "select (c).a, (c).b from u", &[])).unwrap();
+    let columns = session.statement("get").unwrap().columns.clone().unwrap();
+    let array = member.query(&mut session, "select 'd[]'::regtype::oid");
+    assert_eq!(columns[0].wire_type(), (23, -1));
+    assert_eq!(columns[1].wire_type().0.to_string(), array);
+    assert_eq!(columns[1].element_domain(), Some(domain));
 }

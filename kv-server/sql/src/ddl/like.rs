@@ -33,6 +33,10 @@ pub(super) async fn copy(cx: &mut Context, table: &mut Table, like: &Like) -> Re
     else {
         return Err(wrong_kind(&like.table.name, "a table"));
     };
+    // `USAGE` on a table stands for its row type, which is public.
+    if !source.is_type() {
+        cx.catalog().require(source.oid, Privileges::SELECT)?;
+    }
     let copy_comment = |table: &mut Table, from, to| {
         let comment = source.comments.get(&from).filter(|_| includes("comments"));
         table

@@ -57,6 +57,8 @@ select count(*), (table total) as total, wage_of('Bo') from staff;
 select top();
 table staff;
 select s from staff s;
+-- only code
+create temp table twin (like staff);
 select id from staff order by wage;
 select 1 from staff a join staff b using (wage);
 select (select wage) from staff;

@@ -11,8 +11,7 @@ use super::scope::Kind;
 use super::window::builtin;
 use super::{Binder, Collation, RowType, Typed, fail, unsupported};
 use crate::query::plan::{AggregateCall, Expr, Key, Op, Position, SetCall, SetFunction, ascii};
-use crate::schema::BY_OID;
-use crate::schema::extensions;
+use crate::schema::{BY_OID, Space, extensions};
 use crate::txn::session_function;
 
 pub(super) const ARGUMENTS_MAX: usize = 100;
@@ -209,6 +208,16 @@ impl Binder<'_> {
             (Err(error), [from]) => match Type::by_name(name, &[]) {
                 Ok(to) if cast::find(*from, to.0, Coercion::Explicit).is_some() => {
                     self.explicit(values.remove(0), to, offset)
+                }
+                _ if self
+                    .catalog
+                    .find_type(None, name)
+                    .is_some_and(|it| it.space() == Space::Types) =>
+                {
+                    unsupported(
+                        "a cast to a user-defined type in the form of a call",
+                        offset,
+                    )
                 }
                 _ => Err(error),
             },

@@ -459,6 +459,14 @@ impl Binder<'_> {
         };
         let message = match position {
             Some(position) => return Ok((row, position)),
+            None if self
+                .catalog
+                .routines(None, name)
+                .iter()
+                .any(|it| matches!(&it.1.parameters[..], [only] if only.ty.0 == ty)) =>
+            {
+                return unsupported("a call in the form (value).function", value.offset);
+            }
             None if ty.is_composite() => format!("column \"{name}\" not found in data type {ty}"),
             None => format!("could not identify column \"{name}\" in record data type"),
         };

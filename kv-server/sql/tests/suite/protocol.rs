@@ -150,7 +150,7 @@ fn prepared_statement_follows_a_change_of_schema_by_another_session() {
 #[test]
 fn point_update_reads_one_key() {
     let (member, mut session) = with_table();
-    member.run(&mut session, "select 1");
+    member.run(&mut session, "select from t");
     let before = member.store.counts().keys_read;
     member.run(&mut session, "update t set v = 'x' where id = 3");
     assert_eq!(member.store.counts().keys_read - before, 1);

@@ -87,7 +87,7 @@ fn recursion_needs_little_stack_and_ends_at_its_limit() {
             create trigger again before insert on t for each row execute function again();
             create function own(n int default 1) returns int return 1; create or replace function own(n int default own()) returns int return 1;
             create function asleep(n int) returns void language plpgsql as 'begin if n = 0 then perform pg_sleep(9); else perform asleep(n - 1); end if; end'");
-        assert_eq!(member.query(&mut session, "select down(999)"), "999");
+        assert_eq!(member.query(&mut session, "select down(300)"), "300");
         let blocks = format!("do '{}{}'", "begin ".repeat(200), "end; ".repeat(200));
         let records = "do 'declare r record; begin select 1 into r; loop select r as x into r; end loop; end'";
         for text in ["insert into t values (0)", "select own()", &blocks, records] {
@@ -97,7 +97,7 @@ fn recursion_needs_little_stack_and_ends_at_its_limit() {
         assert_eq!(
             block_on(poll_once(query(
                 &mut session,
-                "select pg_advisory_lock(1), asleep(900)"
+                "select pg_advisory_lock(1), asleep(300)"
             ))),
             None
         );

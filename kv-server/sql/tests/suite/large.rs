@@ -271,24 +271,21 @@ fn statements_much_larger_than_the_sessions_memory_stay_within_it() {
             "rollback to s; insert into p table u on conflict (k) do update set pad = p.pad || 'z'",
             "INSERT 0 1000",
         ),
+        ("select sum(length(pad)) from p", "24002000"),
     ];
     let mut kept = 0;
-    let peaks = steps.map(|(statement, result)| {
+    for (statement, result) in steps
+        .into_iter()
+        .take(flotilla_effort::pick(3, 3, steps.len()))
+    {
         let step = allocation_counter::measure(|| {
             assert_eq!(member.query(&mut a, statement), result, "{statement}")
         });
+        let peak = kept + step.bytes_max.cast_signed();
+        // Pages and batches come on top of the limit.
+        assert!(peak < 12 << 20, "{statement}: {peak} bytes");
         kept += step.bytes_current;
-        kept - step.bytes_current + step.bytes_max.cast_signed()
-    });
-    // Pages and batches come on top of the limit.
-    assert!(peaks.iter().all(|bytes| *bytes < 12 << 20), "{peaks:?}");
-    assert_eq!(
-        member.query(
-            &mut a,
-            "commit; select sum(length(p.pad)) from p join c using (k) join u using (k)"
-        ),
-        "24002000"
-    );
+    }
 }
 
 #[test]

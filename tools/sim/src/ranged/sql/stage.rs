@@ -13,7 +13,7 @@ use crate::ranged::settings::{Settings, id_of, place_of};
 use crate::ranged::store::Process;
 use crate::ranged::world::World;
 
-/// Disks and processors take no time, so durations are multiples of half of this.
+/// Disks take no time, and a job on a worker thread less than one way. Half a round trip counts as one.
 pub(super) const ROUND_TRIP_MS: u64 = 20;
 
 pub(super) struct Stage {
@@ -96,7 +96,10 @@ impl Stage {
         let for_task = running.clone();
         self.process(store).executor.spawner.run(async move {
             let result = task.await;
-            *for_task.get() = Some((result, (clock.now() - began).div_ceil(ROUND_TRIP_MS)));
+            *for_task.get() = Some((
+                result,
+                (clock.now() - began + ROUND_TRIP_MS / 2) / ROUND_TRIP_MS,
+            ));
         });
         running
     }

@@ -110,7 +110,7 @@ mod table {
     ];
 
     /// The same for merges. The tests of the state machine and of `ranged::growth` find the other variants.
-    const OF_MERGES: &[(MergeBug, u64)] = &[(MergeBug::MergeRetiresNothing, 5)];
+    const OF_MERGES: &[(MergeBug, u64)] = &[(MergeBug::MergeRetiresNothing, 1)];
 
     /// The same for uploads.
     const OF_UPLOADS: &[(upload::Bug, u64)] = &[

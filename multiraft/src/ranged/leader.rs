@@ -272,7 +272,8 @@ impl<G: Ground> Leader<G> {
     pub(super) fn view_of(&self, key: &[u8]) -> Option<G::View> {
         let view = self.ground.view().ok()?;
         let holds = view.standing().bounds.contains(key);
-        (holds || bug(Bug::AnsweredOutsideBounds)).then_some(view)
+        // A replica that has left this store has an empty state without bounds.
+        (view.standing().has_begun && (holds || bug(Bug::AnsweredOutsideBounds))).then_some(view)
     }
 
     /// Queues an entry that changes nothing which the gate has to know. None unless it did what it says.
@@ -356,6 +357,10 @@ impl<G: Ground> Leader<G> {
             taken_before.await;
         }
         let view = self.decided(gate, at, operations).await?;
+        // While the read waited, the replica may have left this store, and even returned with an older state.
+        if !view.standing().has_begun || self.ground.term() != gate.term {
+            return Err(Halt::Nothing);
+        }
         let bounds = &view.standing().bounds;
         if !operations.iter().all(|one| one.is_within(bounds)) && !bug(Bug::AnsweredOutsideBounds) {
             return Err(Halt::Nothing);

@@ -118,3 +118,21 @@ pub(super) fn adoption_is_a_write_of_its_interval_and_stays_refused() {
         range.bulk(BulkOp::Fold(1));
     }
 }
+
+#[test]
+fn replica_that_has_left_its_store_denies_no_key_and_no_part() {
+    let (range, _) = committed();
+    let (store, queued) = (Arc::clone(&range.store), Mutex::default());
+    let leader = Leader::new(Manual { store, queued }, MarkBudget::new(1));
+    let read = || {
+        poll(pin!(
+            leader.read(Timestamp(9), [Operation::Get(key(3))].into())
+        ))
+    };
+    assert!(matches!(read(), Poll::Ready(Told::Found(..))));
+    marks::clear(range.engine.as_ref(), FIRST_RANGE, FIRST_RANGE).unwrap();
+    assert_eq!(read(), Poll::Ready(Told::Nothing));
+    let (first, at) = (key(0), Timestamp(5));
+    let asked = leader.answer(Question::Part { first, at });
+    assert_eq!(poll(pin!(asked)), Poll::Ready(None));
+}

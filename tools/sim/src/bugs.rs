@@ -98,12 +98,12 @@ mod table {
 
     /// The bugs of [ranges on stores](crate::ranged), each with a seed that finds it. `sim_ranged` prints today's with `-- --nocapture`.
     const OF_RANGES: &[(kv::Bug, u64)] = &[
+        (kv::Bug::SweepTakesSibling, 1),
         (kv::Bug::OtherTermApplies, 67),
         (kv::Bug::RangeBeginsBeforePersist, 170),
         (kv::Bug::SnapshotOverOpenSplit, 4),
         (kv::Bug::ReturnedForgetsTerm, 17),
         (kv::Bug::ReturnedUnguarded, 8),
-        (kv::Bug::SweepTakesSibling, 1),
         (kv::Bug::BeginsByStaleMap, 2),
         (kv::Bug::FeedIgnoresFloor, 31),
         (kv::Bug::FeedIndexStartsEarly, 1),

@@ -337,6 +337,7 @@ mod tests {
             "configure",
             "measure",
             "overview",
+            "merge",
             "finishupgrade",
         ];
         let own = [&own[..], &admin.map(|name| format!("/v1/admin/{name}"))].concat();

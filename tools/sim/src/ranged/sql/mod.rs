@@ -60,7 +60,7 @@ const BUGS: &[(Bug, u64, &str)] = &[
         "an update is lost",
     ),
     (Bug::NewerVersionsAsOfView, LARGE + 10, "an update is lost"),
-    (Bug::MergeDropsDeletions, LARGE + 10, "its own writes"),
+    (Bug::MergeDropsDeletions, LARGE, "its own writes"),
     (
         Bug::SpillDropsSavepointVersions,
         LARGE + 10,

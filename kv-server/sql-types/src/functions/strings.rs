@@ -233,6 +233,9 @@ fn letters(text: &str) -> impl Iterator<Item = char> {
 }
 
 fn cast_to_text(c: &Call<'_>, at: usize) -> Result<String> {
+    if c.types[at] == Type::TEXT || c.types[at].is_integer() {
+        return Ok(to_text(c.types[at], &c.values[at], c.context));
+    }
     let cast =
         cast::find(c.types[at], Type::TEXT, Coercion::Explicit).ok_or_else(|| c.mismatch())?;
     Ok(to_text(

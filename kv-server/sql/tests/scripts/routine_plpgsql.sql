@@ -85,3 +85,7 @@ do 'begin raise notice ''% %'', 1; end';
 -- only code
 do 'begin return 1; end';
 do 'begin exception when no_such_thing then end';
+
+-- A subquery as a whole value.
+do $$ declare n text := (select 1 where false); begin raise notice '% %', n, (select max(i) from generate_series(1, 3) i); n := (values (1), (2)); exception
+  when cardinality_violation then perform (select 1 where false); raise notice 'too many, %', found; end $$;

@@ -65,6 +65,14 @@ fn only_expression(kind: &StatementKind) -> Option<&ast::Expr> {
 pub(super) async fn prepare(text: &str, usage: Usage, cx: &Context) -> Result<Vec<Arc<Prepared>>> {
     let (statements, source) = parse_statements(text, cx).await?;
     let prepare = |mut statement: ast::Statement| {
+        // A value that is one subquery needs no query around it. `PERFORM`, which gives no type, counts the row of that query.
+        if let Usage::Value(Some(_)) = usage
+            && let Some(ast::ExprKind::Subquery(query)) =
+                only_expression(&statement.kind).map(|it| &it.kind)
+            && query.with.is_none()
+        {
+            statement.kind = StatementKind::Query(query.clone());
+        }
         if let (Usage::Cursor, StatementKind::Query(query)) = (usage, &statement.kind) {
             let (name, query) = (
                 ast::Name {

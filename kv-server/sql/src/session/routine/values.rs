@@ -249,6 +249,22 @@ impl Frame {
             .inspect_err(|_| self.memory.clear())
     }
 
+    /// Writes a converted value to a whole variable.
+    fn put_whole(&mut self, slot: Slot, (value, ty): (Value, Type)) -> Result<()> {
+        let (variable, bytes) = (&self.compiled.program.variables[slot], value.memory_size());
+        budget::spend(bytes)?;
+        if variable.is_not_null && value.is_null() {
+            let text = format!(
+                "null value cannot be assigned to variable \"{}\" declared NOT NULL",
+                variable.name
+            );
+            return Err(Error::new(code::NULL_VALUE_NOT_ALLOWED, text));
+        }
+        self.count(slot, bytes)?;
+        (self.values[slot], self.actual[slot]) = (value, ty);
+        Ok(())
+    }
+
     /// Writes a converted value.
     async fn put(
         &mut self,
@@ -257,21 +273,11 @@ impl Frame {
         cx: &mut Context,
     ) -> Result<()> {
         let (slot, declared) = (place.slot, self.declared[place.slot]);
+        if place.path.is_empty() {
+            return self.put_whole(slot, (value, ty));
+        }
         let mut bytes = value.memory_size();
         budget::spend(bytes)?;
-        if place.path.is_empty() {
-            let variable = &self.compiled.program.variables[slot];
-            if variable.is_not_null && value.is_null() {
-                let text = format!(
-                    "null value cannot be assigned to variable \"{}\" declared NOT NULL",
-                    variable.name
-                );
-                return Err(Error::new(code::NULL_VALUE_NOT_ALLOWED, text));
-            }
-            self.count(slot, bytes)?;
-            (self.values[slot], self.actual[slot]) = (value, ty);
-            return Ok(());
-        }
         check_parts(std::slice::from_ref(&value))?;
         // A domain over the whole variable, or over a part on the way, must accept the result first.
         let needs_check =
@@ -301,6 +307,11 @@ impl Frame {
         id: FragmentId,
         cx: &mut Context,
     ) -> Result<()> {
+        if target.path.is_empty() {
+            let to = Some(self.declared[target.slot]);
+            let value = self.evaluate(id, to, cx).await?;
+            return self.put_whole(target.slot, value);
+        }
         let place = self.place(target, cx).await?;
         let value = self.evaluate(id, Some(place.ty), cx).await?;
         self.put(place, value, cx).await
@@ -331,9 +342,11 @@ impl Frame {
             && only.path.is_empty()
             && self.declared[only.slot].0.is_record()
         {
-            return self
-                .store(only, checked_record(shape, row)?, Type::RECORD, cx)
-                .await;
+            let value = checked_record(shape, row)?;
+            return match self.declared[only.slot].0 {
+                Type::RECORD => self.put_whole(only.slot, (value, Type::RECORD)),
+                _ => self.store(only, value, Type::RECORD, cx).await,
+            };
         }
         row.resize(targets.len(), Value::Null);
         for (at, (target, value)) in targets.iter().zip(row).enumerate() {

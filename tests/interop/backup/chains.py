@@ -11,8 +11,8 @@ from datetime import datetime
 from http.client import HTTPException
 from pathlib import Path
 
-from large import Rewriter
 from members import KINDS, Store, backup, create_keyspaces, endpoints, start, stores
+from rewriter import Rewriter
 from servers import FLOTILLA, Failed, expect, wait_for
 
 CLIENTS = 4

@@ -171,7 +171,7 @@ fn store_with_a_slow_disk_leads_nothing_until_all_are_equally_slow() {
     for (place, store) in world.stores.iter().enumerate() {
         *store.sync_time.get() = Some(Duration::from_millis(if place == oracle { 500 } else { 2 }));
     }
-    world.run_until(world.now + 3 * SECOND);
+    world.run_until(world.now + 8 * SECOND);
     assert!(!leads(&world, oracle, MAP_GROUP) && shares(&world)[oracle] == [12, 0]);
     for store in &world.stores {
         *store.sync_time.get() = Some(Duration::from_millis(500));

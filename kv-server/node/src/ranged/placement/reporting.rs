@@ -28,6 +28,8 @@ const WORK_TIME: Duration = Duration::from_millis(200);
 const LAG_MAX: u64 = 64;
 /// Faster syncs are reported as this.
 const SYNC_MS_MIN: u64 = 8;
+/// A store gives up its leaderships after so many consecutive reports with a slow disk. One flush can delay the syncs of a second.
+const SLOW_REPORTS_MIN: u64 = 5;
 
 /// Whether replicas may have to move or merge.
 fn is_needed(ranges: &Inner) -> bool {
@@ -79,7 +81,9 @@ async fn measure(ranges: Arc<Inner>) {
             lock(&ranges.placement.unmeasured).remove(&group);
             let worked = ranges.runtime.since(began);
             if worked >= WORK_TIME {
-                if !ranges.runtime.sleep(REST_FACTOR * worked).await {
+                // Ranges of unknown size move one at a time, so a rest would delay the moves.
+                let may_rest = ranges.map().moving.is_empty();
+                if may_rest && !ranges.runtime.sleep(REST_FACTOR * worked).await {
                     return;
                 }
                 began = ranges.runtime.now();
@@ -107,6 +111,7 @@ struct Reporter {
     reported: Reported,
     samples: BTreeMap<GroupId, Sample>,
     sampled_at: Option<Instant>,
+    slow_reports: u64,
 }
 
 impl Reporter {
@@ -151,7 +156,11 @@ impl Reporter {
             .ok()
             .filter(|answer| answer.is_accepted)?;
         self.reported.accepted(&report);
-        if answer.slow_stores.contains(&ranges.me.0) {
+        self.slow_reports = match answer.slow_stores.contains(&ranges.me.0) {
+            true => self.slow_reports + 1,
+            false => 0,
+        };
+        if self.slow_reports >= SLOW_REPORTS_MIN {
             ranges
                 .leave_slow_disk(&answer.slow_stores, self.sequence)
                 .await;

@@ -219,10 +219,8 @@ impl Ranges {
                 ranges.runtime.spawn(Box::pin(task));
             }
             holding::wish(&ranges);
-            // A split leaves no rows behind, but a snapshot does.
-            if halves.is_empty() {
-                sweeping::wish(&ranges);
-            }
+            // A snapshot leaves rows behind, and so does a replayed split whose right half this store knows already.
+            sweeping::wish(&ranges);
         };
         store.on_change(Box::new(changed.clone()));
         // The group may have applied entries or a snapshot before this call.

@@ -112,23 +112,20 @@ mod table {
     /// The same for merges. The tests of the state machine and of `ranged::growth` find the other variants.
     const OF_MERGES: &[(MergeBug, u64)] = &[(MergeBug::MergeRetiresNothing, 1)];
 
-    /// The same for uploads.
+    /// The same for uploads, with the seed to try first. The tests in `flotilla_keyspace::ranged` find the other variants.
     const OF_UPLOADS: &[(upload::Bug, u64)] = &[
-        (upload::Bug::UploadNotCounted, 16),
+        (upload::Bug::UploadNotCounted, 2),
         (upload::Bug::AdoptionNotCounted, 16),
         (upload::Bug::AdoptionSkipsMarks, 16),
-        (upload::Bug::AdoptionPendsAtEnds, 16),
-        (upload::Bug::AdoptionRefusedForNow, 16),
         (upload::Bug::AdoptionKeepsNewest, 16),
         (upload::Bug::PieceStoredTwice, 16),
         (upload::Bug::SettlesAnyUpload, 16),
         (upload::Bug::DiscardsAdopted, 16),
         (upload::Bug::ReadSkipsAdopted, 16),
-        (upload::Bug::FoldsUndecided, 16),
+        (upload::Bug::FoldsUndecided, 2),
         (upload::Bug::UploadHidesLater, 16),
         (upload::Bug::UploadRevivesDeleted, 16),
         (upload::Bug::PartMissesUpload, 16),
-        (upload::Bug::FloorAboveUpload, 16),
         (upload::Bug::FeedSkipsUpload, 16),
         (upload::Bug::FeedIndexMissesUpload, 16),
         (upload::Bug::SplitKeepsPiece, 16),

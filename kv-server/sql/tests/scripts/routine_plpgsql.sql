@@ -44,8 +44,8 @@ do 'begin create type mood as enum (''ok''); create type mood as enum (''ok''); 
 -- Exceptions undo writes, but not assignments.
 create function fails() returns void language plpgsql as $$ begin
   insert into person values (1, 'dup'); end $$;
-do $$ declare n int := 0; a text; b text; c text; begin insert into person values (4, 'dee'); begin n := 1; insert into person values (5, 'eli');
-  perform fails(); exception when no_data_found then n := -1; when integrity_constraint_violation then get stacked diagnostics a = constraint_name, b = pg_exception_detail,
+do $$ declare n int := 0; a text; b text; c text; begin insert into person values (4, 'dee'); begin n := 1; insert into person values
+  (5, 'eli'); perform fails(); exception when no_data_found then n := -1; when integrity_constraint_violation then get stacked diagnostics a = constraint_name, b = pg_exception_detail,
   c = pg_exception_context; raise notice '% % % % %', n, sqlstate, a, b, c; end; end $$;
 select id from person order by id;
 do $$ begin begin raise sqlstate 'AB123' using message = 'm', detail = 'd', constraint = 'k'; exception when sqlstate 'AB000' then raise warning '%', sqlerrm; raise; end; end $$;

@@ -47,14 +47,14 @@ def cost(
     """With `expires`, the background work includes Flotilla's expiry of history, and PostgreSQL's VACUUM."""
     began, before = time.monotonic(), used(server)
     execute(server, statement, rows)
-    figures = {"seconds": time.monotonic() - began, "processor seconds": used(server) - before}
+    seconds = time.monotonic() - began
     if not isinstance(server, Member):
         for step in ["VACUUM ANALYZE big"] * expires + ["CHECKPOINT"]:
             execute(server, step, rows)
     elif expires:
         time.sleep(EXPIRY_SECONDS)
     settle(server)
-    return figures | {"with background work": used(server) - before, "MiB on disk": disk_mib(server)}
+    return {"seconds": seconds, "processor seconds until quiet": used(server) - before, "MiB on disk": disk_mib(server)}
 
 
 def latency(server: Server, rows: int) -> dict[str, float]:

@@ -11,7 +11,9 @@ RELATIONS = "customers billing.orders lines totals billing.large states customer
 COMMANDS = [
     *(f"\\d {name}" for name in RELATIONS),
     *(f"\\d+ {name}" for name in RELATIONS),
-    *"\\d \\dt \\di \\dv \\ds \\dm \\dn \\dT+ \\dp \\dd \\dD \\dy \\dRp \\des \\deu \\db \\dn+ \\dc \\dX \\dP".split(),
+    *"\\d \\dt \\di \\dv \\ds \\dm \\dn \\dp \\dd \\dD \\dy \\dRp \\des \\deu \\db \\dn+ \\dc \\dX \\dP".split(),
+    # Flotilla lacks `gtrgm`, the type of pg_trgm's GiST keys.
+    "\\dT+ public.[^g]*",
     "\\dt billing.*",
     "\\df billing.*",
     "\\sv totals",

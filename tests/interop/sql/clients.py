@@ -56,6 +56,9 @@ def check(reference: Server, subject: Member, work: Path) -> str:
             found = str(error).splitlines()
         failures += difflib.unified_diff(wanted, found, f"{name} on PostgreSQL", f"{name} on Flotilla", n=1, lineterm="")
         lines += len(wanted)
+        reference.psql(f"DROP DATABASE {name} WITH (FORCE)")
+    # Later checks compare the roles of the same PostgreSQL.
+    reference.psql("DROP ROLE root")
     if failures:
         raise Failed("\n".join(failures))
     return f"{', '.join(commands)} print the same {lines} lines on both servers"

@@ -266,6 +266,26 @@ impl TimeZone {
     }
 }
 
+/// The name of each zone, and at an instant its abbreviation, its seconds east of UTC, and whether it has daylight saving time.
+pub(crate) fn all_at(utc: i64) -> Result<Vec<(String, String, i32, bool)>> {
+    let (database, mut all) = (jiff::tz::TimeZoneDatabase::bundled(), Vec::new());
+    for name in database.available() {
+        // A zone is parsed at its first use.
+        crate::budget::allocate(4 << 10)?;
+        let zone = database
+            .get(name.as_str())
+            .map_err(|error| Error::internal(error.to_string()))?;
+        let info = zone.to_offset_info(instant(utc.div_euclid(SECOND_US)));
+        all.push((
+            name.as_str().to_owned(),
+            info.abbreviation().to_owned(),
+            info.offset().seconds(),
+            info.dst().is_dst(),
+        ));
+    }
+    Ok(all)
+}
+
 /// Converts seconds since 2000 for `jiff`, whose years end at 9999. Later times move back by whole
 /// cycles of the calendar, and so keep their rules.
 fn instant(second: i64) -> jiff::Timestamp {

@@ -1,8 +1,9 @@
 //! The system information functions that need no session.
 
-use super::call::{Body, Builtin, append, scalar, text};
+use super::call::{Body, Builtin, Call, Rows, append, scalar, text};
+use crate::calendar::SECOND_US;
 use crate::reference::EXTENSIONS;
-use crate::{Type, Value, budget};
+use crate::{Interval, Result, Type, Value, budget, zone};
 
 pub(super) static BUILTINS: &[Builtin] = &[
     scalar("oidvectortypes(oidvector) text", |c| {
@@ -24,6 +25,11 @@ pub(super) static BUILTINS: &[Builtin] = &[
     })
     .stable(),
     Builtin::new(
+        "pg_timezone_names() name:text, abbrev:text, utc_offset:interval, is_dst:bool",
+        Body::Table(zones),
+    )
+    .stable(),
+    Builtin::new(
         "pg_available_extensions() name:name, default_version:text, comment:text",
         Body::Table(|_| {
             let rows = EXTENSIONS.map(|(name, version, _, comment)| {
@@ -34,3 +40,20 @@ pub(super) static BUILTINS: &[Builtin] = &[
     )
     .stable(),
 ];
+
+fn zones(c: &Call<'_>) -> Result<Rows> {
+    let mut rows: Vec<Result<Vec<Value>>> = Vec::new();
+    for (name, abbreviation, seconds, is_dst) in zone::all_at(c.context.transaction_us)? {
+        let offset = Interval {
+            micros: i64::from(seconds) * SECOND_US,
+            ..Interval::default()
+        };
+        rows.push(Ok(vec![
+            Value::text(&name),
+            Value::text(&abbreviation),
+            Value::Interval(offset),
+            Value::Bool(is_dst),
+        ]));
+    }
+    Ok(Box::new(rows.into_iter()))
+}

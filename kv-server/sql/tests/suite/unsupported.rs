@@ -10,7 +10,7 @@ fn missing_built_in_is_unsupported() {
     let mut session = member.connect();
     for text in [
         "select row_to_json(row(1), false)",
-        "select inet '10.0.0.1' + 1",
+        "select ~ inet '10.0.0.1'",
         "select macaddr('a')",
         "select null::information_schema.sql_identifier",
         "select to_regtype('money')",

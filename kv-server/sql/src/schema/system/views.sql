@@ -188,3 +188,6 @@ SELECT current_database() AS specific_catalog, n.nspname AS specific_schema, (le
 FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace
     CROSS JOIN unnest(coalesce(p.proallargtypes, p.proargtypes::oid[])) WITH ORDINALITY a (type, number)
     JOIN pg_type t ON t.oid = a.type JOIN pg_namespace s ON s.oid = t.typnamespace
+
+-- pg_catalog.pg_timezone_names
+SELECT * FROM pg_timezone_names()

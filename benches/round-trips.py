@@ -101,7 +101,9 @@ def median_ms(runs: int, request: Callable[[], object]) -> float:
 def pgbench(member: Member, script: str, sessions: int, seconds: int) -> tuple[int, float]:
     """Returns the transactions, and their rate."""
     (path := member.directory / "script").write_text(script)
-    report = member.pgbench(f"--file={path}", "--protocol=prepared", f"--client={sessions}", f"--time={seconds}", "--no-vacuum")
+    # A thread of pgbench connects and prepares for one session at a time.
+    flags = "--protocol=prepared", f"--client={sessions}", f"--jobs={min(sessions, 16)}", f"--time={seconds}", "--no-vacuum"
+    report = member.pgbench(f"--file={path}", *flags)
     if "tps =" not in report:
         raise Failed(f"pgbench completed nothing; raise --seconds:\n{report}")
     return int(re.findall(r"actually processed: (\d+)", report)[0]), float(re.findall(r"tps = ([0-9.]+)", report)[0])

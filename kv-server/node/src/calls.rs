@@ -47,6 +47,9 @@ struct PeerCall {
     backup: Option<flotilla_proto::backup::peer_call::Op>,
     #[prost(uint64, tag = "62")]
     advance: u64,
+    /// The id of an upload; its calls also have the fields 111 to 115.
+    #[prost(uint64, tag = "110")]
+    upload: u64,
     #[prost(oneof = "PlacementOp", tags = "130, 131, 132")]
     placement: Option<PlacementOp>,
     #[prost(oneof = "check_call::Op", tags = "51, 52, 53")]
@@ -133,6 +136,7 @@ impl Calls for NodeCalls {
         if call.range.is_some()
             || call.backup.is_some()
             || call.advance != 0
+            || call.upload != 0
             || call.placement.is_some()
             || call.database.is_some()
             || call.changes.is_some()

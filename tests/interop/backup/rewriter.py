@@ -28,6 +28,9 @@ class Rewriter(threading.Thread):
             f"""CREATE TABLE rounds AS SELECT 0 AS n; CREATE TABLE large (id int PRIMARY KEY, n int, body text); CREATE INDEX ON large (n);
             INSERT INTO large SELECT i, 0, repeat('x', 100) FROM generate_series(1, {ROWS}) i"""
         )
+        # Later errors count as effects of the kills, so each member has to succeed once without them.
+        for member in members:
+            member.sql(ROUND)
 
     def run(self) -> None:
         while not self.stopped.wait(self.random.uniform(0, 2)):

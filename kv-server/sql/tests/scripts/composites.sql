@@ -33,6 +33,7 @@ execute named ('(cove,1,calm)');
 select * from json_populate_record(null::spot, '{"name": "x", "depth": 1.55, "other": 1}');
 select jsonb_populate_record(leg, '{"start": {"name": "new"}, "stops": [{"sea": "calm"}, "(y,1,)"]}')::text from trip where id = 1;
 select * from jsonb_populate_recordset(null::spot, '[{"name": "a"}, {"depth": "2"}]') with ordinality;
+select to_json(u) from unnest(array[null::spot]) u;
 select * from jsonb_populate_recordset(null::spot, '[{"depth": 0}]');
 select json_populate_record(null::spot, '[]');
 

@@ -263,6 +263,13 @@ impl Binder<'_> {
                 (RANGES_COLUMNS.to_vec(), collation),
             ));
         }
+        if name.ends_with("_populate_recordset")
+            && values
+                .first()
+                .is_some_and(|it| self.catalog.domain(it.ty, it.modifier).is_some())
+        {
+            return unsupported(&format!("{name} for a domain"), at);
+        }
         let mut function = functions::table_function(name, &types).map_err(|error| error.at(at))?;
         let arguments = self.implicit_all(values, &function.arguments)?;
         if self.is_ascii_call(name, arguments.get(1..).unwrap_or_default(), collation)? {

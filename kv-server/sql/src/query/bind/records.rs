@@ -6,6 +6,7 @@ use std::sync::Arc;
 use flotilla_sql_syntax::ast::{self, ExprKind};
 use flotilla_sql_syntax::command::ALL_FIELDS;
 use flotilla_sql_types::cast::Coercion;
+use flotilla_sql_types::composite::record;
 use flotilla_sql_types::{Error, Modifier, NO_MODIFIER, Result, Shape, Type, Value, budget, code};
 
 use super::query::{check_column_count, computed_column};
@@ -305,8 +306,17 @@ impl Binder<'_> {
         }
         let (depth, relation) = self.relation(qualifier, offset)?;
         let mut relation = relation.clone();
+        let is_nullable = self.levels[depth]
+            .nullable
+            .iter()
+            .any(|slots| slots.contains(&relation.slots.start));
         if let Kind::Composite(ty) = relation.kind {
-            let expr = Expr::Column(relation.slots.start, Position(offset));
+            let mut expr = Expr::Column(relation.slots.start, Position(offset));
+            // A function's null is a row of nulls; that of an outer join is not.
+            if let Some(row) = self.row_type(ty, NO_MODIFIER).filter(|_| !is_nullable) {
+                let nulls = record(row.shape.clone(), vec![Value::Null; row.shape.len()]);
+                expr = Expr::Apply(Op::Coalesce, vec![expr, Expr::Constant(nulls)]);
+            }
             return Ok(Typed::new(self.capture(depth, expr), ty, offset));
         }
         if let (Kind::Table(table), false) = (&relation.kind, self.has_legacy_rules) {
@@ -377,11 +387,7 @@ impl Binder<'_> {
             .map(|field| field.typed(offset).expr)
             .collect();
         let mut expr = Expr::Apply(Op::Record(shape), fields);
-        if self.levels[depth]
-            .nullable
-            .iter()
-            .any(|slots| slots.contains(&relation.slots.start))
-        {
+        if is_nullable {
             let slots = self.levels[depth].witnesses.iter().copied();
             let witnesses = match self.has_legacy_rules && !matches!(relation.kind, Kind::Table(_))
             {

@@ -255,6 +255,7 @@ pub(super) fn stored_body(
         {
             return Ok(Some(format!("RETURN {}", printer.top(expr))));
         }
+        printer.indent = 1;
         text += &(printer.query(&query, &[]) + ";\n");
     }
     Ok(Some(text + "END"))

@@ -17,16 +17,13 @@ use flotilla_sql_types::{
     ENUM_PREFIX, Error, Modifier, NO_MODIFIER, Names, Result, Type, code, reference,
 };
 
-pub(crate) use globals::derived_oid;
-pub(crate) use types::{domain_array, domain_of, type_object};
-
 use super::extensions;
 pub(crate) use routines::Found as FoundRoutine;
 
 use super::keys::TEMPORARY;
 use super::roles::{Actor, Roles};
 use super::system::{self, INFORMATION_SCHEMA, PG_CATALOG};
-use super::{Kind, Locale, Object, Objects, Sequence, Space, Table};
+use super::{Kind, Locale, Object, Objects, Sequence, Space, Table, type_object};
 
 /// In this pseudo-schema the name of an object is its oid. Stored expressions use it.
 pub(crate) const BY_OID: &str = "pg_oid";

@@ -18,6 +18,7 @@ mod level;
 mod locale;
 mod named;
 mod objects;
+mod oids;
 pub(crate) mod properties;
 pub(crate) mod roles;
 pub(crate) mod routine;
@@ -28,16 +29,14 @@ mod table;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use catalog::{
-    BY_OID, Catalog, FoundRoutine, Relation, derived_oid, domain_array, domain_of, type_object,
-    wrong_kind,
-};
+pub(crate) use catalog::{BY_OID, Catalog, FoundRoutine, Relation, wrong_kind};
 pub(crate) use constraint::{Check, ForeignKey, Timing};
 pub(crate) use flotilla_sql_types::acl::Privileges;
 pub(crate) use keys::{is_temporary, storage_span};
 pub(crate) use locale::Locale;
 pub(crate) use named::{Definition, Named};
 pub(crate) use objects::{Object, Objects, Space};
+pub(crate) use oids::{derived_oid, domain_array, domain_of, type_object};
 pub(crate) use sample::{Distribution, SAMPLE_ROWS_MAX, Sample, TermCounts, estimate_distinct};
 pub(crate) use sequence::{Sequence, SequenceState};
 pub(crate) use table::{

@@ -3,15 +3,8 @@
 use flotilla_sql_syntax::ast::TypeName;
 use flotilla_sql_syntax::{parse_name, parse_type, quote_identifier};
 use flotilla_sql_types::{Error, Result, Type, code, reference};
-use xxhash_rust::xxh3::xxh3_64;
 
 use super::Catalog;
-use crate::schema::keys::FIRST_OID;
-
-/// An oid for an object that is known only by its name.
-pub(crate) fn derived_oid(name: &str) -> u32 {
-    FIRST_OID + (xxh3_64(name.as_bytes()) >> 34) as u32
-}
 
 impl Catalog {
     pub(crate) fn role_name(&self, oid: u32) -> Option<&str> {

@@ -11,27 +11,8 @@ use flotilla_sql_types::{Modifier, NO_MODIFIER, Shape, Type, reference};
 
 use super::{BY_OID, Catalog};
 use crate::schema::extensions::{self, CITEXT};
+use crate::schema::oids::{DOMAIN_ARRAY_BIT, domain_array, domain_of, type_object};
 use crate::schema::{Kind, Object, Space, Table};
-
-const DOMAIN_ARRAY_BIT: u32 = 1 << 28;
-
-/// The oid of the domain that a modifier names.
-pub(crate) fn domain_of(modifier: Modifier) -> Option<u32> {
-    (modifier < NO_MODIFIER).then(|| modifier.unsigned_abs())
-}
-
-/// The oid by which the catalog knows an array of a domain.
-pub(crate) fn domain_array(domain: u32) -> u32 {
-    domain | DOMAIN_ARRAY_BIT
-}
-
-/// The descriptor that defines a type or its elements: a domain, an enum or a relation.
-pub(crate) fn type_object(ty: Type, modifier: Modifier) -> Option<u32> {
-    let element = Type(ty.0 & !1);
-    domain_of(modifier)
-        .or(element.relation())
-        .or(element.is_enum().then_some(element.0))
-}
 
 impl Table {
     /// The fields of its row type.

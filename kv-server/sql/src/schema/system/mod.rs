@@ -18,6 +18,7 @@ use flotilla_sql_types::{Category, Error, NO_MODIFIER, Result, Type, Value, code
 use super::cache::{Pairs, differences};
 use super::keys::{self, FIRST_OID, TEMPORARY};
 use super::objects::Entries;
+pub(crate) use super::oids::PUBLIC;
 use super::{Column, Definition, Index, Kind, Named, Object, Objects, Part, Source, Table, View};
 
 pub(crate) use super::cache::Contents;
@@ -25,7 +26,6 @@ pub(crate) use flotilla_sql_types::reference::EXTENSIONS;
 pub(crate) use rows::operator_class;
 
 pub(crate) const PG_CATALOG: u32 = 11;
-pub(crate) const PUBLIC: u32 = 2200;
 pub(crate) const INFORMATION_SCHEMA: u32 = 13_000;
 
 /// The extension that every database has.

@@ -8,9 +8,8 @@ use std::sync::Arc;
 
 use crate::ast::{FetchDirection, QualifiedName};
 use crate::lexer::{Kind, Lexer};
-use crate::parser::plpgsql::compile;
 use crate::routine::TypeReference;
-use crate::{SyntaxError, parse_name, statement_length};
+use crate::{parse_name, statement_length};
 
 /// A position in [`Program::variables`].
 pub type Slot = usize;
@@ -311,15 +310,6 @@ pub enum Instruction {
 }
 
 impl Program {
-    /// Compiles PL/pgSQL. It fails with 57014 once `must_stop` returns true.
-    pub fn parse(
-        body: &str,
-        signature: &Signature<'_>,
-        must_stop: fn() -> bool,
-    ) -> Result<Self, SyntaxError> {
-        compile(body, signature, must_stop).map_err(|error| *error)
-    }
-
     /// The program of a routine in SQL, with a number of parameters.
     pub fn of_sql(mut body: &str, names: Namespace, parameters: usize, has_result: bool) -> Self {
         let mut program = Self {

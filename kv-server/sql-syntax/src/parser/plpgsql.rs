@@ -54,11 +54,18 @@ fn built_in(name: &str) -> VariableType {
     VariableType::Declared(TypeReference::Named(builtin(name, Vec::new(), 0)))
 }
 
-pub(crate) fn compile(
-    body: &str,
-    signature: &Signature<'_>,
-    must_stop: fn() -> bool,
-) -> Result<Program> {
+impl Program {
+    /// Compiles PL/pgSQL. It fails with 57014 once `must_stop` returns true.
+    pub fn parse(
+        body: &str,
+        signature: &Signature<'_>,
+        must_stop: fn() -> bool,
+    ) -> std::result::Result<Self, crate::SyntaxError> {
+        compile(body, signature, must_stop).map_err(|error| *error)
+    }
+}
+
+fn compile(body: &str, signature: &Signature<'_>, must_stop: fn() -> bool) -> Result<Program> {
     let lower = body.to_ascii_lowercase();
     let parameters: Vec<_> = signature.parameters.iter().copied().map(Some).collect();
     let names = Namespace::of_parameters(signature.name, &parameters, Conflict::Error);

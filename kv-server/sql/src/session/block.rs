@@ -5,7 +5,7 @@ use flotilla_sql_syntax::ast::{self, StatementKind, TransactionModes};
 use flotilla_sql_types::{Error, Result, code};
 
 use super::Session;
-use super::portal::{close_since, end_portals, state, undo_statement};
+use super::portal::{close_since, end_portals, undo_statement};
 use super::run::{RESTARTS_MAX, too_many_restarts};
 use crate::txn::{Context, Severity, is_restart};
 use crate::{ddl, write};
@@ -38,7 +38,7 @@ impl Session {
             self.cx.notices.clear();
             self.cx.expect_execute(false);
             // The failure may be a lack of memory.
-            state(&mut self.cx).calls.forget_plans();
+            self.cx.routines.calls = None;
             match self.block {
                 Block::None => end_portals(&mut self.cx, false),
                 Block::Implicit => self.roll_back().await,

@@ -3,6 +3,7 @@
 //! Each public `async fn` awaits a boxed future, so that its callers do not compile the executor again.
 
 mod block;
+mod call;
 mod commands;
 mod cursors;
 mod early;

@@ -9,7 +9,6 @@ use flotilla_sql_types::{Error, Result, Value, code};
 
 use super::cursors::Scroll;
 use super::prepared::Prepared;
-use super::routine::Calls;
 use crate::client::Column;
 use crate::query::{Cursor, Plan};
 use crate::txn::{Context, ListedCursor, Reservation, RowQueue, Savepoint, View};
@@ -171,7 +170,6 @@ impl Running {
 pub(super) struct State {
     pub(super) portals: BTreeMap<String, Portal>,
     pub(super) unnamed_cursors: u64,
-    pub(super) calls: Calls,
 }
 
 #[inline]

@@ -222,7 +222,7 @@ impl Prepared {
                     let bound = call.map(|call| binder.procedure_call(call)).transpose()?;
                     Ok((
                         binder.parameter_types()?,
-                        bound.and_then(|it| super::routine::output_columns(&it.call)),
+                        bound.and_then(|it| super::call::output_columns(&it.call)),
                     ))
                 };
                 cx.cancel.compute(describe).await?

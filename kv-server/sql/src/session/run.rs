@@ -9,7 +9,7 @@ use flotilla_sql_types::{Error, Result, Value, budget, code, names_to_numbers, n
 use super::block::{Block, require_block};
 use super::portal::{Portal, PortalState, Rows, Tag, end_portals, undo_statement};
 use super::prepared::{Action, Planned, Prepared, has_plan};
-use super::{Progress, Session, routine};
+use super::{Progress, Session};
 use crate::client::{Client, Column};
 use crate::query::provide_rows;
 use crate::txn::{Access, Context, is_restart, output_size};
@@ -422,11 +422,11 @@ pub(super) fn utility<'a>(
         match (&statement.kind, prepared.routine_command()) {
             (_, Some(RoutineCommand::Do { language, body })) => {
                 cx.open_view().await?;
-                return routine::run_block(cx, language, body, may_commit).await;
+                return super::call::run_block(cx, language, body, may_commit).await;
             }
             (_, Some(RoutineCommand::Call(call))) => {
                 cx.open_view().await?;
-                return routine::run_procedure(cx, call, prepared, may_commit).await;
+                return super::call::run_procedure(cx, call, prepared, may_commit).await;
             }
             // `LOCK TABLE` takes no snapshot, so that a later one includes the work of the transactions that it waited for.
             (StatementKind::Lock { .. }, _) => require_block(cx, "LOCK TABLE")?,

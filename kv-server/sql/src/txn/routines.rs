@@ -220,6 +220,8 @@ pub(crate) struct Routines {
     pub(crate) portals: u64,
     /// The part whose types only `session` knows.
     pub(crate) session: Option<Box<dyn Any + Send + Sync>>,
+    /// The interpreter's part, with the frames that it keeps.
+    pub(crate) calls: Option<Box<dyn Any + Send + Sync>>,
 }
 
 /// The state of a statement that waits for a routine.

@@ -6,9 +6,10 @@ use std::sync::{Mutex, PoisonError};
 use flotilla_sql_syntax::plpgsql::{FragmentId, Instruction, Program, Raise, Target, is_sqlstate};
 use flotilla_sql_types::{Error, Result, Type, Value, budget, code, reference, to_text};
 
+use super::calls;
 use super::control::State;
 use super::frame::{Frame, position};
-use crate::session::portal::{close_since, state};
+use crate::session::portal::close_since;
 use crate::txn::{Context, is_restart};
 
 const RAISE_EXCEPTION: &str = "P0001";
@@ -72,8 +73,7 @@ fn add_line(context: &mut Option<String>, line: &str) {
 
 /// Continues a context with the calls in progress, without the innermost `skipped` ones.
 fn with_callers(mut context: Option<String>, skipped: usize, cx: &mut Context) -> Option<String> {
-    state(cx)
-        .calls
+    calls(cx)
         .positions
         .iter()
         .rev()
@@ -232,7 +232,7 @@ impl Frame {
         (error.table, error.column, error.constraint) =
             (take("table"), take("column"), take("constraint"));
         if raise.level == "exception" {
-            state(cx).calls.datatype = take("datatype").map(|name| (error.message.clone(), name));
+            calls(cx).datatype = take("datatype").map(|name| (error.message.clone(), name));
             return Err(error);
         }
         error.context = Some(position(cx).describe());
@@ -290,8 +290,7 @@ impl Frame {
                 "constraint_name" => error.constraint.clone(),
                 "table_name" => error.table.clone(),
                 "schema_name" => error.schema.clone(),
-                _ => state(cx)
-                    .calls
+                _ => calls(cx)
                     .datatype
                     .clone()
                     .filter(|it| it.0 == error.message)

@@ -8,12 +8,12 @@ use flotilla_sql_syntax::plpgsql::{
 use flotilla_sql_syntax::routine::fires;
 use flotilla_sql_types::{Error, NO_MODIFIER, Result, Type, Value, budget, code};
 
+use super::calls;
 use super::control::Region;
 use super::fragments::Bound;
 use crate::query::Expr;
 use crate::schema::Catalog;
 use crate::schema::routine::{Declared, Language, TRIGGER, polymorphism};
-use crate::session::portal::state;
 use crate::txn::{Charge, Context, Reservation, Returned, RoutineCall, RowQueue};
 
 /// An upper estimate of the bytes that the compiler needs for each byte of a body, and of those that the program keeps.
@@ -63,8 +63,7 @@ impl Position {
 }
 
 pub(super) fn position(cx: &mut Context) -> &mut Position {
-    state(cx)
-        .calls
+    calls(cx)
         .positions
         .last_mut()
         .expect("a call is in progress")
@@ -293,14 +292,14 @@ impl Frame {
     ) -> Result<Returned> {
         let compiled = self.compiled.clone();
         self.start(arguments, cx);
-        state(cx).calls.positions.push(Position {
+        calls(cx).positions.push(Position {
             compiled: compiled.clone(),
             address: 0,
             statement: None,
         });
         let result = self.interpret(&compiled.program, cx).await;
         self.jump(Address::MAX, cx);
-        state(cx).calls.positions.pop();
+        calls(cx).positions.pop();
         self.values.clear();
         self.sizes.clear();
         self.memory.clear();

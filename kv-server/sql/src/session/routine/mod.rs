@@ -16,17 +16,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use flotilla_sql_store::Pending;
-use flotilla_sql_syntax::ast;
-use flotilla_sql_types::{Error, NO_MODIFIER, Result, Type, Value, code, names_to_numbers};
+use flotilla_sql_types::{Error, Result, Value, code};
 
-use super::portal::{Rows, Tag, state};
-use super::prepared::Prepared;
-use super::run::Outcome;
-use crate::client::Column;
-use crate::ddl;
-use crate::query::Binder;
-use crate::schema::routine::{Language, Routine};
-use crate::schema::{Definition, Named};
+use crate::schema::routine::Language;
 use crate::txn::{Context, Invocation, Purpose, Returned, RoutineCall, is_restart};
 use frame::{Frame, Position};
 
@@ -37,7 +29,7 @@ const IDLE_FRAMES_MAX: usize = 256;
 
 /// The interpreter's part of a session.
 #[derive(Default)]
-pub(super) struct Calls {
+struct Calls {
     /// By the oids of the routine and of the trigger.
     #[expect(clippy::vec_box, reason = "a call takes its frame without copying it")]
     idle: BTreeMap<(u32, u32), Vec<Box<Frame>>>,
@@ -49,10 +41,14 @@ pub(super) struct Calls {
     datatype: Option<(String, String)>,
 }
 
-impl Calls {
-    pub(super) fn forget_plans(&mut self) {
-        (self.idle, self.idle_count) = Default::default();
-    }
+#[inline]
+fn calls(cx: &mut Context) -> &mut Calls {
+    let any = cx
+        .routines
+        .calls
+        .get_or_insert_with(|| Box::new(Calls::default()));
+    any.downcast_mut()
+        .expect("only this function fills the slot")
 }
 
 pub(super) fn invoke(cx: &mut Context, invocation: Invocation) -> Pending<'_, Result<Returned>> {
@@ -147,7 +143,7 @@ async fn call(
 }
 
 fn take_idle(cx: &mut Context, key: (u32, u32), call: &Arc<RoutineCall>) -> Option<Box<Frame>> {
-    let (catalog, calls) = (Arc::as_ptr(cx.catalog()), &mut state(cx).calls);
+    let (catalog, calls) = (Arc::as_ptr(cx.catalog()), calls(cx));
     let frames = calls.idle.get_mut(&key)?;
     let at = frames
         .iter()
@@ -157,99 +153,12 @@ fn take_idle(cx: &mut Context, key: (u32, u32), call: &Arc<RoutineCall>) -> Opti
 }
 
 fn keep_idle(cx: &mut Context, key: (u32, u32), frame: Box<Frame>) {
-    let calls = &mut state(cx).calls;
+    let calls = calls(cx);
     if calls.idle_count >= IDLE_FRAMES_MAX {
-        calls.forget_plans();
+        (calls.idle, calls.idle_count) = Default::default();
     }
     if key.0 != 0 && !frame.is_outdated {
         calls.idle_count += 1;
         calls.idle.entry(key).or_default().push(frame);
-    }
-}
-
-/// `DO`. Its routine has the oid 0.
-pub(super) async fn run_block(
-    cx: &mut Context,
-    language: &str,
-    body: &str,
-    may_commit: bool,
-) -> Result<Outcome> {
-    if ddl::routines::language(cx, language)? != Language::Plpgsql {
-        return Err(Error::new(
-            code::FEATURE_NOT_SUPPORTED,
-            format!("language \"{language}\" does not support inline code execution"),
-        ));
-    }
-    let routine = Arc::new(Routine::new(Language::Plpgsql, body.to_owned()));
-    let named = Arc::new(Named::new(
-        0,
-        0,
-        "inline_code_block",
-        Definition::Routine(routine.clone()),
-    ));
-    let call = Arc::new(RoutineCall::new((&named, &routine), &Ok)?);
-    cx.invoke(&call, Vec::new(), Purpose::Call { may_commit })
-        .await?;
-    Ok(Outcome::Done("DO".to_owned()))
-}
-
-/// The columns of the row that `CALL` returns.
-pub(super) fn output_columns(call: &RoutineCall) -> Option<Arc<[Column]>> {
-    let column = |(name, ty): &(String, Type)| Column {
-        name: name.clone(),
-        ty: *ty,
-        modifier: NO_MODIFIER,
-        table: 0,
-        number: 0,
-    };
-    call.fields
-        .as_ref()
-        .map(|fields| fields.0.iter().map(column).collect())
-}
-
-/// `CALL`.
-pub(super) async fn run_procedure(
-    cx: &mut Context,
-    statement: &ast::Call,
-    prepared: &Prepared,
-    may_commit: bool,
-) -> Result<Outcome> {
-    let types = &prepared.description.parameters;
-    let bind = || {
-        let mut binder = Binder::for_session(cx, types.iter().copied().map(Some).collect(), false);
-        let bound = binder.procedure_call(statement)?;
-        match binder.parameter_types()?.len() {
-            count if count > types.len() => Err(Error::new(
-                code::UNDEFINED_PARAMETER,
-                format!("there is no parameter ${count}"),
-            )),
-            _ => Ok(bound),
-        }
-    };
-    let (bound, mut arguments) = (cx.cancel.compute(bind).await?, Vec::new());
-    for (ty, value) in types.iter().zip(&mut cx.parameters) {
-        names_to_numbers(*ty, value, &cx.types)?;
-    }
-    for argument in &bound.arguments {
-        arguments.push(argument.eval(&[], cx).await?);
-    }
-    let call = Arc::new(bound.call);
-    prepared.check_columns(output_columns(&call).as_deref())?;
-    match (
-        cx.invoke(&call, arguments, Purpose::Call { may_commit })
-            .await?
-            .value,
-        output_columns(&call),
-    ) {
-        (_, None) => Ok(Outcome::Done("CALL".to_owned())),
-        (Value::Record(row), Some(columns)) => Ok(Outcome::Rows(Rows::buffered(
-            columns,
-            Tag::Plain("CALL"),
-            vec![row.values.clone()].into(),
-        ))),
-        _ => Err(Error::new(
-            code::NULL_VALUE_NOT_ALLOWED,
-            "procedure returned null record",
-        )),
     }
 }

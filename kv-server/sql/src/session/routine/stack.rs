@@ -13,8 +13,7 @@ use std::task::Poll;
 use flotilla_sql_store::Pending;
 use flotilla_sql_types::Result;
 
-use super::call;
-use crate::session::portal::state;
+use super::{call, calls};
 use crate::txn::{Context, Invocation, Returned};
 
 /// A call that starts this far below the outermost one begins a segment.
@@ -48,8 +47,7 @@ fn stack_address() -> usize {
 pub(super) fn run(cx: &mut Context, invocation: Invocation) -> Pending<'_, Result<Returned>> {
     if cx.routines.depth == 0 {
         Box::pin(outermost(cx, invocation))
-    } else if state(cx)
-        .calls
+    } else if calls(cx)
         .stack
         .shared
         .base
@@ -64,7 +62,7 @@ pub(super) fn run(cx: &mut Context, invocation: Invocation) -> Pending<'_, Resul
 }
 
 async fn outermost(cx: &mut Context, invocation: Invocation) -> Result<Returned> {
-    let shared = state(cx).calls.stack.shared.clone();
+    let shared = calls(cx).stack.shared.clone();
     let mut first = pin!(call(cx, invocation));
     let mut segments: Vec<Pending<'static, ()>> = Vec::new();
     poll_fn(|task| {
@@ -88,7 +86,7 @@ async fn outermost(cx: &mut Context, invocation: Invocation) -> Result<Returned>
 }
 
 async fn in_segment(cx: &mut Context, invocation: Invocation) -> Result<Returned> {
-    let stack = &mut state(cx).calls.stack;
+    let stack = &mut calls(cx).stack;
     let (shared, stand_in) = (stack.shared.clone(), stack.stand_in.take());
     let mut moved =
         stand_in.unwrap_or_else(|| Box::new(Context::new(cx.shared.clone(), "", "", 0)));
@@ -103,6 +101,6 @@ async fn in_segment(cx: &mut Context, invocation: Invocation) -> Result<Returned
     let (mut moved, result) =
         poll_fn(|_| exchange(&outcome, None).map_or(Poll::Pending, Poll::Ready)).await;
     std::mem::swap(cx, &mut moved);
-    state(cx).calls.stack.stand_in = Some(moved);
+    calls(cx).stack.stand_in = Some(moved);
     result
 }

@@ -395,8 +395,8 @@ impl<G: Ground> Leader<G> {
     }
 
     /// Takes what a range gets of an attempt. It may come any number of times.
-    pub fn take(&self, part: Part) -> impl Future<Output = Taken> {
-        self.take_with(part, None)
+    pub async fn take(&self, part: Part) -> Taken {
+        self.take_with(part, None).await
     }
 
     /// The term in which this store leads, once the range knows its bounds.

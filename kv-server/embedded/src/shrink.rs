@@ -71,21 +71,39 @@ impl Db {
             stalled = if bytes < before { 0 } else { stalled + 1 };
         }
         let is_complete = is_compacted();
-        keyspace.view.request_reclaim()?;
-        while keyspace.view.is_reclaiming()? {
-            pause()?;
+        let rewrite_tables = || -> Result<()> {
+            keyspace.view.request_reclaim()?;
+            while keyspace.view.is_reclaiming()? {
+                pause()?;
+            }
+            Ok(())
+        };
+        let shrink_log = || -> Result<()> {
+            engine.try_persist().map_err(NodeError::Engine)?;
+            let (sender, compacted) = reply::channel();
+            keyspace
+                .handle
+                .shrink_log(Box::new(move |done| sender.send(done)));
+            block_on(compacted)
+                .unwrap_or(Err(HostError::Stopped))
+                .map_err(|error| shared.explain(error))?;
+            shared.log.shrink().map_err(NodeError::Log)?;
+            // This measures the free space again, with what the log has freed.
+            engine.room_for_writes();
+            Ok(())
+        };
+        let rewritten = rewrite_tables();
+        if rewritten
+            .as_ref()
+            .is_err_and(|error| error.kind() == ErrorKind::NoSpace)
+        {
+            // The log may hold the space that the rewrite lacks.
+            shrink_log()?;
+            rewrite_tables()?;
+        } else {
+            rewritten?;
         }
-        engine.try_persist().map_err(NodeError::Engine)?;
-        let (sender, compacted) = reply::channel();
-        keyspace
-            .handle
-            .shrink_log(Box::new(move |done| sender.send(done)));
-        block_on(compacted)
-            .unwrap_or(Err(HostError::Stopped))
-            .map_err(|error| shared.explain(error))?;
-        shared.log.shrink().map_err(NodeError::Log)?;
-        // This measures the free space again, with what the log has freed.
-        engine.room_for_writes();
+        shrink_log()?;
         if !is_complete {
             let text = "the files were shrunk, but the compaction of history has not finished; check the free disk space and `Db::health`, then try again";
             return Err(Error::new(ErrorKind::Busy, text));

@@ -164,11 +164,13 @@ impl LinearMachine {
         }
     }
 
-    fn work(&self, entry: &Entry) -> Box<Work<Executed>> {
+    fn work(&self, entry: &Entry, is_first_try: bool) -> Box<Work<Executed>> {
         let (engine, readers) = (Arc::clone(&self.engine), Arc::clone(&self.readers));
         let (store, tables) = (Arc::clone(&self.audience.store), self.tables.clone());
         let (entry, keys, limits) = (entry.clone(), self.keys, self.large.limits);
-        let (meta, active) = (self.meta.clone(), store.large_writes.start());
+        let meta = self.meta.clone();
+        // Retries have no limit, so callers do not wait for them.
+        let active = is_first_try.then(|| store.large_writes.start());
         Box::new(move |spill| {
             let _until_dropped = &active;
             let mut tables = tables.clone();
@@ -192,7 +194,7 @@ impl LinearMachine {
 
     /// Applies a large entry on this thread.
     pub(super) fn apply_large_now(&mut self, entry: &Entry) -> Result<CommandOutput, EngineError> {
-        let (work, limits) = (self.work(entry), self.large.limits);
+        let (work, limits) = (self.work(entry, true), self.large.limits);
         let done = job::run(self.engine.as_ref(), limits, None, Arc::default(), &*work);
         let (executed, rows) = done.map_err(|(error, _)| error)?;
         self.commit_large(executed, rows, true)
@@ -212,7 +214,8 @@ impl LinearMachine {
         let mut job = self.large.command.take().unwrap_or_else(|| Job::new(now));
         if job.is_due() {
             let on = (self.large.tasks.as_ref(), &self.engine);
-            job.start(now, on, self.large.limits, self.work(entry));
+            let work = self.work(entry, job.failed_at.is_none());
+            job.start(now, on, self.large.limits, work);
         }
         if let Some((executed, rows)) = job.take()? {
             return self.commit_large(executed, rows, is_alone).map(Some);

@@ -63,7 +63,7 @@ impl Engine {
     pub fn spilling(store: Arc<dyn Store>, limits: Limits, open: OpenSpill) -> Self {
         store.decode_filters_with(decode_filter);
         let mut shared = new_shared(store, limits);
-        shared.open_spill = Some(open);
+        shared.open_spill = Some(Arc::new(open));
         Self(serve_members(shared))
     }
 

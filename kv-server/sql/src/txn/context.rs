@@ -19,7 +19,7 @@ use super::catalog::Schema;
 use super::checks::Checks;
 use super::constraints::Queue;
 use super::held::Held;
-use super::memory::Reservation;
+use super::limits::Reservation;
 use super::role_changes::RoleChanges;
 use super::routines::{DeferredTriggers, Routines};
 use super::settings::Settings;
@@ -274,7 +274,7 @@ impl Context {
             authority: Box::default(),
             cancel,
             connection: shared.store.connect().into(),
-            spill: Spill::new(shared.clone()),
+            spill: shared.new_spill(),
             shared,
             view: View::default(),
             process_id,

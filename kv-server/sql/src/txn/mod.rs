@@ -17,6 +17,7 @@ mod constraints;
 mod context;
 mod functions;
 mod held;
+mod limits;
 mod listed_locks;
 mod listed_sessions;
 mod locks;
@@ -48,16 +49,17 @@ pub(crate) use context::{
     Context, EMPTY_TEMPLATE, IMPLICIT_DATABASES, Isolation, UNFINISHED_PREFIX, View,
 };
 pub(crate) use functions::{SessionFunction, session_function};
+pub(crate) use limits::{OpenSpill, Reservation};
 pub(crate) use listed_sessions::serve_members;
 pub(crate) use locks::{LockName, Locked, is_restart};
-pub(crate) use memory::{Reservation, output_size};
+pub(crate) use memory::output_size;
 
 pub(crate) use routines::{
     Changed, Firing, Invocation, Purpose, Reference, Returned, RoutineCall, VariableType, Variables,
 };
 
-pub use shared::{Limits, SpillFile};
-pub(crate) use shared::{OpenSpill, Shared, store_error};
+pub use limits::{Limits, SpillFile};
+pub(crate) use shared::{Shared, store_error};
 pub(crate) use spill::{Records, RowQueue};
 
 pub(crate) use system::ListedCursor;

@@ -1,7 +1,6 @@
 //! The state that all sessions of a member share.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{self, Read, Seek, Write};
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
@@ -10,66 +9,12 @@ use flotilla_sql_types::{Error, code};
 
 use super::activity::Activity;
 use super::catalog::Schema;
+use super::limits::{Limits, OpenSpill};
 use super::samples::Samples;
-
-/// Bounds on the memory of sorts, hash tables and buffered results. Sorts and hash tables spill to a file before that, if the engine has
-/// any. A statement that still exceeds one fails with 53200.
-#[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
-pub struct Limits {
-    /// Bytes for one session. The default is 256 MiB.
-    pub session_bytes: usize,
-    /// Bytes for all sessions of the member. The default is 1 GiB.
-    pub member_bytes: usize,
-    /// For tests: a transaction with more keys than this spills, locks intervals and commits in pieces.
-    #[doc(hidden)]
-    pub large_keys: Option<usize>,
-}
-
-impl Default for Limits {
-    fn default() -> Self {
-        Self {
-            session_bytes: 256 << 20,
-            member_bytes: 1 << 30,
-            large_keys: None,
-        }
-    }
-}
-
-impl Limits {
-    /// The limits for a member whose operator has set the size of its caches, and whose process may use only so many bytes.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn within(cache_bytes: Option<u64>, process_bytes: Option<u64>) -> Self {
-        const USUAL_CACHE: u64 = 144 << 20;
-        let (cache, usual) = (
-            cache_bytes.unwrap_or(USUAL_CACHE),
-            Self::default().member_bytes as u64,
-        );
-        let wanted = (cache.min(USUAL_CACHE) * usual / USUAL_CACHE)
-            .max(usual / 8)
-            .max(cache);
-        // The other half is for commits in flight, connections, and the allocator's overhead.
-        let available =
-            process_bytes.map_or(u64::MAX, |all| (all.saturating_sub(cache) / 2).max(all / 8));
-        let member_bytes = usize::try_from(wanted.min(available)).unwrap_or(usize::MAX);
-        Self {
-            session_bytes: member_bytes / 4,
-            member_bytes,
-            large_keys: None,
-        }
-    }
-}
-
-/// A temporary file, which disappears when it is dropped.
-pub trait SpillFile: Read + Write + Seek + Send + Sync {}
-
-impl<T: Read + Write + Seek + Send + Sync> SpillFile for T {}
-
-pub(crate) type OpenSpill = Box<dyn Fn() -> io::Result<Box<dyn SpillFile>> + Send + Sync>;
+use super::spill::Spill;
 
 pub(crate) struct Shared {
-    pub(crate) open_spill: Option<OpenSpill>,
+    pub(crate) open_spill: Option<Arc<OpenSpill>>,
     pub(crate) interpreter: Option<super::routines::Interpreter>,
     pub(crate) store: Arc<dyn Store>,
     pub(super) limits: Limits,
@@ -125,6 +70,16 @@ impl Shared {
             memory: Arc::default(),
             caches: Mutex::default(),
         }
+    }
+
+    /// The source of temporary files and memory for a new session.
+    pub(super) fn new_spill(&self) -> Spill {
+        Spill::new(
+            self.store.clone(),
+            self.open_spill.clone(),
+            self.limits,
+            self.memory.clone(),
+        )
     }
 
     /// Frees the caches of a database that was dropped.

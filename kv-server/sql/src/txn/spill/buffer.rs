@@ -16,7 +16,7 @@ use super::file::Spill;
 use super::memtable::{Entry, Memtable, storage_of};
 use super::run::{Run, Tail, Writer};
 use super::scan::{Scan, Source};
-use crate::txn::memory::Reservation;
+use crate::txn::limits::Reservation;
 
 const MEMTABLE_BYTES: usize = 8 << 20;
 /// A smaller memtable does not count against the limits, and does not spill when memory is short.

@@ -7,8 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use flotilla_sql_store::Store;
 use flotilla_sql_types::{Error, Result, budget, code};
 
-use crate::txn::memory::Reservation;
-use crate::txn::shared::{Shared, SpillFile};
+use crate::txn::limits::{Limits, OpenSpill, Reservation, SpillFile};
 
 /// Temporary files leave this much of the store's spare space to the commits of other sessions.
 const SPARE_BYTES_MIN: u64 = 16 << 20;
@@ -31,26 +30,35 @@ pub(crate) fn damaged() -> Error {
 
 /// A session's source of temporary files and of counted memory.
 pub(crate) struct Spill {
-    shared: Arc<Shared>,
-    session_memory: Arc<AtomicUsize>,
+    store: Arc<dyn Store>,
+    open_spill: Option<Arc<OpenSpill>>,
+    limits: Limits,
+    /// The counters of the session and of the member.
+    memory: [Arc<AtomicUsize>; 2],
 }
 
 impl Spill {
-    pub(in crate::txn) fn new(shared: Arc<Shared>) -> Self {
-        let session_memory = Arc::default();
+    pub(in crate::txn) fn new(
+        store: Arc<dyn Store>,
+        open_spill: Option<Arc<OpenSpill>>,
+        limits: Limits,
+        member_memory: Arc<AtomicUsize>,
+    ) -> Self {
         Self {
-            shared,
-            session_memory,
+            store,
+            open_spill,
+            limits,
+            memory: [Arc::default(), member_memory],
         }
     }
 
     pub(in crate::txn) fn reservation(&self) -> Reservation {
-        Reservation::new(&self.shared, &self.session_memory)
+        Reservation::new(self.limits, &self.memory)
     }
 
     /// The bytes that a structure keeps in memory: the usual amount, or less under lower limits.
     pub(super) fn bytes(&self, usual: usize) -> usize {
-        let limits = self.shared.limits;
+        let limits = self.limits;
         limits
             .large_keys
             .map_or(usual.min(limits.session_bytes / 16), |keys| 32 * keys)
@@ -58,20 +66,20 @@ impl Spill {
 
     /// A threshold in keys or locks: the usual one, or that of a test.
     pub(in crate::txn) fn count(&self, usual: usize) -> usize {
-        self.shared.limits.large_keys.unwrap_or(usual)
+        self.limits.large_keys.unwrap_or(usual)
     }
 
     /// The memory for the filters of a buffer.
     pub(super) fn filter_bytes(&self) -> usize {
-        self.shared.limits.session_bytes / 3
+        self.limits.session_bytes / 3
     }
 
     pub(super) fn open(&self) -> Result<File> {
-        let content: Content = match &self.shared.open_spill {
+        let content: Content = match &self.open_spill {
             Some(open) => (open().map_err(file_error)?, None),
             None => (Box::new(Cursor::new(Vec::new())), Some(self.reservation())),
         };
-        Ok(File(Mutex::new(content), self.shared.store.clone()))
+        Ok(File(Mutex::new(content), self.store.clone()))
     }
 }
 

@@ -8,7 +8,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::file::{File, Spill, damaged};
 use super::values::{read_values, write_value};
-use crate::txn::memory::Reservation;
+use crate::txn::limits::Reservation;
 
 /// The bytes of records that wait for the next write to the file.
 const TAIL_BYTES: usize = 1 << 20;

@@ -9,7 +9,7 @@ use flotilla_sql_types::Value;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{Buffer, Records, Snapshot, Spill};
-use crate::txn::{Limits, Shared};
+use crate::txn::Limits;
 
 type Model = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 
@@ -18,7 +18,7 @@ fn spill(keys: usize) -> Spill {
         large_keys: Some(keys),
         ..Limits::default()
     };
-    Spill::new(Arc::new(Shared::new(Arc::new(MemoryStore::new()), limits)))
+    Spill::new(Arc::new(MemoryStore::new()), None, limits, Arc::default())
 }
 
 fn random(seed: usize) -> impl FnMut(usize) -> usize {

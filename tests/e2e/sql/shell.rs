@@ -327,7 +327,7 @@ fn terminal_survives_errors_and_a_restart_and_keeps_a_private_history() {
     terminal.enter("\x03", &["postgres=> "]);
     terminal.enter("BEGIN;\r", &["postgres=*> "]);
     terminal.enter("ALTER USER a PASSWORD\r", &["postgres-*> "]);
-    terminal.enter("'secret';\r", &["0A000", "postgres=!> "]);
+    terminal.enter("'secret';\r", &["42704", "postgres=!> "]);
     running.server.kill_9();
     let _server = running.setup.start();
     terminal.enter("ROLLBACK;\r", &["lost the connection", "postgres=> "]);

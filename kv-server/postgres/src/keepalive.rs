@@ -1,8 +1,8 @@
 //! Finds clients that have vanished, so that their sessions end and release their locks.
 //!
 //! Keepalive probes watch an idle connection, but stop while data is unacknowledged. So by default such data gets as long as the probes
-//! would take. Linux also applies that timeout to a client that is alive and does not read. So the default applies only while the
-//! session holds locks that block others, or has sent little since.
+//! would take. Linux also applies that timeout to a client that is alive and does not read. So a long response suspends the default,
+//! until a later request finds the session with locks that block others.
 
 use std::time::Duration;
 
@@ -17,7 +17,9 @@ pub(crate) struct Keepalive {
     timeout: Duration,
     is_default: bool,
     is_suspended: bool,
-    /// Since the session last held such locks. Counting them saves two system calls in each transaction.
+    /// A request has arrived since the last write. One that was read ahead does not count: its client may not be reading yet.
+    pub(crate) has_request: bool,
+    /// Since the last request with such locks. Counting them saves two system calls in each transaction.
     sent_bytes: usize,
 }
 
@@ -48,11 +50,10 @@ impl Keepalive {
 
     /// Comes before each write of the bytes that are still to be sent.
     pub(crate) fn before_write(&mut self, socket: &TcpStream, bytes: usize, blocks_others: bool) {
-        self.sent_bytes = if blocks_others {
-            0
-        } else {
-            self.sent_bytes.saturating_add(bytes)
-        };
+        if std::mem::take(&mut self.has_request) && blocks_others {
+            self.sent_bytes = 0;
+        }
+        self.sent_bytes = self.sent_bytes.saturating_add(bytes);
         let suspends = self.sent_bytes > UNREAD_BYTES_MAX && self.is_default;
         if std::mem::replace(&mut self.is_suspended, suspends) != suspends {
             report(set_user_timeout(

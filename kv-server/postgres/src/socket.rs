@@ -212,7 +212,7 @@ impl Socket {
         loop {
             match io.take_frame(is_typed, bytes_max) {
                 Ok(Some(frame)) => return Poll::Ready(Ok(frame)),
-                Ok(_) if ready!(io.poll_read(task)) => {}
+                Ok(_) if ready!(io.poll_read(task)) => io.keepalive.has_request = true,
                 Ok(_) => return Poll::Ready(Err(self.handle.end(disconnected()))),
                 Err(error) => return Poll::Ready(Err(self.handle.end(error))),
             }

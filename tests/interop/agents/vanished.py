@@ -13,7 +13,7 @@ from partitions import Member, wait_until_healthy
 CLIENTS = {
     "idle": ("SELECT 1", 35),
     "response under way": ("SELECT pg_sleep(15)", 60),
-    "long response under way": ("SELECT pg_sleep(10), repeat('x', 10000000)", 60),
+    "long response under way": ("SET tcp_user_timeout = '28s'\nSELECT pg_sleep(10), repeat('x', 10000000)", 60),
     "own settings": ("SET tcp_keepalives_idle = 2; SET tcp_keepalives_interval = 1; SET tcp_keepalives_count = 2", 10),
     "own timeout": ("SET tcp_user_timeout = '12s'", 20),
 }
@@ -28,9 +28,10 @@ with socket.create_connection((sys.argv[1], 2379)) as connection:
 """
 
 
-def messages(query: str) -> bytes:
-    bodies = {b"": b"\0\3\0\0user\0postgres\0\0", b"Q": query.encode() + b"\0"}
-    return b"".join(kind + struct.pack(">I", len(body) + 4) + body for kind, body in bodies.items())
+def messages(queries: str) -> bytes:
+    """The startup message, and a query for each line."""
+    bodies = [(b"", b"\0\3\0\0user\0postgres\0\0"), *((b"Q", query.encode() + b"\0") for query in queries.splitlines())]
+    return b"".join(kind + struct.pack(">I", len(body) + 4) + body for kind, body in bodies)
 
 
 def check(network: Network) -> None:
@@ -44,7 +45,7 @@ def check(network: Network) -> None:
     holders = f"COPY (SELECT 'all' FROM pg_locks HAVING count(DISTINCT pid) = {len(CLIENTS)}) TO STDOUT"
     wait_for("the locks", lambda: "all" in member.run("sql", "-c", holders))
     reader = host.connect(2379, 60)
-    reader.sendall(messages(f"SELECT repeat('x', {UNREAD_BYTES})"))
+    reader.sendall(messages(f"BEGIN; UPDATE t SET n = 1 WHERE id = 9; SELECT repeat('x', {UNREAD_BYTES})"))
     clients.cut_off()
     began = time.monotonic()
 

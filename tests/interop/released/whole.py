@@ -250,10 +250,20 @@ def instances(service: str) -> list[Any]:
             for one in consul(f"health/service/{service}?consistent")]
 
 
+def settled_rows(sql: Sql, query: str) -> list[str]:
+    """The catalog lists a further index while the server rebuilds an expression index of the release. That must end within 30 s."""
+    deadline = time.time() + 30
+    while True:
+        rows = sql.run(query)
+        if time.time() > deadline or not any(row.startswith("pg_rebuild_") for row in rows):
+            return rows if "ORDER BY" in query else sorted(rows)
+        time.sleep(0.05)
+
+
 def look_sql(database: str, user: str, port: int = CLIENT) -> dict[str, Any]:
     sql = Sql(database, user, port)
     queries = whole_sql.READS + [f"SELECT * FROM {name}" for name in patiently(lambda: sql.run(whole_sql.RELATIONS))]
-    return {query: digest(sql.run(query) if "ORDER BY" in query else sorted(sql.run(query))) for query in queries}
+    return {query: digest(settled_rows(sql, query)) for query in queries}
 
 
 def look(member: int = 0) -> dict[str, Any]:

@@ -193,7 +193,7 @@ pub(super) struct Cache {
     memtable_bytes: AtomicU64,
     page_bytes: AtomicU64,
     section_bytes: AtomicU64,
-    /// What gets have missed while the cache was full, and their points.
+    /// The bytes that gets have missed while the cache was full, and their points.
     missed_bytes: AtomicU64,
     points: AtomicU8,
     rings: Mutex<(Ring<Section>, Ring<Table>)>,

@@ -35,7 +35,7 @@ pub(super) struct Trimming {
     scanned_to: Bytes,
 }
 
-/// What one step found. Those rows stay useless whatever the range applies later.
+/// The rows that one step found. They stay useless whatever the range applies later.
 pub(super) struct Step {
     pub(super) deletes: Option<Encoded>,
     /// The rest of the walk; none at its end.

@@ -65,7 +65,7 @@ pub(super) async fn lock_oid(cx: &mut Context, oid: u32, mode: Mode) -> Result<(
     cx.advance().await
 }
 
-/// What a statement needs in order to lock an object.
+/// The right that a statement needs in order to lock an object.
 #[derive(Clone, Copy)]
 pub(super) enum Need {
     Ownership,

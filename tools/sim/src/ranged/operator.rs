@@ -147,7 +147,7 @@ impl Session {
         };
         let source = pick(&mut self.rng, sources);
         match self.rng.below(6) {
-            // The leader of a source goes on without knowing how the merge has ended.
+            // The leader of a source continues without knowing how the merge has ended.
             0 | 1 if source.leader != 0 => {
                 let ms = self.rng.below(200);
                 self.cause(ms, Fault::Stale(place_of(NodeId(source.leader)), SECOND));

@@ -44,7 +44,7 @@ pub(in crate::ranged) fn wish(ranges: &Arc<Inner>) {
     }
 }
 
-/// What a store does about a merge, as the leader of one group.
+/// A store's task in a merge, as the leader of one group.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Duty {
     /// In the new range.

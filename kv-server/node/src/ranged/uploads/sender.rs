@@ -195,7 +195,7 @@ impl Sender {
         Ok(())
     }
 
-    /// What the ranges have of the upload, in order. None if one does not respond, or they have changed.
+    /// The ranges' parts of the upload, in order. None if one does not respond, or they have changed.
     async fn count(&self, layout: &Layout) -> Option<Vec<Stock>> {
         let (Target { ranges, id, .. }, mut spans, mut stocks) =
             (&self.target, Vec::new(), Vec::new());

@@ -100,7 +100,7 @@ impl Catalog {
         }
     }
 
-    /// What a role holds on a relation or on one of its columns; with `None`, on any column.
+    /// The privileges of a role on a relation or on one of its columns; with `None`, on any column.
     pub(crate) fn held_on_column(&self, actor: &Actor, oid: u32, position: Option<usize>) -> Held {
         let Security { owner, columns, .. } = self.security(oid);
         let lists = columns
@@ -173,7 +173,7 @@ impl Catalog {
         }
     }
 
-    /// Whoever may fill an identity column needs no privilege on its sequence.
+    /// A role that may fill an identity column needs no privilege on its sequence.
     pub(crate) fn check_next_value(&self, sequence: &Sequence) -> Result<()> {
         let fills = |(table, _)| {
             self.held_on_column(&self.actor, table, None)

@@ -13,7 +13,7 @@ pub(super) const PAGE_KEYS_MIN: usize = 64;
 /// Looking up one posting costs about as much as reading this many in a row.
 const KEYS_PER_PROBE: usize = 8;
 
-/// What all lists of a search share.
+/// The state that all lists of a search share.
 pub(super) struct Reading<'a> {
     pub(super) table: &'a Table,
     pub(super) page_keys_max: usize,

@@ -111,8 +111,11 @@ fn idle_costs_nothing() {
         println!("{threads} threads, {allocated} KiB allocated, {resident} KiB resident");
         assert!(threads <= 8, "{threads} threads");
         assert!(allocated <= 2 << 10, "{allocated} KiB");
-        // The rest is code.
-        assert!(resident <= 24 << 10, "{resident} KiB");
+        // The rest is code. The kernel maps 64 KiB around each page in use, which is nearly all of an unoptimised program. So
+        // `.ci/long state` runs this test optimised, as users build the library.
+        if !cfg!(debug_assertions) {
+            assert!(resident <= 12 << 10, "{resident} KiB");
+        }
         return;
     }
     let dir = tempfile::tempdir().unwrap();

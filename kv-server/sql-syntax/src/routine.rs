@@ -12,8 +12,6 @@ pub const NAMED: &str = "named";
 pub const VARIADIC: &str = "variadic";
 /// `f() AS t(a int)` is a call with `f()`, and a typed null for each column. The alias has the names.
 pub const DEFINED: &str = "defined";
-/// `WHERE CURRENT OF c` is a call with `c` as a column.
-pub const CURRENT_OF: &str = "current_of";
 
 /// The operands of an expression, if it is the syntax with this name.
 pub fn operands_of<'a>(expr: &'a Expr, syntax: &str) -> Option<&'a [Expr]> {

@@ -14,9 +14,8 @@ use crate::error::{FEATURE_NOT_SUPPORTED, Result, SYNTAX_ERROR, fail};
 use crate::keyword::Class;
 use crate::lexer::Kind;
 use crate::routine::{
-    Attribute, Body, CURRENT_OF, CreateRoutine, CreateTrigger, DEFINED, Mode, NAMED, Parameter,
-    RoutineChange, RoutineCommand, RoutineName, SYNTAX, TriggerChange, TypeReference, VARIADIC,
-    fires,
+    Attribute, Body, CreateRoutine, CreateTrigger, DEFINED, Mode, NAMED, Parameter, RoutineChange,
+    RoutineCommand, RoutineName, SYNTAX, TriggerChange, TypeReference, VARIADIC, fires,
 };
 
 const INVALID_DEFINITION: &str = "42P13";
@@ -579,18 +578,5 @@ impl Parser<'_> {
             alias: Some(Alias { name, columns }),
             with_ordinality,
         })
-    }
-
-    /// Parses the text after `WHERE CURRENT OF`.
-    pub(super) fn current_of(&mut self) -> Result<Expr> {
-        let Name { text, offset } = self.name()?;
-        Ok(syntax(
-            CURRENT_OF,
-            vec![Expr {
-                kind: ExprKind::Column(vec![text]),
-                offset,
-            }],
-            offset,
-        ))
     }
 }

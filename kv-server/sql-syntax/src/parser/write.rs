@@ -169,8 +169,8 @@ impl Parser<'_> {
     }
 
     fn target_filter(&mut self) -> Result<Option<Expr>> {
-        if self.eat_all("where current of") {
-            return self.current_of().map(Some);
+        if self.peek(2) == "of" {
+            self.refuse("where current", "WHERE CURRENT OF")?;
         }
         self.after("where", Self::expression)
     }

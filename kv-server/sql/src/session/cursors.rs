@@ -129,9 +129,7 @@ impl Scroll {
             let Some(row) = self.current() else { break };
             fetched.count += 1;
             if !is_move {
-                fetched
-                    .rows
-                    .push(row[..fetched.columns.len()].to_vec(), &cx.spill)?;
+                fetched.rows.push(row.clone(), &cx.spill)?;
             }
             if fetched.count.is_multiple_of(256) {
                 cx.checkpoint().await?;
@@ -220,16 +218,8 @@ pub(super) async fn fetch(
             format!("portal \"{name}\" cannot be run"),
         )),
     };
-    match (&fetched, &portal.listed) {
-        (Err(_), _) => portal.state = PortalState::Failed,
-        // The rows of a cursor that has outlived its transaction may be gone.
-        (Ok(fetched), Some(listed)) => {
-            *listed.position() = scroll
-                .current()
-                .filter(|_| portal.number.is_some())
-                .map(|row| row[fetched.columns.len()..].to_vec())
-        }
-        (Ok(_), None) => {}
+    if fetched.is_err() {
+        portal.state = PortalState::Failed;
     }
     state(cx).portals.insert(name, portal);
     fetched

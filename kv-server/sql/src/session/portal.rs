@@ -28,7 +28,7 @@ pub(super) struct Portal {
     pub(super) is_held: bool,
     /// Accounts for the parameters of a named portal.
     memory: Option<Reservation>,
-    pub(super) listed: Option<Arc<ListedCursor>>,
+    listed: Option<Arc<ListedCursor>>,
 }
 
 pub(super) enum PortalState {

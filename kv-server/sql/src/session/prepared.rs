@@ -575,10 +575,7 @@ fn bind(
 ) -> Result<(Action, Option<Arc<[Column]>>)> {
     let query = match kind {
         StatementKind::Query(query) => query,
-        StatementKind::Declare(declare) => {
-            binder.is_for_cursor = true;
-            &declare.query
-        }
+        StatementKind::Declare(declare) => &declare.query,
         StatementKind::Explain { options, statement } => {
             let start_us = cx.store().clock_us();
             *binder.rewrites() = Explain::lists_rewrites(options).then(Vec::new);

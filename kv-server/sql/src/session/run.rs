@@ -56,8 +56,7 @@ fn send_row(
     for (column, value) in columns.iter().zip(&mut row) {
         numbers_to_names(column.ty, value, &cx.types);
     }
-    // The rows of a cursor end with their positions.
-    client.row(columns, &row[..columns.len()], &cx.types)
+    client.row(columns, &row, &cx.types)
 }
 
 pub(super) fn too_many_restarts() -> Error {

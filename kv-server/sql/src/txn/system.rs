@@ -1,6 +1,6 @@
 //! Reads of the system tables, and the rows of those that do not come from descriptors.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use flotilla_sql_store::batch::{self, Spans};
@@ -27,43 +27,9 @@ pub(crate) struct ListedCursor {
     is_held: bool,
     is_scrollable: bool,
     created_us: i64,
-    position: Mutex<Option<Vec<Value>>>,
-}
-
-impl ListedCursor {
-    /// For each table of its current row, the oid and the row's key.
-    pub(crate) fn position(&self) -> MutexGuard<'_, Option<Vec<Value>>> {
-        self.position.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Context {
-    /// The key of a table's row on which a cursor stands.
-    pub(crate) fn cursor_position(&self, name: &str, table: &Value) -> Result<Value> {
-        let fail = |code, problem| {
-            Err(flotilla_sql_types::Error::new(
-                code,
-                format!("cursor \"{name}\" {problem}"),
-            ))
-        };
-        let Some(cursor) = self
-            .cursors
-            .iter()
-            .filter_map(Weak::upgrade)
-            .find(|it| it.name == name)
-        else {
-            return fail("34000", "does not exist");
-        };
-        let Some(position) = cursor.position().clone() else {
-            return fail("24000", "is not positioned on a row");
-        };
-        let mut keys = position.chunks(2).filter(|pair| pair[0] == *table);
-        match (keys.next(), keys.next()) {
-            (Some(only), None) => Ok(only[1].clone()),
-            _ => fail("24000", "is not a simply updatable scan of this table"),
-        }
-    }
-
     /// Shows a cursor in `pg_cursors` until the result is dropped.
     pub(crate) fn list_cursor(
         &mut self,
@@ -78,7 +44,6 @@ impl Context {
             is_held,
             created_us: self.types.host.now_us(),
             is_scrollable,
-            position: Mutex::default(),
         });
         if self.cursors.len() == self.cursors.capacity() {
             self.cursors.retain(|cursor| cursor.strong_count() > 0);

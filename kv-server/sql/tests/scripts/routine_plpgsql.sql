@@ -58,7 +58,7 @@ do $$ begin raise sqlstate 'FL001'; end $$;
 do $$ declare c cursor (low int, high int) for select id from person where id between low and high order by id; s refcursor; n int; begin for r in c(high := 3, low := 2)
   loop raise notice '%', r; end loop; open s scroll for select id from person order by id; fetch last from s into n; move backward 2 in s; fetch prior from s into n; raise
   notice '% %', n, found; fetch relative -1 from s into n; raise notice '% %', n, found; close s; end $$;
-do $$ declare c cursor for select * from person for update; begin for r in c loop update person set tags = array[r.name] where current of c; end loop; end $$;
+do $$ declare c cursor for select * from person for update; begin for r in c loop update person set tags = array[r.name] where name = r.name; end loop; end $$;
 create function people(c refcursor) returns refcursor language plpgsql as 'begin open c for select id, tags from person order by id; return c; end';
 begin;
 select people('mine');

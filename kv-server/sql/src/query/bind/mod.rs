@@ -205,8 +205,6 @@ pub(crate) struct Binder<'a> {
     variables: Option<Arc<crate::txn::Variables>>,
     /// See [`Catalog::sees_writes`].
     pub(crate) sees_writes: bool,
-    /// Whether the rows of the query end with the positions for `WHERE CURRENT OF`.
-    pub(crate) is_for_cursor: bool,
     pub(super) needs_current_rules: bool,
     /// Whether the plan will never run, so that it stays empty.
     pub(crate) is_dry_run: bool,
@@ -261,7 +259,6 @@ impl<'a> Binder<'a> {
             is_in_definition: false,
             variables: None,
             sees_writes: false,
-            is_for_cursor: false,
             needs_current_rules: false,
             is_dry_run: false,
             depth: 0,
@@ -351,11 +348,8 @@ impl<'a> Binder<'a> {
     /// Plans a query. Outputs of unknown type take those of `targets`, or else become text.
     pub(crate) fn query(&mut self, query: &ast::Query, targets: &[Type]) -> Result<Query> {
         let rows = self.rows(query)?;
-        let mut rows = self.resolve_outputs(rows, targets)?;
+        let rows = self.resolve_outputs(rows, targets)?;
         self.raise_denial()?;
-        if self.is_for_cursor {
-            variables::add_positions(&mut rows.query);
-        }
         let (locks_rows, has_side_effects) = (self.locks_rows, self.has_side_effects);
         let plan = Plan {
             root: match self.is_dry_run {

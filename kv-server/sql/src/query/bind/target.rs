@@ -5,7 +5,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use flotilla_sql_store::{KEY_BYTES_MAX, Mode};
 use flotilla_sql_syntax::ast::{self, LockWait};
-use flotilla_sql_syntax::routine::{CURRENT_OF, operands_of};
 use flotilla_sql_types::{Error, Result, Value, code};
 
 use super::from::Sources;
@@ -73,11 +72,7 @@ impl Binder<'_> {
             let message = format!("invalid reference to FROM-clause entry for table \"{name}\"");
             return Err(Error::new(code::INVALID_COLUMN_REFERENCE, message));
         }
-        if let Some([cursor]) = filter.and_then(|filter| operands_of(filter, CURRENT_OF)) {
-            group
-                .conditions
-                .push(self.current_of(cursor, table, alias)?);
-        } else if let Some(filter) = filter {
+        if let Some(filter) = filter {
             self.clause(filter, "WHERE")?
                 .split_into(&mut group.conditions);
         }

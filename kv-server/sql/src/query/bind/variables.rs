@@ -1,4 +1,4 @@
-//! The names that a routine adds to its statements: variables, transition tables and cursors.
+//! The names that a routine adds to its statements: variables and transition tables.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -12,39 +12,11 @@ use super::from::Sources;
 use super::query::computed_column;
 use super::scope::{Kind, Relation, open_fields};
 use super::{Binder, Collation, OutputColumn, RowType, Scope, Typed, fail};
-use crate::query::logical::{Derived, Item, Query};
-use crate::query::plan::{CatalogFunction, Expr, Op, SetCall, SetFunction};
+use crate::query::logical::{Derived, Query};
+use crate::query::plan::{Expr, Op, SetCall, SetFunction};
 use crate::schema::Table;
 use crate::schema::routine::{Declared, Routine};
 use crate::txn::{Reference, VariableType, Variables};
-
-static CURRENT_OF: CatalogFunction = CatalogFunction {
-    names: "current_of",
-    signatures: &[],
-    result: Type::TID,
-    body: |call| {
-        call.cx
-            .cursor_position(call.values[0].as_str().unwrap_or_default(), &call.values[1])
-    },
-};
-
-/// Appends the oid and the row's key of each table that `WHERE CURRENT OF` can change through a cursor's query.
-pub(super) fn add_positions(query: &mut Query) {
-    let Query::Select(select) = query else { return };
-    let mut tables: Vec<_> = select
-        .locks
-        .iter()
-        .map(|it| (it.table.oid, it.key_slot()))
-        .collect();
-    if let ([Item::Table(only)], true) = (&select.group.items[..], select.maps_rows()) {
-        tables.push((only.table.oid, only.base + only.table.columns.len()));
-    }
-    for (oid, slot) in tables {
-        select
-            .outputs
-            .extend([Expr::Constant(Value::Int(oid.into())), Expr::column(slot)]);
-    }
-}
 
 impl Binder<'_> {
     pub(crate) fn with_variables(mut self, variables: Arc<Variables>) -> Self {
@@ -272,35 +244,6 @@ impl Binder<'_> {
             columns.collect(),
             renamed,
         )
-    }
-
-    /// The condition `WHERE CURRENT OF`.
-    pub(super) fn current_of(
-        &mut self,
-        cursor: &ast::Expr,
-        table: &Table,
-        alias: Option<&str>,
-    ) -> Result<Expr> {
-        let (ExprKind::Column(names), at, None) = (&cursor.kind, cursor.offset, &table.view) else {
-            return Err(Error::unsupported("WHERE CURRENT OF on a view"));
-        };
-        let name = self
-            .variable(names, at)?
-            .map_or(Expr::Constant(Value::text(&names[0])), |it| it.expr);
-        let name = Expr::Apply(Op::Coalesce, vec![name, Expr::Constant(Value::text(""))]);
-        let position = Expr::Apply(
-            Op::Catalog(&CURRENT_OF),
-            vec![name, Expr::Constant(Value::Int(table.oid.into()))],
-        );
-        let own = self
-            .column(
-                &[alias.unwrap_or(&table.name).to_owned(), "ctid".to_owned()],
-                at,
-            )?
-            .0;
-        Ok(self
-            .operate("=", own, Typed::new(position, Type::TID, at), at)?
-            .expr)
     }
 
     /// Converts as PL/pgSQL does: by an assignment cast, or else through text.

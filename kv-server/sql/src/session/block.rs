@@ -5,6 +5,7 @@ use flotilla_sql_syntax::ast::{self, StatementKind, TransactionModes};
 use flotilla_sql_types::{Error, Result, code};
 
 use super::Session;
+use super::cursors;
 use super::portal::{close_since, end_portals, undo_statement};
 use super::run::{RESTARTS_MAX, too_many_restarts};
 use crate::txn::{Context, Severity, is_restart};
@@ -183,12 +184,17 @@ impl Session {
 
 /// Runs the deferred triggers and checks, and applies `ON COMMIT`.
 async fn prepare_commit(cx: &mut Context) -> Result<()> {
+    cursors::hold(cx).await?;
     let start = cx.mark_statement();
     for _ in 0..=RESTARTS_MAX {
         let mut result = Ok(());
         while result.is_ok() && cx.has_deferred_work() {
             cx.end_deferral();
             result = write::enforce(cx).await;
+            if result.is_ok() {
+                // A deferred trigger can declare a cursor.
+                result = cursors::hold(cx).await;
+            }
         }
         let result = match result {
             Ok(()) => ddl::before_commit(cx).await,
@@ -253,7 +259,7 @@ pub(super) fn require_block(cx: &Context, command: &str) -> Result<()> {
 
 /// Commits the transaction, or rolls it back and fails.
 async fn commit(cx: &mut Context) -> Result<()> {
-    if (cx.has_deferred_work() || cx.has_temporary())
+    if (cx.has_deferred_work() || cx.has_temporary() || cursors::next_to_hold(cx).is_some())
         && let Err(error) = Box::pin(prepare_commit(cx)).await
     {
         cx.roll_back().await;

@@ -11,7 +11,7 @@ use super::portal::{Portal, PortalState, Rows, add_portal, check_portal_name, mi
 use super::prepared::Prepared;
 use super::run::{Outcome, run_plan};
 use crate::client::Column;
-use crate::txn::{Context, Reservation, RowQueue};
+use crate::txn::{Context, Reservation, RowQueue, without_restart};
 
 /// The bytes of rows that a cursor without `SCROLL` keeps. PostgreSQL lets most of those move backward too.
 const KEPT_BYTES_MAX: usize = 256 << 10;
@@ -180,12 +180,9 @@ pub(super) async fn declare(
         cx.check_unrestricted("create a cursor WITH HOLD")?;
     }
     check_portal_name(cx, &declare.name.text)?;
-    let Outcome::Rows(mut rows) = run_plan(cx, prepared, kind).await? else {
+    let Outcome::Rows(rows) = run_plan(cx, prepared, kind).await? else {
         return Err(Error::internal("a cursor's query has no rows"));
     };
-    if declare.with_hold {
-        rows.materialize(cx).await?;
-    }
     let scrolls =
         (declare.is_scroll || declares_no_scroll(&prepared.text)).then_some(declare.is_scroll);
     add(
@@ -222,7 +219,29 @@ pub(super) async fn fetch(
         portal.state = PortalState::Failed;
     }
     state(cx).portals.insert(name, portal);
-    fetched
+    fetched.map_err(without_restart)
+}
+
+/// Computes the remaining rows of the cursors `WITH HOLD`, before their transaction commits.
+pub(super) async fn hold(cx: &mut Context) -> Result<()> {
+    while let Some(name) = next_to_hold(cx) {
+        let mut portal = state(cx).portals.remove(&name).expect("it was just found");
+        if let PortalState::Rows(rows) = &mut portal.state {
+            rows.materialize(cx).await.map_err(without_restart)?;
+        }
+        state(cx).portals.insert(name, portal);
+    }
+    Ok(())
+}
+
+pub(super) fn next_to_hold(cx: &mut Context) -> Option<String> {
+    let is_pending = |portal: &Portal| {
+        portal.is_held && matches!(&portal.state, PortalState::Rows(rows) if rows.is_lazy())
+    };
+    state(cx)
+        .portals
+        .iter()
+        .find_map(|(name, portal)| is_pending(portal).then(|| name.clone()))
 }
 
 pub(super) fn close(cx: &mut Context, name: &str) -> Result<()> {

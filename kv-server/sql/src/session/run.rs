@@ -12,7 +12,7 @@ use super::prepared::{Action, Planned, Prepared, has_plan};
 use super::{Progress, Session};
 use crate::client::{Client, Column};
 use crate::query::provide_rows;
-use crate::txn::{Access, Context, is_restart, output_size};
+use crate::txn::{Access, Context, is_restart, output_size, without_restart};
 use crate::{copy, ddl, write};
 
 /// How often a statement starts again because the rows or the tables that it locked have changed.
@@ -209,7 +209,11 @@ impl Session {
             client.columns(&rows.columns);
         }
         for count in 0..call.rows_max {
-            let Some(row) = rows.next(call.rows_max - count, &mut self.cx).await? else {
+            let Some(row) = rows
+                .next(call.rows_max - count, &mut self.cx)
+                .await
+                .map_err(without_restart)?
+            else {
                 return Ok(Some(match rows.tag {
                     Tag::Counted(command) => format!("{command} {count}"),
                     Tag::Plain(tag) => tag.to_owned(),
@@ -378,7 +382,9 @@ pub(super) async fn run_planned(
         Action::Query(plan) => {
             let mut rows = Rows::lazy(columns.unwrap_or_default(), plan, cx);
             // Such a query may start again, which it cannot once the client has a row.
-            if plan.locks_rows() || plan.has_side_effects() || !planned.steps.is_empty() {
+            // A cursor calls its functions as rows are fetched, and fails with 40001 instead.
+            let has_effects = plan.has_side_effects() && !matches!(kind, StatementKind::Declare(_));
+            if plan.locks_rows() || has_effects || !planned.steps.is_empty() {
                 rows.materialize(cx).await?;
             }
             Outcome::Rows(rows)

@@ -69,6 +69,15 @@ pub(crate) fn is_restart(error: &Error) -> bool {
     error.code == RESTART && error.routine.is_none()
 }
 
+/// For a query that cannot start again, because the client may have some of its rows.
+pub(crate) fn without_restart(error: Error) -> Error {
+    if is_restart(&error) {
+        concurrent_update()
+    } else {
+        error
+    }
+}
+
 pub(super) fn concurrent_update() -> Error {
     let text = "could not serialize access due to concurrent update";
     Error::new(code::SERIALIZATION_FAILURE, text)

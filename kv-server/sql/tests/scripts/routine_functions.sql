@@ -141,3 +141,23 @@ select concat(variadic null::int[]), format('a', variadic null::text[]), concat_
 -- Cheaper conditions come first.
 create function picky(n int) returns bool language plpgsql as 'begin assert n < 3; return true; end';
 select count(*) from generate_series(1, 5) n where picky(n) and n + 0 < 3;
+create table seen (n int);
+create function seen_now() returns bigint language sql volatile as 'select count(*) from seen';
+create function seen_then() returns bigint language sql stable as 'select count(*) from seen';
+create sequence fetched;
+begin;
+declare plain cursor for select seen_now(), seen_then(), nextval('fetched') from generate_series(1, 9);
+declare held cursor with hold for select seen_now(), seen_then() from generate_series(1, 2);
+insert into seen values (1);
+fetch 2 from plain;
+select currval('fetched');
+fetch held;
+insert into seen values (2);
+commit;
+delete from seen;
+fetch all from held;
+begin;
+insert into seen values (0);
+declare failing cursor with hold for select 1 / n from seen;
+commit;
+select count(*) from seen;

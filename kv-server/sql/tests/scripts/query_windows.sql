@@ -39,3 +39,8 @@ SELECT 1 ORDER BY 1 FETCH FIRST 0 ROWS WITH TIES;
 VALUES (1), (2) UNION ALL VALUES (1) ORDER BY 1 FETCH FIRST ROW WITH TIES;
 CREATE VIEW best AS SELECT i / 3 AS n FROM generate_series(1, 9) i ORDER BY 1 FETCH FIRST (1 + 2) ROWS WITH TIES;
 SELECT * FROM best;
+create table scattered as select n, n * 7919 % 2000 as k, repeat('x', 200) as filler from generate_series(1, 2000) n;
+create index on scattered (k);
+analyze scattered;
+select n, k, lag(k) over () from scattered where k < 6;
+select n, row_number() over (order by k / 3) from scattered where k < 6;

@@ -30,6 +30,9 @@ pub(super) trait Operator: Send + Sync {
 
     /// Promises likewise that this many first rows will only be counted, so they need no columns.
     fn offset(&mut self, _rows: usize) {}
+
+    /// Asks likewise for rows in the order of their table, where that is cheap. The caller relies on no order.
+    fn prefer_table_order(&mut self) {}
 }
 
 impl Operator for Sorter {
@@ -211,6 +214,14 @@ impl Input {
         if let Some(operator) = self.operator() {
             operator.offset(rows);
         }
+    }
+
+    /// Window functions show the order of ties. PostgreSQL usually reads an index through a bitmap, and so in the table's order.
+    pub(super) fn for_unordered_window(mut self, is_unordered: bool) -> Self {
+        if is_unordered && let Some(operator) = self.operator() {
+            operator.prefer_table_order();
+        }
+        self
     }
 
     /// From 1 to `want` rows, or `None` at the end and ever after.

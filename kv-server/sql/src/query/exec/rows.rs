@@ -130,7 +130,10 @@ pub(super) struct Sort {
 
 impl Sort {
     pub(super) fn start(plan: &Arc<plan::Sort>, setup: Setup) -> Box<Self> {
-        let input = setup.computing(setup.input(&plan.input), false);
+        let input = setup
+            .input(&plan.input)
+            .for_unordered_window(plan.feeds_window && plan.presorted == 0);
+        let input = setup.computing(input, false);
         Box::new(Self {
             plan: plan.clone(),
             input,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use flotilla_sql_types::{Error, Result, code};
 
-use super::columns::{BATCH_ROWS, Batch, Columns, KEY_SLOT, RUN_SLOT, Sorter, all_rows};
+use super::columns::{BATCH_ROWS, Batch, Columns, KEY_SLOT, RUN_SLOT, Sorter, all_rows, sorted};
 use super::input::{Next, Operator, Setup};
 use super::project::{Item, conjuncts, filter, project};
 use super::runs::Cutoff;
@@ -41,6 +41,8 @@ pub(super) struct Scan {
     page_keys: usize,
     /// The number of next rows that need not be fetched or decoded.
     counted: usize,
+    /// Whether the rows for a page of index entries come in the order of their keys.
+    sorts_keys: bool,
     pub(super) rows_read: usize,
     pub(super) cutoff: Option<Arc<Cutoff>>,
 }
@@ -66,6 +68,7 @@ impl Scan {
             page: Page::default(),
             page_keys: 0,
             counted: 0,
+            sorts_keys: false,
             rows_read: 0,
             cutoff: None,
         })
@@ -195,6 +198,11 @@ impl Scan {
             }
         }
         count_removed(cx, &self.setup.node, count - rows.len());
+        if self.sorts_keys {
+            let keys = entries.row_keys(&rows)?;
+            let order = sorted(keys.len(), &|at| keys.get(at))?;
+            rows = order.iter().map(|at| rows[*at as usize]).collect();
+        }
         let mut keys = Intervals::default();
         (keys.starts, keys.owners) = (entries.row_keys(&rows)?, entries.owners(&rows));
         Ok(keys)
@@ -355,6 +363,10 @@ impl Scan {
 }
 
 impl Operator for Scan {
+    fn prefer_table_order(&mut self) {
+        self.sorts_keys = true;
+    }
+
     fn offset(&mut self, rows: usize) {
         let plan = &*self.plan;
         // The intervals of a list are out of order among buckets, so their pages can be longer than asked for.

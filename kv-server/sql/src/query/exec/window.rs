@@ -80,7 +80,12 @@ impl Window {
             needed: kept.clone(),
             ..setup.clone()
         }
-        .computing(setup.input(&plan.0), false);
+        .computing(
+            setup
+                .input(&plan.0)
+                .for_unordered_window(plan.1.partition.is_empty() && plan.1.order.is_empty()),
+            false,
+        );
         Box::new(Self {
             plan: plan.clone(),
             input,

@@ -22,3 +22,5 @@ explain (colors) select 1;
 prepare p (int) as select * from t where id = $1;
 explain (analyze, costs off, timing off, summary off) execute p (7);
 explain execute missing;
+create function sort_method(query text) returns setof text language plpgsql as $$ declare line text; begin for line in execute 'explain analyze ' || query loop if line like '%Sort Method%' then return next regexp_replace(trim(line), '[0-9]+', 'N'); end if; end loop; end $$;
+select sort_method('select n from generate_series(1, 99) n order by -n' || tail) from unnest(array['', ' limit 2']) tail;

@@ -7,7 +7,7 @@ use flotilla_sql_types::{Error, Result, code};
 use super::columns::{BATCH_ROWS, Batch, FirstRows, KEY_SLOT, Keys, Sorter, TEMPORARY_SLOTS};
 use super::input::{Adjacent, Input, Next, Operator, Setup, key_columns};
 use super::project::{conjuncts, filter, project, scalar};
-use super::{count_removed, reads};
+use super::{actual, count_removed, reads};
 use crate::query::plan::{self, Expr, Key, Node, Step};
 use crate::txn::Context;
 
@@ -174,7 +174,11 @@ impl Operator for Sort {
                     break;
                 }
             }
-            Ok(sorter.take(cx)?.map(|batch| batch.without(KEY_SLOT)))
+            let first = sorter.take(cx)?;
+            if let Some(actual) = actual(cx, self.setup.node.id()) {
+                actual.sort = actual.sort.max(Some(sorter.usage()));
+            }
+            Ok(first.map(|batch| batch.without(KEY_SLOT)))
         })
     }
 

@@ -164,7 +164,18 @@ impl Lines {
         let arrow = if depth == 0 { "" } else { "->  " };
         self.add(depth, &format!("{arrow}{}", item.headline(options)))?;
         depth += 1 + arrow.len() / 2;
-        for (name, property) in item.take_details() {
+        let mut details = item.take_details();
+        if let [
+            ..,
+            (_, Property::Text(method)),
+            (_, Property::Plain(used)),
+            ("Sort Space Type", Property::Text(space)),
+        ] = &mut details[..]
+        {
+            *method += &format!("  {space}: {used}kB");
+            details.truncate(details.len() - 2);
+        }
+        for (name, property) in details {
             match property {
                 Property::Text(text) | Property::Plain(text) => {
                     self.add(depth, &format!("{name}: {text}"))?

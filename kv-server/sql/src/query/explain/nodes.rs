@@ -8,7 +8,7 @@ use super::scans::{function_name, numbered_columns};
 use super::{Builder, Item, Property, Run, Subject};
 use crate::query::plan::{
     Actual, Aggregate, Builtin, Estimate, Expr, HashJoin, JoinKind, Key, Limit, NestedLoop, Node,
-    Project, Recursive, SetCall, SetOperation, Sort, Step, Window, WindowFunction,
+    Project, Recursive, SetCall, SetOperation, Sort, SortMethod, Step, Window, WindowFunction,
 };
 
 /// The memory of an item with its lines, apart from expressions.
@@ -212,7 +212,7 @@ impl Builder<'_> {
             Step::HashJoin(join) => self.hash_join(join),
             Step::Aggregate(aggregate) => self.aggregate(aggregate),
             Step::Window(window) => self.window(&window.0, &window.1),
-            Step::Sort(sort) => self.sort(sort),
+            Step::Sort(sort) => self.sort(sort, actual),
             Step::Unique(unique) => self.unique(&unique.0, &unique.1),
             Step::Lock(lock) => self.above(&lock.input, "LockRows"),
             Step::Limit(limit) => self.limit(limit),
@@ -479,7 +479,7 @@ impl Builder<'_> {
         Ok(item)
     }
 
-    fn sort(&mut self, sort: &Sort) -> Result<Item> {
+    fn sort(&mut self, sort: &Sort, actual: Actual) -> Result<Item> {
         let mut item = self.above(
             &sort.input,
             if sort.presorted > 0 {
@@ -492,6 +492,20 @@ impl Builder<'_> {
         let presorted = keys.iter().take(sort.presorted).cloned().collect();
         item.key_list("Sort Key", keys);
         item.key_list("Presorted Key", presorted);
+        if let Some((method, bytes)) = actual.sort.filter(|_| sort.presorted == 0) {
+            // Tools know the three cases by the names of PostgreSQL's algorithms.
+            let (method, space) = match method {
+                SortMethod::InMemory => ("quicksort", "Memory"),
+                SortMethod::TopN => ("top-N heapsort", "Memory"),
+                SortMethod::External => ("external merge", "Disk"),
+            };
+            let used = Property::number(bytes.div_ceil(1024) as f64, 0);
+            item.details.extend([
+                ("Sort Method", method.into()),
+                ("Sort Space Used", used),
+                ("Sort Space Type", space.into()),
+            ]);
+        }
         Ok(item)
     }
 

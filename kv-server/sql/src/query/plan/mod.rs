@@ -74,6 +74,16 @@ pub(crate) struct Actual {
     pub(super) removed: u64,
     pub(super) startup_us: i64,
     pub(super) total_us: i64,
+    /// The method and the bytes of its largest sort.
+    pub(super) sort: Option<(SortMethod, usize)>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum SortMethod {
+    InMemory,
+    /// In memory, without the rows beyond a limit.
+    TopN,
+    External,
 }
 
 /// The steps up to `Recursive` return the columns of a query in the slots from 0 on, and ignore their seed.

@@ -12,6 +12,7 @@ use super::column::{Column, Kind, Strings};
 use super::keys::{KeyColumn, encode};
 use super::spool::Spool;
 use super::ties;
+use crate::query::plan::SortMethod;
 use crate::txn::{Charge, Context, Reservation};
 
 /// The slot in which sorted rows have their keys.
@@ -140,7 +141,7 @@ impl Sorter {
             Column::of_strings(Kind::Bytes, keys, Vec::new()).into(),
         );
         self.rows.append(&batch.gather(&rows));
-        if self.rows.len / 2 > self.rows_max {
+        if self.rows.len.div_ceil(2) > self.rows_max {
             self.rows = self.rows.gather(&self.sort()?);
             self.cutoff = self
                 .rows
@@ -155,6 +156,15 @@ impl Sorter {
             self.spill(cx)
         } else {
             Ok(())
+        }
+    }
+
+    /// How it has sorted, and the bytes that it holds in memory or in its file.
+    pub(crate) fn usage(&self) -> (SortMethod, usize) {
+        match (&self.file, &self.cutoff) {
+            (Some(file), _) => (SortMethod::External, file.file_bytes() as usize),
+            (None, Some(_)) => (SortMethod::TopN, self.memory.used()),
+            (None, None) => (SortMethod::InMemory, self.memory.used()),
         }
     }
 

@@ -42,6 +42,10 @@ impl Spool {
         self.len
     }
 
+    pub(crate) fn file_bytes(&self) -> u64 {
+        self.written.last().map_or(0, |chunk| chunk.1.end)
+    }
+
     pub(crate) fn push(&mut self, batch: Batch, cx: &Context) -> Result<()> {
         self.memory.grow(batch.size())?;
         let start = self.len;
@@ -67,13 +71,13 @@ impl Spool {
     /// Appends rows to the file, in chunks of at most this size or of one row. No rows may be in memory.
     pub(crate) fn write(&mut self, batch: &Batch, chunk_bytes: usize, cx: &Context) -> Result<()> {
         assert!(self.held.is_empty());
+        let (mut done, mut end) = (0, self.file_bytes());
         let file = match (&mut self.file, &cx.shared.open_spill) {
             (Some(file), _) => file,
             (none, Some(open)) => none.insert(Mutex::new(open().map_err(file_error)?)),
             (None, None) => return Err(Error::internal("this server has no temporary files")),
         };
         let file = file.get_mut().unwrap_or_else(PoisonError::into_inner);
-        let (mut done, mut end) = (0, self.written.last().map_or(0, |chunk| chunk.1.end));
         file.seek(SeekFrom::Start(end)).map_err(file_error)?;
         while done < batch.len {
             let chunk = batch.slice(batch.fitting(done..batch.len, chunk_bytes));

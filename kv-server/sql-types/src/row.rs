@@ -169,6 +169,7 @@ fn read_value(ty: Type, bytes: &[u8]) -> Option<Value> {
         | Type::BIT
         | Type::VARBIT
         | Type::JSONPATH
+        | Type::ANY_ARRAY
         | Type::CITEXT => Value::text(str::from_utf8(bytes).ok()?),
         Type::NUMERIC => match bytes {
             [SMALL_NUMERIC, scale, rest @ ..] => Value::Numeric(Numeric::from_scaled(

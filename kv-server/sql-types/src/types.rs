@@ -167,6 +167,9 @@ impl Type {
     /// The type of `TG_ARGV`: an array of text whose first index is 0. No column has it.
     #[doc(hidden)]
     pub const TEXT_VECTOR: Self = Self(9300);
+    /// As the type of `pg_attribute.attmissingval`, its values are the text of an array.
+    #[doc(hidden)]
+    pub const ANY_ARRAY: Self = Self(2277);
     pub const BIT: Self = Self(1560);
     pub const VARBIT: Self = Self(1562);
     pub const JSONPATH: Self = Self(4072);

@@ -4,7 +4,7 @@ use crate::cast::{self, Coercion};
 use crate::{Category, Error, Result, Type, code};
 
 const ANY: Type = Type(2276);
-const ANY_ARRAY: Type = Type(2277);
+const ANY_ARRAY: Type = Type::ANY_ARRAY;
 const ANY_ELEMENT: Type = Type(2283);
 const ANY_NON_ARRAY: Type = Type(2776);
 const ANY_ENUM: Type = Type(3500);

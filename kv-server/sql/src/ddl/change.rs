@@ -88,6 +88,13 @@ impl Change {
                 ));
             }
         }
+        if self.regenerates || !self.computed.is_empty() {
+            // Each row was encoded again, with all columns.
+            self.table
+                .columns
+                .iter_mut()
+                .for_each(|column| column.missing = Value::Null);
+        }
         storages::save(cx, &self.table).await.map(drop)
     }
 

@@ -44,3 +44,15 @@ with added as (insert into u (a, b) values ('n', 3) returning b), changed as (up
 with one as (update u set b = 20 where b = 2) select * from one;
 select * from (with d as (delete from u returning b) select * from d) x;
 with gone as (delete from u where b = 3 returning *) insert into u select id, 'moved', b from gone returning *;
+create table grown (a int);
+insert into grown values (1);
+alter table grown add b text default 'x y', add c int[] default '{1,2}';
+select attname, atthasmissing, attmissingval from pg_attribute where attrelid = 'grown'::regclass and attnum > 0 order by 1;
+alter table grown alter a type text;
+select count(attmissingval), bool_or(atthasmissing) from pg_attribute where attrelid = 'grown'::regclass;
+select * from grown;
+select typname from pg_type where typname like '%grown' order by 1;
+create type _grown as enum ('a');
+select typname, typelem::regtype from pg_type where typname like '%grown' order by 1;
+create view wrapped as select row(g)::text as r, v.column1::text as c from grown g, lateral (values (g)) v;
+select pg_get_viewdef('wrapped', true);

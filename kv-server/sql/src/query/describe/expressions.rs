@@ -44,6 +44,22 @@ impl Printer<'_> {
         self.bare(expr, Place::Alone)
     }
 
+    /// A reference to a whole row, in a list that would expand a plain star.
+    pub(super) fn whole_row(&mut self, expr: &Expr) -> Option<String> {
+        let ty = self.type_of(expr);
+        let is_whole = ty.is_composite()
+            && !self.notes.columns.contains_key(&expr.offset)
+            && !self.notes.variables.contains_key(&expr.offset);
+        match &expr.kind {
+            ExprKind::Column(names) if is_whole && self.style != Style::Stored => Some(format!(
+                "{}.*::{}",
+                dotted(names),
+                self.type_name(ty, NO_MODIFIER)
+            )),
+            _ => None,
+        }
+    }
+
     pub(super) fn argument(&mut self, expr: &Expr) -> String {
         self.operand(expr, Place::Alone)
     }
@@ -484,7 +500,12 @@ impl Printer<'_> {
             K::Subquery(query) => self.subquery(query),
             K::ArrayQuery(query) => format!("ARRAY{}", self.subquery(query)),
             K::Array(elements) => format!("ARRAY[{}]", self.arguments(elements)),
-            K::Row(fields) => format!("ROW({})", self.arguments(fields)),
+            K::Row(fields) => format!(
+                "ROW({})",
+                self.list(fields, ", ", |printer, field| printer
+                    .whole_row(field)
+                    .unwrap_or_else(|| printer.argument(field)))
+            ),
             K::Subscript { value, index } => {
                 format!("{}[{}]", self.container(value), self.top(index))
             }

@@ -137,7 +137,9 @@ impl Printer<'_> {
                     " VALUES {}",
                     self.list(rows, ", ", |printer, row| format!(
                         "({})",
-                        printer.list(row, ",", Self::top)
+                        printer.list(row, ",", |printer, value| printer
+                            .whole_row(value)
+                            .unwrap_or_else(|| printer.top(value)))
                     ))
                 )
             }

@@ -4,6 +4,7 @@
 //! not in the store: their keys are computed from the descriptors when a statement reads them, and cached with each descriptor.
 
 mod builtins;
+mod missing;
 mod routines;
 mod rows;
 mod search;
@@ -68,7 +69,10 @@ fn table(text: &str, storage: u32) -> Option<(Arc<Table>, Vec<Value>)> {
     for word in columns.split_whitespace() {
         let (name, rest) = word.split_once(':')?;
         let (ty, default) = rest.split_once('=').unwrap_or((rest, ""));
-        let ty = Type::by_name(ty, &[]).ok()?.0;
+        let ty = match ty {
+            "anyarray" => Type::ANY_ARRAY,
+            _ => Type::by_name(ty, &[]).ok()?.0,
+        };
         table.columns.push(Column::new(name, ty, NO_MODIFIER));
         defaults.push(match ty {
             Type::BOOL => Value::Bool(default == "t"),
@@ -184,6 +188,8 @@ pub(crate) struct Rows {
     pairs: Vec<(Bytes, Bytes)>,
     /// All descriptors. Rows are cached with their own, so they may rely only on what never changes in the others.
     entries: Option<Entries>,
+    /// The number of underscores before the name of the source's array type.
+    underscores: usize,
 }
 
 impl Rows {
@@ -196,6 +202,7 @@ impl Rows {
             source,
             pairs: Vec::new(),
             entries: None,
+            underscores: 1,
         }
     }
 
@@ -232,15 +239,19 @@ impl Rows {
 }
 
 /// The pairs that an object contributes to a storage.
-fn pairs_of(entries: &Entries, oid: u32, storage: u32) -> Result<Pairs> {
+fn pairs_of(entries: &Entries, oid: u32, storage: u32, underscores: usize) -> Result<Pairs> {
     let Some(entry) = entries.get(&oid) else {
         return Ok(Pairs::default());
     };
-    entry.rows.get(storage, &|| {
+    let describe = || {
         let mut rows = Rows::new(storage, oid);
-        rows.entries = Some(entries.clone());
+        (rows.entries, rows.underscores) = (Some(entries.clone()), underscores);
         rows::describe(&entry.object, &mut rows).map(|()| rows.finish())
-    })
+    };
+    match underscores {
+        1 => entry.rows.get(storage, &describe),
+        _ => describe(),
+    }
 }
 
 impl Objects {
@@ -248,19 +259,34 @@ impl Objects {
     /// depends on the changes between the two.
     pub(crate) fn system_pairs(&self, storage: u32) -> Result<Contents> {
         self.rows.get(storage, &|| {
+            let has_types = Rows::new(storage, 0).table.name == "pg_type";
             let updated = self.related_rows.update(storage, &|related| {
+                // The name of one type can displace that of another's array.
+                let related = related.filter(|(_, before, journal)| {
+                    let displaces = |oid: &u32| {
+                        [before, &self.entries]
+                            .into_iter()
+                            .filter_map(|entries| entries.get(oid))
+                            .any(|entry| self.may_collide(&entry.object))
+                    };
+                    !has_types || !differences(journal, &self.journal).iter().any(displaces)
+                });
                 let oids = match &related {
                     Some((_, _, journal)) => differences(journal, &self.journal),
                     None => self.entries.keys().copied().collect(),
                 };
                 let (mut contents, entries, _) = related.unwrap_or_default();
                 for oid in &oids {
-                    for (key, _) in &*pairs_of(&entries, *oid, storage)? {
+                    for (key, _) in &*pairs_of(&entries, *oid, storage, 1)? {
                         contents.remove_mut(key);
                     }
                 }
                 for oid in oids {
-                    for (key, value) in &*pairs_of(&self.entries, oid, storage)? {
+                    let underscores = self
+                        .object(oid)
+                        .filter(|_| has_types)
+                        .map_or(1, |object| self.array_underscores(object));
+                    for (key, value) in &*pairs_of(&self.entries, oid, storage, underscores)? {
                         contents.insert_mut(key.clone(), value.clone());
                     }
                 }

@@ -217,6 +217,8 @@ fn attribute(
         attoptions = options(&given),
         attnotnull = column.is_not_null,
         atthasdef = visible_default(column).is_some(),
+        atthasmissing = table.is_some() && !column.missing.is_null() && !column.is_dropped,
+        attmissingval = table.and_then(|_| super::missing::text(column)),
         attidentity = identity,
         attgenerated = column.generated.as_ref().map_or("", |_| "s"),
         attisdropped = column.is_dropped,
@@ -604,10 +606,11 @@ pub(super) fn data_type(rows: &mut Rows, element: Type, schema: u32, name: &str)
             rows,
             pg_type,
             oid = ty.0,
-            typname = format!(
-                "{prefix}{}",
-                &name[..name.floor_char_boundary(63 - prefix.len())]
-            ),
+            typname = if prefix.is_empty() {
+                name.to_owned()
+            } else {
+                rows.array_name(name)
+            },
             typnamespace = schema,
             typlen = i32::from(ty.size()),
             typbyval = (1..=8).contains(&ty.size()),

@@ -7,9 +7,47 @@ use super::rows::{
     depend, depend_on, storage_mode,
 };
 use super::{Rows, row};
-use crate::schema::{CONSTRAINT, Column, Object, Table, domain_array, domain_of, type_object};
+use crate::schema::{
+    CONSTRAINT, Column, Object, Objects, Space, Table, domain_array, domain_of, type_object,
+};
+
+impl Objects {
+    fn has_type(&self, schema: u32, name: &str) -> bool {
+        self.in_schema(Space::Types, schema, name).is_some()
+            || matches!(self.in_schema(Space::Relations, schema, name), Some(Object::Table(table)) if table.name == name)
+    }
+
+    /// Whether an object's type and array may compete with others for their names.
+    pub(super) fn may_collide(&self, object: &Object) -> bool {
+        object.name().starts_with('_')
+            || self.has_type(object.schema(), &format!("_{}", object.name()))
+    }
+
+    /// The array of a type has its name after as many underscores as make it unique. Shorter names choose first.
+    pub(super) fn array_underscores(&self, object: &Object) -> usize {
+        if !self.may_collide(object) {
+            return 1;
+        }
+        let stem = object.name().trim_start_matches('_');
+        let is_taken = |count: usize| self.has_type(object.schema(), &("_".repeat(count) + stem));
+        let (own, mut last) = (object.name().len() - stem.len(), 0);
+        for count in (0..own).filter(|count| is_taken(*count)).chain([own]) {
+            last = last.max(count) + 1;
+            while is_taken(last) {
+                last += 1;
+            }
+        }
+        last - own
+    }
+}
 
 impl Rows {
+    pub(super) fn array_name(&self, element: &str) -> String {
+        let mut name = "_".repeat(self.underscores) + element;
+        name.truncate(name.floor_char_boundary(63));
+        name
+    }
+
     pub(super) fn descriptor(&self, oid: u32) -> Option<&Table> {
         match &self.entries.as_ref()?.get(&oid)?.object {
             Object::Table(table) => Some(table),
@@ -41,7 +79,7 @@ fn array(table: &Table, oid: u32, element: u32, collation: u32, rows: &mut Rows)
         rows,
         pg_type,
         oid = oid,
-        typname = format!("_{}", &table.name[..table.name.floor_char_boundary(62)]),
+        typname = rows.array_name(&table.name),
         typnamespace = table.schema,
         typlen = -1,
         typcategory = "A",

@@ -8,7 +8,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::bugs::{Bug, bug};
 use super::cursor::Cursor;
 use super::files::Files;
-use super::history;
+use super::older::Older;
 use super::output::Output;
 use super::tree::{Run, Runs};
 use crate::EngineError;
@@ -20,8 +20,6 @@ const INPUT_PER_OUTPUT_MAX: u64 = 8;
 const STEP_BYTES_MAX: u64 = 256 << 10;
 /// What a row counts beside its key and value.
 const ROW_BYTES: u64 = 16;
-/// A flushed tombstone pays for so many rows of the extent in which it hides one. The extent is then merged when a third of it is dead.
-const ROWS_PER_TOMBSTONE: u64 = 6;
 
 /// The purpose of a copier.
 pub(super) enum Purpose {
@@ -30,28 +28,6 @@ pub(super) enum Purpose {
     MainMerge,
     /// With the main runs.
     HistoryMerge(Vec<Arc<Run>>),
-}
-
-/// Whether one of the runs may have a row with this key. With `charges`, each such main extent is charged for a tombstone.
-fn may_have(runs: &Runs, key: &[u8], charges: bool) -> Result<bool, EngineError> {
-    let (mut hash, mut found) = (None, false);
-    for extent in runs.iter().filter_map(|run| run.find(key)) {
-        let may_contain = match extent
-            .table
-            .may_contain(key, *hash.get_or_insert_with(|| xxh3_64(key)))
-        {
-            Err(error) if error.is_table_damage() => true,
-            known => known?,
-        };
-        if may_contain {
-            found = true;
-            if !charges || extent.numbers.is_some() {
-                break;
-            }
-            extent.charge(ROWS_PER_TOMBSTONE * (extent.size.bytes / extent.size.rows.max(1)));
-        }
-    }
-    Ok(found)
 }
 
 /// Whether one of the runs is known to have a row or a tombstone with this key.
@@ -64,32 +40,6 @@ fn has(runs: &Runs, key: &[u8]) -> Result<bool, EngineError> {
         }
     }
     Ok(false)
-}
-
-/// The runs below a copier's output.
-struct Older {
-    all: Vec<Arc<Run>>,
-    /// Those that have extents among the keys with this first byte. Most rows need to look at few runs or none.
-    near: Vec<Arc<Run>>,
-    first_byte: Option<u8>,
-}
-
-impl Older {
-    #[inline]
-    fn near(&mut self, key: &[u8]) -> &Runs {
-        let Some(&byte) = key.first() else {
-            return &self.all;
-        };
-        if self.first_byte.replace(byte) != Some(byte) {
-            let end = byte.checked_add(1);
-            let is_near = |run: &&Arc<Run>| {
-                !run.span(&[byte], end.as_ref().map(std::slice::from_ref))
-                    .is_empty()
-            };
-            self.near = self.all.iter().filter(is_near).cloned().collect();
-        }
-        &self.near
-    }
 }
 
 pub(super) enum Progress {
@@ -127,11 +77,7 @@ impl Copier {
             main: Output::new(files),
             history: Output::new(files),
             purpose,
-            older: Older {
-                all: older.to_vec(),
-                near: Vec::new(),
-                first_byte: None,
-            },
+            older: Older::new(older),
             passed_floors: 0,
             floors: files.floors.load_full(),
             input_bytes: 0,
@@ -164,19 +110,19 @@ impl Copier {
                 .zip(number)
                 .is_some_and(|(floor, number)| number <= floor.floor);
             if has_expired || value.is_none() {
-                let mut older = self.older.near(key);
-                if bug(Bug::TombstoneIgnoresHistory) && !has_expired {
-                    older = history::split(older).0;
-                }
-                let hides = may_have(older, key, matches!(self.purpose, Purpose::Flush))?;
+                let includes_history = has_expired || !bug(Bug::TombstoneIgnoresHistory);
+                let hides = self.older.may_have(
+                    key,
+                    includes_history,
+                    matches!(self.purpose, Purpose::Flush),
+                )?;
                 if !hides || (has_expired && bug(Bug::ExpiredRowHidesNothing)) {
                     continue;
                 }
             }
             let is_history = match &self.purpose {
                 Purpose::Flush if number.is_some() => {
-                    !may_have(history::split(self.older.near(key)).0, key, false)?
-                        || bug(Bug::HistoryBelowOlderRow)
+                    !self.older.may_have(key, false, false)? || bug(Bug::HistoryBelowOlderRow)
                 }
                 Purpose::Flush | Purpose::MainMerge => false,
                 Purpose::HistoryMerge(main) if floor.is_none() && has(main, key)? => continue,

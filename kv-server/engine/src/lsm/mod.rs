@@ -51,6 +51,7 @@ mod lookups;
 mod manifest;
 mod memtable;
 mod notes;
+mod older;
 mod options;
 mod output;
 mod pacing;

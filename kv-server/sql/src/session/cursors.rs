@@ -227,7 +227,9 @@ pub(super) async fn hold(cx: &mut Context) -> Result<()> {
     while let Some(name) = next_to_hold(cx) {
         let mut portal = state(cx).portals.remove(&name).expect("it was just found");
         if let PortalState::Rows(rows) = &mut portal.state {
-            rows.materialize(cx).await.map_err(without_restart)?;
+            rows.materialize(usize::MAX, cx)
+                .await
+                .map_err(without_restart)?;
         }
         state(cx).portals.insert(name, portal);
     }

@@ -29,6 +29,8 @@ pub(super) struct Rules {
     pub(super) is_volatile: bool,
     /// Whether `CALL` and `DO` may end the transaction.
     pub(super) may_commit: bool,
+    /// The caller reads no more rows than this, so a query has no effects for further ones.
+    pub(super) rows_max: usize,
 }
 
 impl Nested {
@@ -107,7 +109,7 @@ impl Nested {
             _ => return Err(self.not_volatile(None)),
         }
         cx.parameters = self.variables.parameters(values);
-        run::run_planned(cx, &self.prepared, kind, planned, early).await
+        run::run_planned(cx, &self.prepared, kind, planned, early, rules.rows_max).await
     }
 
     async fn run_utility(

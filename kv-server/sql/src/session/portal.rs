@@ -120,13 +120,21 @@ impl Rows {
         self.running.is_some()
     }
 
-    /// Computes all rows now.
-    pub(super) async fn materialize(&mut self, cx: &mut Context) -> Result<()> {
-        while let Some(rows) = self.compute(usize::MAX, cx).await? {
+    /// Computes up to `rows_max` rows now, and ends the query.
+    pub(super) async fn materialize(
+        &mut self,
+        mut rows_max: usize,
+        cx: &mut Context,
+    ) -> Result<()> {
+        while rows_max > 0
+            && let Some(rows) = self.compute(rows_max, cx).await?
+        {
+            rows_max -= rows.len();
             for row in rows {
                 self.buffered.push(row, &cx.spill)?;
             }
         }
+        self.running = None;
         Ok(())
     }
 

@@ -343,7 +343,7 @@ pub(super) async fn run_plan(
 ) -> Result<Outcome> {
     let early = super::view::open(prepared, kind, cx).await?;
     let planned = cx.cancel.compute(|| prepared.plan(kind, cx)).await?;
-    run_planned(cx, prepared, kind, planned, early).await
+    run_planned(cx, prepared, kind, planned, early, usize::MAX).await
 }
 
 /// Runs a statement that has its view, and its plan for that view.
@@ -353,6 +353,7 @@ pub(super) async fn run_planned(
     kind: &StatementKind,
     mut planned: Arc<Planned>,
     early: write::EarlyRows,
+    rows_max: usize,
 ) -> Result<Outcome> {
     let columns = planned.columns.clone();
     for (ty, value) in prepared
@@ -385,7 +386,7 @@ pub(super) async fn run_planned(
             // A cursor calls its functions as rows are fetched, and fails with 40001 instead.
             let has_effects = plan.has_side_effects() && !matches!(kind, StatementKind::Declare(_));
             if plan.locks_rows() || has_effects || !planned.steps.is_empty() {
-                rows.materialize(cx).await?;
+                rows.materialize(rows_max, cx).await?;
             }
             Outcome::Rows(rows)
         }

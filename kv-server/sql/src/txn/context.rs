@@ -485,18 +485,7 @@ impl Context {
         if !is_shown || *bytes > RAISED_BYTES_MAX {
             return Ok(());
         }
-        let texts = [
-            &fields.detail,
-            &fields.hint,
-            &fields.context,
-            &fields.schema,
-            &fields.table,
-            &fields.column,
-            &fields.constraint,
-        ];
-        *bytes += size_of_val(&*fields)
-            + fields.message.len()
-            + texts.into_iter().flatten().map(String::len).sum::<usize>();
+        *bytes += error_size(&fields);
         if *bytes > RAISED_BYTES_MAX {
             fields = Error::new("00000", "further notices are omitted");
         }
@@ -535,4 +524,20 @@ impl Context {
     pub(crate) fn take_janitor_request(&mut self) -> bool {
         std::mem::take(&mut self.txn.needs_janitor)
     }
+}
+
+/// The memory of an error or a notice.
+pub(crate) fn error_size(error: &Error) -> usize {
+    let texts = [
+        &error.detail,
+        &error.hint,
+        &error.context,
+        &error.schema,
+        &error.table,
+        &error.column,
+        &error.constraint,
+    ];
+    size_of_val(&**error)
+        + error.message.len()
+        + texts.into_iter().flatten().map(String::len).sum::<usize>()
 }

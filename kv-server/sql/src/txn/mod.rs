@@ -62,4 +62,5 @@ pub use limits::{Limits, SpillFile};
 pub(crate) use shared::{Shared, store_error};
 pub(crate) use spill::{Records, RowQueue};
 
+pub(crate) use context::error_size;
 pub(crate) use system::ListedCursor;

@@ -10,7 +10,7 @@ use super::calls;
 use super::control::State;
 use super::frame::{Frame, position};
 use crate::session::portal::close_since;
-use crate::txn::{Context, is_restart};
+use crate::txn::{Context, error_size, is_restart};
 
 const RAISE_EXCEPTION: &str = "P0001";
 const ASSERT_FAILURE: &str = "P0004";
@@ -142,10 +142,7 @@ impl Frame {
                 Value::text(&error.message),
                 handler.1,
             );
-            self.count(
-                slot + 1,
-                2 * error.message.len() + error.detail.as_ref().map_or(0, String::len),
-            )?;
+            self.count(slot + 1, error.message.len() + error_size(&error))?;
             self.enter(*end, State::Caught(error));
             return Ok(());
         }

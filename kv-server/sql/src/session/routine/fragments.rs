@@ -250,7 +250,9 @@ impl Frame {
     }
 
     async fn query_value(&self, statement: &Nested, cx: &mut Context) -> Result<(Value, Type)> {
-        let Outcome::Rows(mut rows) = self.execute(statement, &self.values, false, cx).await?
+        let Outcome::Rows(mut rows) = self
+            .execute(statement, &self.values, self.rules(2), cx)
+            .await?
         else {
             return Err(Error::new(
                 code::WRONG_OBJECT_TYPE,

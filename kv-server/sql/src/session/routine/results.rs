@@ -276,7 +276,14 @@ impl Frame {
     }
 
     async fn sql_rows(&mut self, statement: &Nested, cx: &mut Context) -> Result<Value> {
-        let Outcome::Rows(mut rows) = self.execute(statement, &self.values, false, cx).await?
+        let rows_max = if self.call.routine.returns_set {
+            usize::MAX
+        } else {
+            1
+        };
+        let Outcome::Rows(mut rows) = self
+            .execute(statement, &self.values, self.rules(rows_max), cx)
+            .await?
         else {
             return self.check_sql_result(None).map(|_| Value::Null);
         };
@@ -285,10 +292,7 @@ impl Frame {
             self.call.routine.returns_set,
         );
         let (shape, fields) = (shape_of(&rows.columns), self.result_fields());
-        while let Some(row) = rows
-            .next(if returns_set { usize::MAX } else { 1 }, cx)
-            .await?
-        {
+        while let Some(row) = rows.next(rows_max, cx).await? {
             let value = self.converted(row, &shape, is_whole, &fields, cx).await?;
             if !returns_set {
                 return Ok(value);

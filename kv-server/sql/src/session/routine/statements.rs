@@ -72,33 +72,33 @@ impl Frame {
             .any(|it| matches!(it.state, State::Protected(_)))
     }
 
+    pub(super) fn rules(&self, rows_max: usize) -> Rules {
+        Rules {
+            is_volatile: self.is_volatile(),
+            may_commit: false,
+            rows_max,
+        }
+    }
+
     pub(super) async fn execute(
         &self,
         statement: &Nested,
         values: &[Value],
-        may_commit: bool,
+        rules: Rules,
         cx: &mut Context,
     ) -> Result<Outcome> {
         position(cx).statement = Some(statement.prepared.text.clone());
-        let outcome = statement
-            .run(
-                values,
-                Rules {
-                    is_volatile: self.is_volatile(),
-                    may_commit,
-                },
-                cx,
-            )
-            .await?;
+        let outcome = statement.run(values, rules, cx).await?;
         position(cx).statement = None;
         Ok(outcome)
     }
 
-    /// `None` if a dynamic query has no statement.
+    /// `None` if a dynamic query has no statement. As in PostgreSQL, such a query ignores `rows_max`.
     async fn run_query(
         &mut self,
         query: &Query,
         usage: Usage,
+        rows_max: usize,
         cx: &mut Context,
     ) -> Result<Option<Executed>> {
         let statement = match query {
@@ -114,7 +114,10 @@ impl Frame {
             Some(RoutineCommand::Do { .. }) => {
                 Box::pin(self.call_procedure(&statement, None, cx)).await?
             }
-            _ => self.execute(&statement, &self.values, false, cx).await?,
+            _ => {
+                self.execute(&statement, &self.values, self.rules(rows_max), cx)
+                    .await?
+            }
         };
         Ok(Some(Executed {
             statement,
@@ -164,7 +167,9 @@ impl Frame {
                 prepared,
                 variables: variables.clone(),
             };
-            let outcome = self.execute(&statement, &values, false, cx).await?;
+            let outcome = self
+                .execute(&statement, &values, self.rules(usize::MAX), cx)
+                .await?;
             last = Some((statement, outcome));
         }
         Ok(last.map(|(statement, outcome)| Executed {
@@ -175,7 +180,11 @@ impl Frame {
     }
 
     pub(super) async fn rows_of(&mut self, query: &Query, cx: &mut Context) -> Result<Box<Rows>> {
-        Ok(with_rows(self.run_query(query, Usage::Statement, cx).await?)?.1)
+        Ok(with_rows(
+            self.run_query(query, Usage::Statement, usize::MAX, cx)
+                .await?,
+        )?
+        .1)
     }
 
     pub(super) async fn perform(&mut self, id: FragmentId, cx: &mut Context) -> Result<()> {
@@ -187,7 +196,7 @@ impl Frame {
             1
         } else {
             count_rows(
-                self.execute(&bound.statement, &self.values, false, cx)
+                self.execute(&bound.statement, &self.values, self.rules(usize::MAX), cx)
                     .await?,
                 cx,
             )
@@ -204,11 +213,18 @@ impl Frame {
         is_strict: bool,
         cx: &mut Context,
     ) -> Result<()> {
+        let rows_max = if targets.is_empty() {
+            usize::MAX
+        } else {
+            1 + usize::from(is_strict)
+        };
         let Some(Executed {
             statement,
             using,
             outcome,
-        }) = self.run_query(query, Usage::Statement, cx).await?
+        }) = self
+            .run_query(query, Usage::Statement, rows_max, cx)
+            .await?
         else {
             self.row_count = 0;
             return Ok(());
@@ -362,7 +378,15 @@ impl Frame {
             self.hold_loops(cx).await?;
         }
         if let Outcome::Rows(mut rows) = self
-            .execute(statement, &self.values, may_commit, cx)
+            .execute(
+                statement,
+                &self.values,
+                Rules {
+                    may_commit,
+                    ..self.rules(usize::MAX)
+                },
+                cx,
+            )
             .await?
         {
             for (at, (target, value)) in targets
@@ -473,7 +497,8 @@ impl Frame {
                 format!("<unnamed portal {}>", state(cx).unnamed_cursors)
             }
         };
-        let (statement, rows) = with_rows(self.run_query(query, Usage::Cursor, cx).await?)?;
+        let (statement, rows) =
+            with_rows(self.run_query(query, Usage::Cursor, usize::MAX, cx).await?)?;
         self.values[slot] = Value::text(&name);
         cursors::add(cx, &name, statement.prepared, rows, scrolls, false)
     }

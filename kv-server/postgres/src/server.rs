@@ -289,6 +289,7 @@ impl Shared {
             settings: &request.settings,
         };
         let mut session = self.engine.log_in(startup).await?;
+        session.set_addresses(socket.addresses());
         if is_anonymous {
             let shared = Arc::clone(self);
             session.protect_users(Box::new(move || shared.logins.users.has_access_control()));

@@ -13,6 +13,7 @@ use crate::schema::acl::{self, Acl, Class, Defaults, Held, Security};
 use crate::schema::roles::{Actor, PUBLIC, stored_oid};
 use crate::schema::system::PG_CATALOG;
 use crate::schema::{Object, Privileges, Relation, refuse_system_column, wrong_kind};
+use crate::schema::Space;
 use crate::txn::{Access, Context, Severity};
 
 /// It keeps other writers of the descriptor out, but no writers of rows.
@@ -434,6 +435,17 @@ pub(super) async fn run(
         return Ok(());
     }
     let (oids, request) = (find_all(cx, word, targets)?, Request::new(cx, grant, word)?);
+    if let (Targets::InSchemas(names), Class::Routine) = (targets, class_of(word).0) && grant.is_revoke {
+        for name in names {
+            let mut objects = cx.catalog().users(cx.catalog().schema(&name.text)?);
+            let has_extension = objects.any(|it| it.space() == Space::Extensions);
+            drop(objects);
+            if has_extension {
+                let text = format!("everybody may still call the functions of the extensions in schema \"{}\"", name.text);
+                cx.notice(Severity::Warning, "01006", text);
+            }
+        }
+    }
     for oid in oids {
         cx.checkpoint().await?;
         let held = cx.catalog().held_on_column(&cx.catalog().actor, oid, None);

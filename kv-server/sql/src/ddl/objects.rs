@@ -260,7 +260,7 @@ async fn set_schema(cx: &mut Context, object: &Object, schema: u32) -> Result<()
             names::reserve(cx, (old.space(), schema), None, name, false)
                 .await
                 .map_err(|mut error| {
-                    if error.code.starts_with("42") {
+                    if error.code.starts_with("42") && error.code != code::INSUFFICIENT_PRIVILEGE {
                         error.message += &place;
                     }
                     error

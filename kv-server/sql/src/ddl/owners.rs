@@ -1,6 +1,6 @@
 //! `OWNER TO`, `REASSIGN OWNED`, `DROP OWNED`, and the search for all that refers to a role.
 
-use flotilla_sql_store::Mode;
+use flotilla_sql_store::{Mode, Wait};
 use flotilla_sql_syntax::ast::Name;
 use flotilla_sql_syntax::roles::RoleName;
 use flotilla_sql_syntax::routine::RoutineName;
@@ -13,7 +13,7 @@ use crate::schema::acl::{Class, Security};
 use crate::schema::keys::FIRST_OID;
 use crate::schema::roles::{Database, Role, stored_oid};
 use crate::schema::{Catalog, Object, Privileges};
-use crate::txn::{Access, Context};
+use crate::txn::{Access, Context, LockName};
 
 pub(super) fn check_member(cx: &Context, role: u32) -> Result<()> {
     let catalog = cx.catalog();
@@ -199,6 +199,8 @@ pub(super) async fn check_unused(cx: &mut Context, role: &Role) -> Result<()> {
             }
         )
     };
+    cx.lock(&[(LockName::Role(role.oid), Mode::AccessExclusive)], Wait::Queue).await?;
+    cx.advance().await?;
     let (catalog, mut lines) = (cx.catalog().clone(), Vec::new());
     for oid in mentions(&catalog, role.oid).into_iter().take(LINES_MAX) {
         let mut security = catalog.security(oid).clone();

@@ -442,6 +442,12 @@ impl Session {
         self.cx.access
     }
 
+    /// Sets the results of `inet_client_addr`, `inet_server_addr`, and the functions for their ports.
+    #[doc(hidden)]
+    pub fn set_addresses(&mut self, addresses: [Option<std::net::SocketAddr>; 2]) {
+        self.cx.addresses = addresses;
+    }
+
     /// Forbids the session to change users while a test holds.
     #[doc(hidden)]
     pub fn protect_users(&mut self, test: Box<dyn Fn() -> bool + Send + Sync>) {

@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use flotilla_sql_store::{DatabaseId, Direction, Moment, Span, StoreErrorKind, Timestamp};
-use flotilla_sql_types::Result;
+use flotilla_sql_store::{DatabaseId, Direction, Mode, Moment, Span, StoreErrorKind, Timestamp, Wait};
+use flotilla_sql_types::{Error, Result, code};
 
 use super::context::{Context, Isolation};
-use super::locks::concurrent_update;
+use super::locks::{LockName, concurrent_update};
 use super::shared::store_error;
 use super::writes::Writes;
 use crate::schema::acl::Security;
@@ -235,10 +235,21 @@ impl Context {
 
     async fn store_descriptor(&mut self, oid: u32, bytes: Option<Bytes>) -> Result<()> {
         let objects = self.catalog.with(oid, bytes.as_deref())?;
+        let mut roles = &objects.security(oid).roles() - &self.catalog.security(oid).roles();
+        roles.retain(|role| self.catalog.roles.get(*role).is_some_and(|role| role.is_stored));
         self.write(keys::descriptor(oid), bytes)?;
         (self.txn.state.schema.objects, self.txn.state.changes_schema) = (objects, true);
         self.refresh_catalog();
-        self.advance().await
+        let locks: Vec<_> = roles.iter().map(|role| (LockName::Role(*role), Mode::AccessShare)).collect();
+        if !locks.is_empty() {
+            self.lock(&locks, Wait::Queue).await?;
+ self.refresh_roles().await?;
+        }
+        self.advance().await?;
+        match roles.iter().find(|role| self.catalog.roles.get(**role).is_none()) {
+            Some(role) => Err(Error::new(code::UNDEFINED_OBJECT, format!("role {role} was concurrently dropped"))),
+            None => Ok(()),
+        }
     }
 
     /// The locale of any database. One that is gone, or is still being restored, has the default.

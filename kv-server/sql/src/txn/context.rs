@@ -151,6 +151,8 @@ pub(super) struct Transaction {
 }
 
 pub(crate) struct Context {
+    /// Those of the client and of the server. The library has none.
+    pub(crate) addresses: [Option<std::net::SocketAddr>; 2],
     pub(super) cursors: Vec<std::sync::Weak<super::ListedCursor>>,
     /// Storages, and how many of their keys the transaction has sent to the store.
     pub(crate) written: Vec<(u32, u64)>,
@@ -260,6 +262,7 @@ impl Context {
         Self {
             written: Vec::new(),
             cursors: Vec::new(),
+ addresses: [None; 2],
             types: types::Context {
                 names: Some(catalog.clone()),
                 ..types::Context::new(cancel.clone())

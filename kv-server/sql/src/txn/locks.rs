@@ -34,6 +34,8 @@ pub(crate) enum LockName<'a> {
     Name(u32, &'a str),
     /// A storage that a session fills or erases.
     Storage(u32),
+    /// A role, in all databases. A descriptor that starts to refer to it takes a shared lock, and `DROP ROLE` an exclusive one.
+    Role(u32),
     /// An advisory lock; the flag is set for a key of two 32-bit halves.
     Advisory(i64, bool),
 }
@@ -45,7 +47,7 @@ impl LockName<'_> {
             Self::Advisory(key, is_pair) => Target::Advisory(key, is_pair),
             Self::Key(_) => Target::Row,
             Self::Descriptor(oid) => Target::Descriptor(oid),
-            Self::Name(..) | Self::Storage(_) => Target::Name,
+            Self::Name(..) | Self::Storage(_) | Self::Role(_) => Target::Name,
         }
     }
 }
@@ -103,6 +105,7 @@ impl Context {
                 hash(2, &[&schema.to_be_bytes(), name.as_bytes()].concat())
             }
             LockName::Storage(storage) => hash(3, &storage.to_be_bytes()),
+            LockName::Role(oid) => u128::from(oid) << 3 | 6,
             LockName::Advisory(key, is_pair) => hash(4 + u128::from(is_pair), &key.to_be_bytes()),
         }
     }

@@ -634,7 +634,7 @@ impl Context {
                 return self.set_isolation(isolation(&value));
             }
 
-            "session_replication_role" if value != default => self.check_access(Access::Root)?,
+            "session_replication_role" if value != default && self.check_access(Access::Root).is_err() => return Err(Error::new(code::INSUFFICIENT_PRIVILEGE, format!("permission denied to set parameter \"{name}\""))),
             "transaction_read_only" => return self.set_read_only(value == "on"),
             "transaction_deferrable" => return self.set_deferrable(value == "on"),
             _ => {}
@@ -643,6 +643,9 @@ impl Context {
         Arc::make_mut(&mut state.settings).store(name, &value)?;
         if !is_local {
             Arc::make_mut(&mut state.lasting_settings).store(name, &value)?;
+        } else if known(name).is_none() && !state.lasting_settings.values.contains_key(name) {
+            // A custom setting exists from its first use on.
+            Arc::make_mut(&mut state.lasting_settings).store(name, "")?;
         }
         self.apply_settings();
         Ok(())

@@ -91,3 +91,5 @@ select pg_try_advisory_lock(1);
 listen jobs;
 notify jobs, 'x';
 unlisten *;
+select set_config('audit.actor', 'al', true);
+select current_setting('audit.actor');

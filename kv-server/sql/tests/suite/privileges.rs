@@ -275,3 +275,16 @@ fn cached_lookups_and_names_by_oid_need_their_privileges() {
         member.run(&mut root, "revoke usage on schema s from app");
     }
 }
+
+#[test]
+fn a_role_is_not_dropped_while_a_transaction_gives_it_something() {
+    let member = Member::new();
+    let [mut giver, mut dropper] = [(); 2].map(|()| member.connect());
+    member.run(&mut dropper, "create table t (); create user al; grant all on schema public to public; set lock_timeout = 50");
+    for gift in ["set local role al; create table u ()", "alter table t owner to al", "grant select on t to al"] {
+        member.run(&mut giver, &format!("begin; {gift}"));
+        assert_eq!(member.query(&mut dropper, "drop role al"), "55P03", "{gift}");
+        member.run(&mut giver, "rollback");
+    }
+    member.run(&mut dropper, "drop role al");
+}

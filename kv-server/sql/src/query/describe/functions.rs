@@ -55,6 +55,14 @@ impl Call<'_> {
             .map(|oid| oid as u32)
     }
 
+    fn address(&self, side: usize) -> Result<Value> {
+        self.cx.addresses[side].map_or(Ok(Value::Null), |it| flotilla_sql_types::from_text(Type::INET, &it.ip().to_canonical().to_string(), &self.cx.types))
+    }
+
+    fn port(&self, side: usize) -> Value {
+        self.cx.addresses[side].map(|it| u32::from(it.port())).cell()
+    }
+
     fn style(&self) -> Style {
         if self.values.last().and_then(Value::as_bool) == Some(true) {
             Style::Pretty
@@ -261,6 +269,10 @@ static FUNCTIONS: &[CatalogFunction] = &[
             .current_query()
             .map_or(Value::Null, |text| Value::text(&text)))
     }),
+    function("inet_client_addr", &[&[]], Type::INET, |c| c.address(0)),
+    function("inet_server_addr", &[&[]], Type::INET, |c| c.address(1)),
+    function("inet_client_port", &[&[]], INT4, |c| Ok(c.port(0))),
+    function("inet_server_port", &[&[]], INT4, |c| Ok(c.port(1))),
     function("pg_trigger_depth", &[&[]], INT4, |c| {
         Ok(c.cx.routines.trigger_depth.cell())
     }),

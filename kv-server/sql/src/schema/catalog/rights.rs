@@ -6,7 +6,7 @@ use flotilla_sql_types::{Error, Result, code};
 use super::Catalog;
 use crate::schema::acl::{self, Class, Held, Security};
 use crate::schema::keys::{FIRST_OID, TEMPORARY};
-use crate::schema::roles::{Access, Actor, BOOTSTRAP, PUBLIC, READ_ALL_DATA, WRITE_ALL_DATA};
+use crate::schema::roles::{Access, Actor, DATABASE_OWNER, PUBLIC, READ_ALL_DATA, WRITE_ALL_DATA};
 use crate::schema::system::PG_CATALOG;
 use crate::schema::{Object, Sequence, Space};
 
@@ -30,9 +30,10 @@ impl Catalog {
             .owner
     }
 
-    /// Another front end can delete a user who owns objects. Tools fail on an owner without a name, so the catalog shows the superuser.
+    /// Another front end can delete a user who owns objects. Tools fail on an owner without a name, so the catalog shows
+    /// `pg_database_owner`. With the superuser in its place, a restored dump would run that user's functions with all rights.
     pub(crate) fn shown_role(&self, oid: u32) -> u32 {
-        self.roles.get(oid).map_or(BOOTSTRAP, |_| oid)
+        self.roles.get(oid).map_or(DATABASE_OWNER, |_| oid)
     }
 
     pub(crate) fn actor_of(&self, role: u32) -> Actor {

@@ -174,6 +174,15 @@ impl Socket {
             .stream
     }
 
+    /// Those of the client and of the server.
+    pub(crate) fn addresses(&self) -> [Option<std::net::SocketAddr>; 2] {
+        let io = lock(&self.io);
+        [
+            io.stream.tcp().peer_addr().ok(),
+            io.stream.tcp().local_addr().ok(),
+        ]
+    }
+
     /// Applies [`flotilla_sql::Session::tcp_settings`].
     pub(crate) fn keep_alive(&self, settings: [u32; 4]) {
         let io = &mut *lock(&self.io);

@@ -368,7 +368,7 @@ impl State for Joined {
     }
 
     fn size(&self) -> usize {
-        size_of::<Self>() + self.0.as_ref().map_or(0, Vec::len)
+        size_of::<Self>() + self.0.as_ref().map_or(0, Vec::capacity)
     }
 }
 

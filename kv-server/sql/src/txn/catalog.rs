@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use flotilla_sql_store::{DatabaseId, Direction, Mode, Moment, Span, StoreErrorKind, Timestamp, Wait};
+use flotilla_sql_store::{
+    DatabaseId, Direction, Mode, Moment, Span, StoreErrorKind, Timestamp, Wait,
+};
 use flotilla_sql_types::{Error, Result, code};
 
 use super::context::{Context, Isolation};
@@ -235,19 +237,38 @@ impl Context {
 
     async fn store_descriptor(&mut self, oid: u32, bytes: Option<Bytes>) -> Result<()> {
         let objects = self.catalog.with(oid, bytes.as_deref())?;
-        let mut roles = &objects.security(oid).roles() - &self.catalog.security(oid).roles();
-        roles.retain(|role| self.catalog.roles.get(*role).is_some_and(|role| role.is_stored));
+        let (mut roles, known) = (
+            objects.security(oid).roles(),
+            self.catalog.security(oid).roles(),
+        );
+        roles.retain(|role| {
+            !known.contains(role)
+                && self
+                    .catalog
+                    .roles
+                    .get(*role)
+                    .is_some_and(|role| role.is_stored)
+        });
         self.write(keys::descriptor(oid), bytes)?;
         (self.txn.state.schema.objects, self.txn.state.changes_schema) = (objects, true);
         self.refresh_catalog();
-        let locks: Vec<_> = roles.iter().map(|role| (LockName::Role(*role), Mode::AccessShare)).collect();
+        let locks: Vec<_> = roles
+            .iter()
+            .map(|role| (LockName::Role(*role), Mode::AccessShare))
+            .collect();
         if !locks.is_empty() {
             self.lock(&locks, Wait::Queue).await?;
- self.refresh_roles().await?;
+            self.refresh_roles().await?;
         }
         self.advance().await?;
-        match roles.iter().find(|role| self.catalog.roles.get(**role).is_none()) {
-            Some(role) => Err(Error::new(code::UNDEFINED_OBJECT, format!("role {role} was concurrently dropped"))),
+        match roles
+            .iter()
+            .find(|role| self.catalog.roles.get(**role).is_none())
+        {
+            Some(role) => Err(Error::new(
+                code::UNDEFINED_OBJECT,
+                format!("role {role} was concurrently dropped"),
+            )),
             None => Ok(()),
         }
     }

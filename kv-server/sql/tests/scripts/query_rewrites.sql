@@ -119,3 +119,11 @@ SELECT a.id, z FROM a LEFT JOIN (SELECT id, v + 100 / coalesce(id, 0) AS z FROM 
 SELECT n FROM t WHERE EXISTS (SELECT FROM b WHERE n <> 0 AND b.id = 10 / n);
 SELECT j FROM (VALUES ('[1]'::jsonb), ('{}')) d (j) WHERE EXISTS (SELECT FROM jsonb_array_elements(j) e WHERE jsonb_typeof(j) = 'array' AND e = '1');
 SELECT j FROM (VALUES ('[1]'::jsonb), ('{}')) d (j) WHERE NOT EXISTS (SELECT FROM jsonb_array_elements(j) e WHERE jsonb_typeof(j) = 'array' AND e = '1');
+create table pairs as select nullif(g % 7, 0) a, nullif(g % 5, 0) b, case when g < 20 then g::text else 'x' end t, g from generate_series(1, 24) g;
+select string_agg(exists (select from pairs q where q.a = p.b + 2 and q.b = p.a + 1 and length(q.t) > 1)::int::text, '' order by g) from pairs p;
+select string_agg(coalesce(((a, b) in (select b, a from pairs where g > 18))::int::text, '?'), '' order by g) from pairs;
+select count(*) from (select g, (a, b) in (select b, a from pairs where g > 18) as hit from pairs) s where (hit or g < 9) and hit is not null;
+select string_agg((select count(*) from pairs q where q.g = 1 or q.a not in (select b from pairs r where r.a = p.a))::text, ' ' order by g) from pairs p;
+select string_agg((with x as (select * from pairs q where q.a = p.a), y as (select b, count(*) n from x where g > p.b group by b) select sum(n * r.g) from y join pairs r using (b))::text, ' ' order by g) from pairs p;
+select count(*), sum(l.g) from pairs p, lateral (with x as (select g from pairs q where q.a = p.b order by g limit 2) select g from x where g <> p.g) l;
+select count(*) from pairs p where exists (with x as (select distinct b from pairs q where q.a = p.a) select from x where b = 4);

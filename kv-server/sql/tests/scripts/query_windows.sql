@@ -44,3 +44,7 @@ create index on scattered (k);
 analyze scattered;
 select n, k, lag(k) over () from scattered where k < 6;
 select n, row_number() over (order by k / 3) from scattered where k < 6;
+select sum(v) over w, avg(v) over w, count(v) over w from unnest('{1,2.50,0,null,3.125,1e30,4,NaN,5.5,6,Infinity,7,null,null,null,8.0,9}'::numeric[]) with ordinality u (v, n) window w as (order by n rows 2 preceding);
+select lead(n, 3) over w, sum(n) over (w rows between 1 following and 4 following), lag(n, -9) over w from scattered window w as (order by k) limit 2 offset 1;
+select count(*) over (order by k / 50), count(*) over (order by k / 50 groups between current row and 1 following) from scattered limit 1;
+select count(*) over (order by k / 50) from scattered limit 1;

@@ -71,6 +71,25 @@ fn rows_that_fit_one_by_one_stream_through_every_operator() {
 }
 
 #[test]
+fn states_of_many_aggregates_count_together() {
+    for function in [
+        "string_agg(@, '')",
+        "array_agg(@)",
+        "json_agg(@)",
+        "jsonb_object_agg(g, @)",
+    ] {
+        let texts = ["", "over ()"].map(|window| {
+            let call = function.replace('@', "repeat('x', 5000 + # + g)");
+            format!(
+                "select {} from SERIES limit 1",
+                list(&format!("{call} {window} is null"), 60)
+            )
+        });
+        check(&texts.each_ref().map(|text| (&**text, "53200")));
+    }
+}
+
+#[test]
 fn values_that_do_not_fit_fail_the_statement() {
     let of_t = |outputs: String| format!("select {outputs} from t");
     #[rustfmt::skip]

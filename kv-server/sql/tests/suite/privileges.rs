@@ -184,7 +184,7 @@ fn users_of_other_front_ends_have_exactly_the_rights_of_their_permissions() {
         &mut reader,
         "select id from w -> 1
          delete from t -> DELETE 1
-         select tableowner from pg_tables where tablename = 'own' -> postgres",
+         select tableowner from pg_tables where tablename = 'own' -> pg_database_owner",
     );
 }
 
@@ -281,9 +281,17 @@ fn a_role_is_not_dropped_while_a_transaction_gives_it_something() {
     let member = Member::new();
     let [mut giver, mut dropper] = [(); 2].map(|()| member.connect());
     member.run(&mut dropper, "create table t (); create user al; grant all on schema public to public; set lock_timeout = 50");
-    for gift in ["set local role al; create table u ()", "alter table t owner to al", "grant select on t to al"] {
+    for gift in [
+        "set local role al; create table u ()",
+        "alter table t owner to al",
+        "grant select on t to al",
+    ] {
         member.run(&mut giver, &format!("begin; {gift}"));
-        assert_eq!(member.query(&mut dropper, "drop role al"), "55P03", "{gift}");
+        assert_eq!(
+            member.query(&mut dropper, "drop role al"),
+            "55P03",
+            "{gift}"
+        );
         member.run(&mut giver, "rollback");
     }
     member.run(&mut dropper, "drop role al");

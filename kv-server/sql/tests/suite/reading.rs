@@ -80,6 +80,11 @@ fn statements_read_few_keys_in_few_calls() {
         ("select score from posts where (state, score) > ('done', 90) order by state, score limit 1", "91", 150),
         ("select min(id), max(day) from posts", "1 | 2022-09-27", 4),
         ("select count(day) from posts where state = 'done'", "2980", 3000),
+        ("select count(*) from users u where id = 1 or exists (select from posts where score = u.id + 95 and length(slug) > 1)", "1", 6500),
+        ("select sum((with p as (select * from posts where author = u.id) select id from p where id = 5)) from users u where id = 6", "5", 3),
+        ("select (select count(*) from users where id = 0 or id in (select score + 300 from posts where score % 97 = x)) from (values (6)) v (x)", "1", 6500),
+        ("select id from (select id, row_number() over (order by day, id) n from posts) s where n = 2", "2", 30),
+        ("select lead(id, 2) over w, sum(id) over w from posts window w as (order by id) order by id limit 2", "3 | 1, 4 | 3", 30),
         ("execute by_slug('p299%')", "11", 22),
         ("execute by_slug('%999')", "3", 3000),
         ("execute by_slug('p%')", "3000", 3000),
@@ -104,6 +109,14 @@ fn statements_read_few_keys_in_few_calls() {
         }
     }
     assert!(failures.is_empty(), "{failures}");
+}
+
+#[test]
+fn exists_runs_row_by_row_when_its_hashed_form_fails() {
+    let member = Member::new();
+    let query = "create table t as select generate_series(0, 9) n;
+        select exists (select from t where n = x + 0 and 1 / n = 1) from (values (-1), (1), (2)) v (x)";
+    assert_eq!(member.query(&mut member.connect(), query), "f, t, f");
 }
 
 #[test]

@@ -32,6 +32,7 @@ fn spilled_statements_give_the_rows_of_those_in_memory() {
     for query in [
         "select s, row(i, k / 3.0, array[i > 5], to_jsonb(k), interval '1 day' * i, '::1'::inet, date 'infinity', i::float8) from t order by k desc, i",
         "select s, count(*), sum(k) from t group by s",
+        "select string_agg(s, ','), array_agg(distinct k), json_agg(k order by -i), count(*) from t group by i % 100 order by i % 100",
         "select distinct s from t order by s desc",
         "select s from t union select s || 'x' from t",
         "select s from t intersect all select s from t where i > 50",
@@ -75,6 +76,8 @@ fn ten_times_the_sessions_memory_passes_through_each_operator() {
         "select count(s) from (select s from t order by s offset 0) q",
         "select sum(n) from (select count(*) n from t group by s) q",
         "select count(distinct s) from t",
+        "select sum(length(l)) / 960 from (select string_agg(s, '') l from t group by i % 200) q",
+        "select sum(cardinality(l)) from (select array_agg(s order by -i) l from t group by i % 200) q",
         "select sum(n)::int / 2 from (select count(*) n from t group by rollup (s)) q",
         "select count(s order by -i) from t",
         "select count(*) from t a join t b using (s)",

@@ -7,6 +7,7 @@ use super::query::{Rows, computed_column};
 use super::{Binder, Collation, OutputColumn, Scope, fail};
 use crate::client;
 use crate::query::logical::{self, Query};
+use crate::query::plan::Expr;
 
 /// A name that `WITH` defines.
 pub(super) struct CommonTable {
@@ -43,14 +44,42 @@ impl Binder<'_> {
         let Some(with) = with else {
             return bind(self);
         };
-        let (visible, correlated) = (self.commons.len(), self.define(with)?);
+        let (visible, mut correlated) = (self.commons.len(), self.define(with)?);
         self.height.end_with();
         let mut rows = bind(self)?;
         self.commons.truncate(visible);
+        self.inline_correlated(&mut rows.query, &mut correlated);
         if !correlated.is_empty() {
             rows.query = Query::With(correlated, Box::new(rows.query));
         }
         Ok(rows)
+    }
+
+    /// Turns correlated tables into subqueries, and removes their ids, where `FROM` has their only reference. The rewrite `inline_with`
+    /// cannot, because it does not know the values that they capture.
+    fn inline_correlated(&mut self, query: &mut Query, ids: &mut Vec<usize>) {
+        let (Query::Select(select), false) = (query, ids.is_empty()) else {
+            return;
+        };
+        select.group.for_each_item(&mut |item| {
+            if let logical::Item::Derived(derived) = item
+                && let Query::Common(id) = derived.query
+                && let Some(at) = ids.iter().position(|own| *own == id)
+                && let Some(common) = self.statement.commons.get(&id)
+                && common.is_only_correlated
+                && common.references == 1
+                && let Some(around) = self.levels.iter().rfind(|level| !level.is_recursion)
+            {
+                derived.query = common.query.copy();
+                derived.captures = around
+                    .captures
+                    .iter()
+                    .map(|it| (it.0, Expr::Outer(it.0)))
+                    .collect();
+                ids.remove(at);
+                self.inline_correlated(&mut derived.query, ids);
+            }
+        });
     }
 
     /// Defines names, and returns the ids of the tables that depend on an enclosing query.
@@ -80,7 +109,6 @@ impl Binder<'_> {
             false => binder.resolved_rows(query),
         })?;
         let must_materialize = dependencies.is_volatile
-            || dependencies.reach.is_some()
             || matches!(rows.query, Query::Recursive { .. } | Query::With(..));
         let id = self.add_common(
             table,
@@ -136,7 +164,8 @@ impl Binder<'_> {
             name: name.clone(),
             query,
             references: 0,
-            is_materialized,
+            is_materialized: reach.map(|_| true).or(is_materialized),
+            is_only_correlated: reach.is_some() && is_materialized != Some(true),
         };
         self.statement.commons.insert(id, common);
         let query = Ok(Query::Common(id));

@@ -530,6 +530,8 @@ impl Binder<'_> {
             is_correlated: dependencies.reach.is_some(),
             is_volatile: dependencies.is_volatile,
             is_batched: false,
+            is_condition: false,
+            hashed: None,
         };
         Expr::Apply(Op::Subquery(Arc::new(query)), operands)
     }

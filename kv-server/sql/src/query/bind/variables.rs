@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use flotilla_sql_syntax::ast::{self, ExprKind};
+use flotilla_sql_syntax::ast;
 use flotilla_sql_syntax::plpgsql::{Conflict, Slot};
 use flotilla_sql_types::cast::{self, Coercion};
 use flotilla_sql_types::{Error, NO_MODIFIER, Result, Type, Value, budget, code};

@@ -53,7 +53,7 @@ impl Printer<'_> {
         match &expr.kind {
             ExprKind::Column(names) if is_whole && self.style != Style::Stored => Some(format!(
                 "{}.*::{}",
-                dotted(names),
+                quote_identifier(names.last()?),
                 self.type_name(ty, NO_MODIFIER)
             )),
             _ => None,

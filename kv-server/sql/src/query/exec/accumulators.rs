@@ -1,6 +1,7 @@
 //! The state of one aggregate call for many groups. The commonest aggregates have typed loops; the others call their function for each row.
 
 use std::cmp::Ordering;
+use std::ops::Range;
 use std::sync::Arc;
 
 use flotilla_sql_types::functions::{Accumulator, Aggregate};
@@ -20,11 +21,11 @@ pub(super) fn is_long_number(value: &Value) -> bool {
 #[derive(Clone, Default)]
 pub(super) struct Sum {
     /// The sum of the coefficients that have the scale of the first number.
-    pub(super) total: i128,
+    total: i128,
     pub(super) count: i64,
-    pub(super) scale: u16,
+    scale: u16,
     /// The sum of the other numbers.
-    pub(super) rest: Option<Numeric>,
+    rest: Option<Numeric>,
 }
 
 impl Sum {
@@ -59,6 +60,23 @@ impl Sum {
             self.count += 1;
         }
         Ok(())
+    }
+
+    /// Takes a number out again; false for NaN and infinity. The scale of the sum stays.
+    pub(super) fn remove(&mut self, value: &Value) -> Result<bool> {
+        match (Unit::of(value), value) {
+            (Some((Unit::Int, number)), _) => self.total -= i128::from(number),
+            (Some((Unit::Numeric(scale), number)), _) if scale == self.scale => {
+                self.total -= i128::from(number)
+            }
+            (_, Value::Numeric(number)) if number.is_finite() => {
+                value.spend()?;
+                self.rest = Some(self.rest.as_ref().unwrap_or(&Numeric::ZERO).sub(number)?);
+            }
+            _ => return Ok(false),
+        }
+        self.count -= 1;
+        Ok(true)
     }
 
     fn heap_size(&self) -> usize {
@@ -215,6 +233,15 @@ impl States {
             }
         }
         Ok(grown)
+    }
+
+    /// Frees the states of groups that have been returned, and returns by how many bytes they shrank.
+    pub(super) fn release(&mut self, function: &Aggregate, groups: Range<usize>) -> isize {
+        let Self::Other(states) = self else { return 0 };
+        let shrink = |state: &mut Accumulator| {
+            std::mem::replace(state, function.start()).size() as isize - state.size() as isize
+        };
+        states[groups].iter_mut().map(shrink).sum()
     }
 
     pub(super) fn finish(&self, function: &Aggregate, group: usize, cx: &Context) -> Result<Value> {

@@ -22,7 +22,10 @@ const GROUP_SLOT: usize = 0;
 /// One call. Its rows pass `DISTINCT` and `ORDER BY` for all groups together, so both can spill.
 struct Call {
     distinct: FirstRows,
+    /// The rows that wait, by group. So only a few groups need their whole states at a time.
     sorter: Option<Box<Sorter>>,
+    /// The groups below this one have had all their rows.
+    complete: usize,
     states: States,
     /// The bytes by which the states have grown.
     grown: isize,
@@ -43,13 +46,11 @@ impl Call {
         is_ordered: bool,
         cx: &Context,
     ) -> Result<()> {
-        if !is_ordered && !call.order.is_empty() {
+        if !is_ordered && (!call.order.is_empty() || self.sorter.is_some()) {
+            let mut keys = key_columns(&call.order, call.arguments.len(), &rows);
+            keys.insert(0, KeyColumn::new(rows.column(GROUP_SLOT), Type::INT8));
             let sorter = self.sorter.get_or_insert_with(|| Box::new(Sorter::new(cx)));
-            return sorter.push(
-                &key_columns(&call.order, call.arguments.len(), &rows),
-                rows,
-                cx,
-            );
+            return sorter.push(&keys, rows, cx);
         }
         let arguments = arguments(call, &rows);
         let is_long = match arguments.first().map(|column| column.data()) {
@@ -83,6 +84,7 @@ impl Groups {
         let call = |call: &AggregateCall| Call {
             distinct: FirstRows::default(),
             sorter: None,
+            complete: 0,
             states: States::new(&call.function),
             grown: 0,
         };
@@ -148,16 +150,25 @@ impl Groups {
                     cx,
                 )?;
             }
+            if self.rows.len > 1
+                && state.grown > 0
+                && matches!(state.states, States::Other(_))
+                && self.memory.should_spill(cx)
+            {
+                state
+                    .sorter
+                    .get_or_insert_with(|| Box::new(Sorter::new(cx)));
+            }
             state.add(call, rows, false, cx).await?;
         }
         self.grow(plan)
     }
 
-    /// Adds the rows that `DISTINCT` and `ORDER BY` have kept back.
+    /// Adds the rows that were kept back, until the next group is complete.
     async fn complete(&mut self, plan: &plan::Aggregate, cx: &mut Context) -> Result<()> {
         self.grow(plan)?;
         for (at, call) in plan.calls.iter().enumerate() {
-            loop {
+            while self.calls[at].complete <= self.done {
                 let state = &mut self.calls[at];
                 let (rows, is_ordered) = match (state.distinct.rest(cx)?, &mut state.sorter) {
                     (None, Some(sorter)) => (sorter.take(cx)?, true),
@@ -165,8 +176,13 @@ impl Groups {
                 };
                 let Some(rows) = rows else {
                     (state.distinct, state.sorter) = Default::default();
+                    state.complete = usize::MAX;
                     break;
                 };
+                if is_ordered {
+                    state.distinct = FirstRows::default();
+                    state.complete = rows.column(GROUP_SLOT).int(rows.len - 1) as usize;
+                }
                 state.add(call, rows, is_ordered, cx).await?;
                 self.grow(plan)?;
                 cx.checkpoint().await?;
@@ -184,6 +200,10 @@ impl Groups {
             .rows
             .len
             .min(self.done + want.min(self.rows.gathered_max(cx)));
+        let last = self
+            .calls
+            .iter()
+            .fold(last, |last, call| last.min(call.complete));
         while end < last && bytes < cx.batch_bytes() {
             for ((call, state), column) in plan.calls.iter().zip(&self.calls).zip(&mut columns) {
                 let value = state.states.finish(&call.function, end, cx)?;
@@ -349,7 +369,7 @@ impl Aggregate {
         } else {
             self.hash(&mut groups, cx).await?;
         }
-        groups.complete(&self.plan, cx).await.map(|()| groups)
+        Ok(groups)
     }
 }
 
@@ -363,10 +383,22 @@ impl Operator for Aggregate {
             if groups.rows.len == 0 {
                 return Ok(None);
             }
+            groups.complete(&self.plan, cx).await?;
             let batch = cx
                 .cancel
                 .compute(|| groups.results(&self.plan, want, cx))
                 .await?;
+            for (call, state) in self
+                .plan
+                .calls
+                .iter()
+                .zip(&mut groups.calls)
+                .filter(|it| it.1.sorter.is_some())
+            {
+                state.grown -= state
+                    .states
+                    .release(&call.function, groups.done..groups.done + batch.len);
+            }
             groups.done += batch.len;
             self.groups = (groups.done < groups.rows.len).then_some(groups);
             Ok(Some(batch))

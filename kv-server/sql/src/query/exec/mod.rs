@@ -181,6 +181,10 @@ struct Scratch {
     has_effects: bool,
     /// The subqueries that have failed to run for many rows at once.
     unbatched: Vec<usize>,
+    /// The runs that remain before an `EXISTS` switches to its hashed form.
+    unhashed_runs: BTreeMap<usize, usize>,
+    /// For a correlated `IN` whose last run read all rows: the captured values, and from their second use the hashed rows.
+    repeated: BTreeMap<usize, (Vec<u8>, Option<subquery::Outcome>)>,
     /// The keys that runs with a cutoff have read.
     looked_up: usize,
 }

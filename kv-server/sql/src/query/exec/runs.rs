@@ -219,17 +219,20 @@ pub(super) async fn attempt(
             Ok(Some((results, runs)))
         }
         // These classes of errors come from a value, which the statement may never reach.
-        Err(error)
-            if matches!(
-                &error.code[..2],
-                "0A" | "21" | "22" | "23" | "3F" | "42" | "53" | "54"
-            ) =>
-        {
+        Err(error) if may_be_needless(&error) => {
             budget::release();
             Ok(None)
         }
         Err(error) => Err(error),
     }
+}
+
+/// Whether an error may come from work that running the subquery row by row would not do.
+pub(super) fn may_be_needless(error: &flotilla_sql_types::Error) -> bool {
+    matches!(
+        &error.code[..2],
+        "0A" | "21" | "22" | "23" | "3F" | "42" | "53" | "54" | "P0"
+    )
 }
 
 struct Limit {

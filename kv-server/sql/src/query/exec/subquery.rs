@@ -44,9 +44,9 @@ pub(super) struct Rows {
     all: Spool,
     /// The further rows, which no comparison has needed yet.
     rest: Option<Input>,
-    /// For an uncorrelated `IN`.
+    /// For an `IN` that is asked many times: its keys, and the rows that have a null.
     keys: Option<KeySet>,
-    has_nulls: bool,
+    with_nulls: Spool,
 }
 
 /// The columns as keys, if all tests are for equality.
@@ -94,11 +94,19 @@ impl Rows {
         Ok(Value::Array(values.into()))
     }
 
-    /// Compares with one row after the other.
+    /// Compares with one row after the other. Values without nulls that `keys` lacks can match only a row with a null.
     fn compare(&self, tests: &[Op], is_all: bool, left: &[Value], cx: &Context) -> Result<Value> {
-        let mut position = 0;
+        let is_absent = self.keys.is_some() && !left.iter().any(Value::is_null);
+        let (rows, mut position) = (
+            if is_absent {
+                &self.with_nulls
+            } else {
+                &self.all
+            },
+            0,
+        );
         let mut batches =
-            std::iter::from_fn(|| self.all.read(&mut position).transpose()).map(|batch| {
+            std::iter::from_fn(|| rows.read(&mut position).transpose()).map(|batch| {
                 let batch = batch?;
                 compare(tests, is_all, left, &batch, &mut (0..batch.len as u32), cx)
             });
@@ -144,7 +152,12 @@ impl Outcome {
         };
         let mut found = None;
         if let Some((set, keys)) = rows.keys.as_ref().zip(keys(tests, &|at| left[at].clone())) {
-            let results = membership(&left[0], &set.missing(&keys, len)?, rows.has_nulls, false);
+            let results = membership(
+                &left[0],
+                &set.missing(&keys, len)?,
+                rows.with_nulls.len() > 0,
+                false,
+            );
             if tests.len() == 1 {
                 return Ok(Some(results));
             }
@@ -158,6 +171,7 @@ impl Outcome {
                 {
                     found.value(row)
                 }
+                Some(_) if query.is_condition => Value::Null,
                 _ => rows.compare(
                     tests,
                     is_all,
@@ -226,22 +240,76 @@ pub(super) async fn run(
         return Ok(answer);
     }
     let captured = operands.split_off(operands.len() - query.captures.len());
-    scratch_mut(cx)
+    let captured_key = if operands.is_empty() {
+        None
+    } else {
+        answer_key(query, &captured)
+    };
+    let scratch = scratch_mut(cx);
+    scratch
         .outer
         .extend(query.captures.iter().copied().zip(captured));
-    let outcome = match &query.kind {
-        SubqueryKind::Quantified { tests, is_all } => {
-            Box::pin(collect_rows(query, tests, *is_all, &operands, cx)).await?
+    let repeated = scratch
+        .repeated
+        .remove(&query.id)
+        .filter(|last| Some(&last.0) == captured_key.as_ref());
+    if query.hashed.is_some()
+        && let Some(answer) = Box::pin(look_up(query, cx)).await?
+    {
+        return Ok(answer);
+    }
+    let is_reused = !query.is_correlated || repeated.is_some();
+    let outcome = match (&query.kind, repeated) {
+        (_, Some((_, Some(outcome)))) => outcome,
+        (SubqueryKind::Quantified { tests, is_all }, _) => {
+            Box::pin(collect_rows(
+                query, tests, *is_all, &operands, is_reused, cx,
+            ))
+            .await?
         }
         _ => collect_value(query, cx).await?,
     };
     let answer = outcome
         .answer(op, query, &operands, cx)?
         .ok_or_else(|| Error::internal("a subquery has stopped before its answer"))?;
+    let scratch = scratch_mut(cx);
     if !query.is_correlated {
-        scratch_mut(cx).outcomes.insert(query.id, outcome);
+        scratch.outcomes.insert(query.id, outcome);
+    } else if let Some(key) = captured_key
+        && matches!(&outcome, Outcome::Rows(rows) if rows.rest.is_none())
+    {
+        scratch
+            .repeated
+            .insert(query.id, (key, is_reused.then_some(outcome)));
+    } else if query.hashed.is_some() && answer == Value::Bool(false) {
+        // This run has read all rows, as the hashed form will.
+        scratch.unhashed_runs.insert(query.id, 0);
     }
     keep(key, &answer, cx).map(|()| answer)
+}
+
+/// The answer of [`Subquery::hashed`], once single runs have cost as much as that.
+async fn look_up(query: &Subquery, cx: &mut Context) -> Result<Option<Value>> {
+    let scratch = scratch_mut(cx);
+    let Some((hashed, runs)) = query
+        .hashed
+        .as_deref()
+        .filter(|_| !scratch.unbatched.contains(&query.id))
+    else {
+        return Ok(None);
+    };
+    if let left @ 1.. = scratch.unhashed_runs.entry(query.id).or_insert(*runs) {
+        *left -= 1;
+        return Ok(None);
+    }
+    match hashed.eval(&[], cx).await {
+        Err(error) if runs::may_be_needless(&error) => {
+            budget::release();
+            scratch_mut(cx).unbatched.push(query.id);
+            Ok(None)
+        }
+        answer => answer.map(Some),
+    }
 }
 
 /// Evaluates an expression with correlated subqueries for many rows. Each subquery runs once, for the rows that reach it. `None` leaves
@@ -370,12 +438,13 @@ async fn run_all(query: &Subquery, operands: &Batch, cx: &mut Context) -> Result
     Ok(Some(column))
 }
 
-/// Reads all rows of an uncorrelated `IN`. Otherwise it stops once a row has decided the comparison with `left`.
+/// Reads all rows of an `IN` that `is_reused`. Otherwise it stops once a row has decided the comparison with `left`.
 async fn collect_rows(
     query: &Subquery,
     tests: &[Op],
     is_all: bool,
     left: &[Value],
+    is_reused: bool,
     cx: &mut Context,
 ) -> Result<Outcome> {
     let mut rows = match scratch_mut(cx).outcomes.remove(&query.id) {
@@ -384,11 +453,11 @@ async fn collect_rows(
             all: Spool::new(cx),
             rest: Some(Input::query(&query.node)),
             keys: None,
-            has_nulls: false,
+            with_nulls: Spool::new(cx),
         }),
     };
     let is_hashed = !is_all
-        && !query.is_correlated
+        && is_reused
         && tests
             .iter()
             .all(|test| matches!(test, Op::Compare(Comparison::Equal, _)));
@@ -405,9 +474,14 @@ async fn collect_rows(
             break;
         };
         if is_hashed && let Some(keys) = keys(tests, &|at| batch.column(at)) {
-            rows.has_nulls |= keys
-                .iter()
-                .any(|key| Column::nulls_of(&[&key.column]).contains(&true));
+            let nulls = Column::nulls_of(&keys.iter().map(|key| &*key.column).collect::<Vec<_>>());
+            let with_nulls: Vec<_> = (0..)
+                .zip(nulls)
+                .filter_map(|(row, is_null)| is_null.then_some(row))
+                .collect();
+            if !with_nulls.is_empty() {
+                rows.with_nulls.push(batch.gather(&with_nulls), cx)?;
+            }
             rows.keys
                 .get_or_insert_default()
                 .insert(&keys, batch.len, cx)?;

@@ -14,7 +14,7 @@ use super::columns::{BATCH_ROWS, Batch, Column, Keys, Slots, Spool, TEMPORARY_SL
 use super::input::{Adjacent, Input, Next, Operator, Setup, key_columns};
 use super::project::scalar;
 use crate::query::plan::{self, Builtin, Expr, Node, WindowCall, WindowFunction};
-use crate::txn::{Charge, Context};
+use crate::txn::{Charge, Context, Reservation};
 
 /// The slots in which stored rows have their `row_number`, `rank` and `dense_rank`.
 const ROW_NUMBER: usize = TEMPORARY_SLOTS;
@@ -33,6 +33,8 @@ pub(super) struct Window {
     /// The sort keys of the last batch, and the ranks of its last row.
     last: (Option<Keys>, [i64; 3]),
     stored: Option<Box<(Rows, Vec<Running>)>>,
+    /// Under a limit, no result depends on a row with a higher rank.
+    rank_max: i64,
 }
 
 /// Whole partitions, and the position of the current row.
@@ -59,7 +61,11 @@ struct Running {
     result: Option<Value>,
     /// `count` and exact sums use the first, from which rows can be removed.
     sum: Sum,
+    /// The largest scale among the sum's numbers, and how many have it. The sum starts over when the last of them leaves.
+    finest: (u16, usize),
     state: Option<Accumulator>,
+    /// Counts the state and the result.
+    memory: Option<Reservation>,
     /// A buffer for the arguments.
     values: Vec<Value>,
 }
@@ -94,6 +100,7 @@ impl Window {
             partitions: Adjacent::default(),
             last: Default::default(),
             stored: None,
+            rank_max: i64::MAX,
         })
     }
 
@@ -157,7 +164,7 @@ impl Window {
                 None if was_open && are_ranks => continue,
                 None => {}
             }
-            if are_ranks || !self.partitions.is_open() {
+            if are_ranks || !self.partitions.is_open() || self.last.1[1] > self.rank_max {
                 break;
             }
         }
@@ -179,6 +186,19 @@ impl Window {
 }
 
 impl Operator for Window {
+    fn limit(&mut self, rows: usize) {
+        let ahead = self
+            .plan
+            .1
+            .calls
+            .iter()
+            .map(|call| call.rows_ahead().unwrap_or(i64::MAX));
+        self.rank_max = ahead
+            .max()
+            .unwrap_or(0)
+            .saturating_add_unsigned(rows as u64);
+    }
+
     fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Next<'a> {
         Box::pin(async move {
             let mut stored = match self.stored.take() {
@@ -464,6 +484,8 @@ impl Rows {
             added,
             result,
             sum,
+            finest,
+            memory,
             state,
             values,
             ..
@@ -476,39 +498,48 @@ impl Rows {
         if let Some(result) = result.as_ref().filter(|_| is_whole && *added == frame) {
             return Ok(result.clone());
         }
-        let can_remove = || {
-            (is_count || is_sum)
-                && sum.rest.is_none()
-                && !call
-                    .arguments
-                    .iter()
-                    .chain(&call.filter)
-                    .any(Expr::is_volatile)
+        let memory = memory.get_or_insert_with(|| cx.reservation());
+        let is_volatile = || {
+            call.arguments
+                .iter()
+                .chain(&call.filter)
+                .any(Expr::is_volatile)
         };
-        if !is_whole || frame.start >= added.end || (frame.start > added.start && !can_remove()) {
-            (*added, *sum, *state) = (frame.start..frame.start, Sum::default(), None);
+        let mut continues = is_whole
+            && frame.start < added.end
+            && (frame.start == added.start || ((is_count || is_sum) && !is_volatile()));
+        while continues && added.start < frame.start {
+            if self.arguments(call, added.start, values, cx).await?
+                && !values.iter().any(Value::is_null)
+            {
+                if is_sum {
+                    finest.1 -= usize::from(scale_of(&values[0]) == finest.0);
+                    continues = finest.1 > 0 && sum.remove(&values[0])?;
+                } else {
+                    sum.count -= 1;
+                }
+            }
+            added.start += 1;
         }
-        for row in (added.start..frame.start).chain(self.within(call, added.end..frame.end)) {
+        if !continues {
+            (*added, *sum, *finest, *state) =
+                (frame.start..frame.start, Sum::default(), (0, 0), None);
+        }
+        for row in self.within(call, added.end..frame.end) {
             if !self.arguments(call, row, values, cx).await? {
                 continue;
             }
-            let count = i64::from(!values.iter().any(Value::is_null));
-            if row < frame.start {
-                sum.count -= count;
-                sum.total -= values
-                    .first()
-                    .and_then(Unit::of)
-                    .map_or(0, |it| i128::from(it.1));
-            } else if is_count {
-                sum.count += count;
-            } else if is_sum {
+            if is_count {
+                sum.count += i64::from(!values.iter().any(Value::is_null));
+            } else if !is_sum {
+                let state = state.get_or_insert_with(|| function.start());
+                function.add(state, values, &cx.types)?;
+                memory.grow_to(2 * state.size())?;
+            } else if !values[0].is_null() {
+                let scale = scale_of(&values[0]);
+                *finest = (*finest).max((scale, 0));
+                finest.1 += usize::from(scale == finest.0);
                 sum.add(&values[0])?;
-            } else {
-                function.add(
-                    state.get_or_insert_with(|| function.start()),
-                    values,
-                    &cx.types,
-                )?;
             }
         }
         *added = frame;
@@ -581,6 +612,14 @@ impl Rows {
             Some(row) => self.eval(&call.arguments[0], row, cx).await,
             None => Ok(default),
         }
+    }
+}
+
+fn scale_of(value: &Value) -> u16 {
+    if let Value::Numeric(number) = value {
+        number.scale()
+    } else {
+        0
     }
 }
 

@@ -48,6 +48,8 @@ pub(crate) struct CommonQuery {
     pub(crate) references: usize,
     /// As declared, or true if it has effects, is recursive, or reads an enclosing query.
     pub(crate) is_materialized: Option<bool>,
+    /// Whether it is materialized only because it reads an enclosing query.
+    pub(crate) is_only_correlated: bool,
 }
 
 #[derive(Clone)]

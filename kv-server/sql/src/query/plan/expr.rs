@@ -185,6 +185,10 @@ pub(crate) struct Subquery {
     pub(crate) is_volatile: bool,
     /// Whether it may run for many rows at once. The planner sets it.
     pub(crate) is_batched: bool,
+    /// Whether its reader treats null like false.
+    pub(crate) is_condition: bool,
+    /// For an `EXISTS` that scans a table in each run: an uncorrelated `IN` with the same value, and the runs that cost as much as that.
+    pub(crate) hashed: Option<Arc<(Expr, usize)>>,
 }
 
 impl PartialEq for Subquery {

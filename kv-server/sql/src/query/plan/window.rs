@@ -38,6 +38,33 @@ pub(crate) struct WindowCall {
 }
 
 impl WindowCall {
+    /// How many rows it reads beyond the peers of the current one, if that has a bound.
+    pub(crate) fn rows_ahead(&self) -> Option<i64> {
+        use Builtin as B;
+        let constant = |expr: &Expr| {
+            if let Expr::Constant(value) = expr {
+                value.as_int()
+            } else {
+                None
+            }
+        };
+        let distance = || self.arguments.get(1).map_or(Some(1), constant);
+        let ahead = match self.function {
+            WindowFunction::Builtin(B::RowNumber | B::Rank | B::DenseRank) => 0,
+            WindowFunction::Builtin(B::PercentRank | B::CumeDist | B::Ntile) => return None,
+            WindowFunction::Builtin(B::Lag) => distance()?.checked_neg()?,
+            WindowFunction::Builtin(B::Lead) => distance()?,
+            _ if self.frame.limits[1].is_some() => return None,
+            _ => {
+                let (end, sign) = self.frame.bounds[1].as_ref()?;
+                constant(end)?
+                    .checked_mul(*sign)
+                    .filter(|end| *end <= 0 || self.frame.unit == FrameUnit::Rows)?
+            }
+        };
+        Some(ahead.max(0))
+    }
+
     /// Whether both calls have the same result in one window.
     pub(crate) fn is_same(&self, other: &Self) -> bool {
         use WindowFunction::{Aggregate, Builtin};

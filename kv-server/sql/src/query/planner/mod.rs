@@ -14,6 +14,7 @@ mod joins;
 mod point;
 mod prefilter;
 mod select;
+mod subqueries;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,8 +25,7 @@ use flotilla_sql_types::{Result, budget};
 use super::estimate::Facts;
 use super::logical::{Query, Statement};
 use super::plan::{
-    Common, Estimate, Expr, Node, Op, Recursive, SetCall, SetFunction, SetOperation, Step,
-    Subquery, SubqueryKind,
+    Common, Estimate, Expr, Node, Recursive, SetCall, SetFunction, SetOperation, Step, Subquery,
 };
 
 /// As a number of wanted rows.
@@ -33,8 +33,6 @@ const ALL: f64 = f64::INFINITY;
 /// The assumed rows of a function or a writing `WITH` query, and the assumed steps of a recursion.
 const UNKNOWN_ROWS: f64 = 10.0;
 const RECURSION_STEPS: f64 = 10.0;
-/// `ANY` and `ALL` over more rows gain more by stopping at the deciding row than by sharing their calls.
-const COMPARED_ROWS_MAX: f64 = 16.0;
 
 /// The plan of a query.
 #[derive(Clone)]
@@ -123,54 +121,6 @@ impl Planner<'_> {
     pub(super) fn plan(&mut self, query: Query) -> Result<Node> {
         let planned = self.query(query, ALL, false)?;
         budget::take_failure().map(|()| planned.node)
-    }
-
-    /// Gives the subqueries of an expression their plans.
-    pub(super) fn plan_subqueries(&mut self, expr: &mut Expr) -> Result<()> {
-        let (Expr::Apply(op, operands), false) = (expr, self.statement.subqueries.is_empty())
-        else {
-            return Ok(());
-        };
-        if let Op::Subquery(subquery) = op {
-            if !self.memo.subqueries.contains_key(&subquery.id) {
-                let wanted = if let SubqueryKind::Exists = subquery.kind {
-                    1.0
-                } else {
-                    ALL
-                };
-                let outer = std::mem::replace(&mut self.memo.is_repeated, subquery.is_correlated);
-                let node = self
-                    .query(
-                        self.statement.subqueries[&subquery.id].copy(),
-                        wanted,
-                        false,
-                    )?
-                    .node;
-                budget::take_failure()?;
-                self.memo.is_repeated = outer;
-                let stops_early = subquery.is_correlated
-                    && matches!(subquery.kind, SubqueryKind::Quantified { .. })
-                    && node.estimate.rows > COMPARED_ROWS_MAX;
-                let is_batched =
-                    !subquery.is_volatile && !stops_early && node.is_batched(wanted == 1.0);
-                self.memo.subqueries.insert(
-                    subquery.id,
-                    Arc::new(Subquery {
-                        node,
-                        is_batched,
-                        ..Subquery::clone(subquery)
-                    }),
-                );
-            }
-            *subquery = self.memo.subqueries[&subquery.id].clone();
-        }
-        self.plan_all(operands)
-    }
-
-    fn plan_all(&mut self, exprs: &mut [Expr]) -> Result<()> {
-        exprs
-            .iter_mut()
-            .try_for_each(|expr| self.plan_subqueries(expr))
     }
 
     /// Plans for a reader that stops after `wanted` rows. Only a query in `FROM` needs [`Planned::distinct`].

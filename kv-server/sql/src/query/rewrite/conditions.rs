@@ -5,7 +5,7 @@ use flotilla_sql_types::{Type, Value, budget};
 
 use super::Rewriter;
 use crate::query::logical::{Group, Item, Select};
-use crate::query::plan::{Comparison, Expr, JoinKind, Op};
+use crate::query::plan::{Comparison, Expr, JoinKind, Op, Subquery};
 
 /// In a larger set of equal columns, only the first ones get a condition with each other.
 const EQUAL_COLUMNS_MAX: usize = 8;
@@ -103,6 +103,13 @@ pub(crate) fn normalize(
             ),
             _ => signed(Expr::Apply(op, operands)),
         },
+        (Op::Subquery(query), [_, _, ..]) if !is_negated && !query.is_correlated => {
+            let query = Subquery {
+                is_condition: true,
+                ..Subquery::clone(query)
+            };
+            Expr::Apply(Op::Subquery(query.into()), operands)
+        }
         (Op::And | Op::Or, _) => {
             let is_or = (op == Op::Or) != is_negated;
             let (op, mut kept) = (if is_or { Op::Or } else { Op::And }, Vec::new());

@@ -17,6 +17,7 @@ use super::logical::{Item, Select, Statement};
 use super::plan::Expr;
 pub(super) use conditions::normalize;
 pub(super) use push::push_condition;
+pub(super) use subqueries::{ROWS_PER_RUN, reduce_to_set};
 
 /// Rewrites add no items to a `SELECT` that has this many. That bounds the height of its plan.
 const ITEMS_MAX: usize = 48;
@@ -44,6 +45,7 @@ const FINAL: &[Rewrite] = &[
     ("prune_keys", prune::keys),
     ("push_conditions", push::conditions),
     ("push_limit", push::limit),
+    ("limit_row_numbers", push::row_numbers),
     ("prune_columns", prune::columns),
 ];
 

@@ -5,7 +5,7 @@ use flotilla_sql_types::Value;
 
 use super::Rewriter;
 use crate::query::logical::{Derived, Item, Query, Select, Statement};
-use crate::query::plan::{Expr, Key};
+use crate::query::plan::{Builtin, Comparison, Expr, Key, Op, WindowFunction};
 
 /// A condition grows with each subquery that it enters. It stops at this height, or before it gains this many nodes at once.
 const HEIGHT_MAX: usize = 150;
@@ -182,5 +182,42 @@ fn keep_first(query: &mut Query, order: &[Key], base: usize, rows: i64) {
             select.count = Some(Expr::Constant(Value::Int(rows)));
         }
         _ => {}
+    }
+}
+
+/// An upper bound on the `row_number` of a subquery's only partition becomes its `LIMIT`.
+pub(super) fn row_numbers(select: &mut Select, rewriter: &mut Rewriter<'_>) {
+    use Comparison::{Equal, Less, LessOrEqual};
+    for item in &mut select.group.items {
+        let Item::Derived(derived) = item else {
+            continue;
+        };
+        let (columns, Query::Select(inner)) = (derived.columns(), &mut derived.query) else {
+            continue;
+        };
+        let [window] = &inner.windows[..] else {
+            continue;
+        };
+        let keeps_order = inner.order.is_empty()
+            && inner.distinct.is_empty()
+            && inner.before_sorting.sets.is_empty();
+        if derived.is_volatile || !keeps_order || inner.is_limited() || !window.partition.is_empty()
+        {
+            continue;
+        }
+        let bound = |condition: &Expr| {
+            let Expr::Apply(Op::Compare(Equal | Less | LessOrEqual, _), sides) = condition else {
+                return None;
+            };
+            let column = sides[0].as_column().filter(|slot| columns.contains(slot))?;
+            let slot = inner.outputs[column - columns.start].as_column()?;
+            window.calls.iter().find(|call| {
+                call.slot == slot
+                    && matches!(call.function, WindowFunction::Builtin(Builtin::RowNumber))
+            })?;
+            rewriter.facts.pin(&sides[1])?.as_int()
+        };
+        let rows = select.group.conditions.iter().filter_map(bound).min();
+        inner.count = rows.map(|rows| Expr::Constant(Value::Int(rows.max(0))));
     }
 }

@@ -8,7 +8,7 @@ use crate::query::logical::{Derived, Group, Item, Query, Select};
 use crate::query::plan::{Expr, JoinKind, Key, Op, SubqueryKind};
 
 /// Starting a subquery costs about as much as reading and grouping this many rows.
-const ROWS_PER_RUN: f64 = 30.0;
+pub(crate) const ROWS_PER_RUN: f64 = 30.0;
 /// Each join is a copy of its subquery, so nested subqueries with several references would grow exponentially.
 const JOINS_PER_SUBQUERY_MAX: usize = 16;
 
@@ -64,7 +64,7 @@ fn as_join(
     let mut query = rewriter.statement.subqueries[&subquery.id].copy();
     let (mut is_simple, mut is_two_valued) = (false, tests.is_empty());
     if let Query::Select(inner) = &mut query {
-        reduce_to_set(inner, rewriter);
+        reduce_to_set(inner, rewriter.facts);
         is_simple = inner.is_simple() && !inner.group.items.is_empty();
         is_two_valued = tests.iter().all(|test| matches!(test, Op::Compare(..)))
             && values.iter().all(|value| group.is_never_null(value))
@@ -102,10 +102,9 @@ fn as_join(
 }
 
 /// Removes the clauses that affect only the order and the repetitions of rows.
-fn reduce_to_set(select: &mut Select, rewriter: &Rewriter<'_>) {
+pub(crate) fn reduce_to_set(select: &mut Select, facts: &Facts<'_>) {
     if select.outputs.is_empty() && select.offset.is_none() {
-        let is_positive =
-            |count: &mut Expr| matches!(rewriter.facts.pin(count), Some(Value::Int(1..)));
+        let is_positive = |count: &mut Expr| matches!(facts.pin(count), Some(Value::Int(1..)));
         select.count.take_if(is_positive);
     }
     let is_key = |output: &Expr| select.distinct.iter().any(|key| key.expr == *output);
@@ -221,7 +220,7 @@ fn join_groups(
         return None;
     }
     let (mut inner, base) = (inner.clone(), *width);
-    reduce_to_set(&mut inner, rewriter);
+    reduce_to_set(&mut inner, rewriter.facts);
     let mut result = match subquery.kind {
         SubqueryKind::Exists if inner.is_simple() => Expr::column(base).not_null(),
         SubqueryKind::Scalar => lift_result(&mut inner, base)?,

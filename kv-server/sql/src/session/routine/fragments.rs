@@ -251,7 +251,7 @@ impl Frame {
 
     async fn query_value(&self, statement: &Nested, cx: &mut Context) -> Result<(Value, Type)> {
         let Outcome::Rows(mut rows) = self
-            .execute(statement, &self.values, self.rules(2), cx)
+            .execute(statement, &self.values, self.rules(usize::MAX), cx)
             .await?
         else {
             return Err(Error::new(

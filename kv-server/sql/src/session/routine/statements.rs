@@ -404,13 +404,13 @@ impl Frame {
     async fn hold_loops(&mut self, cx: &mut Context) -> Result<()> {
         for region in &mut self.regions {
             match &mut region.state {
-                State::Rows(rows, _) => rows.materialize(cx).await?,
+                State::Rows(rows, _) => rows.materialize(usize::MAX, cx).await?,
                 State::Cursor(name) => {
                     let Some(mut portal) = state(cx).portals.remove(name) else {
                         continue;
                     };
                     if let PortalState::Rows(rows) = &mut portal.state {
-                        rows.materialize(cx).await?;
+                        rows.materialize(usize::MAX, cx).await?;
                     }
                     (portal.is_held, portal.number) = (true, None);
                     state(cx).portals.insert(name.clone(), portal);

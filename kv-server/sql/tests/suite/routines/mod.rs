@@ -150,6 +150,7 @@ fn variables_count_as_memory_and_results_and_events_spill() {
     );
     let grows = "do 'declare a text[] := array(select null::text from generate_series(1, 9000)); begin for i in 1..9000 loop a[i] := repeat(i::text, 200); end loop; end'";
     assert_eq!(member.query(&mut session, grows), "53200");
+    member.run(&mut session, "rollback");
     for field in ["hint", "detail", "column", "table", "schema", "constraint"] {
         let handlers = format!(
             "create function catches(n int) returns int language plpgsql as $$ begin raise 'x' using {field} = repeat('x', 50000 + n);

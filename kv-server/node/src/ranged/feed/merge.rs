@@ -32,6 +32,10 @@ impl Merge {
         self.bytes
     }
 
+    pub(super) fn unread_count(&self) -> usize {
+        self.unread.values().map(Vec::len).sum()
+    }
+
     pub(super) fn end(&self) -> Timestamp {
         self.end
     }

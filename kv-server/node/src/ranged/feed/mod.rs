@@ -234,9 +234,10 @@ impl Reader {
             self.ranges.check_feed_level()?;
             let layout = client.layout();
             let pieces: Vec<_> = spans.iter().flat_map(|span| cut(&layout, span)).collect();
-            // Half of the free space stays for the pages of other ranges.
+            // Each interval has an equal share. Otherwise those that are ahead would leave nothing for the one that holds the feed back.
             let free = self.buffer_bytes.saturating_sub(self.merge.bytes());
-            let bytes_max = free / 2 / pieces.len().max(1);
+            let share = self.buffer_bytes / (pieces.len() + self.merge.unread_count()).max(1);
+            let bytes_max = share.min(free / pieces.len().max(1)) / 2;
             let calls = pieces.iter().take(CALLS_MAX).map(|(range, span)| {
                 let read = ChangesRead {
                     start: span.start.clone(),

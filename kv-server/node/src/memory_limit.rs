@@ -23,10 +23,12 @@ fn least_limit(read: &dyn Fn(&str) -> String) -> Option<u64> {
                 .ok()
         })
     };
+    // These also count the stacks of threads, and pages that the allocator has mapped and not used.
+    let usable = |limit: u64| limit - (limit / 3).min(256 << 20);
     let mut limits = vec![
         number("/proc/meminfo", "MemTotal:").map(|kib| kib << 10),
-        number("/proc/self/limits", "Max address space"),
-        number("/proc/self/limits", "Max data size"),
+        number("/proc/self/limits", "Max address space").map(usable),
+        number("/proc/self/limits", "Max data size").map(usable),
     ];
     for line in read("/proc/self/cgroup").lines() {
         let (mount, group, file) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
@@ -58,7 +60,7 @@ mod tests {
             (
                 "/proc/self/limits",
                 "Max data size  unlimited\nMax address space  300  400",
-                300,
+                200,
             ),
         ] {
             let read = |path: &str| {

@@ -66,6 +66,45 @@ fn is_full(client: &Client) -> bool {
 }
 
 #[test]
+fn transaction_that_fits_only_the_leaders_disk_is_refused() {
+    let [Some(first), Some(second)] = [(); 2].map(|()| SmallDisk::mount(DISK_MEGABYTES)) else {
+        return;
+    };
+    let mut cluster = Cluster::new(binary(), 3, &QUICK);
+    cluster.setups[1].data_dir = first.path().join("data");
+    cluster.setups[2].data_dir = second.path().join("data");
+    cluster.start_all();
+    let run = |words: &str, last: &str| {
+        let mut command = std::process::Command::new(binary());
+        let output = command
+            .args(words.split(' '))
+            .args([last, "--endpoints", &cluster.urls()[0]])
+            .output()
+            .unwrap();
+        (
+            output.status.success(),
+            String::from_utf8([output.stdout, output.stderr].concat()).unwrap(),
+        )
+    };
+    cluster.wait("a table", || {
+        run("sql -c", "CREATE TABLE IF NOT EXISTS t (v text)").0
+    });
+    cluster.wait("the lead", || {
+        run("ranges lead sql-1 4294967296", &cluster.setups[0].name).0
+    });
+    let (_, refusal) = run(
+        "sql -c",
+        "INSERT INTO t SELECT repeat(md5(i::text), 300) FROM generate_series(1, 9000) i",
+    );
+    assert!(refusal.contains("disk"), "{refusal}");
+    let (_, count) = run(
+        "sql -c",
+        "INSERT INTO t VALUES (''); SELECT 'rows: ' || count(*) FROM t",
+    );
+    assert!(count.contains("rows: 1\n"), "{count}");
+}
+
+#[test]
 fn member_whose_disk_is_full_stops_nobody_and_comes_back_with_the_space() {
     let Some(disk) = SmallDisk::mount(DISK_MEGABYTES) else {
         return;

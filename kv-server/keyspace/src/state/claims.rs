@@ -1,7 +1,10 @@
 //! Counts the disk space that a member's deletions in flight will take.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use raft_log::NodeId;
 
 /// With less room, the engine may be unable to start its ordinary merges.
 pub(super) const SHORT_BYTES: u64 = 32 << 20;
@@ -16,13 +19,42 @@ pub struct SpaceClaims {
     claimed: AtomicU64,
     /// The least room for deletions at another member; 0 if none is known.
     peer_room: AtomicU64,
+    /// The room of each other member that is known.
+    peers: Mutex<BTreeMap<NodeId, u64>>,
 }
 
 impl SpaceClaims {
-    /// Takes the free bytes of the fullest other member. A member that cannot apply a deletion cannot apply the compaction after it either.
-    pub fn set_peers_free(&self, bytes: Option<u64>) {
-        let room = bytes.map(|free| free.saturating_sub(FLOOR_BYTES).max(OVERDRAFT_BYTES));
-        self.peer_room.store(room.unwrap_or(0), Ordering::Relaxed);
+    fn peers(&self) -> MutexGuard<'_, BTreeMap<NodeId, u64>> {
+        self.peers.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Takes the free bytes of the other members. A member that cannot apply a deletion cannot apply the compaction after it either.
+    pub fn set_peers_free(&self, mut peers: BTreeMap<NodeId, u64>) {
+        peers
+            .values_mut()
+            .for_each(|free| *free = free.saturating_sub(FLOOR_BYTES).max(OVERDRAFT_BYTES));
+        self.peer_room.store(
+            peers.values().copied().min().unwrap_or(0),
+            Ordering::Relaxed,
+        );
+        *self.peers() = peers;
+    }
+
+    /// Whether another member has this much room, as far as is known.
+    #[must_use]
+    pub fn peer_has_room(&self, member: NodeId, bytes: u64) -> bool {
+        self.peers().get(&member).is_none_or(|room| bytes <= *room)
+    }
+
+    /// Whether the other members with a full disk leave no majority.
+    #[must_use]
+    pub fn are_most_peers_full(&self) -> bool {
+        let peers = self.peers();
+        2 * peers
+            .values()
+            .filter(|room| **room == OVERDRAFT_BYTES)
+            .count()
+            > peers.len()
     }
 
     /// Whether the disk of another member is full, or nearly.

@@ -140,7 +140,7 @@ impl Monitor {
             self.events.note(kind, &change.text);
         }
         self.watch_compaction(&sample);
-        (self.known.sources.context.space).set_peers_free(least_free_of_peers(&sample));
+        (self.known.sources.context.space).set_peers_free(free_of_peers(&sample));
         if let Some(reach) = self.known.reach.get() {
             reach.tell(own.clone().encode_within());
         }
@@ -175,14 +175,15 @@ impl Monitor {
     }
 }
 
-/// The free bytes of the fullest other member that has reported lately.
-fn least_free_of_peers(sample: &Sample) -> Option<u64> {
+/// The free bytes of each other member that has reported lately.
+fn free_of_peers(sample: &Sample) -> std::collections::BTreeMap<raft_log::NodeId, u64> {
     let peers = sample.members.iter().filter(|one| one.id != sample.me);
-    let recent = peers.filter_map(|one| one.heard.as_ref().filter(|(age, _)| *age <= MOMENT));
-    let least = recent
-        .filter_map(|(_, report)| report.disk_free_mib)
-        .min()?;
-    Some(least.saturating_mul(1 << 20))
+    peers
+        .filter_map(|one| {
+            let (_, report) = one.heard.as_ref().filter(|(age, _)| *age <= MOMENT)?;
+            Some((one.id, report.disk_free_mib?.saturating_mul(1 << 20)))
+        })
+        .collect()
 }
 
 /// What is told to the other members, and of this one to everybody.

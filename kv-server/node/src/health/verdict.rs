@@ -69,6 +69,10 @@ pub(super) fn of(sample: &Sample, alerts: &[Alert], early: &[Alert], spare: Stri
         silent.filter(|silent| alerts.iter().all(|alert| alert.severity <= silent.severity));
     let first = waits.or(silent).or(early.first()).or(alerts.first());
     let mut voters = sample.members.iter().filter(|member| member.votes);
+    let reports = voters.clone().filter_map(|member| member.heard.as_ref());
+    let full_voters = reports
+        .filter(|(_, report)| report.disk_free_mib == Some(0))
+        .count();
     let lagging = voters.find(|member| member.is_catching_up);
     let (overall, reason) = match first {
         None if all <= 1 => (Overall::Healthy, "a single member".to_owned()),
@@ -99,6 +103,13 @@ pub(super) fn of(sample: &Sample, alerts: &[Alert], early: &[Alert], spare: Stri
                 Overall::Degraded,
                 format!("{}; {}", first.what, first.effect),
             )
+        }
+        Some(first) if 2 * full_voters >= all.max(1) => {
+            let reason = format!(
+                "{}; writes may wait, because no majority has disk space",
+                first.what
+            );
+            (Overall::Degraded, reason)
         }
         Some(first) => {
             let reason = format!("{}; reads and writes go on", first.what);

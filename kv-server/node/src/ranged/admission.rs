@@ -11,14 +11,26 @@ use super::{Inner, map};
 
 /// A deletion becomes three rows: the former version, the deletion, and the tombstone of the live row.
 const ROWS_PER_DELETE: u64 = 3;
+/// The most that pieces take on a follower's disk, in its log and its tables, before its report of free space shows them.
+const UNREPORTED_BYTES_MAX: u64 = 1 << 30;
 
 impl Inner {
-    /// Whether the disk has room to store a piece, and then to fold all uploads: nobody can refuse that after a commit.
+    /// Whether the disks of all voters have room to store a piece, and then to fold all uploads: nobody can refuse that after a commit.
     pub(super) fn piece_fits(&self, range: GroupId, piece: &Piece) -> bool {
         let (engine, needed) = (
             &self.disk.engine,
             2 * piece.fold_bytes() + self.fold_bytes(),
         );
+        let space = self.disk.member.space();
+        let fits_followers = |bytes: u64| {
+            bytes <= space.peer_room()
+                || (self.handle.status(range)).is_none_or(|status| {
+                    status
+                        .voters
+                        .iter()
+                        .all(|voter| space.peer_has_room(*voter, bytes))
+                })
+        };
         let first_row = FIRST_STORAGE.to_be_bytes();
         if !piece
             .writes()
@@ -26,17 +38,13 @@ impl Inner {
         {
             return engine
                 .room_for_deletes()
-                .is_none_or(|room| ROWS_PER_DELETE * needed <= room);
+                .is_none_or(|room| ROWS_PER_DELETE * needed <= room)
+                && fits_followers(ROWS_PER_DELETE * needed);
         }
-        // Only the fullest of all other members is known.
-        let is_everywhere = || {
-            (self.handle.status(range))
-                .is_some_and(|status| status.voters.len() >= self.disk.member.stores().len())
-        };
         engine.room_for_writes().is_none_or(|room| needed <= room)
             && !engine.out_of_space()
             && self.disk.log.space() == Space::Available
-            && (needed <= self.disk.member.space().peer_room() || !is_everywhere())
+            && fits_followers(needed + UNREPORTED_BYTES_MAX.min(3 * needed))
     }
 
     /// Whether the disk of this member, or of another, is full or nearly.

@@ -74,7 +74,8 @@ impl Stalls {
     async fn watch(self: Arc<Self>, ranges: Arc<Inner>) {
         let mut is_watched = true;
         while is_watched && ranges.runtime.sleep(LOOK_EVERY).await {
-            let is_full = ranges.disk.log.shortage().is_some();
+            let is_full = ranges.disk.log.shortage().is_some()
+                || ranges.disk.member.space().are_most_peers_full();
             let (mut state, mut stalled) = (self.state(), Vec::new());
             while let Some(oldest) = state.commits.first_entry()
                 && is_full

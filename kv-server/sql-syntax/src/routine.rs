@@ -12,6 +12,8 @@ pub const NAMED: &str = "named";
 pub const VARIADIC: &str = "variadic";
 /// `f() AS t(a int)` is a call with `f()`, and a typed null for each column. The alias has the names.
 pub const DEFINED: &str = "defined";
+/// In `SET (a, b) = (SELECT ...)` each value is such a call. The first has the subquery and the number of columns.
+pub const SELECTED: &str = "selected";
 
 /// The operands of an expression, if it is the syntax with this name.
 pub fn operands_of<'a>(expr: &'a Expr, syntax: &str) -> Option<&'a [Expr]> {

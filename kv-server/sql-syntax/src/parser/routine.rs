@@ -45,7 +45,7 @@ const FLAGS: [(&str, Attribute); 15] = [
     ("not leakproof", Attribute::Leakproof(false)),
 ];
 
-fn syntax(name: &str, operands: Vec<Expr>, offset: usize) -> Expr {
+pub(super) fn syntax(name: &str, operands: Vec<Expr>, offset: usize) -> Expr {
     let name = QualifiedName {
         database: None,
         schema: Some(SYNTAX.to_owned()),

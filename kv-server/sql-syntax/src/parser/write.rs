@@ -197,8 +197,22 @@ impl Parser<'_> {
         let columns = self.list_in_parentheses(Self::target_column)?;
         self.expect("=")?;
         let Expr { kind, offset } = self.expression()?;
+        if let ExprKind::Subquery(_) = kind {
+            let count = ExprKind::Integer(columns.len() as i64);
+            let mut operands = Vec::from([kind, count].map(|kind| Expr { kind, offset }));
+            assignments.extend(columns.into_iter().map(|column| Assignment {
+                column,
+                value: super::routine::syntax(
+                    crate::routine::SELECTED,
+                    std::mem::take(&mut operands),
+                    offset,
+                ),
+            }));
+            return Ok(());
+        }
         let ExprKind::Row(values) = kind else {
-            let message = "assigning several columns from anything but a row is not supported";
+            let message =
+                "assigning several columns from anything but a row or a subquery is not supported";
             return fail(FEATURE_NOT_SUPPORTED, message, offset);
         };
         if let Some(star) = values

@@ -635,7 +635,8 @@ impl Children<'_> {
             (cx.parameters, cx.scratch) = (parameters, None);
             cx.advance().await?;
             // As in PostgreSQL, the child's `BEFORE` triggers run as its owner.
-            let caller = (!self.child.triggers.is_empty()).then(|| cx.run_as(Some(cx.catalog().owner_of(oid))));
+            let caller = (!self.child.triggers.is_empty())
+                .then(|| cx.run_as(Some(cx.catalog().owner_of(oid))));
             let written = write.run(cx).await;
             if let Some(caller) = caller {
                 cx.run_as(caller);

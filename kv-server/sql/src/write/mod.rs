@@ -20,6 +20,7 @@ use flotilla_sql_store::{Confirmation, Mode, Wait};
 use flotilla_sql_syntax::ast::{self, ExprKind, StatementKind};
 use flotilla_sql_syntax::lowered::is_merge;
 use flotilla_sql_syntax::routine::fires::{BEFORE, DELETE, INSERT, INSTEAD, ROW, UPDATE};
+use flotilla_sql_syntax::routine::{SELECTED, operands_of};
 use flotilla_sql_types::{Error, Result, Value, code};
 
 pub(crate) use edit::insert_rows;
@@ -384,7 +385,7 @@ impl Assignments {
         binder: &mut Binder<'_>,
     ) -> Result<Self> {
         let mut bound: Vec<(usize, Option<Expr>)> = Vec::with_capacity(list.len());
-        let mut partial = Vec::new();
+        let (mut partial, mut selected) = (Vec::new(), Vec::new().into_iter());
         for ast::Assignment {
             column: name,
             value,
@@ -394,16 +395,26 @@ impl Assignments {
             let position = table.find_column(name).map_err(|e| e.at(offset))?;
             binder.require(table.oid, Privileges::UPDATE, &[position]);
             let column = &table.columns[position];
-            let expr = match path {
-                "" => bind_value(value, column, scope, "UPDATE", binder)?,
-                _ => {
+            if let Some([query, count]) = operands_of(value, SELECTED)
+                && let (ExprKind::Subquery(query), ExprKind::Integer(count)) =
+                    (&query.kind, &count.kind)
+            {
+                selected = binder
+                    .selected_values(query, *count, scope, value.offset)?
+                    .into_iter();
+            }
+            let expr = match (path, selected.next()) {
+                ("", Some(value)) => Some(binder.assign(value, column)?),
+                ("", None) => bind_value(value, column, scope, "UPDATE", binder)?,
+                (_, selected) => {
                     let earlier = bound
                         .iter()
                         .position(|it| it.0 == position && partial.contains(&position));
                     let whole = earlier
                         .and_then(|at| bound.remove(at).1)
                         .unwrap_or(Expr::column(position));
-                    let value = binder.part_value(value, scope, "UPDATE")?;
+                    let value =
+                        selected.map_or_else(|| binder.part_value(value, scope, "UPDATE"), Ok)?;
                     partial.push(position);
                     Some(
                         binder

@@ -10,7 +10,7 @@ use flotilla_sql_types::{Error, Result, Value, code};
 use super::from::Sources;
 use super::{Binder, Scope};
 use crate::query::logical::{Group, Query, Select};
-use crate::query::plan::{Expr, LockTarget, Plan, Probe, Step};
+use crate::query::plan::{Expr, LockTarget, Op, Plan, Probe, Step, SubqueryKind};
 use crate::schema::Table;
 use crate::txn::Context;
 
@@ -83,6 +83,47 @@ impl Binder<'_> {
             group,
             has_side_effects,
         })
+    }
+
+    /// The values of `SET (a, b) = (SELECT ...)`. They share one subquery, whose answer the executor keeps.
+    pub(crate) fn selected_values(
+        &mut self,
+        query: &ast::Query,
+        count: i64,
+        scope: &Scope,
+        offset: usize,
+    ) -> Result<Vec<super::Typed>> {
+        self.enter(scope.clone(), "UPDATE");
+        let bound = self.subquery(query)?;
+        let types: Vec<_> = bound.0.outputs.iter().map(|output| output.ty).collect();
+        if types.len() as i64 != count {
+            return super::fail(
+                code::SYNTAX_ERROR,
+                "number of columns does not match number of values",
+                offset,
+            );
+        }
+        let mut row = self.run_subquery(bound, SubqueryKind::Scalar, Vec::new());
+        if count > 1 && row.is_volatile() {
+            return Err(Error::unsupported(
+                "assigning several columns from a volatile subquery that reads the row",
+            )
+            .at(offset));
+        }
+        self.leave();
+        self.raise_denial()?;
+        self.plan_subqueries(&mut row)?;
+        let field = |number| match count {
+            1 => row.copy(),
+            _ => Expr::Apply(
+                Op::Subscript,
+                vec![row.copy(), Expr::Constant(Value::Int(number))],
+            ),
+        };
+        Ok((1..)
+            .zip(types)
+            .map(|(number, ty)| super::Typed::new(field(number), ty, offset))
+            .collect())
     }
 
     pub(crate) fn merged_rows(

@@ -153,7 +153,7 @@ fn variables_count_as_memory_and_results_and_events_spill() {
     member.run(&mut session, "rollback");
     for field in ["hint", "detail", "column", "table", "schema", "constraint"] {
         let handlers = format!(
-            "create function catches(n int) returns int language plpgsql as $$ begin raise 'x' using {field} = repeat('x', 50000 + n);
+            "create function catches(n int) returns int language plpgsql as $$ begin raise 'x' using {field} = repeat('x', 100000 + n);
              exception when raise_exception then return case n when 0 then 0 else catches(n - 1) end; end $$; select catches(40)"
         );
         assert_eq!(member.query(&mut session, &handlers), "53200", "{field}");

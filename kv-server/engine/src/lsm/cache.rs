@@ -24,6 +24,9 @@ const MISSES: u8 = 32;
 /// other's pages stop doing so.
 const NEW_MISS_POINTS: u8 = 15;
 const ADMITTING_POINTS: u8 = 128;
+/// A working set that has changed will change again. So each page that enters that way lets this many others enter at their first miss,
+/// up to a quarter of the budget. A uniform load earns no such credit.
+const CREDIT_PER_PAGE: u64 = 8;
 /// An epoch lasts until gets have missed an eighth of the budget.
 const RECENT_EPOCHS: u8 = 5;
 /// One page in this many advances the epoch, for all of them.
@@ -196,6 +199,7 @@ pub(super) struct Cache {
     /// The bytes that gets have missed while the cache was full, and their points.
     missed_bytes: AtomicU64,
     points: AtomicU8,
+    credit_bytes: AtomicU64,
     rings: Mutex<(Ring<Section>, Ring<Table>)>,
 }
 
@@ -208,6 +212,7 @@ impl Cache {
             section_bytes: AtomicU64::new(0),
             missed_bytes: AtomicU64::new(0),
             points: AtomicU8::new(0),
+            credit_bytes: AtomicU64::new(0),
             rings: Mutex::new((Ring::new(), Ring::new())),
         }
     }
@@ -263,7 +268,13 @@ impl Cache {
         if next != points {
             self.points.store(next, Relaxed);
         }
-        is_recent && next >= ADMITTING_POINTS
+        let credit = self.credit_bytes.load(Relaxed);
+        let left = match is_recent && next >= ADMITTING_POINTS {
+            true => Some((credit + CREDIT_PER_PAGE * bytes).min(self.budget / 4)),
+            false => credit.checked_sub(bytes),
+        };
+        left.map(|left| self.credit_bytes.store(left, Relaxed))
+            .is_some()
     }
 
     /// Offers a verified page that a reader has missed.

@@ -10,6 +10,7 @@ use prost::Message;
 use raft_log::{GroupId, Index, NodeId};
 
 use super::{Inner, Ranges};
+use flotilla_engine::lsm::BulkRead;
 use flotilla_keyspace::ranged::{RangeStore, RangeView};
 use flotilla_proto::peer::{MeasureAnswer, MeasureCall};
 
@@ -103,7 +104,7 @@ impl Inner {
         }
         let split_at = view.split_at();
         let walk = move || {
-            let (mut bytes, mut keys) = (0, 0);
+            let (mut bytes, mut keys, _uncached) = (0, 0, BulkRead::start());
             let walked = view.scan(&view.standing().bounds, Timestamp::MAX, &mut |found| {
                 bytes += (found.key.len() + found.value.len()) as u64;
                 keys += 1;

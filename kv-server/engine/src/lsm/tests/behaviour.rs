@@ -598,6 +598,11 @@ fn full_cache_admits_a_working_set_that_fits_and_resists_one_that_does_not() {
     assert!(hits[2] > 350, "{hits:?}");
     let hits = [(); 4].map(|()| read(6_000..7_000));
     assert!(hits[0] < 50 && hits[3] > 180, "{hits:?}");
+    let hits = [(); 2].map(|()| read(9_000..9_100));
+    assert!(
+        hits[0] < 5 && hits[1] > 15,
+        "the next set enters at once: {hits:?}"
+    );
 }
 
 #[test]

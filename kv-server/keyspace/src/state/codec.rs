@@ -32,18 +32,19 @@
 //!
 //! Where the keyspace stands, a [`Meta`], is the record of the group's mark in the engine. Table 6 had it before.
 
+mod meta;
+
 use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use raft_log::{GroupId, Index, NodeId, Term};
+use raft_log::{GroupId, Index, NodeId};
 use raft_node::core::Membership;
 
-use super::expiry::Expiry;
 use super::types::{EventKind, LeaseInfo, RevisionEvents};
 use crate::consul::end_of_prefix;
-use flotilla_engine::{EngineError, Mark};
-use flotilla_proto::command::KeyspaceKind;
+use flotilla_engine::EngineError;
+pub(crate) use meta::{ConsulMeta, Meta};
 
 pub(crate) const VERSION: u8 = 1;
 pub(crate) const REVISION: u8 = 2;
@@ -739,163 +740,4 @@ pub(crate) fn decode_lease(key: &[u8], record: Bytes) -> Result<LeaseInfo, Engin
         remaining_ttl: (remaining != 0).then_some(remaining),
         granted: Index(fields.u64()?),
     })
-}
-
-/// Where a keyspace of Consul's kind stands beside its revision, which is the index of its newest change.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct ConsulMeta {
-    /// Rows of others are not the state.
-    pub(crate) epoch: u32,
-    /// The index of the last removal of a key.
-    pub(crate) gone: u64,
-    /// No answer has a lower index: the state was restored at it.
-    pub(crate) floor: u64,
-    /// The epoch to which an archive is being written; 0 for none.
-    pub(crate) filling: u32,
-}
-
-impl ConsulMeta {
-    const FIRST: Self = Self {
-        epoch: 1,
-        gone: 0,
-        floor: 0,
-        filling: 0,
-    };
-}
-
-/// Where a keyspace stands; written with every batch, as the record of the group's mark.
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Meta {
-    pub(crate) index: Index,
-    pub(crate) term: Term,
-    pub(crate) revision: i64,
-    /// Reads below it fail; -1 before the first compaction.
-    pub(crate) compact: i64,
-    /// What lies below it is gone from the engine as well.
-    pub(crate) compact_finished: i64,
-    pub(crate) creation: u64,
-    pub(crate) generation: u32,
-    pub(crate) membership: Option<(Index, Membership)>,
-    /// What the keyspace takes, see `size.rs`; none in a snapshot, and in records from before it was counted.
-    pub(crate) bytes: Option<u64>,
-    /// Of Consul's kind alone.
-    pub(crate) consul: Option<ConsulMeta>,
-    /// Of etcd's kind alone, if its engine lets rows expire.
-    pub(crate) expiry: Option<Expiry>,
-}
-
-/// The size of a keyspace that is not counted, where something follows it.
-const NOT_COUNTED: u64 = u64::MAX;
-/// The length tells an [`Expiry`] from a [`ConsulMeta`].
-const EXPIRY_BYTES: usize = 16;
-
-impl Meta {
-    /// That of a keyspace before its first batch.
-    pub(crate) fn new(kind: KeyspaceKind) -> Self {
-        Self {
-            index: Index::ZERO,
-            term: Term::ZERO,
-            revision: 1,
-            compact: -1,
-            compact_finished: -1,
-            creation: 0,
-            generation: 0,
-            membership: None,
-            bytes: Some(0),
-            consul: (kind == KeyspaceKind::Consul).then_some(ConsulMeta::FIRST),
-            expiry: None,
-        }
-    }
-
-    pub(crate) fn kind(&self) -> KeyspaceKind {
-        match self.consul {
-            Some(_) => KeyspaceKind::Consul,
-            None => KeyspaceKind::Etcd,
-        }
-    }
-
-    /// The floor of expired versions.
-    pub(crate) fn expired(&self) -> u64 {
-        self.expiry.map_or(0, |expiry| expiry.floor)
-    }
-
-    /// A pair that is counted came into being.
-    pub(crate) fn grow(&mut self, bytes: usize) {
-        self.bytes = self.bytes.map(|all| all + bytes as u64);
-    }
-
-    /// Pairs that are counted went.
-    pub(crate) fn shrink(&mut self, bytes: usize) {
-        self.bytes = self.bytes.map(|all| all.saturating_sub(bytes as u64));
-    }
-
-    /// What the engine is given of it.
-    pub(crate) fn mark(&self, group: GroupId) -> Mark {
-        Mark {
-            group,
-            index: self.index,
-            record: self.encode(),
-        }
-    }
-
-    pub(crate) fn encode(&self) -> Bytes {
-        let mut out = BytesMut::with_capacity(128);
-        out.put_u8(FORMAT);
-        out.put_u64_le(self.index.0);
-        out.put_u64_le(self.term.0);
-        for number in [self.revision, self.compact, self.compact_finished] {
-            out.put_i64_le(number);
-        }
-        out.put_u64_le(self.creation);
-        out.put_u32_le(self.generation);
-        put_membership(&mut out, self.membership.as_ref());
-        let has_more = self.consul.is_some() || self.expiry.is_some();
-        if let Some(bytes) = self.bytes.or(has_more.then_some(NOT_COUNTED)) {
-            out.put_u64_le(bytes);
-        }
-        if let Some(expiry) = self.expiry {
-            out.put_i64_le(expiry.since);
-            out.put_u64_le(expiry.floor);
-        }
-        if let Some(consul) = self.consul {
-            out.put_u32_le(consul.epoch);
-            out.put_u64_le(consul.gone);
-            out.put_u64_le(consul.floor);
-            out.put_u32_le(consul.filling);
-        }
-        out.freeze()
-    }
-
-    pub(crate) fn decode(record: Bytes) -> Result<Self, EngineError> {
-        let mut fields = Fields::of(record)?;
-        let mut meta = Self {
-            index: Index(fields.u64()?),
-            term: Term(fields.u64()?),
-            revision: fields.i64()?,
-            compact: fields.i64()?,
-            compact_finished: fields.i64()?,
-            creation: fields.u64()?,
-            generation: fields.u32()?,
-            membership: None,
-            bytes: None,
-            consul: None,
-            expiry: None,
-        };
-        meta.membership = fields.membership()?;
-        if !fields.data.is_empty() {
-            meta.bytes = Some(fields.u64()?).filter(|bytes| *bytes != NOT_COUNTED);
-        }
-        if fields.data.len() == EXPIRY_BYTES {
-            let (since, floor) = (fields.i64()?, fields.u64()?);
-            meta.expiry = Some(Expiry { since, floor });
-        } else if !fields.data.is_empty() {
-            meta.consul = Some(ConsulMeta {
-                epoch: fields.u32()?,
-                gone: fields.u64()?,
-                floor: fields.u64()?,
-                filling: fields.u32()?,
-            });
-        }
-        Ok(meta)
-    }
 }

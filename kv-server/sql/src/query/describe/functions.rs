@@ -56,11 +56,19 @@ impl Call<'_> {
     }
 
     fn address(&self, side: usize) -> Result<Value> {
-        self.cx.addresses[side].map_or(Ok(Value::Null), |it| flotilla_sql_types::from_text(Type::INET, &it.ip().to_canonical().to_string(), &self.cx.types))
+        self.cx.addresses[side].map_or(Ok(Value::Null), |it| {
+            flotilla_sql_types::from_text(
+                Type::INET,
+                &it.ip().to_canonical().to_string(),
+                &self.cx.types,
+            )
+        })
     }
 
     fn port(&self, side: usize) -> Value {
-        self.cx.addresses[side].map(|it| u32::from(it.port())).cell()
+        self.cx.addresses[side]
+            .map(|it| u32::from(it.port()))
+            .cell()
     }
 
     fn style(&self) -> Style {

@@ -19,6 +19,7 @@ pub(super) fn unnest(select: &mut Select, rewriter: &mut Rewriter<'_>) {
     }
     let mut items = select.group.leaves().len();
     select.group.for_each_group(&mut |group| {
+        lift_from_semi_joins(group);
         for condition in std::mem::take(&mut group.conditions) {
             if items < ITEMS_MAX
                 && let Some(join) = as_join(&condition, group, &mut select.width, rewriter)
@@ -31,6 +32,20 @@ pub(super) fn unnest(select: &mut Select, rewriter: &mut Rewriter<'_>) {
             }
         }
     });
+}
+
+/// Moves a nested `EXISTS` out of a semi join whose rows it does not read, so that it can become a join itself.
+fn lift_from_semi_joins(group: &mut Group) {
+    for item in &mut group.items {
+        let Item::Join(JoinKind::Semi, Group { items, conditions }) = item else {
+            continue;
+        };
+        group.conditions.extend(conditions.extract_if(.., |condition| {
+            let test = if let Expr::Apply(Op::Not, negated) = &*condition { &negated[0] } else { &*condition };
+            matches!(test, Expr::Apply(Op::Subquery(query), _) if matches!(query.kind, SubqueryKind::Exists) && !query.is_volatile)
+                && test.reads_only(&|slot| !items.iter().any(|item| item.fills(slot)))
+        }));
+    }
 }
 
 fn as_join(

@@ -260,15 +260,19 @@ async fn add_column(
     }
     change.regenerates |= definition.generated.is_some();
     match columns::bind_default(cx, table, position)? {
-        // The domain of a column may refuse its default, which matters only if there are rows.
-        Some(default)
-            if default.is_volatile()
-                || default.is_failure()
-                || (default.may_wait() && table.columns[position].modifier < NO_MODIFIER) =>
-        {
+        Some(default) if default.is_volatile() || default.is_failure() => {
             change.computed.push((position, default))
         }
-        Some(default) => table.columns[position].missing = default.eval(&[], cx).await?,
+        Some(default) => match default.eval(&[], cx).await {
+            // The domain of a column may refuse its default, which matters only if there are rows.
+            Err(error)
+                if table.columns[position].modifier < NO_MODIFIER
+                    && matches!(&error.code[..2], "22" | "23" | "P0") =>
+            {
+                change.computed.push((position, default))
+            }
+            value => table.columns[position].missing = value?,
+        },
         None => {}
     }
     let column = &table.columns[position];

@@ -9,11 +9,11 @@ use flotilla_sql_types::{Error, Result, Value, code, reference};
 
 use super::roles::{self, INVALID_GRANT_OPERATION, denied};
 use super::{domains, names, owners};
+use crate::schema::Space;
 use crate::schema::acl::{self, Acl, Class, Defaults, Held, Security};
 use crate::schema::roles::{Actor, PUBLIC, stored_oid};
 use crate::schema::system::PG_CATALOG;
 use crate::schema::{Object, Privileges, Relation, refuse_system_column, wrong_kind};
-use crate::schema::Space;
 use crate::txn::{Access, Context, Severity};
 
 /// It keeps other writers of the descriptor out, but no writers of rows.
@@ -435,13 +435,18 @@ pub(super) async fn run(
         return Ok(());
     }
     let (oids, request) = (find_all(cx, word, targets)?, Request::new(cx, grant, word)?);
-    if let (Targets::InSchemas(names), Class::Routine) = (targets, class_of(word).0) && grant.is_revoke {
+    if let (Targets::InSchemas(names), Class::Routine) = (targets, class_of(word).0)
+        && grant.is_revoke
+    {
         for name in names {
             let mut objects = cx.catalog().users(cx.catalog().schema(&name.text)?);
             let has_extension = objects.any(|it| it.space() == Space::Extensions);
             drop(objects);
             if has_extension {
-                let text = format!("everybody may still call the functions of the extensions in schema \"{}\"", name.text);
+                let text = format!(
+                    "everybody may still call the functions of the extensions in schema \"{}\"",
+                    name.text
+                );
                 cx.notice(Severity::Warning, "01006", text);
             }
         }

@@ -199,7 +199,11 @@ pub(super) async fn check_unused(cx: &mut Context, role: &Role) -> Result<()> {
             }
         )
     };
-    cx.lock(&[(LockName::Role(role.oid), Mode::AccessExclusive)], Wait::Queue).await?;
+    cx.lock(
+        &[(LockName::Role(role.oid), Mode::AccessExclusive)],
+        Wait::Queue,
+    )
+    .await?;
     cx.advance().await?;
     let (catalog, mut lines) = (cx.catalog().clone(), Vec::new());
     for oid in mentions(&catalog, role.oid).into_iter().take(LINES_MAX) {

@@ -262,7 +262,7 @@ impl Context {
         Self {
             written: Vec::new(),
             cursors: Vec::new(),
- addresses: [None; 2],
+            addresses: [None; 2],
             types: types::Context {
                 names: Some(catalog.clone()),
                 ..types::Context::new(cancel.clone())

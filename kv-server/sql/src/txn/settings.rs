@@ -634,7 +634,14 @@ impl Context {
                 return self.set_isolation(isolation(&value));
             }
 
-            "session_replication_role" if value != default && self.check_access(Access::Root).is_err() => return Err(Error::new(code::INSUFFICIENT_PRIVILEGE, format!("permission denied to set parameter \"{name}\""))),
+            "session_replication_role"
+                if value != default && self.check_access(Access::Root).is_err() =>
+            {
+                return Err(Error::new(
+                    code::INSUFFICIENT_PRIVILEGE,
+                    format!("permission denied to set parameter \"{name}\""),
+                ));
+            }
             "transaction_read_only" => return self.set_read_only(value == "on"),
             "transaction_deferrable" => return self.set_deferrable(value == "on"),
             _ => {}

@@ -56,3 +56,7 @@ create type _grown as enum ('a');
 select typname, typelem::regtype from pg_type where typname like '%grown' order by 1;
 create view wrapped as select row(g)::text as r, v.column1::text as c from grown g, lateral (values (g)) v;
 select pg_get_viewdef('wrapped', true);
+create function seven() returns int stable language plpgsql as 'begin return 7; end';
+create domain lucky as int default seven();
+alter table grown add d lucky;
+select attmissingval from pg_attribute where attrelid = 'grown'::regclass and atthasmissing;

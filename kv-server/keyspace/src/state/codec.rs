@@ -32,8 +32,6 @@
 //!
 //! Where the keyspace stands, a [`Meta`], is the record of the group's mark in the engine. Table 6 had it before.
 
-mod meta;
-
 use std::borrow::Cow;
 use std::sync::Arc;
 
@@ -41,10 +39,10 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use raft_log::{GroupId, Index, NodeId};
 use raft_node::core::Membership;
 
+pub(crate) use super::meta::{ConsulMeta, Meta};
 use super::types::{EventKind, LeaseInfo, RevisionEvents};
 use crate::consul::end_of_prefix;
 use flotilla_engine::EngineError;
-pub(crate) use meta::{ConsulMeta, Meta};
 
 pub(crate) const VERSION: u8 = 1;
 pub(crate) const REVISION: u8 = 2;
@@ -429,7 +427,7 @@ pub(crate) fn record(bytes: usize) -> BytesMut {
 
 /// Reads little-endian numbers off a record.
 pub(crate) struct Fields {
-    data: Bytes,
+    pub(super) data: Bytes,
 }
 
 impl Fields {

@@ -24,6 +24,7 @@ pub(crate) mod live;
 pub(crate) mod log_entry;
 pub(crate) mod lookups;
 pub(crate) mod machine;
+mod meta;
 pub(crate) mod opened;
 pub(crate) mod options;
 mod prepared;

@@ -4,8 +4,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 use raft_log::{GroupId, Index, Term};
 use raft_node::core::Membership;
 
-use super::{FORMAT, Fields, put_membership};
-use crate::state::expiry::Expiry;
+use super::codec::{FORMAT, Fields, put_membership};
+use super::expiry::Expiry;
 use flotilla_engine::{EngineError, Mark};
 use flotilla_proto::command::KeyspaceKind;
 

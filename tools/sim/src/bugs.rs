@@ -100,12 +100,12 @@ mod table {
     const OF_RANGES: &[(kv::Bug, u64)] = &[
         (kv::Bug::SweepTakesSibling, 1),
         (kv::Bug::OtherTermApplies, 67),
-        (kv::Bug::RangeBeginsBeforePersist, 170),
-        (kv::Bug::SnapshotOverOpenSplit, 4),
-        (kv::Bug::ReturnedForgetsTerm, 17),
-        (kv::Bug::ReturnedUnguarded, 8),
-        (kv::Bug::BeginsByStaleMap, 2),
-        (kv::Bug::FeedIgnoresFloor, 31),
+        (kv::Bug::RangeBeginsBeforePersist, 16),
+        (kv::Bug::SnapshotOverOpenSplit, 5),
+        (kv::Bug::ReturnedForgetsTerm, 72),
+        (kv::Bug::ReturnedUnguarded, 29),
+        (kv::Bug::BeginsByStaleMap, 24),
+        (kv::Bug::FeedIgnoresFloor, 66),
         (kv::Bug::FeedIndexStartsEarly, 1),
     ];
 
@@ -114,22 +114,22 @@ mod table {
 
     /// The same for uploads, with the seed to try first. The tests in `flotilla_keyspace::ranged` find the other variants.
     const OF_UPLOADS: &[(upload::Bug, u64)] = &[
-        (upload::Bug::UploadNotCounted, 2),
+        (upload::Bug::UploadNotCounted, 3),
         (upload::Bug::AdoptionNotCounted, 16),
         (upload::Bug::AdoptionSkipsMarks, 16),
-        (upload::Bug::AdoptionKeepsNewest, 16),
+        (upload::Bug::AdoptionKeepsNewest, 23),
         (upload::Bug::PieceStoredTwice, 16),
         (upload::Bug::SettlesAnyUpload, 16),
         (upload::Bug::DiscardsAdopted, 16),
-        (upload::Bug::ReadSkipsAdopted, 16),
+        (upload::Bug::ReadSkipsAdopted, 17),
         (upload::Bug::FoldsUndecided, 2),
         (upload::Bug::UploadHidesLater, 16),
         (upload::Bug::UploadRevivesDeleted, 16),
-        (upload::Bug::PartMissesUpload, 16),
+        (upload::Bug::PartMissesUpload, 17),
         (upload::Bug::FeedSkipsUpload, 16),
         (upload::Bug::FeedIndexMissesUpload, 16),
-        (upload::Bug::SplitKeepsPiece, 16),
-        (upload::Bug::SnapshotReopensUploads, 16),
+        (upload::Bug::SplitKeepsPiece, 10),
+        (upload::Bug::SnapshotReopensUploads, 9),
     ];
 
     fn ranged() -> impl Iterator<Item = (Bug, u64)> {

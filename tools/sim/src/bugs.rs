@@ -116,7 +116,7 @@ mod table {
     const OF_UPLOADS: &[(upload::Bug, u64)] = &[
         (upload::Bug::UploadNotCounted, 3),
         (upload::Bug::AdoptionNotCounted, 16),
-        (upload::Bug::AdoptionSkipsMarks, 16),
+        (upload::Bug::AdoptionSkipsMarks, 157),
         (upload::Bug::AdoptionKeepsNewest, 23),
         (upload::Bug::PieceStoredTwice, 16),
         (upload::Bug::SettlesAnyUpload, 16),

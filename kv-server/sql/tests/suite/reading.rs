@@ -85,6 +85,8 @@ fn statements_read_few_keys_in_few_calls() {
         ("select (select count(*) from users where id = 0 or id in (select score + 300 from posts where score % 97 = x)) from (values (6)) v (x)", "1", 6500),
         ("select id from (select id, row_number() over (order by day, id) n from posts) s where n = 2", "2", 30),
         ("select lead(id, 2) over w, sum(id) over w from posts window w as (order by id) order by id limit 2", "3 | 1, 4 | 3", 30),
+        ("select count(*) from posts p, users u where score % 99 = 98 and editor + 0 = 0 and name = 'nobody'", "0", 1),
+        ("select count(*) from (select g % 2 x from generate_series(1, 9000) g offset 0) s, lateral (select id from users where team = x order by -id limit 1) u", "9000", 800),
         ("execute by_slug('p299%')", "11", 22),
         ("execute by_slug('%999')", "3", 3000),
         ("execute by_slug('p%')", "3000", 3000),

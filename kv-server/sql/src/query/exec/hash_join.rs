@@ -294,6 +294,25 @@ impl Probe {
     }
 }
 
+/// Either side may be empty, which spares the other. The inner one goes first if it is far cheaper and cannot fail.
+fn starts_with_inner(plan: &plan::HashJoin) -> bool {
+    const CHEAPER: f64 = 100.0;
+    let plan::Step::Scan(scan) = &plan.inner.step else {
+        return false;
+    };
+    let mut computed = scan
+        .filter
+        .iter()
+        .chain(plan.inner_keys.iter().map(|key| &key.expr));
+    CHEAPER * plan.inner.estimate.total < plan.outer.estimate.total
+        && plan.inner.estimate.rows < 2.0
+        && scan
+            .access
+            .probed()
+            .all(|value| value.operands().is_empty())
+        && !computed.any(|expr| expr.can_fail() || expr.may_wait())
+}
+
 pub(super) struct HashJoin {
     plan: Arc<plan::HashJoin>,
     setup: Setup,
@@ -333,7 +352,7 @@ impl HashJoin {
     /// Sets `table` or `spilled`, unless the result is empty.
     async fn build(&mut self, want: usize, cx: &mut Context) -> Result<()> {
         let plan = self.plan.clone();
-        if !keeps_inner(plan.kind) {
+        if !keeps_inner(plan.kind) && !starts_with_inner(&plan) {
             let want = self.outer.sparing(want, cx);
             let Some(first) = self.outer.next(cx, want).await? else {
                 return Ok(());

@@ -144,7 +144,12 @@ impl NestedLoop {
     }
 
     /// Runs the inner side for all these rows, and returns whether that has worked.
-    async fn run_all(&mut self, batch: &Batch, cx: &mut Context) -> Result<bool> {
+    async fn run_all(
+        &mut self,
+        batch: &Batch,
+        earlier: Option<Results>,
+        cx: &mut Context,
+    ) -> Result<bool> {
         let (mut read, before) = (Slots::default(), scratch_mut(cx).looked_up);
         reads::add_seeded(&self.plan.inner, &mut read);
         let setup = Setup {
@@ -160,13 +165,14 @@ impl NestedLoop {
             &setup,
             &batch.clone().only(&read).without(RUN_SLOT),
             count,
+            earlier,
             cx,
         )
         .await?
         .map(Box::new);
         self.work += match (&self.plan.inner.step, &self.results) {
             (Step::Scan(_), _) => scratch_mut(cx).looked_up - before,
-            (_, results) => results.as_ref().map_or(0, |it| it.0.rows.len),
+            (_, results) => results.as_ref().map_or(0, |it| it.0.new_rows),
         };
         Ok(self.results.is_some())
     }
@@ -260,7 +266,7 @@ impl NestedLoop {
             {
                 ahead = ahead.min(TRIAL_ROWS + 4 * self.work);
             }
-            self.results = None;
+            let earlier = self.results.take();
             let Some(mut batch) = self.input.next(cx, ahead).await? else {
                 return Ok(None);
             };
@@ -270,7 +276,7 @@ impl NestedLoop {
                 batch = batch.slice(0..loops);
             } else if self.runs_max > 0
                 && (batch.len > 1 || matches!(self.plan.inner.step, Step::Scan(_)))
-                && !Box::pin(self.run_all(&batch, cx)).await?
+                && !Box::pin(self.run_all(&batch, earlier.map(|it| it.0), cx)).await?
             {
                 self.runs_max = batch.len / 8;
                 self.input.unread(batch.len, cx);

@@ -129,7 +129,27 @@ pub(super) fn start(setup: &mut Setup) -> Option<Box<dyn Operator>> {
 pub(super) struct Results {
     pub(super) rows: Batch,
     pub(super) by_run: Vec<Vec<u32>>,
+    /// The number of rows that the last [`attempt`] has added.
+    pub(super) new_rows: usize,
+    /// The runs by the values of their outer rows, and about the bytes of this map.
+    known: (HashMap<Vec<u8>, u32>, usize),
     memory: Reservation,
+}
+
+impl Results {
+    fn size(&self) -> usize {
+        self.rows.size() + self.rows.len * size_of::<u32>() + self.known.1
+    }
+
+    fn append(&mut self, mut later: Self) {
+        later
+            .by_run
+            .iter_mut()
+            .flatten()
+            .for_each(|row| *row += self.rows.len as u32);
+        self.by_run.append(&mut later.by_run);
+        self.rows.append(&later.rows);
+    }
 }
 
 /// Up to `count` rows of each run, for a step that starts from these rows.
@@ -137,6 +157,8 @@ async fn collect(setup: &Setup, starts: &Batch, count: usize, cx: &mut Context) 
     let mut all = Results {
         rows: Batch::default(),
         by_run: vec![Vec::new(); starts.len],
+        new_rows: 0,
+        known: Default::default(),
         memory: cx.reservation(),
     };
     let (mut pending, mut keys) = (all_rows(starts.len), count);
@@ -184,39 +206,53 @@ async fn collect(setup: &Setup, starts: &Batch, count: usize, cx: &mut Context) 
 }
 
 /// Runs a step once for each different row of `outer`. Returns up to `count` rows of each run, and the run of each outer row.
+/// It reuses the runs of an `earlier` call for the same step while those are small.
 pub(super) async fn attempt(
     setup: &Setup,
     outer: &Batch,
     count: usize,
+    earlier: Option<Results>,
     cx: &mut Context,
 ) -> Result<Option<(Results, Vec<u32>)>> {
     if outer.gathered_max(cx) < outer.len {
         return Ok(None);
     }
-    let (mut known, mut firsts, mut runs) = (
-        HashMap::with_capacity(outer.len),
-        Vec::new(),
-        Vec::with_capacity(outer.len),
-    );
+    let mut earlier = earlier.filter(|it| it.size() <= cx.batch_bytes());
+    let (mut known, mut bytes) = earlier
+        .as_mut()
+        .map(|it| std::mem::take(&mut it.known))
+        .unwrap_or_default();
+    let (mut firsts, mut runs) = (Vec::new(), Vec::with_capacity(outer.len));
+    known.reserve(outer.len);
     for row in 0..outer.len {
-        let mut key = Vec::with_capacity(32);
-        outer
-            .columns
-            .iter()
-            .for_each(|column| write_value(&column.1.value(row), &mut key));
-        runs.push(*known.entry(key).or_insert_with(|| {
+        let (mut key, next) = (Vec::with_capacity(32), known.len() as u32);
+        for (slot, column) in &outer.columns {
+            key.extend(slot.to_le_bytes());
+            write_value(&column.value(row), &mut key);
+        }
+        runs.push(*known.entry(key).or_insert_with_key(|key| {
             firsts.push(row as u32);
-            firsts.len() as u32 - 1
+            bytes += key.capacity() + 3 * size_of::<Vec<u8>>();
+            next
         }));
     }
-    drop(known);
     match Box::pin(collect(setup, &outer.gather(&firsts), count, cx)).await {
         Ok(mut results) => {
             results
                 .rows
                 .columns
                 .retain(|column| !is_carried(column.0) && outer.get(column.0).is_none());
-            Ok(Some((results, runs)))
+            let new_rows = results.rows.len;
+            if let Some(mut all) = earlier {
+                all.append(results);
+                results = all;
+            }
+            (results.known, results.new_rows) = ((known, bytes), new_rows);
+            Ok(results
+                .memory
+                .grow_to(results.size())
+                .ok()
+                .map(|()| (results, runs)))
         }
         // These classes of errors come from a value, which the statement may never reach.
         Err(error) if may_be_needless(&error) => {

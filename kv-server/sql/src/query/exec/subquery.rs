@@ -397,7 +397,7 @@ async fn run_all(query: &Subquery, operands: &Batch, cx: &mut Context) -> Result
     } else {
         usize::MAX
     };
-    let Some((results, runs)) = runs::attempt(&setup, &captured, count, cx).await? else {
+    let Some((results, runs)) = runs::attempt(&setup, &captured, count, None, cx).await? else {
         return Ok(None);
     };
     let mut bytes = 0;

@@ -32,6 +32,7 @@ const COMPARISON: f64 = 0.015;
 const HELD_BYTE: f64 = 0.0005;
 const SPILLED_BYTE: f64 = 0.005;
 const SPILL_BYTES: f64 = 64e6;
+const ONLY_ROW_CHANCE: f64 = 0.98;
 /// The penalty for a method that a setting has turned off.
 pub(super) const DISABLED: f64 = 1e10;
 /// Keeps products of row counts finite.
@@ -171,7 +172,13 @@ pub(super) fn lookup(inner: &Node, kind: JoinKind) -> f64 {
 }
 
 pub(super) fn nested_loop(outer: Estimate, inner: &Node, kind: JoinKind, rows: f64) -> Estimate {
-    let joined = outer.streamed(lookup(inner, kind) + ROW * rows / outer.rows, rows);
+    // An estimate of one row can stand for none. So of two such sides the cheaper one goes first.
+    let chance = if outer.rows > 1.0 {
+        1.0
+    } else {
+        ONLY_ROW_CHANCE
+    };
+    let joined = outer.streamed(chance * lookup(inner, kind) + ROW * rows / outer.rows, rows);
     Estimate {
         width: outer.width + inner.estimate.width,
         startup: outer.startup + inner.estimate.startup,

@@ -5,7 +5,7 @@ use flotilla_sql_types::{Type, Value, budget};
 
 use super::Rewriter;
 use crate::query::logical::{Group, Item, Select};
-use crate::query::plan::{Comparison, Expr, JoinKind, Op, Subquery};
+use crate::query::plan::{Comparison, Expr, JoinKind, Key, Op, Subquery};
 
 /// In a larger set of equal columns, only the first ones get a condition with each other.
 const EQUAL_COLUMNS_MAX: usize = 8;
@@ -240,7 +240,42 @@ pub(super) fn derive_equalities(select: &mut Select, _: &mut Rewriter<'_>) {
             }
         }
         group.conditions.append(&mut derived);
+        pass_values_into_joins(group);
     });
+}
+
+/// With `a = 1` outside of a left join, its condition `a = b` gains `b = 1`.
+fn pass_values_into_joins(group: &mut Group) {
+    for at in 0..group.items.len() {
+        let (earlier, [Item::Join(JoinKind::Left, inner), ..]) = group.items.split_at_mut(at)
+        else {
+            continue;
+        };
+        let derive = |condition: &Expr| {
+            let (own @ Expr::Column(..), outer @ Expr::Column(slot, _), ty) =
+                condition.equates(&|slot| inner.fills(slot))?
+            else {
+                return None;
+            };
+            let key = [Key::new(outer.clone(), ty)];
+            // The one row of a primary key needs just one lookup.
+            if earlier
+                .iter()
+                .any(|item| matches!(item, Item::Table(table) if table.is_identified_by(&key)))
+            {
+                return None;
+            }
+            budget::spend(group.conditions.len()).ok()?;
+            group.conditions.iter().find_map(|known| {
+                let (column, value, compared) = known.equates(&|it| it == *slot)?;
+                let is_value = matches!(value, Expr::Constant(_) | Expr::Parameter(_));
+                (is_value && column == outer && compared == ty)
+                    .then(|| Expr::equal(ty, own.clone(), value.copy()))
+            })
+        };
+        let derived: Vec<_> = inner.conditions.iter().filter_map(derive).collect();
+        inner.conditions.extend(derived);
+    }
 }
 
 /// The sets of slots that the conditions make equal, each with the type as which they are compared.

@@ -89,3 +89,8 @@ do 'begin exception when no_such_thing then end';
 -- A subquery as a whole value.
 do $$ declare n text := (select 1 where false); begin raise notice '% %', n, (select max(i) from generate_series(1, 3) i); n := (values (1), (2)); exception
   when cardinality_violation then perform (select 1 where false); raise notice 'too many, %', found; end $$;
+create function built(n int, out a int[], out b text[], out c int[]) language plpgsql as $$ declare r record; begin for r in select generate_series(1, n) i loop declare d int[]; begin d := d || 1; d := d || 2; d := d || 3; a := a || 60 / (7 - r.i); b[r.i] := r.i; if r.i = 4 then b[3] := 'x'; a := array[cardinality(d)]; end if; c := array_append(c, coalesce(c[r.i - 1], 0) + a[1]); end; end loop; end $$;
+select built(6);
+select built(7);
+select built(3);
+do $$ declare a int[] := '{}'; begin for i in 1..9 loop a := a || 6 / (4 - i); end loop; exception when others then raise notice '%', a; end $$;

@@ -248,6 +248,16 @@ impl Expr {
         }
     }
 
+    /// The element that it appends to the array in a slot.
+    pub(crate) fn appended_to(&self, slot: usize) -> Option<&Self> {
+        let (Self::Apply(Op::Call(callee), _), [array, element]) = (self, self.operands()) else {
+            return None;
+        };
+        let appends = matches!(callee.0.name, "||" | "array_append")
+            && callee.0.result.element() == Some(callee.0.arguments[1]);
+        (appends && array.as_column() == Some(slot)).then_some(element)
+    }
+
     pub(crate) fn bool(value: bool) -> Self {
         Self::Constant(Value::Bool(value))
     }

@@ -98,6 +98,9 @@ impl Frame {
             }
             position(cx).address = self.next;
             let step = program.steps.get(self.next).map(|step| &step.instruction);
+            if !self.appended.is_empty() {
+                self.complete_arrays_for(step);
+            }
             (self.next, work) = (self.next + 1, work + FULL_STEP);
             let result = match step {
                 None | Some(Instruction::Return(None)) => self.implicit_result().map(Some),
@@ -145,7 +148,9 @@ impl Frame {
                 self.values[*slot] =
                     Value::Int(self.plain_expression(*value)?.quick_integer(&self.values)?);
             }
-            Instruction::Clear(slot) if self.declared[*slot].1 >= NO_MODIFIER => {
+            Instruction::Clear(slot)
+                if self.declared[*slot].1 >= NO_MODIFIER && self.appended.is_empty() =>
+            {
                 (self.values[*slot], self.actual[*slot]) = (Value::Null, self.declared[*slot].0);
             }
             Instruction::Next(targets) => {

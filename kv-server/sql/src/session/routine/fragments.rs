@@ -157,7 +157,7 @@ impl Frame {
                 }
     }
 
-    fn cached(&self, id: FragmentId, usage: Usage) -> Option<&Arc<Bound>> {
+    pub(super) fn cached(&self, id: FragmentId, usage: Usage) -> Option<&Arc<Bound>> {
         let fits = |it: &&Arc<Bound>| {
             it.usage == usage
                 && it

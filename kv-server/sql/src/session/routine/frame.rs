@@ -89,6 +89,8 @@ pub(super) struct Frame {
     /// The next step.
     pub(super) next: Address,
     pub(super) regions: Vec<Region>,
+    /// The last elements of arrays in `values`. See `appends`.
+    pub(super) appended: std::collections::BTreeMap<usize, Vec<Value>>,
     pub(super) row_count: u64,
     /// The result so far, if it is a set.
     pub(super) rows: RowQueue,
@@ -212,6 +214,7 @@ impl Frame {
             memory: cx.reservation(),
             next: 0,
             regions: Vec::new(),
+            appended: Default::default(),
             row_count: 0,
             rows: RowQueue::default(),
             may_commit: false,
@@ -302,6 +305,7 @@ impl Frame {
         calls(cx).positions.pop();
         self.values.clear();
         self.sizes.clear();
+        self.appended.clear();
         self.memory.clear();
         (self.bytes, self.next, self.row_count) = (0, 0, 0);
         let rows = std::mem::take(&mut self.rows);

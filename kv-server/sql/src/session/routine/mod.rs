@@ -3,6 +3,7 @@
 //! A call runs in a [`Frame`], which has the variables and the prepared fragments of one routine. The session keeps finished frames, so
 //! the next call of that routine parses and plans nothing.
 
+mod appends;
 mod control;
 mod exceptions;
 mod fragments;

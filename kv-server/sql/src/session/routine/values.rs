@@ -261,6 +261,7 @@ impl Frame {
             return Err(Error::new(code::NULL_VALUE_NOT_ALLOWED, text));
         }
         self.count(slot, bytes)?;
+        self.appended.remove(&slot);
         (self.values[slot], self.actual[slot]) = (value, ty);
         Ok(())
     }
@@ -276,6 +277,15 @@ impl Frame {
         if place.path.is_empty() {
             return self.put_whole(slot, (value, ty));
         }
+        if let ([PathStep::Element], [Value::Int(at)], Some(length)) = (
+            &place.path[..],
+            &place.subscripts[..],
+            self.growing_length(slot),
+        ) && *at == length as i64 + 1
+        {
+            return self.append(slot, value);
+        }
+        self.complete_array(slot);
         let mut bytes = value.memory_size();
         budget::spend(bytes)?;
         check_parts(std::slice::from_ref(&value))?;
@@ -307,6 +317,9 @@ impl Frame {
         id: FragmentId,
         cx: &mut Context,
     ) -> Result<()> {
+        if self.values[target.slot].as_array().is_some() && self.try_append(target, id, cx).await? {
+            return Ok(());
+        }
         if target.path.is_empty() {
             let to = Some(self.declared[target.slot]);
             let value = self.evaluate(id, to, cx).await?;

@@ -209,3 +209,17 @@ fn damaged_body_compiles_or_is_refused() {
     }
     assert!(valid > 0);
 }
+
+#[test]
+fn a_loop_appends_to_an_array_without_copying_it() {
+    let member = Member::new();
+    let mut session = member.connect();
+    for step in ["a[i] := i", "a := a || i", "a := array_append(a, i)"] {
+        let block = format!(
+            "do 'declare a int[]; begin for i in 1..5000 loop {step}; end loop; assert a[5000] = 5000; end'"
+        );
+        member.run(&mut session, &block);
+        let bytes = allocation_counter::measure(|| member.run(&mut session, &block)).bytes_total;
+        assert!(bytes < 20 << 20, "{step}: {bytes}");
+    }
+}

@@ -347,6 +347,16 @@ fn encode_entry(entry: Entry) -> pb::Entry {
     }
 }
 
+/// The log's cache counts a payload by its length. As a slice it would keep the connection's whole receive buffer alive.
+fn detached(payload: Bytes) -> Bytes {
+    const COPIED_BYTES_MAX: usize = 1 << 20;
+    if payload.len() <= COPIED_BYTES_MAX {
+        Bytes::copy_from_slice(&payload)
+    } else {
+        payload
+    }
+}
+
 fn decode_append(leader: Term, append: pb::Append) -> Result<Body, BadFrame> {
     let prev_index = Index(append.prev_index);
     let mut entries = Vec::with_capacity(append.entries.len());
@@ -371,7 +381,7 @@ fn decode_append(leader: Term, append: pb::Append) -> Result<Body, BadFrame> {
             index,
             term: found,
             kind,
-            payload: entry.payload,
+            payload: detached(entry.payload),
         });
     }
     Ok(Body::Append {
@@ -430,7 +440,7 @@ fn decode_forward(forward: pb::Forward) -> Result<ForwardMessage, BadFrame> {
             boot: propose.boot,
             sequence: propose.sequence,
             attempt: propose.attempt,
-            payload: propose.payload,
+            payload: detached(propose.payload),
         }),
         Some(Wire::NotProposed(refused)) => Ok(ForwardMessage::NotProposed {
             boot: refused.boot,
@@ -566,6 +576,32 @@ pub(super) mod tests {
         let forwards = forwards.into_iter().map(|one| Item::Forward(GROUP, one));
         let raft = bodies.into_iter().map(raft);
         raft.chain(forwards).chain([append(entries)]).collect()
+    }
+
+    #[test]
+    fn decoded_payloads_do_not_hold_the_receive_buffer() {
+        let buffer = Bytes::from(vec![0; 100_000]);
+        let entries = vec![pb::Entry {
+            payload: buffer.slice(..9),
+            ..Default::default()
+        }];
+        let _append = decode_append(
+            Term(1),
+            pb::Append {
+                entries,
+                ..Default::default()
+            },
+        )
+        .unwrap();
+        let propose = pb::Propose {
+            payload: buffer.slice(..9),
+            ..Default::default()
+        };
+        let _forward = decode_forward(pb::Forward {
+            body: Some(pb::forward::Body::Propose(propose)),
+        })
+        .unwrap();
+        assert!(buffer.is_unique());
     }
 
     #[test]

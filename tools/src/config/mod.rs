@@ -225,7 +225,7 @@ impl ServerConfig {
             serves_sql: !read.flag("no-sql")?,
             sql_sessions_max: read.size("max-sql-sessions", 1, 1 << 20)?,
             zone: read.zone()?,
-            cache_bytes: read.number("cache-bytes", 4 << 20, 1 << 40)?,
+            cache_bytes: read.cache_bytes()?,
             compression: read.flag("compression")?,
             listen_http: read.addresses_of("listen-client-http-urls", &http_urls)?,
             advertise_client_urls,

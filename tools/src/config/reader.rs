@@ -82,6 +82,23 @@ impl Reader<'_> {
             .ok_or_else(|| self.wrong(name, &format!("a number from {min} to {max}")))
     }
 
+    /// The default shrinks if the process may use little memory.
+    pub(super) fn cache_bytes(&self) -> Result<u64, String> {
+        const BYTES_MIN: u64 = 4 << 20;
+        let bytes = self.number("cache-bytes", BYTES_MIN, 1 << 40)?;
+        Ok(
+            match (
+                &self.settings.get("cache-bytes").origin,
+                kv_server::node::memory_limit(),
+            ) {
+                (super::layers::Origin::Default, Some(limit)) => {
+                    (limit / 6).clamp(BYTES_MIN, bytes)
+                }
+                _ => bytes,
+            },
+        )
+    }
+
     pub(super) fn size(&self, name: &str, min: u64, max: u64) -> Result<usize, String> {
         let number = self.number(name, min, max)?;
         usize::try_from(number)

@@ -16,7 +16,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use flotilla_effort::skip;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use tempfile::TempDir;
 use tonic::transport::{Channel, Endpoint};
 
@@ -312,6 +312,12 @@ impl Server {
     /// When the process is already gone.
     pub fn pause(&self, pause: bool) {
         self.signal(if pause { Signal::STOP } else { Signal::CONT });
+        if pause {
+            // Its other threads keep serving until one of them has been scheduled to take the signal.
+            let stopped = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+            waitid(WaitId::Pid(Pid::from_child(&self.child)), stopped)
+                .expect("the process is ours");
+        }
     }
 
     fn signal(&self, signal: Signal) {

@@ -1,11 +1,12 @@
 //! Folds committed uploads and discards abandoned ones. One task does this for all ranges that the store leads, so the number of entries
 //! that others may wait behind is bounded. It runs while any replica on the store holds an upload.
 
+use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use flotilla_keyspace::mvcc::is_short_of_space;
 use flotilla_keyspace::ranged::{BulkOp, RangeStore, UploadState, Uploads};
@@ -29,6 +30,33 @@ const POLLS: u32 = 30;
 /// The engine reclaims the space of removed pieces at once if they had this share of its files, and at least this size.
 const RECLAIMED_SHARE: u64 = 8;
 const RECLAIMED_BYTES_MIN: u64 = 4 << 20;
+/// The pause of an upload whose entries fail on a damaged table doubles between these bounds.
+const BACKOFF_MIN: Duration = Duration::from_secs(1);
+const BACKOFF_MAX: Duration = Duration::from_secs(3_600);
+
+/// The uploads whose last entries have met damage, each with the time of that and its pause.
+///
+/// Each attempt is logged before it fails, and after a crash in between the range could not replay its log. So attempts must be rare.
+#[derive(Default)]
+struct Backoffs(BTreeMap<UploadPart, (Instant, Duration)>);
+
+/// A range, and the id of an upload.
+type UploadPart = (GroupId, Timestamp);
+type Due<'a> = (&'a Held, UploadPart, BulkOp);
+
+impl Backoffs {
+    fn is_due(&self, part: UploadPart, now: Instant) -> bool {
+        (self.0.get(&part)).is_none_or(|(since, pause)| *since + *pause <= now)
+    }
+
+    fn record(&mut self, part: UploadPart, is_damaged: bool, now: Instant) {
+        let former = self.0.remove(&part);
+        if is_damaged {
+            let pause = former.map_or(BACKOFF_MIN, |(_, pause)| BACKOFF_MAX.min(2 * pause));
+            self.0.insert(part, (now, pause));
+        }
+    }
+}
 
 /// Starts the task whenever a replica of this store has uploads.
 pub(in crate::ranged) fn follow(ranges: &Arc<Inner>, range: GroupId, store: &RangeStore) {
@@ -57,6 +85,7 @@ async fn run(ranges: Arc<Inner>) {
         ranges.disk.member.upload_pace().fold_pause,
     );
     let (mut round, mut bytes, mut freed) = (0, 0_u64, 0);
+    let mut backoffs = Backoffs::default();
     while ranges.uploading.upkeep.next_round() {
         let all = ranges.held_uploads();
         let stored = all.iter().flat_map(|(_, uploads)| uploads.iter());
@@ -79,11 +108,14 @@ async fn run(ranges: Arc<Inner>) {
         }
         ranges.uploading.upkeep.wish();
         round += 1;
-        let entries = ranges.due_entries(&all);
+        let mut entries = ranges.due_entries(&all);
+        entries.retain(|(_, part, _)| backoffs.is_due(*part, ranges.runtime.now()));
         if !pause.is_zero() {
             ranges.runtime.sleep(pause).await;
         }
-        if !ranges.propose_some(entries, round).await && !ranges.runtime.sleep(IDLE).await {
+        if !ranges.propose_some(entries, round, &mut backoffs).await
+            && !ranges.runtime.sleep(IDLE).await
+        {
             return;
         }
     }
@@ -135,21 +167,26 @@ impl Inner {
         ]
     }
 
-    fn due_entries<'a>(self: &Arc<Self>, all: &'a [(Held, Uploads)]) -> Vec<(&'a Held, BulkOp)> {
+    fn due_entries<'a>(self: &Arc<Self>, all: &'a [(Held, Uploads)]) -> Vec<Due<'a>> {
         let (engine, mut entries) = (&self.disk.engine, Vec::new());
         // On a full disk, each round waits for the space that the last one has freed.
         let waits = engine.is_behind()
             || (engine.out_of_space() && matches!(engine.is_reclaiming(), Ok(true)));
+        // Versions are larger than their pieces. A fold that cannot finish would only use up the room for deletions.
+        let fits = |bytes| {
+            !engine.out_of_space() || engine.room_for_deletes().is_none_or(|room| bytes <= room)
+        };
         for (held, uploads) in all.iter().filter(|(held, _)| held.ground().leads()) {
             for (id, upload) in uploads.iter() {
-                if upload.folds_at().is_some() && !waits {
+                let part = (held.ground().place.group, id);
+                if upload.folds_at().is_some() && !waits && fits(upload.fold_bytes()) {
                     entries.extend(std::iter::repeat_n(
-                        (held, BulkOp::Fold(id.0)),
+                        (held, part, BulkOp::Fold(id.0)),
                         upload.pieces().min(ENTRIES_MAX),
                     ));
                 } else if upload.state == UploadState::Open && self.is_abandoned(id, upload.owner())
                 {
-                    entries.push((held, BulkOp::Discard(id.0)));
+                    entries.push((held, part, BulkOp::Discard(id.0)));
                 }
             }
         }
@@ -157,24 +194,36 @@ impl Inner {
     }
 
     /// Proposes the entries whose turn it is. True if one has had an effect. A range without a majority delays the others only briefly.
-    async fn propose_some(&self, mut entries: Vec<(&Held, BulkOp)>, round: usize) -> bool {
+    async fn propose_some(
+        &self,
+        mut entries: Vec<Due<'_>>,
+        round: usize,
+        backoffs: &mut Backoffs,
+    ) -> bool {
         let Some(first) = (round * ENTRIES_MAX).checked_rem(entries.len()) else {
             return false;
         };
         entries.rotate_left(first);
-        let mut fates = Vec::new();
-        for (held, op) in entries.into_iter().take(ENTRIES_MAX) {
+        let (mut fates, mut firsts) = (Vec::new(), BTreeMap::new());
+        for (held, part, op) in entries.into_iter().take(ENTRIES_MAX) {
+            firsts.entry(part).or_insert((fates.len(), held));
             fates.push(held.ground().place.submit(op.in_term(held.ground().term())));
         }
         let (mut fates, mut timeout) = (
             pin!(together(fates)),
             pin!(self.runtime.sleep(self.timing.election)),
         );
-        poll_fn(|context| match fates.as_mut().poll(context) {
-            Poll::Ready(fates) => Poll::Ready(fates.contains(&Ok(Fate::Applied))),
-            Poll::Pending => timeout.as_mut().poll(context).map(|_| false),
+        let fates = poll_fn(|context| match fates.as_mut().poll(context) {
+            Poll::Ready(fates) => Poll::Ready(fates),
+            Poll::Pending => timeout.as_mut().poll(context).map(|_| Vec::new()),
         })
-        .await
+        .await;
+        for (part, (first, held)) in firsts {
+            let has_failed = fates.get(first) != Some(&Ok(Fate::Applied));
+            let is_damaged = has_failed && held.ground().place.store.damage().is_some();
+            backoffs.record(part, is_damaged, self.runtime.now());
+        }
+        fates.contains(&Ok(Fate::Applied))
     }
 
     /// Whether the coordinator of an upload has denied it, or is unreachable. A mistake only makes the commit fail.
@@ -211,5 +260,27 @@ impl Inner {
             }));
         }
         false
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn damaged_upload_is_retried_ever_more_rarely_and_delays_no_other() {
+        let (mut backoffs, start) = (Backoffs::default(), crate::clock::now());
+        let [damaged, other] = [1, 2].map(|id| (GroupId(7), Timestamp(id)));
+        let mut attempts = 0;
+        for now in (0..24 * 3_600).map(|second| start + Duration::from_secs(second)) {
+            if backoffs.is_due(damaged, now) {
+                backoffs.record(damaged, true, now);
+                attempts += 1;
+            }
+            assert!(backoffs.is_due(other, now));
+        }
+        assert!((24..40).contains(&attempts), "{attempts}");
+        backoffs.record(damaged, false, start);
+        assert!(backoffs.is_due(damaged, start));
     }
 }

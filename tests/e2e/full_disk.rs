@@ -311,6 +311,23 @@ fn root_empties_a_full_sql_database() {
 }
 
 #[test]
+fn root_deletes_many_rows_and_drops_a_database_with_an_owner_on_a_full_disk() {
+    let Some(small) = Small::start() else { return };
+    small.run("sql -c", "CREATE USER app").with(0, "");
+    small
+        .run("sql -c", "CREATE DATABASE shop OWNER app")
+        .with(0, "");
+    let create = "CREATE TABLE t AS SELECT generate_series(1, 500) AS id";
+    small.run("sql -d shop -c", create).with(0, "");
+    take_all(&small.disk.path().join("other"));
+    until("a full disk", || !small.put("default", 0));
+    for (statement, output) in [("DELETE FROM t", "DELETE 500"), ("DROP TABLE t", "DROP")] {
+        small.run("sql -d shop -c", statement).with(0, output);
+    }
+    small.run("sql -c", "DROP DATABASE shop").with(0, "DROP");
+}
+
+#[test]
 fn dropped_table_frees_a_full_disk_without_waiting_for_the_history() {
     let Some(small) = Small::start() else { return };
     small.run("sql -c", "CREATE DATABASE shop").with(0, "");

@@ -233,6 +233,11 @@ impl BulkOp {
         }))
     }
 
+    /// Whether an entry of a range is about pieces.
+    pub(crate) fn is_in(payload: &Bytes) -> bool {
+        Bulk::decode(payload.clone()).is_ok_and(|entry| entry.op.is_some())
+    }
+
     /// The entry as the log has it.
     #[must_use]
     pub fn in_term(self, term: Term) -> Bytes {

@@ -3,9 +3,10 @@
 use bytes::Bytes;
 use prost::Message;
 
+use crate::auth::sql::only_deletes;
 use crate::consul::{KeyVerb, Op as Remove, Operation, RestoreStep, Verb};
 use crate::mvcc::may_put;
-use crate::ranged::DROPS;
+use crate::ranged::{BulkOp, DROPS};
 use flotilla_proto::command::{Command, auth_command, command::Op};
 use flotilla_proto::range;
 
@@ -37,10 +38,18 @@ pub fn passes_full_disk(payload: &Bytes) -> bool {
     let passes = match Command::decode(payload.clone()).map(|command| command.op) {
         Ok(Some(Op::DeleteRange(_) | Op::LeaseRevoke(_) | Op::LeaseCheckpoint(_))) => true,
         Ok(Some(Op::Txn(txn))) => !may_put(&txn),
-        Ok(Some(Op::Auth(auth))) => matches!(auth.op, Some(auth_command::Op::AssignToken(_))),
+        Ok(Some(Op::Auth(auth))) => match auth.op {
+            Some(auth_command::Op::AssignToken(_)) => true,
+            // `DROP DATABASE` ends by deleting the record of its owner and privileges.
+            Some(auth_command::Op::UserChangePassword(request)) => only_deletes(&request),
+            _ => false,
+        },
         Ok(_) => false,
-        Err(_) => range::Command::decode(payload.clone())
-            .is_ok_and(|command| matches!(command.op, Some(Write(_) | Stage(_) | Fail(_)))),
+        Err(_) => range::Command::decode(payload.clone()).is_ok_and(|command| match command.op {
+            Some(op) => matches!(op, Write(_) | Stage(_) | Fail(_)),
+            // Deletes of many keys are pieces too, and a discard frees space.
+            None => BulkOp::is_in(payload),
+        }),
     };
     passes || gives_space(payload) || unseals(payload)
 }
@@ -133,6 +142,42 @@ mod tests {
             for payload in [command.encode_to_vec().into(), called, forwarded] {
                 assert_eq!(gives_space(&payload), gives, "{command:?}");
             }
+        }
+    }
+
+    #[test]
+    fn every_entry_about_pieces_passes_a_full_disk() {
+        use multiraft::ranged::{Change, Command, Timestamp, upload::Adoption};
+        let (id, key) = (Timestamp(5), Bytes::from("k"));
+        let mut piece = crate::ranged::PieceBuilder::default();
+        piece.push(&key, None);
+        let write = Command::Write {
+            at: id,
+            changes: Vec::new(),
+            request: None,
+        };
+        for op in [
+            BulkOp::pack(id, &[Change { key, value: None }]).unwrap(),
+            BulkOp::upload(id, NodeId(3), &piece.take().unwrap()),
+            BulkOp::adopt(Adoption { id, keys: 1 }, write),
+            BulkOp::Fold(id.0),
+            BulkOp::Discard(id.0),
+        ] {
+            assert!(passes_full_disk(&op.in_term(raft_log::Term(7))));
+        }
+    }
+
+    #[test]
+    fn change_of_roles_passes_a_full_disk_if_it_only_deletes() {
+        use crate::auth::sql::{Change, Edit};
+        for (names, passes) in [(&[None][..], true), (&[None, Some("a")], false)] {
+            let edit = |to: &Option<&str>| Edit {
+                to: to.map(str::to_owned),
+                ..Edit::default()
+            };
+            let edits = names.iter().map(edit).collect();
+            let payload = call(Caller::default(), &Change { edits }.command());
+            assert_eq!(passes_full_disk(&payload), passes, "{names:?}");
         }
     }
 

@@ -71,6 +71,11 @@ pub struct Change {
 }
 
 impl Change {
+    fn of(request: &Request) -> Result<Self, prost::DecodeError> {
+        let letters = request.hashed_password.chars();
+        Self::decode(letters.map(|letter| letter as u8).collect::<Bytes>())
+    }
+
     fn op(&self) -> auth_command::Op {
         let hashed_password = self.encode_to_vec().into_iter().map(char::from).collect();
         auth_command::Op::UserChangePassword(Request {
@@ -92,6 +97,12 @@ impl Change {
 
 pub(super) fn is_change(request: &Request) -> bool {
     request.name.is_empty() && request.password == MARK
+}
+
+/// Whether a request is a [`Change`] that only deletes users and records of databases.
+pub(crate) fn only_deletes(request: &Request) -> bool {
+    is_change(request)
+        && Change::of(request).is_ok_and(|change| change.edits.iter().all(|edit| edit.to.is_none()))
 }
 
 pub(super) fn user_key(name: &str) -> String {
@@ -179,12 +190,7 @@ impl AuthState {
         touched: &mut Touched,
         news: &mut Vec<TokenNews>,
     ) -> Result<(), Error> {
-        let bytes: Bytes = request
-            .hashed_password
-            .chars()
-            .map(|letter| letter as u8)
-            .collect();
-        let Change { edits } = Change::decode(bytes)
+        let Change { edits } = Change::of(request)
             .map_err(|_| Error::Invalid("the change of SQL roles cannot be decoded".to_owned()))?;
         let (mut new, mut changed, mut ended) = (self.clone(), Touched::default(), Vec::new());
         // All old names go first, because users may exchange them.

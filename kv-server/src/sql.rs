@@ -9,8 +9,10 @@ use bytes::Bytes;
 use flotilla_http::Protocol;
 use flotilla_keyspace::{Cluster as _, Keyspace as _, LocalKeyspace};
 use flotilla_postgres::{Options, Server, Users};
+use flotilla_proto::command::KeyspaceKind;
 use flotilla_sql::store::Pending;
 use flotilla_sql::{Engine, Limits};
+use multiraft::store_members::is_store;
 use raft_log::NodeId;
 use tokio::time::timeout;
 
@@ -67,7 +69,12 @@ impl Users for KeyspaceUsers {
     }
 
     fn has_access_control(&self) -> bool {
-        self.view.protections().any()
+        // A store does not hold the other keyspaces, so it assumes that they have users or ACLs.
+        let has_others = || {
+            let keyspaces = self.view.as_ref().members.keyspaces();
+            (keyspaces.values()).any(|keyspace| keyspace.kind() != KeyspaceKind::Map)
+        };
+        self.view.protections().any() || (is_store(NodeId(self.view.member_id())) && has_others())
     }
 
     fn changes(&self) -> u64 {

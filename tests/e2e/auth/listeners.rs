@@ -6,7 +6,7 @@ use std::process::Command;
 use flotilla_tests::cluster::{Client, Cluster};
 use flotilla_tests::http;
 use flotilla_tests::pki::Authority;
-use flotilla_tests::process::{PATIENCE, Server, Setup, block_on, free_port};
+use flotilla_tests::process::{PATIENCE, READY, Server, Setup, block_on, free_port};
 use multiraft::tls::{ClientTls, ClientTlsOptions, open};
 use multiraft::transport::joining::{JoinError, JoinRequest, request_join};
 use serde_json::{Value, json};
@@ -286,5 +286,45 @@ fn stranger_from_another_machine_cannot_create_root_beside_acls() {
         let output = command.output().unwrap();
         let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
         assert!(text.contains(expected), "{host}: {line}: {text}");
+    }
+}
+
+#[test]
+fn stranger_cannot_create_a_superuser_at_a_store_beside_the_users_of_another_keyspace() {
+    let isolated = |rest: &str| {
+        let script = format!("ip link set lo up && ip address add 192.0.2.1 dev lo && exec {rest}");
+        let mut command = Command::new("unshare");
+        command.args(["--net", "sh", "-c", &script, binary()]);
+        command
+    };
+    if !(isolated("true").status()).is_ok_and(|status| status.success()) {
+        return flotilla_effort::skip("cannot create a network namespace");
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let mut command =
+        isolated("\"$0\" server --bcrypt-cost 4 --keyspace other=http://127.0.0.1:2390");
+    let voter = Server::spawn(command.current_dir(dir.path()), String::new());
+    voter.wait_for_line(READY);
+    let beside = |line: &str| {
+        let mut command = Command::new("nsenter");
+        command.args(["--net", "--target", &voter.pid().to_string(), binary()]);
+        command.args(line.split(' ')).current_dir(dir.path());
+        command
+    };
+    let join = "server --name b --data-dir b --store --join 127.0.0.1:2379 --ports 2381,2382 --listen-sql-urls http://0.0.0.0:5432";
+    let store = Server::spawn(&mut beside(join), String::new());
+    store.wait_for_line("serving SQL");
+    for line in ["user add root:top", "auth enable"] {
+        let mut command = beside(&format!("{line} --endpoints 127.0.0.1:2390"));
+        until(line, || command.output().unwrap().status.success());
+    }
+    for (host, expected) in [
+        ("192.0.2.1", "needs credentials"),
+        ("127.0.0.1", "CREATE ROLE"),
+    ] {
+        let mut command = beside(&format!("sql --endpoints {host}:5432 -c"));
+        let output = command.arg("CREATE USER al SUPERUSER").output().unwrap();
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert!(text.contains(expected), "{host}: {text}");
     }
 }

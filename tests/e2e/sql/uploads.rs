@@ -42,6 +42,22 @@ fn transaction_that_does_not_fit_fails_with_53100_and_frees_its_space() {
 }
 
 #[test]
+fn upload_keeps_long_rows_between_short_ones() {
+    let dir = tempfile::tempdir().unwrap();
+    let setup = Setup::new(binary(), &dir.path().join("data"));
+    let _server = setup.start();
+    let mut client = Client::connect(setup.port);
+    client.run(TABLE);
+    let value = |id: &str| format!("repeat(({id} % 10)::text, 1 + {id} % 2 * 2000000)");
+    let (written, expected) = (value("i"), value("id"));
+    client.run(&format!(
+        "INSERT INTO t SELECT i, {written} FROM generate_series(1, 20) i"
+    ));
+    let count = format!("SELECT count(*) FROM t WHERE v = {expected}");
+    assert_eq!(client.value(&count), "20");
+}
+
+#[test]
 fn upload_survives_the_death_of_a_leader_and_is_discarded_after_that_of_its_coordinator() {
     let mut cluster = Cluster::start(
         binary(),

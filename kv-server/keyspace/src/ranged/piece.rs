@@ -11,6 +11,8 @@ use multiraft::ranged::Span;
 use crate::state::codec::damaged;
 use flotilla_engine::EngineError;
 
+/// A builder copies a piece up to this size, and reuses its buffer. It gives a larger buffer away.
+const KEPT_BYTES_MAX: usize = 1 << 20;
 pub(super) const KEY_BYTES_MAX: usize = i16::MAX as usize;
 /// About the bytes that a version takes in a table beside its key and value.
 const VERSION_BYTES: u64 = 32;
@@ -42,6 +44,11 @@ impl PieceBuilder {
     pub fn push(&mut self, key: &[u8], value: Option<&[u8]>) {
         let head = u16::try_from(2 * key.len() + usize::from(value.is_some()));
         self.mark();
+        if let Some(value) = value.filter(|value| value.len() > KEPT_BYTES_MAX) {
+            // It ends the piece of an upload, so only the offsets follow.
+            let offsets = 4 * (self.offsets.len() + 1);
+            (self.bytes).reserve_exact(2 + key.len() + value.len() + offsets);
+        }
         (self.bytes).extend_from_slice(&head.expect("keys are short").to_le_bytes());
         self.bytes.extend_from_slice(key);
         self.bytes.extend_from_slice(value.unwrap_or_default());
@@ -65,7 +72,12 @@ impl PieceBuilder {
             return None;
         };
         self.mark();
-        let bytes = [&self.bytes, self.offsets.as_flattened()].concat().into();
+        let bytes = if end > KEPT_BYTES_MAX {
+            self.bytes.extend_from_slice(self.offsets.as_flattened());
+            std::mem::take(&mut self.bytes).into()
+        } else {
+            [&self.bytes, self.offsets.as_flattened()].concat().into()
+        };
         self.bytes.clear();
         self.offsets.clear();
         Some(Piece { bytes, end, keys })

@@ -164,6 +164,9 @@ impl<S: StateMachine> HostCore<S> {
                 // This may free the oldest segment without another persist.
                 group.compact(batch, is_tight);
             }
+            if group.pause().is_some() && pinning.contains(&id) {
+                group.move_waiting_entries();
+            }
             let has_compacted = batch.records().len() > records;
             let pins = is_long
                 && !has_compacted

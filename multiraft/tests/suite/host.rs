@@ -712,6 +712,43 @@ fn damage_under_an_entry_of_an_earlier_run_fails_only_the_requests_of_its_group(
     }
 }
 
+#[test]
+fn group_stopped_by_damage_keeps_its_entries_but_not_the_log_of_other_groups() {
+    let (fs, durable, mut now) = (SimFs::new(1), GROUPS.map(|_| Arc::default()), 0);
+    let waiting = ["damaged", "later"].map(Bytes::from);
+    propose_paused(&mut open(&fs, &durable).unwrap(), &durable[0], &waiting);
+    for _ in 0..3 {
+        fs.crash(CrashKind::Process);
+        let log = open(&fs, &[]).unwrap().log;
+        let groups = GROUPS.into_iter().zip(&durable).map(|(id, durable)| {
+            let mut group = group(&log, id, durable).unwrap();
+            group.keep_log_to(20_000);
+            group
+        });
+        let (options, wake) = (HostOptions::default(), Box::new(|| {}));
+        let (core, handle) =
+            HostCore::new(log.clone(), groups.collect(), options, Box::new(()), wake);
+        let mut node = Node { log, core, handle };
+        for _ in 0..60 {
+            node.handle
+                .propose(GROUPS[1], vec![1; 5_000].into(), Box::new(drop));
+            now += 100;
+            run(&mut node, &mut now).unwrap();
+        }
+        assert!(node.core.machine(GROUPS[1]).unwrap().now.list.len() > 50);
+        assert!(
+            node.log.entry_bytes() < 120_000,
+            "{}",
+            node.log.entry_bytes()
+        );
+        let info = node.log.group(GROUPS[0]).unwrap();
+        let all = info.base.index.next()..info.last_index.next();
+        let entries = node.log.entries(GROUPS[0], all, usize::MAX).unwrap();
+        let payloads = entries.iter().map(|entry| &entry.payload);
+        assert!(payloads.filter(|payload| !payload.is_empty()).eq(&waiting));
+    }
+}
+
 /// Writes 40 kB, then restarts with an empty state and a budget of 1 kB. The budget is `grown` once the state is rebuilt. Returns whether
 /// the log is still whole.
 fn log_stays_whole(grown: u64) -> bool {

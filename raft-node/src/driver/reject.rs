@@ -38,6 +38,8 @@ pub(super) struct Rejections<O> {
     pub(super) suspect: Index,
     /// The last entry of the last rewrite, and the bytes of the rewrites that overlapped up to it.
     rewritten: (Index, usize),
+    /// The waiting entries are too long for [`Group::move_waiting_entries`], or cannot be read.
+    pub(super) is_unmovable: bool,
 }
 
 impl<O> Rejections<O> {
@@ -47,6 +49,7 @@ impl<O> Rejections<O> {
             damage: None,
             suspect: Index::ZERO,
             rewritten: (Index::ZERO, 0),
+            is_unmovable: false,
         }
     }
 

@@ -106,7 +106,14 @@ impl Frame {
         }
         place.statement = None;
         // No handler can keep a statement alive that was cancelled, or that must start again.
-        if is_restart(&error) || cx.cancel.check().is_err() {
+        if let Err(mut cancel) = cx.cancel.check() {
+            if !self.is_protected() {
+                return Err(error);
+            }
+            // The client must not get an error that a handler might have caught.
+            cancel.context = error.context.take();
+            return Err(cancel);
+        } else if is_restart(&error) {
             return Err(error);
         }
         while let Some(region) = self.regions.pop() {

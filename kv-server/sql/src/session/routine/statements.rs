@@ -66,7 +66,7 @@ impl Frame {
         self.set_found(count > 0);
     }
 
-    fn is_protected(&self) -> bool {
+    pub(super) fn is_protected(&self) -> bool {
         self.regions
             .iter()
             .any(|it| matches!(it.state, State::Protected(_)))

@@ -123,6 +123,7 @@ fn cancel_ends_every_loop_whatever_it_catches() {
         "loop end loop",
         "while true loop perform 1; end loop",
         "loop begin loop end loop; exception when query_canceled or others then null; end; end loop",
+        "loop begin perform 1 / 0; exception when others then null; end; end loop",
         "loop commit; end loop",
         "perform from generate_series(1, 1e15)",
     ] {

@@ -94,3 +94,12 @@ select built(6);
 select built(7);
 select built(3);
 do $$ declare a int[] := '{}'; begin for i in 1..9 loop a := a || 6 / (4 - i); end loop; exception when others then raise notice '%', a; end $$;
+
+-- Variables keep the values of their fields when the routine changes their type.
+create type moving as (a int, b int);
+create table moved (one moving, many moving[]);
+do $$ declare one moving := row(1, 2); many moving[] := array[one]; begin
+  many[2] := row(3, 4); alter type moving drop attribute a, add attribute c text; insert into moved values (one, many); end $$;
+select to_json(one), to_json(many) from moved;
+create table moving_rows as select 1 a, 'x'::text b;
+do $$ declare r moving_rows; begin select * into r from moving_rows; alter table moving_rows drop a; raise notice '% %', r.a, r.b; end $$;

@@ -103,6 +103,7 @@ impl Frame {
     #[inline]
     pub(super) fn follow_catalog(&mut self, cx: &Context) {
         if !Arc::ptr_eq(&self.catalog, cx.catalog()) {
+            self.refit_variables(cx.catalog());
             (self.catalog, self.is_outdated) = (cx.catalog().clone(), true);
             self.fragments.fill(None);
             self.conversions.clear();

@@ -12,6 +12,7 @@ use flotilla_sql_types::{
 use super::frame::Frame;
 use crate::client::Column;
 use crate::query::{Binder, PathStep, Typed, check_parts, replace_part};
+use crate::schema::Catalog;
 use crate::schema::routine::{Declared, TRIGGER};
 use crate::txn::Context;
 
@@ -24,6 +25,46 @@ pub(super) fn shape_of(columns: &[Column]) -> Shape {
 /// A record of values that a routine could nest without end.
 pub(super) fn checked_record(shape: &Shape, values: Vec<Value>) -> Result<Value> {
     check_parts(&values).map(|()| record(shape.clone(), values))
+}
+
+/// Gives the composite values within a value the fields that their types have in a new catalog. An added field is null.
+///
+/// A value keeps its old fields if one has changed its type, and then counts as an anonymous record.
+fn refit(value: &mut Value, ty: Type, [old, new]: [&Catalog; 2]) {
+    match (value, ty.element()) {
+        (Value::Array(all), Some(element)) if element.is_record() => {
+            Arc::make_mut(all)
+                .iter_mut()
+                .for_each(|it| refit(it, element, [old, new]));
+        }
+        (Value::Record(record), _) => {
+            let Record { shape, values } = Arc::make_mut(record);
+            for (value, field) in values.iter_mut().zip(shape.iter()) {
+                refit(value, field.1, [old, new]);
+            }
+            let Some((before, after)) = old.composite(ty).zip(new.composite(ty)) else {
+                return;
+            };
+            let fields = new.fields_of(after);
+            if before.version == after.version || *shape != old.fields_of(before).shape {
+                return;
+            }
+            let moved = after.live_columns().map(|(position, column)| {
+                match before
+                    .live_columns()
+                    .zip(values.iter())
+                    .find(|it| it.0.0 == position)
+                {
+                    Some(((_, known), value)) => (known.ty == column.ty).then(|| value.clone()),
+                    None => Some(Value::Null),
+                }
+            });
+            if let Some(moved) = moved.collect() {
+                (*shape, *values) = (fields.shape.clone(), moved);
+            }
+        }
+        _ => {}
+    }
 }
 
 /// A variable, or a part of one.
@@ -57,6 +98,23 @@ impl Place {
 }
 
 impl Frame {
+    /// Adapts the variables to the attributes that the routine has added, dropped or renamed.
+    #[cold]
+    pub(super) fn refit_variables(&mut self, new: &Catalog) {
+        if self.catalog.digest == new.digest {
+            return;
+        }
+        for slot in 0..self.values.len() {
+            let ty = self.actual[slot];
+            // As in PostgreSQL, the row of a table keeps a dropped column, whose value a migration may still need.
+            let is_row = new.composite(ty).is_some_and(|it| !it.is_type());
+            if ty.element().unwrap_or(ty).is_record() && !is_row {
+                self.complete_array(slot);
+                refit(&mut self.values[slot], ty, [&self.catalog, new]);
+            }
+        }
+    }
+
     /// Whether the type of a variable's value can differ between two assignments.
     pub(super) fn takes_type_of_value(&self, declared: Type) -> bool {
         declared.is_record()

@@ -101,3 +101,13 @@ update note set body = 'y' returning body;
 select body from note;
 drop trigger meddle on note;
 drop trigger if exists meddle on note;
+
+-- Triggers in information_schema
+create table listed (id int primary key);
+create view listed_view as select * from listed;
+create function listed() returns trigger language plpgsql as 'begin return new; end';
+create constraint trigger listed after insert on listed for each row execute function listed();
+create trigger a instead of insert or update on listed_view for each row execute function listed();
+create trigger b after delete on listed_view execute function listed();
+select constraint_name from information_schema.table_constraints where table_name = 'listed' and constraint_type <> 'CHECK';
+select is_trigger_insertable_into, is_trigger_updatable, is_trigger_deletable from information_schema.views where table_name = 'listed_view';

@@ -46,8 +46,11 @@ FROM pg_class JOIN pg_namespace n ON n.oid = relnamespace WHERE relkind IN ('r',
 -- information_schema.views
 SELECT current_database() AS table_catalog, schemaname AS table_schema, viewname AS table_name, definition::varchar AS view_definition,
     'NONE'::varchar AS check_option, 'NO'::varchar AS is_updatable, 'NO'::varchar AS is_insertable_into,
-    'NO'::varchar AS is_trigger_updatable, 'NO'::varchar AS is_trigger_deletable, 'NO'::varchar AS is_trigger_insertable_into
-FROM (SELECT nspname AS schemaname, relname AS viewname, pg_get_viewdef(c.oid) AS definition
+    CASE WHEN events & 16 > 0 THEN 'YES' ELSE 'NO' END::varchar AS is_trigger_updatable,
+    CASE WHEN events & 8 > 0 THEN 'YES' ELSE 'NO' END::varchar AS is_trigger_deletable,
+    CASE WHEN events & 4 > 0 THEN 'YES' ELSE 'NO' END::varchar AS is_trigger_insertable_into
+FROM (SELECT nspname AS schemaname, relname AS viewname, pg_get_viewdef(c.oid) AS definition,
+        (SELECT bit_or(tgtype::int) FROM pg_trigger WHERE tgrelid = c.oid AND tgtype & 64 > 0) AS events
     FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE relkind = 'v' AND flotilla_is_accessible(c.oid)) v
 
 -- information_schema.columns
@@ -97,7 +100,7 @@ SELECT current_database() AS constraint_catalog, nspname AS constraint_schema, c
     CASE WHEN condeferred THEN 'YES' ELSE 'NO' END::varchar AS initially_deferred, 'YES'::varchar AS enforced,
     CASE WHEN contype <> 'u' THEN NULL WHEN indnullsnotdistinct THEN 'NO' ELSE 'YES' END::varchar AS nulls_distinct
 FROM pg_constraint JOIN pg_class c ON c.oid = conrelid JOIN pg_namespace n ON n.oid = relnamespace LEFT JOIN pg_index ON indexrelid = conindid
-WHERE flotilla_is_accessible(conrelid)
+WHERE contype <> 't' AND flotilla_is_accessible(conrelid)
 
 -- information_schema.key_column_usage
 SELECT current_database() AS constraint_catalog, nspname AS constraint_schema, conname AS constraint_name,

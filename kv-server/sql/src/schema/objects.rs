@@ -17,6 +17,10 @@ use super::{
 
 /// A journal restarts once it is this much longer than four times the number of objects.
 const JOURNAL_SLACK: usize = 1024;
+/// Estimates of the memory of a descriptor: a fixed part, and the bytes for each stored byte and for each byte of an expression's text.
+const ENTRY_BYTES: usize = 1024;
+const STORED_FACTOR: usize = 2;
+const EXPRESSION_FACTOR: usize = 32;
 
 /// A decoded descriptor.
 #[derive(Clone, Debug)]
@@ -185,6 +189,8 @@ pub(super) struct Entry {
     version: u128,
     pub(super) object: Object,
     security: Option<Security>,
+    /// An estimate of its memory; 0 for a built-in one.
+    bytes: usize,
     pub(super) rows: Cache<Pairs>,
 }
 
@@ -205,6 +211,8 @@ pub(crate) struct Objects {
     constraints: RedBlackTreeSetSync<(u32, String, u32)>,
     /// The sum of all versions.
     pub(crate) digest: u128,
+    /// Estimates of the memory of the permanent descriptors, and of the temporary ones.
+    pub(crate) bytes: [usize; 2],
     pub(super) rows: Cache<Contents>,
     pub(super) journal: Journal,
     /// The contents that were computed last for any snapshot whose journal has the same start, with that snapshot's entries and journal.
@@ -228,6 +236,7 @@ impl Objects {
                     version: 0,
                     object,
                     security: None,
+                    bytes: 0,
                     rows: Cache::default(),
                 })),
             )
@@ -315,6 +324,7 @@ impl Objects {
             storages: self.storages.clone(),
             constraints: self.constraints.clone(),
             digest: self.digest,
+            bytes: self.bytes,
             ..Self::default()
         };
         if (1..4 * self.entries.size() + JOURNAL_SLACK).contains(&self.journal.len()) {
@@ -330,6 +340,7 @@ impl Objects {
         {
             let object = &old.object;
             new.digest = new.digest.wrapping_sub(old.version);
+            new.bytes[usize::from(keys::is_temporary(oid))] -= old.bytes;
             new.entries.remove_mut(&oid);
             for name in object.names() {
                 new.names.remove_mut(&object.key(name));
@@ -353,6 +364,7 @@ impl Objects {
         for entry in changes.into_values().flatten() {
             let (object, oid) = (&entry.object, entry.object.oid());
             new.digest = new.digest.wrapping_add(entry.version);
+            new.bytes[usize::from(keys::is_temporary(oid))] += entry.bytes;
             for name in object.names() {
                 new.names.insert_mut(object.key(name), oid);
             }
@@ -523,10 +535,29 @@ impl Entry {
             let table = Arc::make_mut(table);
             (table.version, table.statistics) = (version, statistics);
         }
+        let expressions: usize = match &object {
+            Object::Table(table) => {
+                let conditions = table.triggers.iter().flat_map(|it| &it.condition);
+                table
+                    .expressions()
+                    .chain(conditions)
+                    .map(|it| it.text.len())
+                    .sum()
+            }
+            Object::Named(named) => {
+                let parameters = named.routine().into_iter().flat_map(|it| &it.parameters);
+                parameters
+                    .flat_map(|it| &it.default)
+                    .map(|it| it.text.len())
+                    .sum()
+            }
+            Object::Sequence(_) => 0,
+        };
         Ok(Arc::new(Self {
             version,
             object,
             security,
+            bytes: ENTRY_BYTES + STORED_FACTOR * bytes.len() + EXPRESSION_FACTOR * expressions,
             rows: Cache::default(),
         }))
     }

@@ -155,6 +155,7 @@ impl Context {
 
     #[cold]
     pub(super) fn rebuild_catalog(&mut self) {
+        self.count_schema();
         let roles = self.current_roles();
         let (objects, path) = (
             self.txn.state.schema.objects.clone(),

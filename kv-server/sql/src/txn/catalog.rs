@@ -249,8 +249,10 @@ impl Context {
                     .get(*role)
                     .is_some_and(|role| role.is_stored)
         });
+        let growth = self.reserve_schema(&objects)?;
         self.write(keys::descriptor(oid), bytes)?;
         (self.txn.state.schema.objects, self.txn.state.changes_schema) = (objects, true);
+        self.txn.state.schema_growth = growth;
         self.refresh_catalog();
         let locks: Vec<_> = roles
             .iter()
@@ -270,6 +272,37 @@ impl Context {
                 format!("role {role} was concurrently dropped"),
             )),
             None => Ok(()),
+        }
+    }
+
+    /// Fails with 53200 if changed descriptors need too much memory. Returns the transaction's new `schema_growth`.
+    ///
+    /// A member keeps all descriptors of a database in memory, so it could not use one whose descriptors did not fit.
+    fn reserve_schema(&mut self, objects: &Objects) -> Result<usize> {
+        let ([before, _], [after, temporary]) = (self.catalog.bytes, objects.bytes);
+        let limit = self.shared.limits.member_bytes / 2;
+        if after > before && after > limit {
+            return Err(Error::new(code::OUT_OF_MEMORY, "out of memory")
+                .detail(format!(
+                    "The definitions of a database's objects may use {} MiB.",
+                    limit >> 20
+                ))
+                .hint("Drop unused objects, or give the server more memory with --cache-bytes."));
+        }
+        let growth = (self.txn.state.schema_growth + after).saturating_sub(before);
+        self.schema_memory
+            .resize(growth + temporary)
+            .map(|()| growth)
+    }
+
+    /// Counts the descriptors that only this session has: the temporary and the uncommitted ones.
+    pub(super) fn count_schema(&mut self) {
+        let state = &self.txn.state;
+        let bytes = state.schema_growth + state.schema.objects.bytes[1];
+        if bytes != self.schema_memory.bytes() {
+            self.schema_memory
+                .force(bytes)
+                .expect("a forced charge has no limit");
         }
     }
 

@@ -273,7 +273,7 @@ impl Context {
         let needs_finish = std::mem::take(&mut txn.needs_finish);
         let state = &mut txn.state;
         if std::mem::take(&mut state.changes_schema) {
-            state.schema.stamp = None;
+            (state.schema.stamp, state.schema_growth) = (None, 0);
         }
         state.constraints = Queue::default();
         self.routines.due = None;
@@ -298,6 +298,7 @@ impl Context {
         self.set_snapshot(None);
         self.expect_execute(false);
         self.listed_sessions = None;
+        self.count_schema();
         self.cancel.set_blocks_others(!self.advisory.is_empty());
         self.apply_settings();
         if needs_finish {

@@ -111,6 +111,8 @@ pub(super) struct State {
     pub(super) is_uncommitted: bool,
     pub(super) writes: Writes,
     pub(super) changes_schema: bool,
+    /// The bytes of memory that the transaction has added to the permanent descriptors.
+    pub(super) schema_growth: usize,
     pub(super) role_changes: Option<Arc<RoleChanges>>,
     pub(super) schema: Schema,
     pub(super) current_storages: BTreeSet<u32>,
@@ -200,6 +202,7 @@ pub(crate) struct Context {
     pub(super) listed_locks: Arc<super::listed_locks::ListedLocks>,
     pub(crate) spill: Spill,
     pub(crate) ledger: Ledger,
+    pub(super) schema_memory: Charge,
     pub(super) slice_start_us: i64,
     /// The timestamp and the count in the last key that [`Self::new_row_key`] returned.
     row_key: (Timestamp, u64),
@@ -243,6 +246,7 @@ impl Context {
             is_uncommitted: false,
             writes: Writes::default(),
             changes_schema: false,
+            schema_growth: 0,
             role_changes: None,
             schema: Schema::empty(),
             current_storages: BTreeSet::new(),
@@ -260,6 +264,7 @@ impl Context {
             database,
         ));
         Self {
+            schema_memory: Charge::new(account.clone()),
             written: Vec::new(),
             cursors: Vec::new(),
             addresses: [None; 2],

@@ -52,6 +52,30 @@ fn check(cases: &[(&str, &str)]) {
 }
 
 #[test]
+fn definitions_count_towards_the_limits() {
+    let create = |command: &str, ending: &str| {
+        format!(
+            "do $$ begin for g in 1..1000 loop execute format('{command}', g, repeat(md5(g::text), 1000)); {ending} end loop; end $$"
+        )
+    };
+    let function = |schema| {
+        format!("create function {schema}.f%s() returns text language sql as $f$ select %L $f$")
+    };
+    check(&[
+        (&create(&function("pg_temp"), ""), "53200"),
+        (&create(&function("public"), ""), "53200"),
+        (
+            &create("create temp view v%s as select %L::text", ""),
+            "53200",
+        ),
+        (&create("create table u%s (a text default %L)", ""), "53200"),
+        (&create(&function("public"), "commit;"), "53200"),
+        ("drop function f1, f2", "DROP FUNCTION"),
+        ("create table fits ()", "CREATE TABLE"),
+    ]);
+}
+
+#[test]
 fn rows_that_fit_one_by_one_stream_through_every_operator() {
     #[rustfmt::skip]
     let sources = [

@@ -62,6 +62,9 @@ pub(crate) struct Parser<'a> {
     commands: Option<Commands>,
     /// The offset of the outermost statement that is being parsed.
     statement_start: usize,
+    /// The token of the one `SELECT` that may have `INTO`, and the table that this names, with its options.
+    into_at: Option<usize>,
+    into: Option<Box<(crate::ast::QualifiedName, Vec<crate::ast::NamedOption>)>>,
     must_stop: fn() -> bool,
 }
 
@@ -106,6 +109,8 @@ impl<'a> Parser<'a> {
             closers: Vec::new(),
             commands: None,
             statement_start: 0,
+            into_at: None,
+            into: None,
             must_stop,
         }
     }

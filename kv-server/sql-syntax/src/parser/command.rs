@@ -31,18 +31,19 @@ impl Parser<'_> {
         StatementKind::Checkpoint
     }
 
-    pub(super) fn unlogged_table(&mut self) -> Result<StatementKind> {
+    pub(super) fn unlogged_option(&self) -> NamedOption {
         let name = Name {
             text: UNLOGGED.to_owned(),
             offset: self.offset(),
         };
-        let (option, mut kind) = (
-            NamedOption {
-                name,
-                value: OptionValue::None,
-            },
-            self.create_table(false)?,
-        );
+        NamedOption {
+            name,
+            value: OptionValue::None,
+        }
+    }
+
+    pub(super) fn unlogged_table(&mut self) -> Result<StatementKind> {
+        let (option, mut kind) = (self.unlogged_option(), self.create_table(false)?);
         match &mut kind {
             StatementKind::CreateTable(create) => create.options.push(option),
             StatementKind::CreateTableAs(create) => create.options.push(option),

@@ -203,6 +203,7 @@ impl Parser<'_> {
     }
 
     fn select(&mut self) -> Result<Box<Select>> {
+        let allows_into = self.into_at == Some(self.at);
         self.advance();
         let mut select = Box::<Select>::default();
         if !self.eat("all") && self.eat("distinct") {
@@ -212,7 +213,11 @@ impl Parser<'_> {
         if select.distinct.is_some() || !self.ends_items(0) {
             select.items = self.list(Self::select_item)?;
         }
-        self.refuse("into", "SELECT INTO")?;
+        if allows_into && self.eat("into") {
+            self.select_target()?;
+        } else {
+            self.refuse("into", "SELECT INTO in this place")?;
+        }
         select.from = self.sources("from")?;
         select.filter = self.after("where", Self::expression)?;
         if self.clause("group", "by")? {
@@ -223,6 +228,25 @@ impl Parser<'_> {
             select.windows = self.list(Self::named_window)?;
         }
         Ok(select)
+    }
+
+    /// Parses the text after `INTO`. Its keywords can also be the table's name.
+    fn select_target(&mut self) -> Result<()> {
+        let has_scope = matches!(
+            (self.word, self.peek(1)),
+            ("global" | "local", "temp" | "temporary")
+        );
+        if has_scope {
+            self.advance();
+        }
+        let has_prefix = matches!(self.word, "temp" | "temporary" | "unlogged")
+            && (has_scope || !(self.ends_items(1) || self.peek(1) == "."));
+        let options =
+            Vec::from_iter((has_prefix && self.word == "unlogged").then(|| self.unlogged_option()));
+        let is_temporary = has_prefix && self.advance() != "unlogged";
+        self.eat("table");
+        self.into = Some(Box::new((self.new_relation(is_temporary)?, options)));
+        Ok(())
     }
 
     /// Whether the token `ahead` of here can follow a select list.

@@ -54,7 +54,7 @@ impl Parser<'_> {
         }
         let rule: fn(&mut Self) -> Result<StatementKind> = match self.word {
             "select" | "insert" | "update" | "delete" | "with" | "values" | "table" | "merge"
-            | "(" => return self.plannable(),
+            | "(" => return self.plannable_or_into(),
             "commit" | "rollback" if self.peek(1) == "prepared" => return self.other_statement(),
             "commit" | "end" => |parser| parser.end_transaction(true),
             "rollback" => Self::rollback,

@@ -12,8 +12,37 @@ use crate::lexer::Kind;
 impl Parser<'_> {
     /// A statement that has a plan: a query or a write.
     pub(super) fn plannable(&mut self) -> Result<StatementKind> {
+        self.query_or_write(false)
+    }
+
+    /// Like [`Self::plannable`], but gives `SELECT INTO` as `CREATE TABLE AS`.
+    pub(super) fn plannable_or_into(&mut self) -> Result<StatementKind> {
+        let kind = self.query_or_write(self.commands.is_some())?;
+        Ok(match (kind, self.into.take()) {
+            (StatementKind::Query(query), Some(into)) => {
+                StatementKind::CreateTableAs(Box::new(crate::ast::CreateTableAs {
+                    name: into.0,
+                    if_not_exists: false,
+                    columns: Vec::new(),
+                    options: into.1,
+                    query: *query,
+                    with_data: true,
+                    on_commit: None,
+                    is_view: false,
+                }))
+            }
+            (kind, _) => kind,
+        })
+    }
+
+    fn query_or_write(&mut self, allows_into: bool) -> Result<StatementKind> {
         let outer = self.enter(1)?;
         let with = self.after("with", Self::with)?;
+        if allows_into {
+            self.into_at = (0..)
+                .find(|ahead| self.peek(*ahead) != "(")
+                .map(|ahead| self.at + ahead);
+        }
         let kind = match self.word {
             "insert" => self.insert(with).map(StatementKind::Insert),
             "update" => self.update(with).map(StatementKind::Update),

@@ -7,7 +7,8 @@ use super::options;
 use crate::schema::Catalog;
 use crate::schema::extensions::GinClass;
 
-pub(super) fn check_clauses(create: &CreateIndex) -> Result<()> {
+/// Fails for the clauses that GIN and BRIN lack.
+pub(super) fn check_clauses(create: &CreateIndex, method: &str) -> Result<()> {
     let feature = match &create.elements {
         _ if create.is_unique => "unique indexes",
         _ if !create.include.is_empty() => "included columns",
@@ -17,7 +18,7 @@ pub(super) fn check_clauses(create: &CreateIndex) -> Result<()> {
     };
     Err(Error::new(
         code::FEATURE_NOT_SUPPORTED,
-        format!("access method \"gin\" does not support {feature}"),
+        format!("access method \"{method}\" does not support {feature}"),
     ))
 }
 

@@ -31,6 +31,27 @@ pub(super) fn check_ordered(ty: Type) -> Result<()> {
     ))
 }
 
+/// Fails for a part that PostgreSQL's BRIN lacks, because it could not load the dump.
+fn check_summarized(part: &Part) -> Result<()> {
+    let ty = part.ty;
+    let text = match &part.operator_class {
+        Some(name) => {
+            format!("operator class \"{name}\" does not exist for access method \"brin\"")
+        }
+        None if ty.element().is_some()
+            || ty.is_user_defined()
+            || matches!(
+                ty,
+                Type::BOOL | Type::JSONB | Type::TSVECTOR | Type::TSQUERY
+            ) =>
+        {
+            format!("data type {ty} has no default operator class for access method \"brin\"")
+        }
+        None => return Ok(()),
+    };
+    Err(Error::new(code::UNDEFINED_OBJECT, text))
+}
+
 /// The expressions of an index, its predicate included.
 pub(super) fn expressions_of(index: &mut Index) -> impl Iterator<Item = &mut Expression> {
     let parts = index.parts.iter_mut();
@@ -114,10 +135,10 @@ pub(super) async fn add_index(
     let method = create.method.as_ref().map(|method| &*method.text);
     let is_inverted = method == Some("gin");
     match method {
-        Some("gin") => gin::check_clauses(create)?,
+        Some(method @ ("brin" | "gin")) => gin::check_clauses(create, method)?,
         None | Some("btree") => {}
         Some("hash") if !create.is_unique && create.elements.len() == 1 => {}
-        Some(method @ ("brin" | "gist" | "hash" | "spgist")) => {
+        Some(method @ ("gist" | "hash" | "spgist")) => {
             return Err(Error::unsupported(format_args!(
                 "index method \"{method}\""
             )));
@@ -138,13 +159,21 @@ pub(super) async fn add_index(
     }
     let mut index = new_index(cx, table, parts).await?;
     index.is_unique = create.is_unique;
-    index.options = match is_inverted {
-        true => [
+    index.options = match method {
+        Some("brin") => {
+            index.parts.iter().try_for_each(check_summarized)?;
+            [
+                vec![Index::BRIN.to_owned()],
+                options::brin_parameters(&create.options)?,
+            ]
+            .concat()
+        }
+        Some("gin") => [
             vec![Index::GIN.to_owned()],
             gin::parameters(&create.options)?,
         ]
         .concat(),
-        false => options::parameters(&create.options)?,
+        _ => options::parameters(&create.options)?,
     };
     index.is_hash = method == Some("hash");
     for Name { text, .. } in &create.include {

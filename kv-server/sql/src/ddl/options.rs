@@ -79,6 +79,25 @@ pub(crate) fn collation(collation: Option<&Name>, ty: Type) -> Result<Option<Str
     Ok((text != "default").then(|| text.clone()))
 }
 
+/// Like [`parameters`], for a BRIN index. Both only tune PostgreSQL's summaries of pages.
+pub(super) fn brin_parameters(options: &[NamedOption]) -> Result<Vec<String>> {
+    let entry = |option: &NamedOption| {
+        let (name, value) = (&*option.name.text, text(option).unwrap_or("true"));
+        let message = match name {
+            "autosummarize" if flag(option).is_err() => {
+                format!("invalid value for boolean option \"{name}\": {value}")
+            }
+            "pages_per_range" if !matches!(value.parse::<i32>(), Ok(1..=131_072)) => {
+                format!("value {value} out of bounds for option \"{name}\"")
+            }
+            "autosummarize" | "pages_per_range" => return Ok(format!("{name}={value}")),
+            _ => format!("unrecognized parameter \"{name}\""),
+        };
+        Err(Error::new(code::INVALID_PARAMETER_VALUE, message))
+    };
+    options.iter().map(entry).collect()
+}
+
 /// Validates the `WITH` clause of a table or an index. Returns it as the catalog shows it.
 pub(super) fn parameters(options: &[NamedOption]) -> Result<Vec<String>> {
     let invalid = |text: String| Error::new(code::INVALID_PARAMETER_VALUE, text);

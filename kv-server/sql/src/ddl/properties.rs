@@ -162,11 +162,10 @@ fn set_parameters(entries: &mut Vec<String>, given: &[NamedOption], is_reset: bo
         }
     }
     if !is_reset {
-        let is_inverted = entries.iter().any(|entry| entry == Index::GIN);
-        entries.extend(if is_inverted {
-            gin::parameters(given)?
-        } else {
-            options::parameters(given)?
+        entries.extend(match entries.first().map(String::as_str) {
+            Some(Index::GIN) => gin::parameters(given)?,
+            Some(Index::BRIN) => options::brin_parameters(given)?,
+            _ => options::parameters(given)?,
         });
     }
     Ok(())

@@ -25,6 +25,15 @@ impl Index {
     /// The first option of a GIN index.
     pub(crate) const GIN: &str = "flotilla.method=gin";
 
+    /// The first option of a BRIN index. It is stored like a B-tree, which answers the same conditions.
+    pub(crate) const BRIN: &str = "flotilla.method=brin";
+
+    pub(crate) fn is_brin(&self) -> bool {
+        self.options
+            .first()
+            .is_some_and(|option| option == Self::BRIN)
+    }
+
     #[inline]
     pub(crate) fn is_inverted(&self) -> bool {
         self.options
@@ -37,6 +46,7 @@ impl Index {
         match self.is_hash {
             true => (405, "hash"),
             false if self.is_inverted() => (2742, "gin"),
+            false if self.is_brin() => (3580, "brin"),
             false => (403, "btree"),
         }
     }

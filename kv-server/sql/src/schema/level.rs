@@ -1,6 +1,6 @@
 //! Decides which descriptors need the protocol level `SQL_OBJECTS`. Older members cannot read them, or would write past them.
 
-use super::{Definition, Object};
+use super::{Definition, Index, Object};
 
 impl Object {
     /// Whether all members must have the level before a transaction stores this descriptor.
@@ -15,6 +15,7 @@ impl Object {
                     true
                 }
                 Self::Table(table) if table.has_user_types() => true,
+                Self::Table(table) if table.indexes.iter().any(Index::is_brin) => true,
                 Self::Named(named) => !matches!(
                     named.definition,
                     Definition::Schema

@@ -62,3 +62,21 @@ CREATE UNIQUE INDEX ON z (a) WHERE at > '2020-01-01';
 SET timezone = 'Asia/Tokyo';
 INSERT INTO z VALUES (1, '2020-01-01 04:00Z'), (1, '2020-01-01 04:00Z');
 INSERT INTO z VALUES (1, '2020-01-01 06:00Z'), (1, '2020-01-01 06:00Z');
+
+-- BRIN
+create table summarized (at timestamptz, n int, b bool);
+insert into summarized select '2020-01-01'::timestamptz + g * interval '1 day', g from generate_series(1, 9) g;
+create index summary on summarized using brin (at, (n + 1)) with (pages_per_range = 16) where n > 1;
+alter index summary set (autosummarize = on);
+create table summarized_2 (like summarized including indexes);
+alter table summarized alter n type bigint;
+select pg_get_indexdef(c.oid), amname, reloptions from pg_class c join pg_am a on a.oid = relam where relname ~ '^summar' and relkind = 'i' order by 1;
+select n from summarized where at > '2020-01-08' and n > 1 order by n;
+create unique index on summarized using brin (n);
+create index on summarized using brin (n desc);
+-- only code
+create index on summarized using brin (b);
+-- only code
+create index on summarized using brin (n) with (fillfactor = 50);
+-- only code
+alter index summary set (pages_per_range = 0);

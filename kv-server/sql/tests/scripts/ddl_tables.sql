@@ -153,3 +153,16 @@ CREATE DATABASE postgres;
 CREATE DATABASE d WITH unheard = 1;
 DROP DATABASE no_such_database;
 DROP DATABASE IF EXISTS no_such_database;
+
+-- SELECT INTO
+select 1 a, 'x'::varchar(3) b into chosen;
+with w as (select a + 1 a from chosen) (select a into temporary table chosen_2 from w) union select 7 order by 1 limit 1;
+select a into unlogged chosen_3 from chosen where false;
+select a into temp from chosen_2;
+select a into local temp chosen_4 from temp;
+select relname, relpersistence, relnatts from pg_class where relname ~ '^(chosen|temp$)' order by 1;
+select * from chosen, chosen_4;
+-- only code
+select 1 into chosen;
+-- only code
+select 1 into temp public.chosen_5;

@@ -101,7 +101,7 @@ pub(super) fn index(
     } else {
         ""
     };
-    let options = &index.options[usize::from(index.is_inverted())..];
+    let options = &index.options[usize::from(index.is_inverted() || index.is_brin())..];
     if !options.is_empty() {
         let options: Vec<_> = options
             .iter()

@@ -693,6 +693,7 @@ fn built_in(rows: &mut Rows) -> Result<()> {
         (2, "heap", 3, "t"),
         (403, "btree", 330, "i"),
         (405, "hash", 331, "i"),
+        (3580, "brin", 335, "i"),
     ] {
         row!(
             rows,

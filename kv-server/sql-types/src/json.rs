@@ -1,6 +1,7 @@
 //! The syntax of JSON (RFC 8259). The type `json` is text that has passed [`validate`].
 
 use std::fmt::Write;
+use std::sync::Arc;
 
 use crate::budget;
 use crate::code;
@@ -39,7 +40,9 @@ impl<'a> Scanner<'a> {
 
     /// Skips white space and returns the next byte.
     pub(crate) fn peek(&mut self) -> Option<u8> {
-        self.rest = self.rest.trim_start_matches([' ', '\t', '\n', '\r']);
+        while let [b' ' | b'\t' | b'\n' | b'\r', ..] = self.rest.as_bytes() {
+            self.rest = &self.rest[1..];
+        }
         self.rest.bytes().next()
     }
 
@@ -131,6 +134,9 @@ impl<'a> Scanner<'a> {
 fn is_number(word: &str) -> bool {
     let are_digits = |text: &str| !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
     let word = word.strip_prefix('-').unwrap_or(word);
+    if are_digits(word) {
+        return word == "0" || !word.starts_with('0');
+    }
     let (mantissa, exponent) = word.split_once(['e', 'E']).unwrap_or((word, "0"));
     let (integer, fraction) = mantissa.split_once('.').unwrap_or((mantissa, "0"));
     let exponent = exponent.strip_prefix(['+', '-']).unwrap_or(exponent);
@@ -213,6 +219,14 @@ pub(crate) fn unquote(token: &str) -> Result<String> {
     Ok(text + rest)
 }
 
+/// Like [`unquote`], with one allocation if the token has no escape.
+pub(crate) fn unquote_shared(token: &str) -> Result<Arc<str>> {
+    match token.bytes().any(|byte| byte == b'\\') {
+        true => unquote(token).map(Arc::from),
+        false => Ok(token[1..token.len() - 1].into()),
+    }
+}
+
 /// Checks the syntax. Fails with 22P02, or with 54001 above [`DEPTH_MAX`].
 pub fn validate(text: &str) -> Result<()> {
     let mut scanner = Scanner::new(text);
@@ -252,7 +266,12 @@ pub fn elements(text: &str) -> Result<Option<Vec<&str>>> {
 /// Appends a string with quotes and escapes.
 pub fn write_string(text: &str, out: &mut String) {
     out.push('"');
-    for character in text.chars() {
+    let escaped = text
+        .bytes()
+        .position(|byte| matches!(byte, b'"' | b'\\' | ..b' '));
+    let (plain, rest) = text.split_at(escaped.unwrap_or(text.len()));
+    out.push_str(plain);
+    for character in rest.chars() {
         match character {
             '"' | '\\' => out.extend(['\\', character]),
             '\u{8}' => out.push_str("\\b"),

@@ -62,12 +62,15 @@ impl Jsonb {
                 let mut pairs = Vec::new();
                 scanner.container(&mut |scanner, key| {
                     budget::allocate(2 * (ELEMENT_BYTES + GROWTH_BYTES))?;
-                    pairs.push((json::unquote(key)?.into(), Self::read(scanner, digits)?));
+                    pairs.push((json::unquote_shared(key)?, Self::read(scanner, digits)?));
                     Ok(())
                 })?;
-                budget::sort_by(&mut pairs, &|a: &(Arc<str>, Self), b| {
-                    compare_keys(&a.0, &b.0)
-                })?;
+                let order = |a: &(Arc<str>, Self), b: &(Arc<str>, Self)| compare_keys(&a.0, &b.0);
+                if pairs.is_sorted_by(|a, b| order(a, b).is_lt()) {
+                    budget::free(pairs.len() * 2 * GROWTH_BYTES);
+                    return Ok(Self::Object(pairs.into()));
+                }
+                budget::sort_by(&mut pairs, &order)?;
                 budget::free(pairs.len() * 2 * GROWTH_BYTES);
                 Self::object(pairs)
             }
@@ -75,9 +78,11 @@ impl Jsonb {
                 "null" => Self::Null,
                 "true" => Self::Bool(true),
                 "false" => Self::Bool(false),
-                token if token.starts_with('"') => Self::String(json::unquote(token)?.into()),
+                token if token.starts_with('"') => Self::String(json::unquote_shared(token)?),
                 token => {
-                    let number = Numeric::parse(token)?;
+                    let number = token
+                        .parse::<i64>()
+                        .map_or_else(|_| Numeric::parse(token), |whole| Ok(whole.into()))?;
                     budget::allocate(number.heap_size())?;
                     *digits += number.magnitude().max(0) as usize + usize::from(number.scale());
                     if *digits > DIGITS_MAX {

@@ -37,9 +37,12 @@ pub(super) static BUILTINS: &[Builtin] = &[
 ];
 
 /// No pattern comes after one that is its prefix.
-const PATTERNS: &str = "A.D. A.M. B.C. P.M. AD AM BC PM CC DAY DDD DD DY D FF1 FF2 FF3 FF4 FF5 FF6 \
-    FX HH24 HH12 HH IDDD ID IW IYYY IYY IY I J MI MM MONTH MON MS OF Q RM SSSSS SSSS SS TZH TZM TZ \
-    US WW W Y,YYY YYYY YYY YY Y";
+const PATTERNS: &[&str] = &[
+    "A.D.", "A.M.", "B.C.", "P.M.", "AD", "AM", "BC", "PM", "CC", "DAY", "DDD", "DD", "DY", "D",
+    "FF1", "FF2", "FF3", "FF4", "FF5", "FF6", "FX", "HH24", "HH12", "HH", "IDDD", "ID", "IW",
+    "IYYY", "IYY", "IY", "I", "J", "MI", "MM", "MONTH", "MON", "MS", "OF", "Q", "RM", "SSSSS",
+    "SSSS", "SS", "TZH", "TZM", "TZ", "US", "WW", "W", "Y,YYY", "YYYY", "YYY", "YY", "Y",
+];
 
 pub(super) enum Token<'a> {
     Literal(char),
@@ -59,9 +62,10 @@ pub(super) struct Field<'a> {
 /// Takes `word` from the start of `rest`, in capitals or in small letters.
 fn take<'a>(rest: &mut &'a str, word: &str) -> Option<&'a str> {
     let (start, after) = rest.split_at_checked(word.len())?;
-    let is_match = start == word
-        || start == word.to_ascii_lowercase()
-        || (matches!(start, "Day" | "Dy" | "Month" | "Mon") && start.eq_ignore_ascii_case(word));
+    let is_match = start.eq_ignore_ascii_case(word)
+        && (start == word
+            || !start.bytes().any(|byte| byte.is_ascii_uppercase())
+            || matches!(start, "Day" | "Dy" | "Month" | "Mon"));
     is_match.then(|| {
         *rest = after;
         start
@@ -72,13 +76,15 @@ pub(super) fn tokens(mut rest: &str) -> impl Iterator<Item = Token<'_>> {
     let mut is_quoted = false;
     std::iter::from_fn(move || {
         loop {
-            budget::spend(PATTERNS.len()).ok()?;
+            budget::spend(4 * budget::STEP).ok()?;
             if !is_quoted {
                 let is_filled = take(&mut rest, "FM").is_some();
                 let is_translated = !is_filled && take(&mut rest, "TM").is_some();
+                let initial = rest.bytes().next()?.to_ascii_uppercase();
                 let found = PATTERNS
-                    .split(' ')
-                    .find_map(|word| Some((word, take(&mut rest, word)?)));
+                    .iter()
+                    .filter(|word| word.as_bytes()[0] == initial)
+                    .find_map(|word| Some((*word, take(&mut rest, word)?)));
                 if let Some((pattern, spelling)) = found {
                     let is_padded =
                         !(is_filled || is_translated && matches!(pattern, "DAY" | "MONTH"));

@@ -364,7 +364,7 @@ fn quote_identifier(name: &str) -> String {
         && name
             .bytes()
             .all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_'))
-        && !QUOTED_WORDS.split(' ').any(|word| word == name);
+        && !(QUOTED_WORDS.contains(name) && QUOTED_WORDS.split(' ').any(|word| word == name));
     if is_plain {
         name.to_owned()
     } else {

@@ -3,6 +3,7 @@
 //! Each is computed with [`GUARD_DIGITS`] more digits than it returns, and then rounded.
 
 use std::f64::consts::{LN_10, LOG10_E};
+use std::sync::OnceLock;
 
 use super::call::out_of_range;
 use crate::{Error, Numeric, Result, code};
@@ -12,6 +13,10 @@ const GUARD_DIGITS: i32 = 12;
 const SCALE_MAX: i32 = 1000;
 /// The natural logarithm of the largest result of `exp` and `power`.
 const EXPONENT_MAX: f64 = 6000.0;
+const KNOWN_SCALE: i32 = 80;
+
+/// The logarithms of 1.0, 1.1 and so on up to 10, to [`KNOWN_SCALE`] digits.
+static KNOWN_LOGARITHMS: [OnceLock<Numeric>; 91] = [const { OnceLock::new() }; 91];
 
 pub(super) fn negative_root() -> Error {
     let message = "cannot take square root of a negative number";
@@ -62,11 +67,25 @@ pub(super) fn sqrt(x: &Numeric) -> Result<Numeric> {
     // PostgreSQL estimates the magnitude from digits in base 10,000.
     let scale = result_scale(x.magnitude().div_euclid(4) * 2 + 1, x.scale());
     // A root that is no tie of the rounding differs from one within twice as many digits.
-    newton(x, 2 * scale)?.round(scale)
+    small_sqrt(x, scale).map_or_else(|| newton(x, 2 * scale)?.round(scale), Ok)
 }
 
 pub(super) fn sqrt_to_scale(x: &Numeric, scale: i32) -> Result<Numeric> {
-    newton(x, scale)?.round(scale)
+    small_sqrt(x, scale).map_or_else(|| newton(x, scale)?.round(scale), Ok)
+}
+
+/// The rounded root, if 128 bits hold its square.
+fn small_sqrt(x: &Numeric, scale: i32) -> Option<Numeric> {
+    let ((coefficient, own_scale), scale) = (x.as_small()?, u16::try_from(scale).ok()?);
+    let shift = (2 * u32::from(scale)).checked_sub(own_scale.into())?;
+    // Twice the root has the bit that decides the rounding.
+    let square = 10u128
+        .checked_pow(shift)?
+        .checked_mul(4 * u128::try_from(coefficient).ok()?)?;
+    Some(Numeric::from_scaled(
+        square.isqrt().div_ceil(2) as i128,
+        scale,
+    ))
 }
 
 /// The square root to more than `scale` digits, by Newton's method. It starts above the root, and ends when it stops descending.
@@ -77,7 +96,10 @@ fn newton(x: &Numeric, scale: i32) -> Result<Numeric> {
     // The larger the root, the closer it can lie to a tie of the rounding.
     let working = scale + GUARD_DIGITS + (x.magnitude() / 2).clamp(0, SCALE_MAX);
     let two = Numeric::from(2);
-    let mut root = power_of_ten(x.magnitude().div_euclid(2) + 1)?;
+    let mut root = match x.magnitude() {
+        -300..300 => Numeric::from_f64(x.to_f64().sqrt() * (1.0 + 1e-12)),
+        magnitude => power_of_ten(magnitude.div_euclid(2) + 1)?,
+    };
     loop {
         let next = divide(&root.add(&divide(x, &root, working)?)?, &two, working)?;
         if next >= root || next.is_zero() {
@@ -152,13 +174,37 @@ fn ln_to_scale(x: &Numeric, scale: i32) -> Result<Numeric> {
     leading.add(&tens)?.round(scale)
 }
 
-/// For 1 to 10: takes five square roots, and then sums the series of `2 atanh((x - 1) / (x + 1))`.
-fn ln_of_small(mut x: Numeric, scale: i32) -> Result<Numeric> {
+/// For 1 to 10: starts from the nearest known logarithm, if that has enough digits.
+fn ln_of_small(x: Numeric, scale: i32) -> Result<Numeric> {
+    if scale > KNOWN_SCALE {
+        return ln_by_roots(x, scale);
+    }
+    let tenths = ((10.0 * x.to_f64()).round() as usize).clamp(10, 100);
+    let (near, known) = (
+        Numeric::from_scaled(tenths as i128, 1),
+        &KNOWN_LOGARITHMS[tenths - 10],
+    );
+    let start = match known.get() {
+        Some(start) => start,
+        None => {
+            let start = ln_by_roots(near.clone(), KNOWN_SCALE + GUARD_DIGITS)?;
+            known.get_or_init(|| start)
+        }
+    };
+    start.round(scale)?.add(&ln_of_ratio(&x, &near, scale)?)
+}
+
+/// Takes five square roots, so that the series converges quickly.
+fn ln_by_roots(mut x: Numeric, scale: i32) -> Result<Numeric> {
     for _ in 0..5 {
         x = sqrt_to_scale(&x, scale)?;
     }
-    let one = Numeric::from(1);
-    let mut power = divide(&x.sub(&one)?, &x.add(&one)?, scale)?;
+    ln_of_ratio(&x, &1.into(), scale)?.mul(&32.into())
+}
+
+/// The logarithm of `x / y`, by the series of `2 atanh((x - y) / (x + y))`.
+fn ln_of_ratio(x: &Numeric, y: &Numeric, scale: i32) -> Result<Numeric> {
+    let mut power = divide(&x.sub(y)?, &x.add(y)?, scale)?;
     let square = power.mul(&power)?.round(scale)?;
     let (mut sum, mut index) = (Numeric::ZERO, 1);
     while !power.is_zero() {
@@ -166,7 +212,7 @@ fn ln_of_small(mut x: Numeric, scale: i32) -> Result<Numeric> {
         power = power.mul(&square)?.round(scale)?;
         index += 2;
     }
-    sum.mul(&64.into())
+    sum.mul(&2.into())
 }
 
 pub(super) fn log(base: &Numeric, x: &Numeric) -> Result<Numeric> {

@@ -19,6 +19,11 @@ pub trait Host: Send + Sync {
 
     /// Fails if the statement was canceled or has timed out. Long computations call it.
     fn check_cancel(&self) -> Result<()>;
+    /// Returns 64 bits for `random()`, which need not keep a secret.
+    #[doc(hidden)]
+    fn pseudo_random(&self) -> u64 {
+        self.random()
+    }
     /// Whether the setting `bytea_output` is `escape`.
     #[doc(hidden)]
     fn escapes_bytes(&self) -> bool {

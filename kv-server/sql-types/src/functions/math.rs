@@ -69,7 +69,7 @@ pub(super) static BUILTINS: &[Builtin] = &[
     }),
     scalar("random() float8", |c| {
         Ok(Value::Float(
-            (c.context.host.random() >> 12) as f64 / (1u64 << 52) as f64,
+            (c.context.host.pseudo_random() >> 12) as f64 / (1u64 << 52) as f64,
         ))
     })
     .volatile(),

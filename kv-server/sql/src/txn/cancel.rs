@@ -7,7 +7,7 @@
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::sync::atomic::{
-    AtomicBool, AtomicI64,
+    AtomicBool, AtomicI64, AtomicU64,
     Ordering::{Relaxed, SeqCst},
 };
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -39,6 +39,8 @@ pub struct Cancel {
     /// The setting `bytea_output`, which values read through `Host`.
     pub(super) escapes_bytes: AtomicBool,
     search: Mutex<search::Settings>,
+    /// The seed of `random()`, and the number of its calls.
+    pub(super) draws: (OnceLock<u64>, AtomicU64),
     account: Arc<Account>,
     /// The memory that [`budget`] has asked for.
     working: Mutex<Charge>,
@@ -63,6 +65,7 @@ impl Cancel {
             on_long_work: OnceLock::new(),
             escapes_bytes: AtomicBool::new(false),
             search: Mutex::new(search::Settings::DEFAULT),
+            draws: Default::default(),
             working: Mutex::new(Charge::new(account.clone())),
             account,
             is_on_shared_thread: AtomicBool::new(false),

@@ -225,6 +225,12 @@ impl types::Host for Cancel {
         self.store.random()
     }
 
+    fn pseudo_random(&self) -> u64 {
+        let (seed, count) = &self.draws;
+        let number = count.fetch_add(1, Relaxed).to_le_bytes();
+        xxhash_rust::xxh3::xxh3_64_with_seed(&number, *seed.get_or_init(|| self.store.random()))
+    }
+
     fn check_cancel(&self) -> Result<()> {
         budget::Owner::check_time(self)
     }

@@ -275,12 +275,16 @@ struct ExactSpread {
     squares: Numeric,
 }
 
+fn exact_argument(c: &Call<'_>) -> Result<Numeric> {
+    match c.values[0] {
+        Value::Int(number) => Ok(number.into()),
+        _ => c.numeric(0).cloned(),
+    }
+}
+
 impl State for ExactSpread {
     fn add(&mut self, c: &Call<'_>) -> Result<()> {
-        let number = match &c.values[0] {
-            Value::Int(number) => &Numeric::from(*number),
-            _ => c.numeric(0)?,
-        };
+        let number = &exact_argument(c)?;
         // The sum of the squares must neither be rounded nor overflow.
         if number.scale() > 8_191 || number.magnitude() > 65_500 {
             return Err(crate::Error::unsupported(format_args!(
@@ -292,6 +296,14 @@ impl State for ExactSpread {
         self.sum = self.sum.add(number)?;
         self.squares = self.squares.add(&number.mul(number)?)?;
         Ok(())
+    }
+
+    fn remove(&mut self, c: &Call<'_>) -> Result<bool> {
+        let number = &exact_argument(c)?;
+        self.count -= 1;
+        self.sum = self.sum.sub(number)?;
+        self.squares = self.squares.sub(&number.mul(number)?)?;
+        Ok(number.is_finite())
     }
 
     fn finish(&self, c: &Call<'_>) -> Result<Value> {

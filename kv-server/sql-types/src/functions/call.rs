@@ -32,6 +32,10 @@ pub(super) type Rows = Box<dyn Iterator<Item = Result<Vec<Value>>> + Send + Sync
 /// What an aggregate has gathered.
 pub(super) trait State: Send + Sync {
     fn add(&mut self, call: &Call<'_>) -> Result<()>;
+    /// Undoes an `add`, and returns whether that was possible.
+    fn remove(&mut self, _call: &Call<'_>) -> Result<bool> {
+        Ok(false)
+    }
     fn finish(&self, call: &Call<'_>) -> Result<Value>;
     fn size(&self) -> usize {
         size_of_val(self)

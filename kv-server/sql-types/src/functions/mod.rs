@@ -127,6 +127,23 @@ impl Aggregate {
         })
     }
 
+    /// Removes a row without nulls that was added, and returns whether that was possible. The result keeps the scale that the row gave it.
+    #[doc(hidden)]
+    pub fn remove(
+        &self,
+        state: &mut Accumulator,
+        values: &[Value],
+        context: &Context,
+    ) -> Result<bool> {
+        state.0.remove(&Call::new(
+            self.name,
+            values,
+            &self.arguments,
+            self.result,
+            context,
+        ))
+    }
+
     /// The result for the rows that were added so far.
     pub fn finish(&self, state: &Accumulator, context: &Context) -> Result<Value> {
         metered(&[], || {

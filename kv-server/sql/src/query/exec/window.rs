@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use flotilla_sql_syntax::ast::{Exclusion, FrameUnit};
 use flotilla_sql_types::functions::{Accumulator, Aggregate};
-use flotilla_sql_types::{Error, Result, Value, budget, code, key};
+use flotilla_sql_types::{Error, Result, Type, Value, budget, code, key};
 
 use super::accumulators::{Sum, is_long_number};
 use super::columns::{BATCH_ROWS, Batch, Column, Keys, Slots, Spool, TEMPORARY_SLOTS, Unit};
@@ -505,16 +505,22 @@ impl Rows {
                 .chain(&call.filter)
                 .any(Expr::is_volatile)
         };
+        let is_exact =
+            is_sum || (function.result == Type::NUMERIC && !matches!(function.name, "min" | "max"));
         let mut continues = is_whole
             && frame.start < added.end
-            && (frame.start == added.start || ((is_count || is_sum) && !is_volatile()));
+            && (frame.start == added.start || ((is_count || is_exact) && !is_volatile()));
         while continues && added.start < frame.start {
             if self.arguments(call, added.start, values, cx).await?
                 && !values.iter().any(Value::is_null)
             {
-                if is_sum {
+                if is_exact {
                     finest.1 -= usize::from(scale_of(&values[0]) == finest.0);
-                    continues = finest.1 > 0 && sum.remove(&values[0])?;
+                    continues = finest.1 > 0
+                        && match state {
+                            Some(state) => function.remove(state, values, &cx.types)?,
+                            None => sum.remove(&values[0])?,
+                        };
                 } else {
                     sum.count -= 1;
                 }
@@ -529,6 +535,11 @@ impl Rows {
             if !self.arguments(call, row, values, cx).await? {
                 continue;
             }
+            if is_exact && !values[0].is_null() {
+                let scale = scale_of(&values[0]);
+                *finest = (*finest).max((scale, 0));
+                finest.1 += usize::from(scale == finest.0);
+            }
             if is_count {
                 sum.count += i64::from(!values.iter().any(Value::is_null));
             } else if !is_sum {
@@ -536,9 +547,6 @@ impl Rows {
                 function.add(state, values, &cx.types)?;
                 memory.grow_to(2 * state.size())?;
             } else if !values[0].is_null() {
-                let scale = scale_of(&values[0]);
-                *finest = (*finest).max((scale, 0));
-                finest.1 += usize::from(scale == finest.0);
                 sum.add(&values[0])?;
             }
         }

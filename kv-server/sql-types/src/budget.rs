@@ -133,6 +133,17 @@ pub fn release() {
     FAILURE.set(None);
 }
 
+/// Runs short work that must not fail for a cancel or a lack of memory. The caller counts it.
+#[doc(hidden)]
+pub fn uninterrupted<T>(work: impl FnOnce() -> T) -> T {
+    let (owner, spent, granted) = (OWNER.take(), WORK.get(), GRANTED.get());
+    let result = work();
+    OWNER.set(owner);
+    GRANTED.set(granted);
+    WORK.set(spent);
+    result
+}
+
 /// Frees the bytes that were allocated during its life.
 pub struct Frame(usize);
 

@@ -23,5 +23,6 @@ mod reading;
 mod routines;
 mod scripts;
 mod search;
+mod shortcuts;
 mod spilling;
 mod unsupported;

@@ -124,6 +124,11 @@ impl Columns for Pairs<'_> {
             .iter()
             .find_map(|(batch, all)| Some(batch.get(slot)?.gather(&pick(all, rows)).into())))
     }
+
+    fn json_texts(&self, slot: usize, rows: &[u32]) -> Option<Vec<Option<&[u8]>>> {
+        let (batch, all) = self.0.iter().find(|it| it.0.get(slot).is_some())?;
+        batch.json_texts(slot, &pick(all, rows))
+    }
 }
 
 /// A batch of outer rows that is being joined.

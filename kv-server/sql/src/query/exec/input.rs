@@ -16,6 +16,9 @@ use super::{
 use crate::query::plan::{Key, Node, Step};
 use crate::txn::{Charge, Context};
 
+/// If a step repeats each row more often, parsing its `jsonb` once costs less than searching each copy of the text.
+const REPEATED_SEARCHES_MAX: f64 = 8.0;
+
 /// This many rows of a scan cost about as much as one more call to the store.
 const CHEAP_ROWS: usize = 24;
 
@@ -62,10 +65,14 @@ impl Setup {
     }
 
     pub(super) fn input(&self, node: &Node) -> Input {
+        let mut needed = self.read();
+        if self.node.estimate.rows > REPEATED_SEARCHES_MAX * node.estimate.rows {
+            needed.searched.clear();
+        }
         Input::start(Self {
             node: node.clone(),
             seed: self.seed.clone(),
-            needed: self.read(),
+            needed,
             runs: self.runs.clone(),
         })
     }

@@ -6,7 +6,7 @@
 use flotilla_sql_types::functions::Function;
 use flotilla_sql_types::{Context, Jsonb, Type, Value, budget};
 
-use super::columns::{Column, Columns, Kind, Strings};
+use super::columns::{Column, Columns, Kind, Slots, Strings};
 use crate::query::plan::{Expr, Op};
 
 /// The text of each row; `None` for a null.
@@ -53,6 +53,26 @@ fn quoted(key: &str) -> String {
 
 fn parse(text: &[u8]) -> Option<Jsonb> {
     Jsonb::parse(str::from_utf8(text).ok()?).ok()
+}
+
+/// Adds the slots that an expression reads, and notes those that it only searches.
+pub(super) fn add_slots(expr: &Expr, slots: &mut Slots) {
+    match (expr, expr.operands()) {
+        (Expr::Column(slot, _), _) => slots.insert(*slot),
+        (
+            Expr::Apply(Op::Call(callee), _),
+            [
+                Expr::Column(slot, _),
+                Expr::Constant(_) | Expr::Parameter(_),
+            ],
+        ) if callee.0.arguments[0] == Type::JSONB
+            && callee.0.arguments[1] != Type::INT4
+            && matches!(callee.0.name, "->" | "->>" | "#>" | "#>>" | "?" | "@>") =>
+        {
+            slots.insert_searched(*slot)
+        }
+        (_, operands) => operands.iter().for_each(|it| add_slots(it, slots)),
+    }
 }
 
 /// The arguments of an evaluation.

@@ -7,6 +7,7 @@ use flotilla_sql_types::Result;
 use super::columns::{BATCH_ROWS, Batch, NO_ROW, RUN_SLOT, Slots, all_rows};
 use super::hash_join::HashJoin;
 use super::input::{Input, Next, Operator, Setup};
+use super::lateral::Lateral;
 use super::project::load_captures;
 use super::runs::{self, Cutoff, Results};
 use super::scan::Scan;
@@ -81,6 +82,7 @@ pub(super) struct NestedLoop {
     position: u32,
     /// Looks up all rows of the batch, if the inner side allows that.
     lookup: Option<Box<Scan>>,
+    lateral: Option<Box<Lateral>>,
     /// The most outer rows for which the inner side runs at once; 0 if it cannot.
     runs_max: usize,
     /// The results of such runs, the run of each outer row, and the number of rows that the one at `position` has had.
@@ -121,6 +123,7 @@ impl NestedLoop {
             outer: Outer::default(),
             position: 0,
             lookup,
+            lateral: Lateral::new(&plan.inner),
             run: None,
             runs_max: if is_batched { BATCH_ROWS } else { 0 },
             results: None,
@@ -266,6 +269,8 @@ impl NestedLoop {
             {
                 ahead = ahead.min(TRIAL_ROWS + 4 * self.work);
             }
+            // `EXPLAIN ANALYZE` counts the rows of each inner node.
+            self.lateral.take_if(|_| is_measured(cx));
             let earlier = self.results.take();
             let Some(mut batch) = self.input.next(cx, ahead).await? else {
                 return Ok(None);
@@ -274,6 +279,10 @@ impl NestedLoop {
                 loops = Box::pin(lookup.look_up(&batch, needs_one_match(kind), cx)).await?;
                 self.input.unread(batch.len - loops, cx);
                 batch = batch.slice(0..loops);
+            } else if let Some(lateral) = &mut self.lateral {
+                let count = Box::pin(lateral.start(&batch, &self.setup.seed, cx)).await?;
+                self.input.unread(batch.len - count, cx);
+                batch = batch.slice(0..count);
             } else if self.runs_max > 0
                 && (batch.len > 1 || matches!(self.plan.inner.step, Step::Scan(_)))
                 && !Box::pin(self.run_all(&batch, earlier.map(|it| it.0), cx)).await?
@@ -318,6 +327,13 @@ impl NestedLoop {
                 self.input.unread(self.batch.len - end, cx);
                 self.batch = self.batch.slice(0..end);
             }
+            found
+        } else if let Some(lateral) = &mut self.lateral {
+            let want = want.max(TRIAL_ROWS).min(self.batch.gathered_max(cx));
+            let found =
+                Box::pin(lateral.matches(want, needs_one_match(kind), &self.setup.seed, cx))
+                    .await?;
+            self.position = lateral.position();
             found
         } else if let Some(found) = self.take_results(cx) {
             found

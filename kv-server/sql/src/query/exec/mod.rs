@@ -16,6 +16,7 @@ mod integers;
 mod inverted;
 mod json;
 mod kernels;
+mod lateral;
 mod lists;
 mod lock;
 mod loops;

@@ -93,7 +93,7 @@ fn shared_results(cx: &Context) -> usize {
     scratch(cx).map_or(0, |it| it.outcomes.len() + it.lists.len())
 }
 
-fn can_retry(expr: &Expr) -> bool {
+pub(super) fn can_retry(expr: &Expr) -> bool {
     !expr.is_volatile() && !expr.may_wait()
 }
 

@@ -1,6 +1,7 @@
 //! The expressions that each step evaluates, from which an operator knows the slots that it needs of its inputs.
 
 use super::columns::Slots;
+use super::json;
 use super::project::Item;
 use crate::query::plan::{Key, Node, Step};
 
@@ -38,7 +39,11 @@ pub(super) fn computed(step: &Step, is_inner: bool) -> Vec<Item<'_>> {
 
 /// Adds the slots that a step reads of its inputs or its seed.
 pub(super) fn add_step(step: &Step, slots: &mut Slots) {
-    step.visit_exprs(&mut |expr| expr.visit_columns(&mut |slot| slots.insert(slot)));
+    step.visit_exprs(&mut |expr| match step {
+        // A window evaluates row by row, and a row many times.
+        Step::Window(_) => expr.visit_columns(&mut |slot| slots.insert(slot)),
+        _ => json::add_slots(expr, slots),
+    });
     match step {
         Step::Lock(plan) => plan
             .targets

@@ -349,6 +349,12 @@ impl Scan {
             .map(|position| plan.base + position)
             .chain(plan.needs_key.then(|| plan.key_slot()));
         for slot in slots.filter(|slot| !rows.is_empty() && self.setup.needed.contains(*slot)) {
+            if self.setup.needed.searched.contains(&slot)
+                && let Some(column) = stored.unparsed(slot, &rows)
+            {
+                batch.set(slot, column.into());
+                continue;
+            }
             batch.set(
                 slot,
                 stored

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use flotilla_sql_types::functions::TableFunction;
 use flotilla_sql_types::{Error, Record, Result, Value};
 
 use super::columns::{Batch, Column};
@@ -11,7 +12,7 @@ use super::{Row, eval_all, scratch_mut};
 use crate::query::plan::{self, Expr, Node, SetCall, SetFunction};
 use crate::txn::{Context, Purpose};
 
-type Rows = Box<dyn Iterator<Item = Result<Row>> + Send + Sync>;
+pub(super) type Rows = Box<dyn Iterator<Item = Result<Row>> + Send + Sync>;
 
 pub(super) struct Seed(pub(super) Option<Batch>);
 
@@ -52,18 +53,18 @@ impl Operator for Values {
 
 /// Collects rows in the slots from 0 on.
 #[derive(Default)]
-struct Builder {
+pub(super) struct Builder {
     columns: Vec<Column>,
     len: usize,
     bytes: usize,
 }
 
 impl Builder {
-    fn has_room(&self, want: usize, cx: &Context) -> bool {
+    pub(super) fn has_room(&self, want: usize, cx: &Context) -> bool {
         self.len < want && self.bytes < cx.batch_bytes()
     }
 
-    fn push(&mut self, row: Row) {
+    pub(super) fn push(&mut self, row: Row) {
         self.columns.resize_with(row.len(), Column::default);
         for (column, value) in self.columns.iter_mut().zip(row) {
             self.bytes += value.memory_size();
@@ -72,10 +73,31 @@ impl Builder {
         self.len += 1;
     }
 
-    fn finish(self) -> Option<Batch> {
+    pub(super) fn finish(self) -> Option<Batch> {
         (self.len > 0)
             .then(|| Batch::of_columns(self.len, self.columns.into_iter().map(Arc::new).collect()))
     }
+}
+
+pub(super) async fn call_builtin(
+    function: &TableFunction,
+    values: &[Value],
+    cx: &mut Context,
+) -> Result<Rows> {
+    let rows = cx
+        .cancel
+        .compute(|| function.call(values, &cx.types))
+        .await?;
+    // Some functions compute all their rows at once, from copies of their arguments.
+    let copies: usize = values.iter().map(Value::shallow_size).sum();
+    Ok(
+        match cx.hold(copies + rows.size_hint().0 * 3 * size_of::<Value>())? {
+            Some(memory) => Box::new(rows.inspect(move |_| {
+                let _held = &memory;
+            })),
+            None => rows,
+        },
+    )
 }
 
 async fn call(call: &SetCall, seed: &Batch, cx: &mut Context) -> Result<Rows> {
@@ -84,22 +106,7 @@ async fn call(call: &SetCall, seed: &Batch, cx: &mut Context) -> Result<Rows> {
         values.push(scalar(argument, seed, cx).await?);
     }
     let rows = match (&call.function, values.first().and_then(Value::as_int)) {
-        (SetFunction::Builtin(function), _) => {
-            let rows = cx
-                .cancel
-                .compute(|| function.call(&values, &cx.types))
-                .await?;
-            // Some functions compute all their rows at once, from copies of their arguments.
-            let copies: usize = values.iter().map(Value::shallow_size).sum();
-            return Ok(
-                match cx.hold(copies + rows.size_hint().0 * 3 * size_of::<Value>())? {
-                    Some(memory) => Box::new(rows.inspect(move |_| {
-                        let _held = &memory;
-                    })),
-                    None => rows,
-                },
-            );
-        }
+        (SetFunction::Builtin(function), _) => return call_builtin(function, &values, cx).await,
         (SetFunction::Routine(call), _) => {
             let mut returned = cx
                 .invoke(call, values, Purpose::Call { may_commit: false })

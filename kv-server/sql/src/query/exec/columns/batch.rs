@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use flotilla_sql_types::{Result, Value};
 
-use super::column::{Column, Data};
+use super::column::{Column, Data, Kind};
 use crate::txn::Context;
 
 /// The most rows that pass between two operators at once.
@@ -40,6 +40,8 @@ pub(crate) struct Slots {
     /// The first 64, so that most sets need no allocation.
     first: u64,
     rest: Vec<u64>,
+    /// Those that hold a `jsonb` which is only searched, so that a scan need not parse it.
+    pub(crate) searched: Vec<usize>,
     is_all: bool,
 }
 
@@ -51,7 +53,15 @@ impl Slots {
         }
     }
 
+    pub(crate) fn insert_searched(&mut self, slot: usize) {
+        if !self.contains(slot) {
+            self.insert(slot);
+            self.searched.push(slot);
+        }
+    }
+
     pub(crate) fn insert(&mut self, slot: usize) {
+        self.searched.retain(|other| *other != slot);
         let word = match (slot / 64).checked_sub(1) {
             None => &mut self.first,
             Some(_) if is_carried(slot) => return,
@@ -248,9 +258,7 @@ pub(crate) trait Columns: Sync {
     fn read(&self, slot: usize, rows: &[u32]) -> Result<Option<Arc<Column>>>;
 
     /// The texts of a `jsonb` column, with `None` for a null, if it has them without parsing.
-    fn json_texts(&self, _slot: usize, _rows: &[u32]) -> Option<Vec<Option<&[u8]>>> {
-        None
-    }
+    fn json_texts(&self, slot: usize, rows: &[u32]) -> Option<Vec<Option<&[u8]>>>;
 }
 
 impl Columns for Batch {
@@ -263,6 +271,15 @@ impl Columns for Batch {
             true => column.clone(),
             false => column.gather(rows).into(),
         }))
+    }
+
+    fn json_texts(&self, slot: usize, rows: &[u32]) -> Option<Vec<Option<&[u8]>>> {
+        let column = self.get(slot)?;
+        let Data::Strings(Kind::Json, strings) = column.data() else {
+            return None;
+        };
+        let text = |row: usize| (row < self.len && !column.is_null(row)).then(|| strings.get(row));
+        Some(rows.iter().map(|row| text(*row as usize)).collect())
     }
 }
 

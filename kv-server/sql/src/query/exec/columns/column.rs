@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 use std::ops::Range;
 
-use flotilla_sql_types::{Numeric, Value};
+use flotilla_sql_types::{Jsonb, Numeric, Value, budget};
 
 /// In a list of row numbers, it stands for a row of nulls.
 pub(crate) const NO_ROW: u32 = u32::MAX;
@@ -66,6 +66,8 @@ pub(crate) enum Kind {
     Text,
     Bytes,
     Uuid,
+    /// The stored text of a `jsonb`, for operators that search it without parsing.
+    Json,
 }
 
 impl Kind {
@@ -84,6 +86,12 @@ impl Kind {
             Self::Text => Value::text(str::from_utf8(bytes).expect("the text was checked")),
             Self::Bytes => Value::bytes(bytes),
             Self::Uuid => Value::Uuid(bytes.try_into().expect("the length was checked")),
+            Self::Json => {
+                let parsed =
+                    budget::uninterrupted(|| Jsonb::parse(str::from_utf8(bytes).ok()?).ok());
+                // Every operator on `jsonb` fails for a value of another type.
+                parsed.map_or_else(|| Value::bytes(bytes), Value::Jsonb)
+            }
         }
     }
 }
@@ -216,7 +224,7 @@ impl Column {
             nulls,
             len,
         };
-        if longest > COPIED_BYTES_MAX {
+        if longest > COPIED_BYTES_MAX && kind != Kind::Json {
             column.generalize();
         }
         column

@@ -17,6 +17,8 @@ use crate::schema::{Index, Part};
 
 /// The first byte of the binary form of `jsonb`, which continues with the text.
 const JSONB_VERSION: u8 = 1;
+/// A longer `jsonb` is parsed at once, because batches copy the texts, and a later parse cannot be cancelled.
+const UNPARSED_BYTES_MAX: usize = 32 << 10;
 
 /// Some pairs of a page, each beside its outer row.
 pub(crate) struct Stored<'a> {
@@ -230,6 +232,23 @@ impl<'a> Stored<'a> {
         }
     }
 
+    /// A `jsonb` column as its stored texts, if they are short.
+    pub(crate) fn unparsed(&self, slot: usize, rows: &[u32]) -> Option<Column> {
+        let (texts, mut nulls) = (self.json_texts(slot, rows)?, Vec::new());
+        let lengths = || texts.iter().flatten().map(|text| text.len());
+        if lengths().any(|length| length > UNPARSED_BYTES_MAX) {
+            return None;
+        }
+        let mut strings = Strings::with_capacity(rows.len(), lengths().sum());
+        for (row, text) in texts.iter().enumerate() {
+            if text.is_none() {
+                Column::mark_null(&mut nulls, row);
+            }
+            strings.push(text.unwrap_or_default());
+        }
+        Some(Column::of_strings(Kind::Json, strings, nulls))
+    }
+
     fn row_column(&self, position: usize, rows: &[u32]) -> Result<Column> {
         if let Some(column) = self.typed(position, rows) {
             return Ok(column);
@@ -325,9 +344,10 @@ impl Columns for Stored<'_> {
     }
 
     fn json_texts(&self, slot: usize, rows: &[u32]) -> Option<Vec<Option<&[u8]>>> {
-        let position = slot
-            .checked_sub(self.plan.base)
-            .filter(|_| slot < self.plan.key_slot() && self.index.is_none())?;
+        if !(self.plan.base..self.plan.key_slot()).contains(&slot) {
+            return self.outer.json_texts(slot, &self.owners(rows));
+        }
+        let position = self.index.is_none().then_some(slot - self.plan.base)?;
         let mut texts = Vec::with_capacity(rows.len());
         self.fields(position, rows, |field| {
             texts.push(match field {

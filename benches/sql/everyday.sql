@@ -334,3 +334,28 @@ SELECT id / 900 * 900 AS period, count(*) FROM issue WHERE author_id = $1 AND au
 
 -- counts-of-page unnamed: n, n + 300, n + 700
 SELECT issue_id, kind, count(id) FROM note WHERE issue_id IN ($1, $2, $3) GROUP BY issue_id, kind ORDER BY issue_id, kind
+
+-- optional-filter prepared: 200 + n
+SELECT id FROM issue WHERE author_id = coalesce($1::int, author_id) ORDER BY id DESC LIMIT 50
+
+-- exists-ordered text
+SELECT EXISTS (SELECT DISTINCT title FROM issue ORDER BY title)
+
+-- either-exists text: 200 + n
+SELECT count(*) FROM project p WHERE EXISTS (SELECT FROM membership WHERE project_id = p.id AND account_id = $1) OR EXISTS (SELECT FROM issue
+    WHERE project_id = p.id AND author_id = $1)
+
+-- max-of-union text
+SELECT max(id) FROM (SELECT id FROM issue UNION ALL SELECT id FROM note) event
+
+-- delete-batch text: 200 + n
+DELETE FROM note WHERE ctid IN (SELECT ctid FROM note WHERE author_id = $1 LIMIT 1000)
+
+-- report-by-label text
+SELECT to_char(joined, 'YYYY-MM'), count(*) FROM account GROUP BY 1
+
+-- json-report text
+SELECT settings ->> 'theme', avg((settings ->> 'page')::int) FROM account GROUP BY 1
+
+-- json-members text
+SELECT key, count(*) FROM account, jsonb_each_text(settings) GROUP BY 1

@@ -40,7 +40,9 @@ fn statements_read_few_keys_in_few_calls() {
         "select from users join posts on author = team where team = 0;
         prepare by_slug as select count(score) from posts where slug like $1;
         prepare by_state as select id from posts where state = $1 order by created limit $2;
-        prepare optional(int) as select count(*) from posts where $1 is null or author = $1",
+        prepare optional(int) as select count(*) from posts where $1 is null or author = $1;
+        prepare coalesced(int) as select count(*) from posts where author = coalesce($1, author);
+        prepare chosen(int, text) as select count(*) from posts where case when $1 > 0 then author = $1 when $2 <> '' then slug = $2 else id < 3 end",
     );
     #[rustfmt::skip]
     let cases = [
@@ -98,6 +100,20 @@ fn statements_read_few_keys_in_few_calls() {
         ("execute optional(6)", "8", 8),
         ("execute optional(null)", "3000", 3000),
         ("execute optional(7)", "8", 8),
+        ("execute coalesced(6)", "8", 8),
+        ("execute coalesced(null)", "3000", 3000),
+        ("execute coalesced(7)", "8", 8),
+        ("execute chosen(6, 'p9')", "8", 8),
+        ("execute chosen(null, 'p9')", "1", 2),
+        ("execute chosen(0, null)", "2", 2),
+        ("select exists (select distinct score from posts order by score)", "t", 30),
+        ("select min(x), max(x) from (select id x from posts union all select nullif(id, 400) from users where id > 398) s", "1 | 3000", 10),
+        ("select count(*) from users u where id = 1 or exists (select from posts where author = u.id and editor = 8)", "2", 430),
+        ("select count(*) from posts where ctid in (select ctid from posts where author = 6 limit 5)", "5", 20),
+        ("select count(*) from posts where ctid = any (array(select posts.ctid from posts, generate_series(1, 2) where id < 3))", "2", 6),
+        ("select count(*) from posts where ctid = (select ctid from users where id = 1)", "0", 1),
+        ("select count(b.id) from posts a left join posts b on a.ctid = b.ctid and b.id > 1 where a.id < 4", "2", 6),
+        ("update posts set score = 0 where ctid in (select ctid from posts where id < 9 limit 2 for update skip locked)", "UPDATE 2", 30),
         ("update posts set editor = team from users u where u.id = author and name = 'user6'", "UPDATE 8", 40),
         ("delete from posts where exists (select from users u where u.id = author and name = 'user6')", "DELETE 8", 40),
     ];
@@ -318,4 +334,21 @@ let cases = [
         "update users u set team = (select count(*) from posts where author = u.id)",
     );
     assert!(result == "UPDATE 400" && calls < 20, "{result}: {calls}");
+}
+
+#[test]
+fn batches_of_a_table_without_a_key_are_deleted_by_address() {
+    let member = Member::new();
+    let session = &mut member.connect();
+    member.run(
+        session,
+        "create table t as select generate_series(1, 3000) n; analyze",
+    );
+    for _ in 0..2 {
+        let text = "delete from t where ctid in (select ctid from t limit 10)";
+        let (result, keys, _) = measure(&member, session, text);
+        assert_eq!(result, "DELETE 10");
+        assert!(keys < 100, "{keys}");
+    }
+    assert_eq!(member.query(session, "select count(*) from t"), "2980");
 }

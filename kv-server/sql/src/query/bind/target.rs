@@ -254,7 +254,7 @@ impl Point {
         }
         let parts = scan.access.equal.iter().filter_map(|probe| match probe {
             Probe::Value(expr) => Some(expr.clone()),
-            Probe::Null | Probe::AnyOf(_) => None,
+            Probe::Null | Probe::AnyOf(_) | Probe::Addresses(_) => None,
         });
         Some(Self {
             table: scan.table.clone(),

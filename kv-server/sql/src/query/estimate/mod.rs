@@ -98,6 +98,7 @@ impl<'a> Estimator<'a> {
         };
         let rows = table_rows(&item.table);
         let assumed = || match item.column(expr) {
+            None if expr.as_column() == Some(item.slots().end - 1) => rows,
             _ if item.has_unique_key(&|slot, _| expr.as_column() == Some(slot)) => rows,
             Some((_, column))
                 if item.table.is_system()

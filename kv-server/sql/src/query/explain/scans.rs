@@ -83,7 +83,14 @@ impl Builder<'_> {
         }
         let is_backward = access.direction == Direction::Backward;
         let is_whole = access.index.is_none() && access.equal.is_empty() && access.range.is_none();
-        let accesses = || [access].into_iter().chain(&scan.union);
+        // The filter repeats the condition of such a scan.
+        let has_addresses = matches!(access.equal[..], [Probe::Addresses(_)]);
+        let accesses = || {
+            [access]
+                .into_iter()
+                .chain(&scan.union)
+                .filter(|_| !has_addresses)
+        };
         let mut item = Item::new("Seq Scan");
         if let Some(inverted) = &scan.inverted {
             let names = inverted.lookup.index_names(table);
@@ -95,6 +102,8 @@ impl Builder<'_> {
             item.identity.push(("Scan Direction", "Forward".into()));
             item.identity
                 .push(("Index Name", names.join(", ").as_str().into()));
+        } else if has_addresses {
+            item = Item::new("Tid Scan");
         } else if !scan.union.is_empty() {
             item = Item::new("Custom Scan");
             item.title += " (Index Union)";
@@ -164,7 +173,7 @@ impl Builder<'_> {
             tests.push(match probe {
                 Probe::Value(value) => format!("({name} = {})", self.expr(value, Some(part.ty))?),
                 Probe::Null => format!("({name} IS NULL)"),
-                Probe::AnyOf(values) => {
+                Probe::AnyOf(values) | Probe::Addresses(values) => {
                     format!("({name} = ANY ({}))", self.expr(values, part.ty.array())?)
                 }
             });

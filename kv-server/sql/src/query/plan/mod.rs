@@ -283,6 +283,8 @@ pub(crate) enum Probe {
     Null,
     /// The elements of an array.
     AnyOf(Expr),
+    /// An array of `ctid`s, which are whole keys of rows. An access with this probe has no other.
+    Addresses(Expr),
 }
 
 /// Puts the rows of a query or a function into the slots from `base` on.

@@ -18,7 +18,7 @@ impl Access {
     /// The values of the first parts, and then the bounds.
     pub(crate) fn probed(&self) -> impl Iterator<Item = &Expr> {
         let equal = self.equal.iter().filter_map(|probe| match probe {
-            Probe::Value(expr) | Probe::AnyOf(expr) => Some(expr),
+            Probe::Value(expr) | Probe::AnyOf(expr) | Probe::Addresses(expr) => Some(expr),
             Probe::Null => None,
         });
         equal.chain(self.range.iter().flatten().flatten().map(|bound| &bound.0))

@@ -82,6 +82,9 @@ impl<'r> Reader<'r> {
         if primary.is_one_row() {
             return (self.candidate(self.way(primary), goal), None);
         }
+        if let Some(candidate) = self.by_addresses() {
+            return (candidate, None);
+        }
         let mut all = self.intervals(&self.restrictions, self.conditions);
         if let Some(at) = all.iter().position(Intervals::is_one_row) {
             return (self.candidate(self.way(all.swap_remove(at)), goal), None);

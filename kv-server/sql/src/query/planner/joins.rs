@@ -329,7 +329,7 @@ impl Search<'_, '_, '_> {
                 .access
                 .equal
                 .iter()
-                .any(|it| matches!(it, Probe::AnyOf(_)))
+                .any(|it| matches!(it, Probe::AnyOf(_) | Probe::Addresses(_)))
     }
 
     fn sets_of_size(&self, size: usize, width: usize) -> Vec<Set> {

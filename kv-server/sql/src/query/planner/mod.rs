@@ -5,6 +5,7 @@
 //! remaining clauses. All of them compare plans by `cost`.
 
 mod access;
+mod addresses;
 mod cost;
 mod graph;
 mod group;

@@ -6,14 +6,14 @@ use std::sync::Arc;
 use flotilla_sql_types::key::Order;
 use flotilla_sql_types::{Result, Value};
 
-use super::group::{Block, Goal};
+use super::group::{ALTERNATIVES_MAX, Block, Goal};
 use super::{ALL, Planned, Planner, UNKNOWN_ROWS, append, cost, graph, point};
 use crate::query::estimate::Estimator;
-use crate::query::logical::{Computed, Group, Item, Select};
+use crate::query::logical::{Computed, Group, Item, Query, Select};
 use crate::query::plan::{
     Aggregate, AggregateCall, Estimate, Expr, Key, Limit, Lock, Node, Project, Sort, Step, Window,
 };
-use crate::query::rewrite::rewrite;
+use crate::query::rewrite::{keep_first, push_condition, rewrite};
 
 /// The assumed value of a `LIMIT` or an `OFFSET` that is not known yet.
 const UNKNOWN_LIMIT: f64 = 100.0;
@@ -347,7 +347,7 @@ impl Block<'_, '_> {
         };
         if calls.is_empty()
             || !calls.iter().all(is_extreme)
-            || !matches!(group.items[..], [Item::Table(_)])
+            || group.items.len() != 1
             || group.conditions.iter().any(Expr::is_volatile)
         {
             return Ok(None);
@@ -364,6 +364,13 @@ impl Block<'_, '_> {
                 order,
             }];
             let is_present = call.arguments[0].copy().not_null();
+            if !matches!(group.items[0], Item::Table(_)) {
+                match self.first_of_each_part(group, &keys[0], &is_present)? {
+                    Some(node) => parts.push(node),
+                    None => return Ok(None),
+                }
+                continue;
+            }
             is_present.visit_columns(&mut |slot| self.uses[slot] += 1);
             let conditions = group.conditions.iter().chain([&is_present]).collect();
             let plan = self.items(&group.items, conditions, Goal::new(&keys, 1.0))?;
@@ -383,6 +390,40 @@ impl Block<'_, '_> {
             ));
         }
         Ok(Some(append(parts)))
+    }
+
+    /// If the group is only a `UNION ALL`, a plan for the first row of each part that satisfies a condition.
+    fn first_of_each_part(
+        &mut self,
+        group: &Group,
+        key: &Key,
+        condition: &Expr,
+    ) -> Result<Option<Node>> {
+        let ([Item::Derived(derived)], []) = (&group.items[..], &group.conditions[..]) else {
+            return Ok(None);
+        };
+        if !matches!(derived.query, Query::Append(_))
+            || derived.is_volatile
+            || !key
+                .expr
+                .as_column()
+                .is_some_and(|slot| derived.columns().contains(&slot))
+            || self.planner.memo.alternatives >= ALTERNATIVES_MAX
+        {
+            return Ok(None);
+        }
+        self.planner.memo.alternatives += 1;
+        let mut derived = derived.clone();
+        if !push_condition(&mut derived, condition, self.planner.statement) {
+            return Ok(None);
+        }
+        keep_first(
+            &mut derived.query,
+            std::slice::from_ref(key),
+            derived.slots.start,
+            1,
+        );
+        self.item(&Item::Derived(derived), &[], ALL).map(Some)
     }
 }
 

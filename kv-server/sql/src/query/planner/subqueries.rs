@@ -43,7 +43,10 @@ impl Planner<'_> {
     fn subquery(&mut self, subquery: &Subquery) -> Result<Arc<Subquery>> {
         let is_exists = matches!(subquery.kind, SubqueryKind::Exists);
         let outer = std::mem::replace(&mut self.memo.is_repeated, subquery.is_correlated);
-        let query = self.statement.subqueries[&subquery.id].copy();
+        let mut query = self.statement.subqueries[&subquery.id].copy();
+        if let (Query::Select(select), true) = (&mut query, is_exists && !subquery.is_volatile) {
+            reduce_to_set(select, self.facts);
+        }
         let node = self
             .query(query, if is_exists { 1.0 } else { ALL }, false)?
             .node;

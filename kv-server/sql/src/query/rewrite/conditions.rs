@@ -4,6 +4,7 @@ use flotilla_sql_types::calendar::{DAY_US, timestamp_to_date};
 use flotilla_sql_types::{Type, Value, budget};
 
 use super::Rewriter;
+use crate::query::estimate::Facts;
 use crate::query::logical::{Group, Item, Select};
 use crate::query::plan::{Comparison, Expr, JoinKind, Key, Op, Subquery};
 
@@ -18,7 +19,8 @@ pub(super) fn is_plain_comparison(condition: &Expr) -> bool {
 /// Moves `NOT` inwards, flattens `AND` and `OR`, and removes the branches that constants, parameters and `NOT NULL` decide.
 pub(super) fn simplify(select: &mut Select, rewriter: &mut Rewriter<'_>) {
     select.group.for_each_group(&mut |group| {
-        for condition in std::mem::take(&mut group.conditions) {
+        for mut condition in std::mem::take(&mut group.conditions) {
+            choose_branches(&mut condition, rewriter.facts);
             let decide = |expr: &Expr| match is_impossible(expr, group) {
                 true => Some(Value::Bool(false)),
                 false => rewriter.facts.pin(expr),
@@ -47,6 +49,32 @@ pub(super) fn simplify(select: &mut Select, rewriter: &mut Rewriter<'_>) {
             group.conditions.push(Expr::bool(false));
         }
     });
+}
+
+/// Takes or removes the first branches of `CASE` and `COALESCE` while parameters decide them, as in `a = COALESCE($1, a)`.
+fn choose_branches(expr: &mut Expr, facts: &Facts<'_>) {
+    while let Expr::Apply(op @ (Op::Case | Op::Coalesce), operands) = expr
+        && let [first, rest @ ..] = &operands[..]
+        && first.has_parameters()
+        && !first.any(&mut |part| *part == Expr::Held)
+        && rest.iter().any(Expr::has_columns)
+    {
+        let (test, result) = match op {
+            Op::Case => (first.copy(), 1),
+            _ => (first.copy().not_null(), 0),
+        };
+        match facts.pin(&test) {
+            None => break,
+            Some(Value::Bool(true)) => *expr = operands.swap_remove(result),
+            Some(_) if operands.len() == result + 2 => *expr = operands.swap_remove(result + 1),
+            Some(_) => drop(operands.drain(..=result)),
+        }
+    }
+    if let Expr::Apply(_, operands) = expr {
+        operands
+            .iter_mut()
+            .for_each(|it| choose_branches(it, facts));
+    }
 }
 
 fn is_impossible(condition: &Expr, group: &Group) -> bool {

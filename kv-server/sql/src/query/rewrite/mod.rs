@@ -16,7 +16,7 @@ use super::estimate::Facts;
 use super::logical::{Item, Select, Statement};
 use super::plan::Expr;
 pub(super) use conditions::normalize;
-pub(super) use push::push_condition;
+pub(super) use push::{keep_first, push_condition};
 pub(super) use subqueries::{ROWS_PER_RUN, reduce_to_set};
 
 /// Rewrites add no items to a `SELECT` that has this many. That bounds the height of its plan.

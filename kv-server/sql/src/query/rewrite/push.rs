@@ -162,7 +162,8 @@ pub(super) fn limit(select: &mut Select, rewriter: &mut Rewriter<'_>) {
     }
 }
 
-fn keep_first(query: &mut Query, order: &[Key], base: usize, rows: i64) {
+/// Makes each part of a subquery, whose columns are in the slots from `base` on, return only its first rows where it can.
+pub(crate) fn keep_first(query: &mut Query, order: &[Key], base: usize, rows: i64) {
     match query {
         Query::Append(parts) => parts
             .iter_mut()

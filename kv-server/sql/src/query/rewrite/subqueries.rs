@@ -4,11 +4,13 @@ use flotilla_sql_types::Value;
 
 use super::{ITEMS_MAX, Rewriter};
 use crate::query::estimate::{Estimator, Facts, restrictions, table_rows};
-use crate::query::logical::{Derived, Group, Item, Query, Select};
+use crate::query::logical::{Derived, Group, Item, Query, Select, TableItem};
 use crate::query::plan::{Expr, JoinKind, Key, Op, SubqueryKind};
 
 /// Starting a subquery costs about as much as reading and grouping this many rows.
 pub(crate) const ROWS_PER_RUN: f64 = 30.0;
+/// Fetching a row through an index costs about as much as scanning this many.
+const ROWS_PER_FETCH: f64 = 8.0;
 /// Each join is a copy of its subquery, so nested subqueries with several references would grow exponentially.
 const JOINS_PER_SUBQUERY_MAX: usize = 16;
 
@@ -213,6 +215,22 @@ fn estimate_runs(
     )
 }
 
+/// The cost of reading a table for all runs at once, in scanned rows. An index may serve a condition that all runs share.
+fn rows_to_read(item: &TableItem, group: &Group, facts: &Facts<'_>) -> f64 {
+    let estimator = Estimator::new(facts, group);
+    let own: Vec<_> = group
+        .conditions
+        .iter()
+        .filter(|it| it.reads_only(&|slot| item.slots().contains(&slot)))
+        .collect();
+    let found = restrictions(item, &own, facts);
+    let shares = found
+        .iter()
+        .filter(|it| item.is_indexed(it.subject))
+        .map(|it| ROWS_PER_FETCH * estimator.joint_share(item, &[it], &[]));
+    table_rows(&item.table) * shares.fold(1.0, f64::min)
+}
+
 /// Adds the join for a subquery to the group, and returns the expression that replaces the subquery.
 fn join_groups(
     expr: &Expr,
@@ -263,8 +281,10 @@ fn join_groups(
     });
     let is_obstacle = &mut |leaf: &Item| match leaf {
         Item::Table(table) => {
-            (runs - 1.0) * ROWS_PER_RUN < table_rows(&table.table)
-                && inner.grouping.iter().any(|key| table.is_indexed(&key.expr))
+            inner.grouping.iter().any(|key| table.is_indexed(&key.expr))
+                && (runs <= 1.0
+                    || (runs - 1.0) * ROWS_PER_RUN
+                        < rows_to_read(table, &inner.group, rewriter.facts))
         }
         Item::Derived(derived) => !matches!(derived.query, Query::Common(_)),
         _ => true,

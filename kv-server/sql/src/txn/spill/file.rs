@@ -20,7 +20,7 @@ pub(crate) fn file_error(error: io::Error) -> Error {
         _ => code::IO_ERROR,
     };
     Error::new(code, format!("could not use a temporary file: {error}")).hint(
-        "Check the server's free disk space, permissions and open files, or process fewer rows.",
+        "Check the server's free disk space, permissions and open files, or process fewer rows at once, as with DELETE FROM t WHERE ctid IN (SELECT ctid FROM t LIMIT 10000).",
     )
 }
 

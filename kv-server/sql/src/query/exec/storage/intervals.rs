@@ -53,6 +53,9 @@ impl Intervals {
         values: &Batch,
         cx: &Context,
     ) -> Result<(Self, usize)> {
+        if let [Probe::Addresses(_)] = access.equal[..] {
+            return Self::of_addresses(table, values, cx);
+        }
         let index = access.index_of(table);
         let parts = index.map_or(&[][..], |index| &index.parts);
         let mut columns = values.columns.iter().map(|column| column.1.clone());
@@ -102,6 +105,40 @@ impl Intervals {
             builder.row += 1;
         }
         Ok((builder.intervals, builder.row))
+    }
+
+    /// Like [`Self::new`], for an array of `ctid`s in each outer row. It leaves out those of other tables.
+    fn of_addresses(table: &Table, values: &Batch, cx: &Context) -> Result<(Self, usize)> {
+        let (mut all, mut row, prefix) = (Self::default(), 0, table.storage.to_be_bytes());
+        while row < values.len && all.starts.size() < cx.batch_bytes() {
+            let array = values.value(0, row);
+            let elements = array.as_array().unwrap_or_default();
+            budget::reserve(2 * size_of_val(elements))?;
+            let keys: Vec<&[u8]> = elements
+                .iter()
+                .filter_map(Value::as_bytes)
+                .filter(|key| key.starts_with(&prefix))
+                .collect();
+            let mut order = sorted(keys.len(), &|at| keys[at])?;
+            order.dedup_by_key(|at| keys[*at as usize]);
+            for at in order {
+                all.starts.push(keys[at as usize]);
+                all.finish(row, cx)?;
+            }
+            row += 1;
+        }
+        Ok((all, row))
+    }
+
+    /// Completes the last key or interval.
+    fn finish(&mut self, owner: usize, cx: &Context) -> Result<()> {
+        self.owners.push(owner as u32);
+        if self.starts.size() > budget::FREE_BYTES {
+            self.memory
+                .get_or_insert_with(|| cx.reservation())
+                .grow_to(self.starts.size() + self.ends.size())?;
+        }
+        Ok(())
     }
 }
 
@@ -173,13 +210,7 @@ impl Builder<'_> {
         } else {
             return Ok(());
         }
-        let all = &mut self.intervals;
-        all.owners.push(self.row as u32);
-        if all.starts.size() > budget::FREE_BYTES {
-            all.memory
-                .get_or_insert_with(|| self.cx.reservation())
-                .grow_to(all.starts.size() + all.ends.size())?;
-        }
+        self.intervals.finish(self.row, self.cx)?;
         budget::spend(prefix.len())
     }
 

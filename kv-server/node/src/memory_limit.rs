@@ -23,8 +23,8 @@ fn least_limit(read: &dyn Fn(&str) -> String) -> Option<u64> {
                 .ok()
         })
     };
-    // These also count the stacks of threads, and pages that the allocator has mapped and not used.
-    let usable = |limit: u64| limit - (limit / 3).min(256 << 20);
+    // These also count the stacks of threads, and the pages that the allocator or a growing buffer has mapped and not used.
+    let usable = |limit: u64| limit - (limit / 2).min(limit / 4 + (256 << 20));
     let mut limits = vec![
         number("/proc/meminfo", "MemTotal:").map(|kib| kib << 10),
         number("/proc/self/limits", "Max address space").map(usable),
@@ -60,7 +60,7 @@ mod tests {
             (
                 "/proc/self/limits",
                 "Max data size  unlimited\nMax address space  300  400",
-                200,
+                150,
             ),
         ] {
             let read = |path: &str| {

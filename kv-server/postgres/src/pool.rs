@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use flotilla_sql::Cancel;
 use flotilla_sql::store::Pending;
+use rustix::process::{Resource, getrlimit};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
@@ -24,6 +25,9 @@ const PERMITS_PER_CORE: usize = 4;
 const PERMITS_MIN: usize = 16;
 /// As that of an RPC thread.
 const STACK_BYTES: usize = 16 << 20;
+/// A `ulimit` on memory counts whole stacks, so those of the pool may take only this part of it.
+const STACKS_DIVISOR: u64 = 6;
+const THREADS_MIN: usize = 2;
 /// After this time a statement gives its thread back as soon as it yields.
 const TURN: Duration = Duration::from_millis(10);
 /// How often a statement that waits for a thread is polled in place, so that it notices a timeout or a cancel.
@@ -34,6 +38,8 @@ const BLOCKED_MAX: Duration = Duration::from_millis(250);
 pub(crate) struct Pool {
     /// Only its blocking threads are used, which start on demand and exit when they are idle. `None` during the drop.
     threads: Option<Runtime>,
+    /// A statement waits for a thread here, where it still notices a cancel, and not in the runtime's queue.
+    free_threads: Arc<Semaphore>,
     /// Each session waits for at most one permit.
     turns: Arc<Semaphore>,
 }
@@ -135,13 +141,22 @@ impl Pool {
     pub(crate) fn new(sessions_max: usize) -> Self {
         let cores = thread::available_parallelism().map_or(1, usize::from);
         let count = PERMITS_MIN.max(PERMITS_PER_CORE * cores);
+        let threads_max = [Resource::Data, Resource::As]
+            .into_iter()
+            .filter_map(|memory| usize::try_from(getrlimit(memory).current? / STACKS_DIVISOR).ok())
+            .map(|bytes| THREADS_MIN.max(bytes / STACK_BYTES))
+            .fold(
+                sessions_max.clamp(count, Semaphore::MAX_PERMITS / 2),
+                usize::min,
+            );
         let threads = Builder::new_current_thread()
-            .max_blocking_threads(sessions_max.max(count))
+            .max_blocking_threads(threads_max)
             .thread_name("flotilla-sql")
             .thread_stack_size(STACK_BYTES)
             .build();
         Self {
             threads: Some(threads.expect("a runtime without drivers needs no resources")),
+            free_threads: Arc::new(Semaphore::new(threads_max)),
             turns: Arc::new(Semaphore::new(count)),
         }
     }
@@ -171,10 +186,13 @@ impl Pool {
                     return output;
                 }
             }
-            let mut turn = pin!(self.turns.clone().acquire_owned());
-            let permit = loop {
-                if let Ok(permit) = timeout(QUEUED_POLL, &mut turn).await {
-                    break permit.ok();
+            let mut turn = pin!(async {
+                let thread = self.free_threads.clone().acquire_owned().await.ok()?;
+                Some((thread, self.turns.clone().acquire_owned().await.ok()?))
+            });
+            let permits = loop {
+                if let Ok(permits) = timeout(QUEUED_POLL, &mut turn).await {
+                    break permits;
                 }
                 match session.as_mut().poll(&mut Context::from_waker(&waker)) {
                     Poll::Ready(output) => return output,
@@ -182,9 +200,9 @@ impl Pool {
                     Poll::Pending => {}
                 }
             };
-            if permit.is_none() {
+            let Some((thread, permit)) = permits else {
                 continue;
-            }
+            };
             let signal = Arc::new(Signal {
                 is_raised: AtomicBool::new(true),
                 is_over: AtomicBool::new(false),
@@ -195,10 +213,14 @@ impl Pool {
             let turns = self.turns.clone();
             let mut job = threads.spawn_blocking(move || {
                 // The session's timers belong to the runtime of its RPC thread.
-                let _home = home.enter();
+                let (_home, _thread) = (home.enter(), thread);
                 // A statement that can yield does so before this time.
                 let end = Instant::now() + 2 * TURN;
-                CURRENT.set(Some(Turn { turns, permit, end }));
+                CURRENT.set(Some(Turn {
+                    turns,
+                    permit: Some(permit),
+                    end,
+                }));
                 let _end = EndOfTurn;
                 take_turn(&mut session, &lent.0, &lent.1).ok_or(session)
             });

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use flotilla_effort::pick;
-use flotilla_tests::process::PATIENCE;
+use flotilla_tests::process::{PATIENCE, Setup};
 
 use super::client::{Client, bind, execute, frame, parse, query, sync};
 use super::{Alone, alone};
@@ -157,6 +157,77 @@ fn disconnect_and_sigterm_end_heavy_statements() {
             .for_each(|client| assert_eq!(client.response().code(), Some("57P01")))
     });
     assert!(member.server.wait_exit().success());
+}
+
+/// A server whose data may take 1 GB.
+fn limited() -> Alone {
+    let dir = tempfile::tempdir().unwrap();
+    let mut setup = Setup::new(crate::binary(), &dir.path().join("data"));
+    let shell = ["sh", "-c", "ulimit -d 1000000 && exec \"$0\" \"$@\""];
+    setup.program.splice(..0, shell.map(str::to_owned));
+    Alone {
+        server: setup.start(),
+        setup,
+        _dir: dir,
+    }
+}
+
+#[test]
+fn commits_of_long_rows_succeed_or_change_nothing_under_a_ulimit() {
+    let member = limited();
+    let mut clients: Vec<_> = (0..40)
+        .map(|_| Client::connect(member.setup.port))
+        .collect();
+    clients[0].run("create table t (k int primary key, s text)");
+    let mut open = Vec::new();
+    for (k, mut client) in clients.drain(1..).enumerate() {
+        let insert = format!(
+            "begin; insert into t select {k} + 100 * g, repeat(repeat('x', 1000), 7000) from generate_series(0, 1) g"
+        );
+        match client.ask(&query(&insert)).code() {
+            None => open.push(client),
+            code => assert_eq!(code, Some("53200")),
+        }
+    }
+    open.iter_mut()
+        .for_each(|client| client.send(&query("commit")));
+    let mut rows = 0;
+    for client in &mut open {
+        match client.response().code() {
+            None => rows += 2,
+            code => assert_eq!(code, Some("53200")),
+        }
+    }
+    clients[0].run("insert into t values (-1, repeat('x', 7000000))");
+    assert_eq!(
+        clients[0].value("select count(*) - 1 from t"),
+        rows.to_string()
+    );
+}
+
+#[test]
+fn stacks_of_many_heavy_statements_leave_room_under_a_ulimit() {
+    let member = limited();
+    // Their stacks alone would exceed the limit.
+    let mut clients: Vec<_> = (0..70)
+        .map(|_| Client::connect(member.setup.port))
+        .collect();
+    for client in &mut clients {
+        client.run("set statement_timeout = '6s'");
+    }
+    for client in &mut clients {
+        client.send(&query(&format!(
+            "select {}",
+            slow("200000 + pg_backend_pid() % 2")
+        )));
+    }
+    for client in &mut clients {
+        assert_eq!(client.response().code(), Some("57014"));
+    }
+    assert_eq!(
+        clients[0].value("select length(repeat('x', 30000000))"),
+        "30000000"
+    );
 }
 
 #[test]

@@ -24,6 +24,9 @@ use crate::schema::{arena, keys};
 
 /// The store applies these while the session prepares the next chunk.
 const CHUNKS_IN_FLIGHT_MAX: usize = 2;
+/// A long row ends its piece or chunk. The readers of the buffer, the store's queue and the log hold about this many copies of it.
+const LONG_ROW_COPIES: usize = 7;
+const LONG_ROW_BYTES_MIN: usize = 256 << 10;
 const REQUEST_MAX: Size = Size {
     keys: COMMIT_KEYS_MAX,
     bytes: COMMIT_BYTES_MAX,
@@ -198,6 +201,10 @@ impl Context {
         let Some(database) = self.database.filter(|_| self.has_writes()) else {
             return Ok(());
         };
+        let _copies = match self.txn.state.writes.longest {
+            ..LONG_ROW_BYTES_MIN => None,
+            bytes => self.hold(LONG_ROW_COPIES * bytes)?,
+        };
         let small = Size {
             keys: self.spill.count(UPLOAD_KEYS),
             bytes: UPLOAD_BYTES,
@@ -357,7 +364,8 @@ impl Context {
                 let committed = async move { connection.commit(database, commit).await };
                 in_flight.push_back(Background::start(self.store(), Box::pin(committed)));
             }
-            let left = if has_more { CHUNKS_IN_FLIGHT_MAX } else { 0 };
+            let overlaps = has_more && self.txn.state.writes.longest < LONG_ROW_BYTES_MIN;
+            let left = if overlaps { CHUNKS_IN_FLIGHT_MAX } else { 0 };
             while in_flight.len() > left
                 && let Some(oldest) = in_flight.pop_front()
             {

@@ -44,6 +44,8 @@ pub(crate) struct Writes {
     /// Upper bounds of the writes to storages that others see, and to those that the transaction has created.
     pub(super) size: Size,
     pub(super) new_size: Size,
+    /// The bytes of the longest value among both.
+    pub(super) longest: usize,
     has_changed_map: bool,
 }
 
@@ -78,7 +80,9 @@ impl Context {
                 true => &mut writes.new_size,
                 false => &mut writes.size,
             };
-            size.bytes += value.map_or(0, <[u8]>::len);
+            let length = value.map_or(0, <[u8]>::len);
+            size.bytes += length;
+            writes.longest = writes.longest.max(length);
             match superseded {
                 Some(bytes) => size.bytes = size.bytes.saturating_sub(bytes),
                 None => (size.keys, size.bytes) = (size.keys + 1, size.bytes + key.len()),

@@ -88,8 +88,8 @@ class Member:
     def request(self, port: int, method: str, path: str, body: object = None) -> Any:
         return json.loads(self.host.request(port, method, path, body, HTTP_TIMEOUT))
 
-    def status(self) -> str:
-        return self.host.spawn([self.binary, "status"], {}, stdout=subprocess.PIPE, stderr=subprocess.STDOUT).communicate()[0].decode()
+    def status(self, *flags: str) -> str:
+        return self.host.spawn([self.binary, "status", *flags], {}, stdout=subprocess.PIPE, stderr=subprocess.STDOUT).communicate()[0].decode()
 
     def filter(self, sources: list[Host], action: str) -> None:
         """Replaces the rules for arriving packets. They spare the client port, which `status` uses."""
@@ -161,6 +161,8 @@ def suffer(members: list[Member], fault: Fault) -> None:
                 member.filter([members[a].host for a, b in ways if b == member.number], fault.action)
             time.sleep(FAULT_SECONDS)
             statuses = [member.status() for member in majority]
+            # The text shows many alerts of one kind as one, and JSON lists them all.
+            statuses = [status + member.status("--json") if "--json lists them" in status else status for status, member in zip(statuses, majority)]
         finally:
             is_over.set()
             for member in members:

@@ -142,6 +142,14 @@ pub(crate) fn damage_table(data_dir: &Path, text: &str, wrong_bytes: usize) {
             .position(|part| part == text.as_bytes());
         for at in found.into_iter().flat_map(|at| at..at + wrong_bytes) {
             flip(&path, at as u64);
+            // The parity precedes the directory. A second wrong byte in this column prevents its use.
+            let directory = bytes.windows(8).rposition(|part| part == b"FLOTTAB4");
+            let width = (bytes.len() / 2).min(8192);
+            let mut parity = directory.unwrap() - width..directory.unwrap();
+            flip(
+                &path,
+                parity.find(|it| it % width == at % width).unwrap() as u64,
+            );
         }
     }
 }

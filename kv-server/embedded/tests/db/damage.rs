@@ -237,9 +237,17 @@ fn tables(dir: &Path) -> impl Iterator<Item = (PathBuf, Vec<u8>)> {
     files.filter(|(path, _)| path.extension() == Some("tab".as_ref()))
 }
 
-/// Flips a bit in so many bytes, where each table has a text for the last time.
+/// Where a table has its parity, which its directory follows.
+fn parity(table: &[u8]) -> Range<usize> {
+    let directory = table.windows(8).rposition(|part| part == b"FLOTTAB4");
+    directory.unwrap() - (table.len() / 2).min(8192)..directory.unwrap()
+}
+
+/// Flips a bit in so many bytes, where each table has a text for the last time. It erases the parity, so two wrong bytes lose their block.
 fn damage(dir: &Path, text: &str, wrong_bytes: usize) {
     let flipped = tables(dir).filter_map(|(path, mut bytes)| {
+        let place = parity(&bytes);
+        bytes[place].fill(0);
         let at = bytes
             .windows(text.len())
             .rposition(|part| part == text.as_bytes())?;
@@ -499,8 +507,8 @@ fn flipped_bit_in_a_footer_filter_or_system_page_costs_no_key() {
             "footer" => damage(&dir, "FLOTTAB4", 1),
             "system page" => damage(&dir, "registered", 1),
             _ => tables(&dir).for_each(|(path, mut bytes)| {
-                let footer = bytes.windows(8).rposition(|part| part == b"FLOTTAB4");
-                bytes[footer.unwrap() - 1] ^= 1;
+                let filter_end = parity(&bytes).start;
+                bytes[filter_end - 1] ^= 1;
                 fs::write(path, bytes).unwrap();
             }),
         }
@@ -513,6 +521,28 @@ fn flipped_bit_in_a_footer_filter_or_system_page_costs_no_key() {
             Kind::Etcd.missing(&Db::open(&dir).unwrap()).is_empty(),
             "{place}"
         );
+    }
+}
+
+#[test]
+fn lost_sector_with_system_rows_or_an_index_costs_no_key() {
+    for &kind in KINDS {
+        for is_index in [false, true] {
+            let (_root, dir) = filled(kind, |_| ());
+            purge_log(&dir);
+            for (path, mut bytes) in tables(&dir) {
+                let sector = (bytes.len() / 4).min(4096);
+                let start = usize::from(is_index) * parity(&bytes).start.saturating_sub(sector);
+                bytes[start..][..sector].fill(0);
+                fs::write(path, bytes).unwrap();
+            }
+            let copy = dir.with_file_name("copy");
+            assert_eq!(Db::salvage(&dir, &copy).unwrap(), [], "{kind:?}");
+            assert_eq!(kind.missing(&Db::open(copy).unwrap()), [0; 0], "{kind:?}");
+            let db = Db::open(&dir).unwrap();
+            kind.put(&db, &Vec::from_iter(0..KEYS), "second").unwrap();
+            assert_eq!(kind.missing(&db), [0; 0], "{kind:?}");
+        }
     }
 }
 

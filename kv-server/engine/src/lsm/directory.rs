@@ -177,7 +177,7 @@ pub(super) fn verify_suspects(files: &Files, runs: &Runs) -> Result<(), EngineEr
     for table in ids.filter_map(|id| named.get(&id)) {
         match verify_table(table, &mut 0) {
             Ok(()) if table.is_corrected.load(Relaxed) => {
-                return Err(damaged(&table.path(), "a block has a wrong byte"));
+                return Err(damaged(&table.path(), "a block had to be corrected"));
             }
             Ok(()) => {
                 result = result.and(remove(&*files.vfs, &files.path(table.id, SUSPECT_SUFFIX)))

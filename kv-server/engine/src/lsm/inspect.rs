@@ -80,7 +80,7 @@ pub fn stats(vfs: &SharedVfs, dir: &Path) -> Result<Option<Report>, EngineError>
     inspect(vfs, dir, false)
 }
 
-/// As [`stats`], and verifies every page of every table: checksums, key order, fences and filters.
+/// As [`stats`], and verifies every page of every table: checksums, key order, fences, filters and parity.
 ///
 /// # Errors
 ///
@@ -191,7 +191,11 @@ fn read_current(
             report.findings.push(in_file(&path)(error));
         } else if reads_tables || suspects.contains(id) {
             let mut offset = 0;
-            if let Err(error) = verify_table(table, &mut offset) {
+            let mut verified = verify_table(table, &mut offset);
+            if reads_tables {
+                verified = verified.and_then(|()| verify_parity(table, &mut offset));
+            }
+            if let Err(error) = verified {
                 let offset = Some(offset);
                 report.findings.push(Finding {
                     path,
@@ -203,6 +207,18 @@ fn read_current(
         }
     }
     Ok(())
+}
+
+/// Finds damage outside of the blocks. It costs no row, but prevents corrections.
+fn verify_parity(table: &Arc<Table>, offset: &mut u64) -> Result<(), EngineError> {
+    let last_index = table.directory()?.sections.last();
+    *offset = last_index.expect("a table has a section").0.end();
+    let (path, has_parity) = (table.path(), *offset < table.directory_block.offset);
+    if !has_parity || (table.read_parity().map_err(failed("read", &path))?).is_zero() {
+        return Ok(());
+    }
+    let text = format!("the parity at offset {offset} does not match; all rows are intact");
+    Err(damaged(&path, text))
 }
 
 /// Checks that a lookup finds each row where it lies. After an error, `offset` is that of the block that was being read.

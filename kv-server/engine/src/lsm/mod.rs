@@ -57,6 +57,7 @@ mod output;
 mod pacing;
 mod page;
 mod pairs;
+mod parity;
 mod planner;
 mod reaper;
 mod reserve;

@@ -15,6 +15,7 @@ use super::files::{Files, TABLE_SUFFIX, failed, sync_dir};
 use super::filter::Filter;
 use super::keys::{common, successor};
 use super::page::{PAGE_BYTES_MAX, PageBuilder};
+use super::parity::{self, Parity};
 use super::table::{Block, MAGIC, Table};
 use super::tree::{Extent, Size};
 use crate::{EngineError, expiry};
@@ -29,6 +30,8 @@ const WRITE_BYTES: usize = 256 << 10;
 
 /// A longer value goes to the file without a copy.
 const LONG_VALUE_BYTES: usize = if cfg!(test) { PAGE_BYTES_MAX } else { 2 << 20 };
+// A table that is written in several calls has parity of the full width.
+const _: () = assert!(WRITE_BYTES >= parity::WIDTH_MAX && LONG_VALUE_BYTES >= parity::WIDTH_MAX);
 
 /// The blocks of an index or a directory, and the fences between them.
 #[derive(Default)]
@@ -70,6 +73,8 @@ struct TableWriter {
     /// Bytes in the file; `buffer` follows them.
     written: u64,
     buffer: Vec<u8>,
+    /// Of the bytes in the file, if there are any.
+    parity: Option<Parity>,
     page_bytes: usize,
     page: PageBuilder,
     /// The page is in the file already, and `page` has only its key.
@@ -95,6 +100,7 @@ impl TableWriter {
             path,
             written: 0,
             buffer: Vec::new(),
+            parity: None,
             page_bytes: PAGE_BYTES_MAX.min(files.options.block_bytes as usize),
             page: PageBuilder::default(),
             long_page: None,
@@ -143,10 +149,7 @@ impl TableWriter {
         self.page.push(key, None, self.page_bytes);
         checksum.update(&self.buffer[start..]);
         checksum.update(value);
-        self.write()?;
-        let written = self.file.write_all_at(value, self.written);
-        written.map_err(failed("write", &self.path))?;
-        self.written += value.len() as u64;
+        self.write(value)?;
         self.file
             .start_writeback(offset, self.written - self.written % ALIGNMENT);
         self.long_page = Some(Block {
@@ -178,7 +181,7 @@ impl TableWriter {
         }
         if self.buffer.len() >= WRITE_BYTES {
             let from = self.written;
-            self.write()?;
+            self.write(&[])?;
             // Whole units only: the kernel would write the last one twice.
             (self.file).start_writeback(
                 from - from % ALIGNMENT,
@@ -227,10 +230,15 @@ impl TableWriter {
         self.sections.blocks.push(self.block_from(start));
     }
 
-    fn write(&mut self) -> Result<(), EngineError> {
-        let written = self.file.write_all_at(&self.buffer, self.written);
-        written.map_err(failed("write", &self.path))?;
-        self.written = self.len();
+    /// Writes the buffer, and more bytes after it.
+    fn write(&mut self, more: &[u8]) -> Result<(), EngineError> {
+        let parity = self.parity.get_or_insert_with(|| Parity::new(u64::MAX));
+        for bytes in [&self.buffer, more].into_iter().filter(|it| !it.is_empty()) {
+            parity.add(bytes, self.written);
+            let written = self.file.write_all_at(bytes, self.written);
+            written.map_err(failed("write", &self.path))?;
+            self.written += bytes.len() as u64;
+        }
         self.buffer.clear();
         Ok(())
     }
@@ -244,9 +252,16 @@ impl TableWriter {
         self.buffer.extend_from_slice(MAGIC);
         put_number(&mut self.buffer, self.id);
         self.sections.encode(0, &mut self.buffer);
-        let table = Table::new(files, self.id, self.block_from(start));
+        let mut parity = (self.parity.take()).unwrap_or_else(|| Parity::new(self.len()));
+        parity.add(&self.buffer, self.written);
+        let parity = parity.into_bytes(self.written + start as u64);
+        let directory = start + parity.len();
+        self.buffer.splice(start..start, parity);
+        let table = Table::new(files, self.id, self.block_from(directory));
         table.least_until.store(self.least_until, Relaxed);
-        self.write()?;
+        let written = self.file.write_all_at(&self.buffer, self.written);
+        written.map_err(failed("write", &self.path))?;
+        self.written = self.len();
         if !bug(Bug::TableNotSynced) {
             self.file.sync_data().map_err(failed("sync", &self.path))?;
         }

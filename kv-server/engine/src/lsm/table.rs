@@ -1,7 +1,7 @@
 //! Reads a table: an immutable file of sorted rows.
 //!
 //! ```text
-//! table:     section ... | directory
+//! table:     section ... | parity | directory
 //! section:   page ... | index
 //! index:     start | page count | (gap, length, checksum) x pages | fence x (pages - 1) | filter
 //! directory: magic | table id | section count | (offset, length, checksum) x sections | fence x (sections - 1)
@@ -30,6 +30,7 @@ use super::files::{Buffer, Files, SUSPECT_SUFFIX, TABLE_SUFFIX, damaged};
 use super::filter::Filter;
 use super::keys::Fences;
 use super::page::Page;
+use super::parity::Parity;
 use crate::trouble::TableDamage;
 use crate::{EngineError, Patience, Trouble};
 
@@ -306,14 +307,22 @@ impl Table {
         let error = self.damaged(text);
         let may_correct = self.files.corrects_pages.load(Relaxed)
             || (what != PAGE && self.files.is_running.load(Relaxed));
-        if !may_correct || !self.corrections.apply(offset, bytes, expected) {
+        if !may_correct || !self.corrections.apply(block, bytes, &|| self.read_parity()) {
             return Err(error);
         }
         if !self.is_corrected.swap(true, Relaxed) {
-            tracing::warn!(%error, "corrected one wrong byte by the checksum: check the disk and the memory");
+            tracing::warn!(%error, "corrected a damaged block: check the disk and the memory");
             self.files.report_paid();
         }
         Ok(())
+    }
+
+    pub(super) fn read_parity(&self) -> io::Result<Parity> {
+        let file = match self.file.load_full() {
+            Some(file) => file,
+            None => Arc::new(self.files.vfs.open(&self.path(), OpenMode::Read)?),
+        };
+        Parity::of_file(&**file, self.file_bytes())
     }
 
     /// Verifies the stored page at `start` in the buffer, and returns where the page lies. It decompresses a page to the position `free`.

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use raft_log::sort::ColdSort;
 
 use super::keys::{Fences, compare};
+use super::parity::without_parity;
 use super::sample::Sample;
 use super::table::Table;
 use crate::EngineError;
@@ -121,9 +122,10 @@ impl Extent {
             (Err(error), _) | (_, Err(error)) if !error.is_table_damage() => return Err(error),
             _ => self.size.bytes,
         };
+        let whole = without_parity(self.table.file_bytes()).min(self.size.bytes);
         let share = |all: u64| {
-            let scaled = u128::from(all) * u128::from(bytes.max(1));
-            scaled.div_ceil(self.size.bytes.max(1).into()) as u64
+            let scaled = u128::from(all) * u128::from(bytes.min(whole).max(1));
+            scaled.div_ceil(whole.max(1).into()) as u64
         };
         let size = Size {
             bytes,

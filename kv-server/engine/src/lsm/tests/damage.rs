@@ -1,5 +1,6 @@
 //! Files that are not as the engine wrote them. Each read gives the right answer, or an error that names the file.
 
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::LazyLock;
 
@@ -8,6 +9,8 @@ use raft_log::vfs::sim::CrashKind;
 use super::crash::{Runner, Stored, assert_keeps_working, calls, crashed, last_state, sampled};
 use super::*;
 use crate::conformance::{GROUP, batch, mark, put};
+use crate::lsm::parity::WIDTH_MAX;
+use crate::lsm::table::MAGIC;
 use crate::lsm::tree::tables;
 
 /// A disk after the workload and a close.
@@ -159,6 +162,57 @@ fn swapped_pages_give_an_error_or_the_right_answer() {
     assert!(noticed > 0);
 }
 
+/// Where a table has its parity.
+fn parity(table: &[u8]) -> Range<usize> {
+    let directory = table.windows(MAGIC.len()).rposition(|part| part == MAGIC);
+    let end = directory.unwrap();
+    end - WIDTH_MAX.min(table.len() / 2)..end
+}
+
+/// Leaves only the search for one wrong byte, as in the tables of earlier releases.
+fn erase_parity(fs: &SimFs, path: &Path) {
+    let mut bytes = fs.read_file(path).unwrap();
+    let place = parity(&bytes);
+    bytes[place].fill(0);
+    fs.write_file(path, &bytes).unwrap();
+}
+
+#[test]
+fn damaged_sector_anywhere_in_a_table_costs_no_row() {
+    // Tables below and above the full width, and one whose long values bypass the buffer.
+    for (rows, value_bytes) in [(1, 1), (20, 100), (30, 100), (300, 100), (3, 20_000)] {
+        let (whole, options) = (SimFs::new(1), LsmOptions::default);
+        let engine = open(&whole, options()).unwrap();
+        let row = |at: usize| put(&format!("key-{at}"), &at.to_string().repeat(value_bytes));
+        engine.write(batch(1, (0..rows).map(row))).unwrap();
+        engine.persist().unwrap();
+        let path = engine.shared.lock().base.runs[0].extents[0].table.path();
+        let expected = contents(&*engine.snapshot()).unwrap();
+        engine.close().unwrap();
+        let findings = |fs: &SimFs| {
+            let report = inspect::verify(&fs.shared(), Path::new(DIR));
+            report.unwrap().unwrap().findings.len()
+        };
+        assert_eq!(findings(&whole), 0);
+        let bytes = whole.read_file(&path).unwrap();
+        let sector = (bytes.len() / 4).min(4096);
+        let anywhere = sampled(bytes.len() - sector, 10, 200).chain([0, bytes.len() - sector]);
+        // A file of two sectors survives the loss of either.
+        let aligned = (0..bytes.len() / 4096).filter(|_| bytes.len() >= 8192);
+        let aligned = aligned.take(4).map(|at| (at * 4096, 4096));
+        for (start, sector) in anywhere.map(|start| (start, sector)).chain(aligned) {
+            let (fs, mut wrong) = (crashed(&whole, CrashKind::Process, 0), bytes.clone());
+            wrong[start..][..sector].fill(0xa5);
+            fs.write_file(&path, &wrong).unwrap();
+            assert_eq!(findings(&fs), 1, "{rows} rows, at {start}");
+            let engine = open(&fs, options()).unwrap();
+            engine.correct_pages();
+            let found = contents(&*engine.snapshot());
+            assert!(found.unwrap() == expected, "{rows} rows, at {start}");
+        }
+    }
+}
+
 #[test]
 fn merge_corrects_one_wrong_byte_and_avoids_wider_damage_while_writes_continue() {
     for wrong_bytes in [1, 2] {
@@ -166,6 +220,7 @@ fn merge_corrects_one_wrong_byte_and_avoids_wider_damage_while_writes_continue()
         if wrong_bytes == 2 {
             fs.corrupt(&path, 11, 1).unwrap();
         }
+        erase_parity(&fs, &path);
         for index in 3..80 {
             let rows = [put("0", "1"), put("b", &index.to_string())];
             engine.write(batch(index, rows)).unwrap();
@@ -198,8 +253,9 @@ fn merge_corrects_one_wrong_byte_and_avoids_wider_damage_while_writes_continue()
 fn wrong_byte_anywhere_in_a_table_is_corrected() {
     let (fs, engine, path, whole) = with_damaged_table(false);
     drop(engine);
-    for offset in 0..whole.len() {
+    for offset in (0..whole.len()).filter(|offset| !parity(&whole).contains(offset)) {
         fs.write_file(&path, &whole).unwrap();
+        erase_parity(&fs, &path);
         fs.corrupt(&path, offset as u64, [1, 0x80, 3][offset % 3])
             .unwrap();
         let engine = open(&fs, small()).unwrap();
@@ -221,6 +277,7 @@ fn salvage_copies_exactly_the_rows_that_lookups_return_and_reports_the_others() 
         }
         for offset in sampled(bytes.len() - 1, 2, 40).chain([bytes.len() - 2]) {
             let fs = closed();
+            erase_parity(&fs, &path);
             for at in [offset, offset + 1] {
                 fs.corrupt(&path, at as u64, 1).unwrap();
             }

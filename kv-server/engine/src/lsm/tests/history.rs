@@ -9,6 +9,7 @@ use super::crash::crashed;
 use super::*;
 use crate::Change;
 use crate::expiry::{Interval, NumberIn, put_short_header};
+use crate::lsm::parity::without_parity;
 use crate::lsm::planner::HISTORY_RUNS_MAX;
 use crate::lsm::tree::tables;
 
@@ -240,7 +241,7 @@ fn idle_keyspace_does_not_keep_the_expired_rows_of_a_shared_table() {
     engine.persist().unwrap();
     settle(&engine, LATE);
     assert_eq!(contents(&*engine.snapshot()).unwrap().len(), 1);
-    assert!(engine.disk_bytes() < 300);
+    assert!(without_parity(engine.disk_bytes()) < 300);
 }
 
 #[test]
@@ -311,7 +312,10 @@ fn fill_and_overwrites_in_a_burst_write_each_live_row_a_few_times() {
             write(&engine, mark(index, &[0, 0, 0]), changes);
             while engine.step(Duration::ZERO).unwrap() {
                 let main = tables(engine.shared.view.load().base.main());
-                written.extend(main.values().map(|table| (table.id, table.file_bytes())));
+                let sizes = main
+                    .values()
+                    .map(|it| (it.id, without_parity(it.file_bytes())));
+                written.extend(sizes);
             }
         }
         let copies = (written.values().sum::<u64>() - before) as f64 / (122 * KEYS) as f64;

@@ -22,6 +22,7 @@ use crate::state::live::is_inline;
 use crate::state::revisions::{Record, is_large, part_of};
 use crate::state::spill::{KEY_COST, Spill};
 use crate::state::types::EventKind;
+use flotilla_engine::lsm::BulkRead;
 use flotilla_engine::{Change, EngineError};
 
 /// In how many steps a walk is to be done, if larger ones allow it: ten seconds of ticks.
@@ -95,6 +96,8 @@ impl Compactor {
         expiry: Option<Expiry>,
         spill: Option<&Spill>,
     ) -> Result<Step, EngineError> {
+        // Nobody reads these records again.
+        let _bulk = BulkRead::start();
         let expiring = expiry.map_or(i64::MAX, |expiry| expiry.since);
         if let Some(expiry) = expiry.filter(|_| !is_made(Mistake::WalkRepeatsExpired)) {
             self.next = self.next.max(first_record(expiry.floor));

@@ -17,6 +17,7 @@ use crate::state::codec::{
     PREFIX, RANGE_ATTEMPT, RANGE_EXTENT, RANGE_LIVE, RANGE_PIECE, RANGE_REQUEST, RANGE_UNDECIDED,
     RANGE_VERSION, are_of_one_key,
 };
+use flotilla_engine::lsm::BulkRead;
 use flotilla_engine::{EngineError, Snapshot};
 
 /// Stands for the meta record, which is in no table.
@@ -33,6 +34,7 @@ impl Sum {
 }
 
 pub(super) fn of(snapshot: &Arc<dyn Snapshot>, meta: &RangeMeta) -> Result<u64, EngineError> {
+    let _bulk = BulkRead::start();
     let (mut sum, rows, standing) = (Sum(0), meta.rows(), &meta.standing);
     sum.add(META, b"start", &standing.bounds.start);
     sum.add(META, b"end", &standing.bounds.end);

@@ -158,6 +158,29 @@ fn lookups_switch_to_hashing_when_the_estimate_is_wrong() {
 }
 
 #[test]
+fn lookups_continue_while_their_matches_show_that_hashing_costs_more_than_estimated() {
+    let member = Member::new();
+    let session = &mut member.connect();
+    member.run(
+        session,
+        "create table label (id int primary key, name text unique); insert into label select i, 'label' || i from generate_series(1, 2000) i;
+        create table tag (item int primary key, label int); create index on tag (label);
+        insert into tag select i, case when i % 10 > 0 then 1 else i / 10 end from generate_series(1, 20000) i",
+    );
+    member.run(session, "analyze");
+    member.run(session, "set enable_hashjoin = off");
+    for (name, absent, switches) in [("label1", "149", false), ("label7", "1499", true)] {
+        let text = format!(
+            "select count(*) from generate_series(1, 1500) i
+            where not exists (select from tag join label on id = label where name = '{name}' and item = i)"
+        );
+        let plan = member.query(session, &format!("explain analyze {text}"));
+        assert_eq!(plan.contains("remaining rows"), switches, "{plan}");
+        assert_eq!(member.query(session, &text), absent);
+    }
+}
+
+#[test]
 fn samples_follow_their_tables() {
     let member = Member::new();
     let session = &mut member.connect();

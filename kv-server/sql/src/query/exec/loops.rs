@@ -19,6 +19,8 @@ use crate::txn::Context;
 const SHORT_LOOKUP_COST: f64 = 4.0;
 /// The first outer rows of a join in which each may read the whole inner table.
 const TRIAL_ROWS: usize = 8;
+/// Many matches may also come from a few repeated keys, so they postpone hashing at most by this factor.
+const GROWTH_MAX: f64 = 64.0;
 
 /// Whether the first match of an outer row decides about it.
 pub(super) fn needs_one_match(kind: JoinKind) -> bool {
@@ -92,6 +94,8 @@ pub(super) struct NestedLoop {
     run: Option<Input>,
     /// The outer rows so far, and the rows of those runs.
     work: usize,
+    lookups: usize,
+    matches: usize,
     hashed: Option<Box<HashJoin>>,
 }
 
@@ -129,6 +133,8 @@ impl NestedLoop {
             results: None,
             taken: 0,
             work: 0,
+            lookups: 0,
+            matches: 0,
             hashed: None,
         })
     }
@@ -142,8 +148,13 @@ impl NestedLoop {
 
     /// The hash join, once it is time for it. Its inner side would run only once, so many runs cannot share it.
     fn due_fallback(&self) -> Option<Arc<plan::HashJoin>> {
-        let (work_max, join) = self.plan.fallback.as_ref()?;
-        (self.work > *work_max && self.setup.runs.is_none()).then(|| join.clone())
+        let fallback = self.plan.fallback.as_ref()?;
+        // If more lookups have a match than estimated, the hash table would be larger by that factor.
+        let growth = fallback.match_share.map_or(1.0, |share| {
+            (self.matches as f64 / (self.lookups as f64 * share).max(1.0)).clamp(1.0, GROWTH_MAX)
+        });
+        (self.work as f64 > fallback.work * growth && self.setup.runs.is_none())
+            .then(|| fallback.join.clone())
     }
 
     /// Runs the inner side for all these rows, and returns whether that has worked.
@@ -265,7 +276,7 @@ impl NestedLoop {
                 .plan
                 .fallback
                 .as_ref()
-                .is_some_and(|it| it.1.inner_keys.is_empty())
+                .is_some_and(|it| it.join.inner_keys.is_empty())
             {
                 ahead = ahead.min(TRIAL_ROWS + 4 * self.work);
             }
@@ -295,6 +306,7 @@ impl NestedLoop {
                 rows: batch.clone().only(&self.setup.needed),
                 decided: 0,
             };
+            self.lookups += batch.len;
             (self.work, self.batch, self.position) = (self.work + batch.len, batch, 0);
         }
         let (found, owners) = if let Some(lookup) = &mut self.lookup {
@@ -340,6 +352,7 @@ impl NestedLoop {
         } else {
             self.run(want.min(self.batch.gathered_max(cx)), cx).await?
         };
+        self.matches += owners.len();
         Ok(Some(self.outer.join(
             kind,
             [&owners, &all_rows(owners.len())],

@@ -39,10 +39,24 @@ pub(super) fn computed(step: &Step, is_inner: bool) -> Vec<Item<'_>> {
 
 /// Adds the slots that a step reads of its inputs or its seed.
 pub(super) fn add_step(step: &Step, slots: &mut Slots) {
-    step.visit_exprs(&mut |expr| match step {
-        // A window evaluates row by row, and a row many times.
-        Step::Window(_) => expr.visit_columns(&mut |slot| slots.insert(slot)),
-        _ => json::add_slots(expr, slots),
+    add_read(step, false, slots);
+}
+
+/// `is_repeated`: the step sees each row many times, so a search of `jsonb` costs more than parsing it once.
+fn add_read(step: &Step, is_repeated: bool, slots: &mut Slots) {
+    step.visit_exprs(&mut |expr| {
+        let is_repeated = match step {
+            Step::Window(_) => true,
+            Step::HashJoin(join) => {
+                is_repeated || (join.condition.as_ref()).is_some_and(|it| std::ptr::eq(it, expr))
+            }
+            _ => is_repeated,
+        };
+        // An evaluation row by row cannot search the text.
+        match is_repeated || expr.is_volatile() {
+            true => expr.visit_columns(&mut |slot| slots.insert(slot)),
+            false => json::add_slots(expr, slots),
+        }
     });
     match step {
         Step::Lock(plan) => plan
@@ -51,8 +65,8 @@ pub(super) fn add_step(step: &Step, slots: &mut Slots) {
             .for_each(|target| slots.insert(target.key_slot())),
         Step::NestedLoop(plan) => {
             add_seeded(&plan.inner, slots);
-            if let Some((_, join)) = &plan.fallback {
-                add_step(&Step::HashJoin(join.clone()), slots);
+            if let Some(fallback) = &plan.fallback {
+                add_step(&Step::HashJoin(fallback.join.clone()), slots);
             }
         }
         _ => {}
@@ -67,5 +81,5 @@ pub(super) fn add_seeded(node: &Node, slots: &mut Slots) {
         Step::NestedLoop(plan) => add_seeded(&plan.outer, slots),
         step => step.visit_inputs(&mut |input| add_seeded(input, slots)),
     }
-    add_step(&node.step, slots);
+    add_read(&node.step, true, slots);
 }

@@ -371,8 +371,8 @@ impl Builder<'_> {
             self.node(&join.inner)?,
         );
         match &join.fallback {
-            Some((_, hash)) if self.actuals.contains_key(&hash.inner.id()) => {
-                self.with_fallback(item, hash)
+            Some(fallback) if self.actuals.contains_key(&fallback.join.inner.id()) => {
+                self.with_fallback(item, &fallback.join)
             }
             _ => Ok(item),
         }

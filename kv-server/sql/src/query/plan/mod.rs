@@ -380,8 +380,16 @@ pub(crate) struct NestedLoop {
     pub(super) inner: Node,
     /// `Inner`, `Left`, `Semi` or `Anti`.
     pub(super) kind: JoinKind,
-    /// After this many lookups and rows found, an equivalent hash join takes the remaining outer rows. Its own `outer` does not run.
-    pub(super) fallback: Option<(usize, Arc<HashJoin>)>,
+    pub(super) fallback: Option<Fallback>,
+}
+
+/// A hash join that takes the remaining outer rows of an equivalent nested loop. Its own `outer` does not run.
+pub(crate) struct Fallback {
+    pub(super) join: Arc<HashJoin>,
+    /// It starts after this many lookups and rows found.
+    pub(super) work: f64,
+    /// The estimated share of lookups with a match, if the cost of hashing depends on that estimate.
+    pub(super) match_share: Option<f64>,
 }
 
 /// Hashes the rows of `inner`. Without keys it compares all pairs. The kinds up to `Anti` keep the order of `outer`.

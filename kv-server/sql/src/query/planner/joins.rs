@@ -15,7 +15,7 @@ use super::{cost, generated};
 use crate::query::estimate::statistics;
 use crate::query::logical::{Item, Query};
 use crate::query::plan::{
-    Estimate, Expr, JoinKind, Key, NestedLoop, Node, Probe, Step, key_family,
+    Estimate, Expr, Fallback, JoinKind, Key, NestedLoop, Node, Probe, Step, key_family,
 };
 
 /// Up to this many relations the full search tries all connected sets, and also joins them with each other.
@@ -580,8 +580,15 @@ impl Search<'_, '_, '_> {
             let work = lookups * (1.0 + inner.estimate.rows.min(relation.wanted()));
             let repeats_scan = matches!(&inner.step, Step::Scan(scan) if scan.can_look_up() && !scan.access.probed().any(Expr::has_columns))
                 && whole.estimate.rows * whole.estimate.width <= KEYLESS_BYTES_MAX;
-            fallback = (repeats_scan || !join.inner_keys.is_empty())
-                .then(|| ((2.0 * work).max(FALLBACK_MIN) as usize, Arc::new(join)));
+            // The statistics of one table know its common values, but not those that a join selects.
+            let is_guessed = matches!(kind, JoinKind::Semi | JoinKind::Anti)
+                && !matches!(item, Item::Table(_))
+                && relation.has_key;
+            fallback = (repeats_scan || !join.inner_keys.is_empty()).then(|| Fallback {
+                join: Arc::new(join),
+                work: (2.0 * work).max(FALLBACK_MIN),
+                match_share: is_guessed.then_some(relation.matches),
+            });
         }
         Step::NestedLoop(Arc::new(NestedLoop {
             outer,

@@ -252,6 +252,9 @@ impl TimeZone {
         if calendar::is_infinite(local) {
             return Ok(local);
         }
+        if let Rules::Fixed(offset) = self.rules {
+            return calendar::check_timestamp(i128::from(local) - i128::from(offset) * 1_000_000);
+        }
         let second = local.div_euclid(SECOND_US);
         let after = self.offset_at_second(second + DAY_SECONDS);
         let is_after = self.offset_at_second(second - i64::from(after)) == after;

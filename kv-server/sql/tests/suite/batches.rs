@@ -42,6 +42,7 @@ fn whole_columns_give_the_values_and_errors_of_single_rows() {
              (22, -1, 0, 0, 'NaN', 'NaN', '5000000-01-01', repeat('ab', 900), '', true);
          alter table t add e int default 7; update t set e = null where k = 4",
     );
+    member.run(&mut session, "set timezone = 'Europe/Berlin'");
     #[rustfmt::skip]
     let exprs = [
         "i + k", "i * i", "k / i", "b % nullif(i, 0)", "b - 1", "b * 1000", "i::int2", "b::float8", "e + 1", "n + m", "n * (1 - m)", "n * n * n",
@@ -52,6 +53,8 @@ fn whole_columns_give_the_values_and_errors_of_single_rows() {
         "i not in (1, null)", "s like any (array['a%', '%a'])", "i > all ('{}')", "case when i <> 0 then k / i when o then null else 0 end",
         "case i + 0 when 1 then n when 2 then 0 end", "coalesce(s, nullif(c, 'a'), 'x')", "k + 1 between i and 9",
         "i in (select nullif(k, 9) from t)", "(i, o) not in (select k, o from t)",
+        "d::timestamp::timestamptz", "(timestamp '2021-10-31' + nullif(k, 3) * interval '15 min')::timestamptz",
+        "(timestamptz '2021-03-28' + k * interval '15 min')::timestamp",
     ];
     for (expr, last) in exprs.iter().flat_map(|expr| [(expr, 20), (expr, 22)]) {
         // A volatile call forces the evaluation by rows.

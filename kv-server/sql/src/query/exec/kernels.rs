@@ -10,7 +10,7 @@ use std::sync::Arc;
 use flotilla_sql_types::calendar::{DAY_US, timestamp_to_date};
 use flotilla_sql_types::cast::Cast;
 use flotilla_sql_types::functions::Function;
-use flotilla_sql_types::{Type, Value, budget};
+use flotilla_sql_types::{TimeZone, Type, Value, budget};
 use memchr::memmem::Finder;
 
 use super::columns::{
@@ -21,13 +21,13 @@ use crate::query::plan::{Comparison, Op};
 /// A longer pattern of `LIKE` is not compiled for each batch.
 const PATTERN_BYTES_MAX: usize = 256;
 
-pub(super) fn apply(op: &Op, operands: &[Arc<Column>]) -> Option<Column> {
+pub(super) fn apply(op: &Op, operands: &[Arc<Column>], zone: &TimeZone) -> Option<Column> {
     match (op, operands) {
         (Op::Compare(_, Type::CITEXT | Type::TSQUERY), _) => None,
         (Op::Compare(comparison, ty), [a, b]) => compare(*comparison, *ty, a, b),
         (Op::IsNull, [a]) => Some(booleans((0..a.len()).map(|row| a.is_null(row)), &[])),
         (Op::Not, [a]) => Some(booleans(a.ints()?.1.iter().map(|it| *it == 0), &[a])),
-        (Op::Cast(cast), [a]) => convert(*cast, a),
+        (Op::Cast(cast), [a]) => convert(*cast, a, zone),
         (Op::Call(callee), _) => call(&callee.0, operands),
         _ => None,
     }
@@ -216,7 +216,7 @@ fn on_floats(name: &str, a: &Column, b: &Column) -> Option<Column> {
     Some(Column::of_floats(results, nulls))
 }
 
-fn convert(Cast { from, to }: Cast, column: &Column) -> Option<Column> {
+fn convert(Cast { from, to }: Cast, column: &Column, zone: &TimeZone) -> Option<Column> {
     let nulls = Column::nulls_of(&[column]);
     Some(match (column.data(), to) {
         (Data::Strings(_, strings), Type::TEXT | Type::VARCHAR) if from == Type::BPCHAR => {
@@ -235,6 +235,16 @@ fn convert(Cast { from, to }: Cast, column: &Column) -> Option<Column> {
                 .collect(),
             nulls,
         ),
+        (Data::Ints(_, micros), _)
+            if [[from, to], [to, from]].contains(&[Type::TIMESTAMP, Type::TIMESTAMPTZ]) =>
+        {
+            let shift = |micros: &i64| match to {
+                Type::TIMESTAMP => zone.to_local(*micros).ok(),
+                _ => zone.to_utc(*micros).ok(),
+            };
+            let shifted = micros.iter().map(shift).collect::<Option<_>>()?;
+            Column::of_ints(Unit::Timestamp, shifted, nulls)
+        }
         _ if !from.is_integer() => return None,
         (Data::Ints(_, numbers), Type::NUMERIC) => {
             Column::of_ints(Unit::Numeric(0), numbers.clone(), nulls)
@@ -331,6 +341,7 @@ pub(super) fn quantified(
     is_all: bool,
     values: &Arc<Column>,
     elements: &[Value],
+    zone: &TimeZone,
 ) -> Option<Column> {
     if elements.is_empty() {
         return Some(Column::constant(Value::Bool(is_all), values.len()));
@@ -344,6 +355,7 @@ pub(super) fn quantified(
                 values.clone(),
                 Column::constant(element.clone(), values.len()).into(),
             ],
+            zone,
         )?;
         undecided.retain(|row| results.int(*row as usize) == i64::from(is_all));
     }

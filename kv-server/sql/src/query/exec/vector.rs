@@ -220,7 +220,9 @@ impl Evaluator<'_> {
         let is_constant = operands
             .iter()
             .all(|operand| operand.as_constant().is_some());
-        if !is_constant && let Some(results) = kernels::apply(op, operands) {
+        if !is_constant
+            && let Some(results) = kernels::apply(op, operands, &self.cx.types.time_zone)
+        {
             return Some(results);
         }
         let mut values: Vec<Value> = operands.iter().map(|operand| operand.value(0)).collect();
@@ -309,7 +311,8 @@ impl Evaluator<'_> {
             if list.is_none() && elements.len() >= HASHED_ELEMENTS_MIN {
                 return None;
             } else if rows.len() > 1
-                && let Some(results) = kernels::quantified(test, is_all, &values, elements)
+                && let Some(results) =
+                    kernels::quantified(test, is_all, &values, elements, &self.cx.types.time_zone)
             {
                 return Some(results);
             }

@@ -325,7 +325,7 @@ pub(super) fn follow(c: &Call<'_>, steps: &[Value], is_path: bool) -> Result<Val
             }
             (Value::Int(index), _) => node.element(*index)?,
             (Value::Text(index), _) if is_path && node.type_name() == "array" => index
-                .trim_start()
+                .trim_ascii_start()
                 .parse::<i32>()
                 .map_or(Ok(None), |index| node.element(index.into()))?,
             (Value::Text(key), _) => node.member(key)?,
@@ -346,7 +346,7 @@ fn last_at_path<'a>(root: Node<'a>, steps: &[Value]) -> Result<Option<Node<'a>>>
         let Some(key) = step.as_str() else {
             return Ok(None);
         };
-        let mut index = key.trim_start().parse::<i32>().ok().map(i64::from);
+        let mut index = key.trim_ascii_start().parse::<i32>().ok().map(i64::from);
         for node in std::mem::take(&mut nodes) {
             if let Some(all) = node.members()? {
                 nodes.extend(
@@ -516,7 +516,7 @@ fn edited(json: &Jsonb, path: &[Value], depth: usize, edit: Edit<'_>) -> Result<
             ))
         }
         Jsonb::Array(all) => {
-            let index: i32 = step.trim_start().parse().map_err(|_| {
+            let index: i32 = step.trim_ascii_start().parse().map_err(|_| {
                 let message = format!("{} is not an integer: \"{step}\"", place());
                 Error::new(code::INVALID_TEXT_REPRESENTATION, message)
             })?;

@@ -92,11 +92,12 @@ fn searches_in_stored_json_give_the_results_of_parsed_json() {
         &mut session,
         r#"create table t (k serial primary key, j jsonb); insert into t (j) values (null), ('{}'), ('{"a": null}'), ('{"a": 1.0, "b": true}'),
            ('{"": "\\", "a": "x\"\n}, é", "b": 1}'), ('{"0": {"a": [2, "]"]}, "a": {"b": "x", "0": 1}}'), ('{"a": 1, "b": "true", "\"": "null"}'),
-           ('{"a": [1, {"b": 2}]}'), ('["a", {"a": 1}]'), ('"a"')"#,
+           ('{"a": [1, {"b": 2}], "b": []}'), ('["a", {"a": 1}]'), ('"a"')"#,
     );
     #[rustfmt::skip]
     let tails = [
         "-> 'a'", "->> 'a'", "->> 'b'", "->> '\"'", "->> 0", "-> 'a' ->> 'b'", "#>> '{a,0}'", "#> '{}'", "#> '{a,null}'", "? 'a'", "@> '{}'",
+        "#>> '{a,1,b}'", "#> '{a,-1}'", "#> '{a,-3}'", "#>> '{0,a,1}'", "#> '{0,a,2}'", "#> '{1}'", "-> '0'", "#> '{a,\" 1\"}'", "#> '{b,0}'",
         r#"@> '{"a": 1}'"#, r#"@> '{"a": 1, "b": true}'"#, r#"@> '{"a": {"b": "x"}}'"#, r#"@> '{"a": [1]}'"#, r#"@> '{"a": null}'"#,
     ];
     for (tail, last) in tails.iter().flat_map(|tail| [(tail, 7), (tail, 10)]) {
@@ -108,6 +109,33 @@ fn searches_in_stored_json_give_the_results_of_parsed_json() {
             last.to_string(),
             "{tail}"
         );
+    }
+}
+
+#[test]
+fn hash_join_keeps_searched_json_as_text_beside_long_documents_and_in_files() {
+    let mut limits = Limits::default();
+    limits.session_bytes = 2 << 20;
+    // The texts of 600 documents fit into the limit, and the parsed documents do not. Those of 3,000 do not fit either.
+    for (member, rows) in [
+        (Member::with_limits(limits), 600),
+        (
+            Member::spilling(limits, || Ok(Box::new(Cursor::new(Vec::new())))),
+            3000,
+        ),
+    ] {
+        let mut session = member.connect();
+        member.run(
+            &mut session,
+            &format!(
+                "create table t (k int primary key, j jsonb); set enable_nestloop = off;
+                insert into t select k, j from (select ('{{\"a\": 1, \"b\": [' || repeat('[0],', 150) || '0]}}')::jsonb j offset 0) d,
+                    generate_series(1, {rows} - 1) k;
+                insert into t values ({rows}, jsonb_build_object('a', 1, 'b', repeat('x', 40000)))"
+            ),
+        );
+        let text = "select sum((j ->> 'a')::int) from generate_series(1, 20000) g left join t on k + 0 = g";
+        assert_eq!(member.query(&mut session, text), rows.to_string());
     }
 }
 

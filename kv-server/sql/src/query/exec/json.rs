@@ -47,6 +47,21 @@ fn member<'a>(text: &'a [u8], key: &str) -> Option<&'a [u8]> {
     }
 }
 
+/// The element at an index, if the text is an array that has it. A negative index counts from the end.
+fn element(text: &[u8], index: i32) -> Option<&[u8]> {
+    let mut rest = text.strip_prefix(b"[").filter(|rest| *rest != b"]");
+    let mut elements = std::iter::from_fn(move || {
+        let (element, after) = rest?.split_at(length(rest?));
+        rest = after.strip_prefix(b", ");
+        Some(element)
+    });
+    let at = match usize::try_from(index) {
+        Ok(at) => at,
+        Err(_) => (elements.clone().count()).checked_sub(index.unsigned_abs() as usize)?,
+    };
+    elements.nth(at)
+}
+
 fn quoted(key: &str) -> String {
     Jsonb::String(key.into()).to_string()
 }
@@ -168,20 +183,19 @@ impl<'a> Search<'a> {
     }
 }
 
-/// Follows a key, or a path that meets no array.
+/// Follows a key, or a path, in which a text can be an index too.
 fn follow<'a>(mut texts: Texts<'a>, path: &Value) -> Option<Texts<'a>> {
     for key in path.as_array().unwrap_or(std::slice::from_ref(path)) {
-        let key = quoted(key.as_str()?);
+        let text = key.as_str()?;
+        let index = text.trim_ascii_start().parse().ok();
+        let (key, index) = (quoted(text), index.filter(|_| path.as_array().is_some()));
         budget::spend(
             key.len() + texts.len() + texts.iter().flatten().map(|text| text.len()).sum::<usize>(),
         )
         .ok()?;
-        if path.as_array().is_some() && texts.iter().flatten().any(|text| text.starts_with(b"[")) {
-            return None;
+        for text in &mut texts {
+            *text = text.and_then(|text| member(text, &key).or_else(|| element(text, index?)));
         }
-        texts
-            .iter_mut()
-            .for_each(|text| *text = text.and_then(|text| member(text, &key)));
     }
     Some(texts)
 }

@@ -9,8 +9,9 @@ use crate::txn::spill::{damaged, frame, framed, read_values, write_value};
 
 const VALUES: u8 = 0;
 const INTS: u8 = 1;
-const TEXTS: u8 = 2;
-const BYTES: u8 = 3;
+/// The layout of strings is this number plus the position of their kind.
+const STRINGS: u8 = 2;
+const KINDS: [Kind; 4] = [Kind::Text, Kind::Bytes, Kind::Uuid, Kind::Json];
 
 /// The number of rows, then for each column its slot, layout, nulls and values, and a checksum.
 pub(super) fn write_batch(batch: &Batch) -> Vec<u8> {
@@ -27,8 +28,8 @@ pub(super) fn write_batch(batch: &Batch) -> Vec<u8> {
                 framed(out, &mut |out| write_value(&unit.value(0), out));
                 out.extend(numbers.iter().flat_map(|number| number.to_le_bytes()));
             }
-            Data::Strings(kind @ (Kind::Text | Kind::Bytes), strings) => {
-                out.push(if *kind == Kind::Text { TEXTS } else { BYTES });
+            Data::Strings(kind, strings) => {
+                out.push(STRINGS + KINDS.iter().take_while(|other| *other != kind).count() as u8);
                 (0..batch.len).for_each(|row| framed(out, &mut |out| out.extend(strings.get(row))));
             }
             _ => {
@@ -70,20 +71,13 @@ fn read_column(mut input: &[u8], nulls: Vec<bool>) -> Result<Column> {
                 .map(|bytes| i64::from_le_bytes(*bytes));
             Column::of_ints(unit, numbers.collect(), nulls)
         }
-        layout @ (TEXTS | BYTES) => {
+        layout @ STRINGS.. => {
             let mut strings = Strings::with_capacity(0, input.len());
             while let Some(bytes) = frame(&mut input) {
                 strings.push(bytes);
             }
-            Column::of_strings(
-                if layout == TEXTS {
-                    Kind::Text
-                } else {
-                    Kind::Bytes
-                },
-                strings,
-                nulls,
-            )
+            let kind = KINDS.get(usize::from(layout - STRINGS));
+            Column::of_strings(*kind.ok_or_else(damaged)?, strings, nulls)
         }
         _ => {
             let mut column = Column::default();

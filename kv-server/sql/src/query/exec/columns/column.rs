@@ -407,6 +407,13 @@ impl Column {
                 numbers.push(value.as_float().unwrap_or(0.0));
                 value.as_float().is_some()
             }
+            // Another layout would parse all rows at once, which takes many times their memory.
+            Data::Strings(Kind::Json, strings) if matches!(value, Value::Jsonb(_)) => {
+                if let Value::Jsonb(json) = &value {
+                    strings.push(budget::uninterrupted(|| json.to_string()).as_bytes());
+                }
+                true
+            }
             Data::Strings(kind, strings) => {
                 let string =
                     Kind::of(&value).filter(|it| it.0 == *kind && it.1.len() <= COPIED_BYTES_MAX);

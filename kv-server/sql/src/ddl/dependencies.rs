@@ -8,7 +8,7 @@ use flotilla_sql_types::{Error, NO_MODIFIER, Result, code};
 
 use super::change::Change;
 use super::names::LOOKUPS_MAX;
-use super::storages;
+use super::{alter, storages};
 use crate::schema::system::{PLPGSQL, PUBLIC};
 use crate::schema::{
     CONSTRAINT, Catalog, Column, Definition, Expression, Kind, Named, Object, Space, Table,
@@ -391,6 +391,9 @@ async fn apply(cx: &mut Context, oid: u32, all: &BTreeSet<Item>) -> Result<()> {
             return change.apply(cx).await;
         }
         Some(Object::Table(table)) => {
+            if cx.tables_with_deferred_triggers().contains(&oid) {
+                alter::check_no_pending(cx, &table, "DROP TABLE")?;
+            }
             table
                 .storages()
                 .try_for_each(|storage| storages::retire(cx, storage))?;

@@ -64,6 +64,8 @@ savepoint s;
 insert into entry values (7);
 truncate entry;
 rollback to s;
+drop table entry;
+rollback to s;
 insert into entry values (8);
 set constraints later immediate;
 set constraints all deferred;

@@ -255,7 +255,11 @@ impl Context {
     }
 
     pub(crate) async fn roll_back(&mut self) {
-        self.txn.state = self.start.clone();
+        let undone = std::mem::replace(&mut self.txn.state, self.start.clone());
+        if !undone.changes_schema {
+            // Otherwise a session that never commits would plan each statement again.
+            self.txn.state.schema = undone.schema;
+        }
         self.keep_sequence_states();
         self.end(Some(Vec::new())).await;
     }

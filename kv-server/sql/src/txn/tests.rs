@@ -167,6 +167,21 @@ fn rollback_to_a_savepoint_undoes_later_writes_locks_and_settings() {
 }
 
 #[test]
+fn rollback_keeps_the_catalog_for_which_statements_were_planned() {
+    let (_, mut cx, _) = sessions();
+    let mut catalogs = Vec::new();
+    for value in ["a", "b"] {
+        begin(&mut cx, Isolation::ReadCommitted);
+        catalogs.push(cx.catalog().clone());
+        cx.put(key(1), value.into()).unwrap();
+        block_on(cx.roll_back());
+        assert!(cx.txn.state.schema.stamp.is_some());
+        catalogs.push(cx.catalog().clone());
+    }
+    assert!(catalogs.iter().all(|it| Arc::ptr_eq(it, &catalogs[0])));
+}
+
+#[test]
 fn sequence_ascends_across_sessions_rollbacks_and_failed_reservations() {
     let (store, mut a, mut b) = sessions();
     let sequence = Sequence::of_ids();

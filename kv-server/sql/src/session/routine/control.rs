@@ -127,26 +127,38 @@ impl Frame {
         }
     }
 
-    /// Runs the next step if it can neither wait nor fail.
+    /// Runs the next step if it neither waits nor fails. Otherwise it changes no variable.
     #[inline]
     fn quick_step(&mut self, program: &Program, cx: &mut Context) -> Option<()> {
         let mut next = self.next + 1;
         match &program.steps.get(self.next)?.instruction {
             Instruction::Jump(to) => next = *to,
             Instruction::Branch(condition, wanted, to) => {
-                if self
-                    .plain_expression(*condition)?
-                    .quick_condition(&self.values)?
-                    == *wanted
-                {
+                let plain = self.plain_expression(*condition);
+                let holds = match plain.and_then(|it| it.quick_condition(&self.values)) {
+                    Some(holds) => holds,
+                    None => {
+                        self.pure_value(*condition, (Type::BOOL, NO_MODIFIER), cx)?
+                            .as_bool()
+                            == Some(true)
+                    }
+                };
+                if holds == *wanted {
                     next = *to;
                 }
             }
-            Instruction::Assign(Target { slot, path }, value)
-                if path.is_empty() && self.declared[*slot].0.is_integer() =>
-            {
-                self.values[*slot] =
-                    Value::Int(self.plain_expression(*value)?.quick_integer(&self.values)?);
+            Instruction::Assign(Target { slot, path }, value) if path.is_empty() => {
+                let to = self.declared[*slot];
+                let plain = self.plain_expression(*value).filter(|_| to.0.is_integer());
+                match plain.and_then(|it| it.quick_integer(&self.values)) {
+                    Some(number) => self.values[*slot] = Value::Int(number),
+                    // An array may grow in place.
+                    None if self.values[*slot].as_array().is_some() => return None,
+                    None => {
+                        let value = self.pure_value(*value, to, cx)?;
+                        self.put_whole(*slot, (value, to.0)).ok()?;
+                    }
+                }
             }
             Instruction::Clear(slot)
                 if self.declared[*slot].1 >= NO_MODIFIER && self.appended.is_empty() =>

@@ -31,6 +31,8 @@ pub(super) struct Bound {
     pub(super) statement: Nested,
     /// The fragment as an expression over all variables, if it needs no query.
     pub(super) expression: Option<(Expr, Type)>,
+    /// That expression neither waits nor has effects, so it can be evaluated again after a failure.
+    is_pure: bool,
     /// The variables whose types can change, and on which it may depend.
     unsteady: Vec<Slot>,
     _memory: Charge,
@@ -117,6 +119,24 @@ impl Frame {
             .as_ref()
             .filter(|it| it.unsteady.is_empty())?;
         Some(&bound.expression.as_ref()?.0)
+    }
+
+    /// The value of a pure fragment that is bound already. After a failure, [`Self::evaluate`] finds the error.
+    pub(super) fn pure_value(
+        &self,
+        id: FragmentId,
+        to: Declared,
+        cx: &mut Context,
+    ) -> Option<Value> {
+        let bound = self.cached(id, Usage::Value(Some(to)))?;
+        let (expr, _) =
+            (bound.expression.as_ref()).filter(|_| bound.is_pure && self.appended.is_empty())?;
+        cx.scratch = None;
+        let value = cx
+            .cancel
+            .attempt(|| expr.eval_now(&self.values, cx))?
+            .ok()?;
+        cx.ledger.count(&value).ok().map(|()| value)
     }
 
     fn variables(&self, scope: usize, cx: &Context) -> Variables {
@@ -208,6 +228,8 @@ impl Frame {
         Ok(Bound {
             usage,
             unsteady: (0..self.declared.len()).filter(is_unsteady).collect(),
+            is_pure: (expression.as_ref())
+                .is_some_and(|(it, _): &(Expr, _)| !it.may_wait() && !it.is_volatile()),
             expression,
             _memory: cx.cancel.charge(bytes + size_of_val(&*variables.slots))?,
             statement: Nested {

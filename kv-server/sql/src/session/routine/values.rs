@@ -308,7 +308,7 @@ impl Frame {
     }
 
     /// Writes a converted value to a whole variable.
-    fn put_whole(&mut self, slot: Slot, (value, ty): (Value, Type)) -> Result<()> {
+    pub(super) fn put_whole(&mut self, slot: Slot, (value, ty): (Value, Type)) -> Result<()> {
         let (variable, bytes) = (&self.compiled.program.variables[slot], value.memory_size());
         budget::spend(bytes)?;
         if variable.is_not_null && value.is_null() {

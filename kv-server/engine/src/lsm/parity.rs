@@ -26,7 +26,7 @@ fn xor(target: &mut [u8], source: &[u8]) {
     // By words, because an unoptimised build takes long for each step.
     let ((words, rest), (others, other_rest)) = (target.as_chunks_mut(), source.as_chunks());
     for (word, other) in words.iter_mut().zip(others) {
-        *word = (u128::from_ne_bytes(*word) ^ u128::from_ne_bytes(*other)).to_ne_bytes();
+        *word = (u128::from_le_bytes(*word) ^ u128::from_le_bytes(*other)).to_le_bytes();
     }
     for (byte, other) in rest.iter_mut().zip(other_rest) {
         *byte ^= other;

@@ -5,7 +5,6 @@
 
 use std::fmt;
 use std::io::{BufRead, BufReader};
-use std::net::TcpListener;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::{Path, PathBuf};
@@ -161,11 +160,18 @@ pub fn free_port() -> u16 {
         let step = NEXT.fetch_add(1, Ordering::Relaxed);
         let port = u32::from(PORTS.start) + first.wrapping_add(step) % ports;
         let port = u16::try_from(port).expect("the range is one of ports");
-        if TcpListener::bind(("127.0.0.1", port)).is_ok() && claim(port) {
+        if can_bind(port) && claim(port) {
             return port;
         }
     }
     panic!("no loopback port is free");
+}
+
+/// It does not listen. A child that another test is starting holds a copy of the socket until its `exec`, and a listener would keep the
+/// server from binding the port meanwhile.
+fn can_bind(port: u16) -> bool {
+    let socket = tokio::net::TcpSocket::new_v4().expect("a socket can be made");
+    socket.set_reuseaddr(true).is_ok() && socket.bind(([127, 0, 0, 1], port).into()).is_ok()
 }
 
 /// Keeps other test processes from being given a port, until this one ends: the name of a socket that is in no file system

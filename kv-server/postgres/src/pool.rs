@@ -34,8 +34,6 @@ const TURN: Duration = Duration::from_millis(10);
 const QUEUED_POLL: Duration = Duration::from_millis(100);
 /// The longest wait within a function call, which notices no cancel meanwhile.
 const BLOCKED_MAX: Duration = Duration::from_millis(250);
-/// How often a long statement calls [`return_free_memory`].
-const RETURN_EVERY: Duration = Duration::from_micros(500);
 
 pub(crate) struct Pool {
     /// Only its blocking threads are used, which start on demand and exit when they are idle. `None` during the drop.
@@ -51,7 +49,6 @@ struct Turn {
     turns: Arc<Semaphore>,
     permit: Option<OwnedSemaphorePermit>,
     end: Instant,
-    next_return: Instant,
 }
 
 thread_local! {
@@ -66,24 +63,12 @@ impl Wake for Unpark {
     }
 }
 
-/// Makes this thread the one that returns free memory to the kernel, which takes tens of milliseconds after a large statement.
-///
-/// mimalloc leaves that to the first thread that frees one of its pages once a second has passed, and that could be an RPC thread. A block
-/// of this size has a page of its own.
-fn return_free_memory() {
-    drop(std::hint::black_box(Vec::<u8>::with_capacity(1 << 20)));
-}
-
 /// Lets the waiting statements run if this thread's turn is over. After [`BLOCKED_MAX`] it takes a turn without a permit.
 fn pass_turn() {
     let Some(mut turn) = CURRENT.take() else {
         return;
     };
     let now = Instant::now();
-    if now >= turn.next_return {
-        return_free_memory();
-        turn.next_return = now + RETURN_EVERY;
-    }
     if now > turn.end {
         turn.permit = None;
         let waker = Waker::from(Arc::new(Unpark(thread::current())));
@@ -235,7 +220,6 @@ impl Pool {
                     turns,
                     permit: Some(permit),
                     end,
-                    next_return: Instant::now(),
                 }));
                 let _end = EndOfTurn;
                 take_turn(&mut session, &lent.0, &lent.1).ok_or(session)

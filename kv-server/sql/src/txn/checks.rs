@@ -13,6 +13,7 @@ use flotilla_sql_store::{
 use flotilla_sql_types::{Error, Result, code};
 
 use super::context::Context;
+use super::limits::Reservation;
 use super::locks::LockName;
 use super::send::part_error;
 use super::shared::store_error;
@@ -28,6 +29,8 @@ const PAGE_KEYS: usize = 64;
 #[derive(Default)]
 pub(super) struct Checks {
     recent: BTreeSet<Check>,
+    /// For the checks since the last spill.
+    memory: Option<Reservation>,
     spilled: Records,
     /// The storages of the checks that have left `recent`.
     storages: BTreeSet<u32>,
@@ -79,9 +82,13 @@ impl Checks {
 
     /// Adds a read that has returned some rows. A filter may have hidden more.
     pub(super) fn record(&mut self, check: Check, rows: usize, spill: &Spill) {
+        let (start, end, _) = parts(&check);
+        let bytes = 2 * size_of::<Check>() + start.len() + end.len();
         if self.failure.is_none() && self.recent.insert(check) {
             self.keys += rows.max(1);
-            if self.recent.len() > spill.count(CHECKS_MAX) {
+            let memory = self.memory.get_or_insert_with(|| spill.reservation());
+            let is_large = memory.grow(bytes).is_err() || memory.is_large();
+            if is_large || self.recent.len() > spill.count(CHECKS_MAX) {
                 self.spill(spill);
             }
         }
@@ -89,6 +96,7 @@ impl Checks {
 
     /// Keys outside tables have no lock that keeps writers out, so they stay for the commit.
     fn spill(&mut self, spill: &Spill) {
+        self.memory = None;
         for check in std::mem::take(&mut self.recent) {
             let storage = storage_of(parts(&check).0);
             if storage < FIRST_STORAGE {

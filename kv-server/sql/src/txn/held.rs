@@ -17,12 +17,15 @@ use flotilla_sql_types::Result;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::context::Context;
+use super::limits::{Reservation, STEP_BYTES};
 use super::listed_locks::Target;
 
 /// A transaction with more locks prefers intervals.
 const EXACT_LOCKS_MAX: usize = 100_000;
 /// With this many times more, it waits for them.
 const EXACT_FACTOR: usize = 3;
+/// The memory of a single lock in the session, the member's client of the lock service, and the oracle.
+const EXACT_BYTES: usize = 384;
 /// A transaction merges the intervals of one storage and mode when they are more.
 const INTERVALS_MAX: usize = 256;
 /// With this many times more, it waits for the gaps.
@@ -135,6 +138,8 @@ pub(super) struct Held {
     intervals: BTreeMap<(u32, Mode), Intervals>,
     /// The oracle has refused single keys for lack of room.
     pub(super) is_crowded: bool,
+    /// For the single locks, once they are many.
+    memory: Option<Reservation>,
 }
 
 fn id((name, mode): (Name, Mode)) -> u128 {
@@ -210,6 +215,18 @@ impl Held {
             intervals.list.retain(|interval| interval.mark < mark);
             intervals.merged = intervals.merged.min(intervals.list.len());
         }
+        // Fewer locks need no more memory than they had.
+        let _ = self.recount();
+    }
+
+    fn recount(&mut self) -> Result<()> {
+        let bytes = self.exact.len() * EXACT_BYTES;
+        self.memory.as_mut().map_or(Ok(()), |memory| {
+            if bytes < memory.used() {
+                memory.clear();
+            }
+            memory.grow_to(bytes)
+        })
     }
 
     pub(super) fn clear(&mut self) {
@@ -227,10 +244,21 @@ impl Held {
 }
 
 impl Context {
+    /// Counts the single locks as memory. Fails with 53200.
+    pub(super) fn count_locks(&mut self) -> Result<()> {
+        let held = &mut self.txn.held;
+        if held.memory.is_none() && held.exact.len() * EXACT_BYTES >= STEP_BYTES {
+            held.memory = Some(self.spill.reservation());
+        }
+        held.recount()
+    }
+
     /// Whether the transaction would have too many locks with some more.
     pub(super) fn wants_intervals(&self, more: usize) -> bool {
-        self.txn.held.is_crowded
-            || self.txn.held.exact.len() + more > self.spill.count(EXACT_LOCKS_MAX)
+        let held = &self.txn.held;
+        held.is_crowded
+            || held.exact.len() + more > self.spill.count(EXACT_LOCKS_MAX)
+            || held.memory.as_ref().is_some_and(Reservation::is_large)
     }
 
     /// Tries to cover the keys of a request with intervals. Returns whether nothing is left of the request.
@@ -252,6 +280,7 @@ impl Context {
         let (held, mark, may_wait) = (&self.txn.held, self.txn.mark, request.wait == Wait::Queue);
         let must_wait = may_wait
             && (held.is_crowded
+                || held.memory.as_ref().is_some_and(Reservation::is_pressed)
                 || held.exact.len() >= EXACT_FACTOR * self.spill.count(EXACT_LOCKS_MAX));
         for ((storage, mode), mut places) in groups {
             places.sort_unstable();

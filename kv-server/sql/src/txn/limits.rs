@@ -118,13 +118,13 @@ impl Reservation {
 
     /// Whether it has a quarter of the session's memory, or a fair amount while memory is short.
     pub(super) fn is_large(&self) -> bool {
-        let limit = self.counters[0].1;
-        let is_short = || {
-            self.counters
-                .iter()
-                .any(|(counter, limit)| counter.load(Relaxed) > limit / 2)
-        };
-        self.used > limit / 64 && (self.used > limit / 4 || is_short())
+        self.used > self.counters[0].1 / 4 || self.is_pressed()
+    }
+
+    /// Whether it has a fair amount while memory is short.
+    pub(super) fn is_pressed(&self) -> bool {
+        self.used > self.counters[0].1 / 64
+            && (self.counters.iter()).any(|(counter, limit)| counter.load(Relaxed) > limit / 2)
     }
 
     /// Adds the size of a buffered row.

@@ -175,6 +175,7 @@ impl Context {
             let is_taken = is_crowded && wait != Wait::Queue && !self.txn.is_size_limited;
             if !is_taken && let Some(grant) = reply? {
                 self.note_grant(locks, &request, &grant, &mut has);
+                self.count_locks()?;
             }
             break;
         }

@@ -289,3 +289,41 @@ fn long_lists_give_the_results_of_single_comparisons() {
         }
     }
 }
+
+#[test]
+fn locks_and_serializable_reads_count_towards_the_limits() {
+    let mut limits = Limits::default();
+    (limits.session_bytes, limits.member_bytes) = (1 << 20, 4 << 20);
+    let member = Member::spilling(limits, || Ok(Box::new(tempfile::tempfile()?)));
+    let [mut session, mut other] = [member.connect(), member.connect()];
+    member.run(
+        &mut session,
+        "create table t as select generate_series(1, 30000) k; create table long (k text primary key)",
+    );
+    let mut ask = |text: &str| {
+        let mut result = String::new();
+        let peak = allocation_counter::measure(|| result = member.query(&mut session, text));
+        assert!(peak.bytes_max < 4 << 20, "{text}: {} bytes", peak.bytes_max);
+        member.run(&mut session, "rollback");
+        result
+    };
+    assert_eq!(
+        ask("begin; select count(*) from (select from t for update) x"),
+        "30000"
+    );
+    assert_eq!(
+        ask(
+            "begin isolation level serializable; select count((select k from long where k = lpad(g::text, 2600, 'x'))) from generate_series(1, 4000) g"
+        ),
+        "0"
+    );
+    // The other session has a lock in every interval.
+    member.run(
+        &mut other,
+        "begin; select from t where k % 100 = 0 for update",
+    );
+    assert_eq!(
+        ask("begin; select count(*) from (select from t for update skip locked) x"),
+        "53200"
+    );
+}

@@ -1,5 +1,7 @@
 //! Decides at a range's leader whether a write fits on the disk. A full disk still accepts the writes that lead to free space.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use flotilla_keyspace::mvcc::{SpaceClaim, is_short_of_space, range::MAP_GROUP, write_fits};
 use flotilla_keyspace::ranged::Piece;
 use flotilla_sql_store::FIRST_STORAGE;
@@ -13,6 +15,8 @@ use super::{Inner, map};
 const ROWS_PER_DELETE: u64 = 3;
 /// The most that pieces take on a follower's disk, in its log and its tables, before its report of free space shows them.
 const UNREPORTED_BYTES_MAX: u64 = 1 << 30;
+/// Shorter writes go on beside an upload that is about to be refused.
+const BULK_BYTES: u64 = 64 << 10;
 
 impl Inner {
     /// Whether the disks of all voters have room to store a piece, and then to fold all uploads: nobody can refuse that after a commit.
@@ -47,6 +51,13 @@ impl Inner {
             && fits_followers(needed + UNREPORTED_BYTES_MAX.min(3 * needed))
     }
 
+    fn leaves_room_for_folds(&self, bytes: u64) -> bool {
+        let promised = self.uploading.promised.load(Relaxed);
+        bytes < BULK_BYTES
+            || promised == 0
+            || (self.disk.engine.room_for_writes()).is_none_or(|room| bytes + promised <= room)
+    }
+
     /// Whether the disk of this member, or of another, is full or nearly.
     pub(super) fn is_short_of_space(&self) -> bool {
         is_short_of_space(self.disk.engine.as_ref())
@@ -71,6 +82,7 @@ impl Inner {
         };
         let bytes = puts().map(|(key, value)| key.len() + value.len()).sum();
         let fits = write_fits(self.disk.engine.as_ref(), bytes)
+            && self.leaves_room_for_folds(bytes as u64)
             && self.disk.log.space() == Space::Available;
         if place.group == MAP_GROUP {
             let passes = fits

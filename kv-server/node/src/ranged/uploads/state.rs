@@ -1,6 +1,7 @@
 //! The uploads that this member coordinates, and the replicas on it that hold any.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
@@ -13,6 +14,8 @@ use crate::ranged::chore::Chore;
 #[derive(Default)]
 pub(in crate::ranged) struct Uploading {
     pub(super) upkeep: Chore,
+    /// The disk space that the folds need, as of the last round of the upkeep. Unlike `state`, it can be read under a range's lock.
+    pub(in crate::ranged) promised: AtomicU64,
     state: Mutex<State>,
 }
 

@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use flotilla_keyspace::mvcc::is_short_of_space;
-use flotilla_keyspace::ranged::{BulkOp, RangeStore, UploadState, Uploads};
+use flotilla_keyspace::ranged::{BulkOp, RangeStore, Upload, UploadState, Uploads};
 use flotilla_keyspace::series::{Series, Value};
 use flotilla_proto::peer::range_answer::Kind;
 use multiraft::ranged::{Fate, Ground as _, Timestamp, together};
@@ -88,8 +89,10 @@ async fn run(ranges: Arc<Inner>) {
     let mut backoffs = Backoffs::default();
     while ranges.uploading.upkeep.next_round() {
         let all = ranges.held_uploads();
-        let stored = all.iter().flat_map(|(_, uploads)| uploads.iter());
-        let before = std::mem::replace(&mut bytes, stored.map(|(_, upload)| upload.bytes).sum());
+        let stored = || all.iter().flat_map(|(_, uploads)| uploads.iter());
+        let promised = stored().map(|(_, upload)| upload.fold_bytes()).sum();
+        ranges.uploading.promised.store(promised, Relaxed);
+        let before = std::mem::replace(&mut bytes, stored().map(|(_, upload)| upload.bytes).sum());
         freed += before.saturating_sub(bytes);
         let is_much = || freed >= RECLAIMED_BYTES_MIN.max(engine.disk_bytes() / RECLAIMED_SHARE);
         if freed > 0
@@ -119,6 +122,12 @@ async fn run(ranges: Arc<Inner>) {
             return;
         }
     }
+}
+
+/// About the most disk space that a fold adds if each round frees its pieces: what the versions take beyond the pieces, and one round.
+fn peak_of_fold(upload: &Upload) -> u64 {
+    let rounds = upload.pieces().div_ceil(ENTRIES_MAX) as u64;
+    upload.fold_bytes() - upload.bytes + upload.bytes / rounds
 }
 
 impl Inner {
@@ -172,14 +181,14 @@ impl Inner {
         // On a full disk, each round waits for the space that the last one has freed.
         let waits = engine.is_behind()
             || (engine.out_of_space() && matches!(engine.is_reclaiming(), Ok(true)));
-        // Versions are larger than their pieces. A fold that cannot finish would only use up the room for deletions.
+        // A fold that cannot finish would only use up the room for deletions.
         let fits = |bytes| {
             !engine.out_of_space() || engine.room_for_deletes().is_none_or(|room| bytes <= room)
         };
         for (held, uploads) in all.iter().filter(|(held, _)| held.ground().leads()) {
             for (id, upload) in uploads.iter() {
                 let part = (held.ground().place.group, id);
-                if upload.folds_at().is_some() && !waits && fits(upload.fold_bytes()) {
+                if upload.folds_at().is_some() && !waits && fits(peak_of_fold(upload)) {
                     entries.extend(std::iter::repeat_n(
                         (held, part, BulkOp::Fold(id.0)),
                         upload.pieces().min(ENTRIES_MAX),

@@ -1,5 +1,8 @@
 //! Large transactions on a full disk, and while their coordinator or a leader dies.
 
+use std::fs::File;
+use std::io::Write as _;
+
 use flotilla_tests::cluster::Cluster;
 use flotilla_tests::http::metrics;
 use flotilla_tests::process::{READY, Setup, SmallDisk};
@@ -7,7 +10,9 @@ use flotilla_tests::process::{READY, Setup, SmallDisk};
 use super::client::{Client, query};
 use crate::binary;
 use crate::consul::until;
+use crate::ranged::fleet::{Ended, flotilla};
 
+const UNFOLDED: &str = "flotilla_ranged_unfolded_bytes ";
 const TABLE: &str = "CREATE TABLE t (id int PRIMARY KEY, v text); INSERT INTO t VALUES (0, '')";
 
 /// Inserts rows of 100 kB.
@@ -15,6 +20,11 @@ fn insert(rows: u32) -> Vec<u8> {
     query(&format!(
         "INSERT INTO t SELECT i, repeat('x', 100000) FROM generate_series(1, {rows}) i"
     ))
+}
+
+fn free_mib(disk: &SmallDisk) -> u64 {
+    let space = rustix::fs::statvfs(disk.path()).unwrap();
+    (space.f_bavail * space.f_frsize) >> 20
 }
 
 fn has_pieces(url: &str) -> bool {
@@ -39,6 +49,74 @@ fn transaction_that_does_not_fit_fails_with_53100_and_frees_its_space() {
     until("free space", || !has_pieces(server.url()));
     until("a commit", || client.ask(&insert(500)).code().is_none());
     assert_eq!(client.value("SELECT count(*) FROM t"), "501");
+}
+
+#[test]
+fn failed_load_of_a_new_table_frees_its_space() {
+    let Some(disk) = SmallDisk::mount(300) else {
+        return;
+    };
+    let setup = Setup::new(binary(), &disk.path().join("data"));
+    let _server = setup.start();
+    let mut client = Client::connect(setup.port);
+    let mut load = |rows: u32| {
+        let text =
+            format!("CREATE TABLE t AS SELECT repeat('x', 100000) FROM generate_series(1, {rows})");
+        client.ask(&query(&text)).code().map(str::to_owned)
+    };
+    assert_eq!(load(1_700).as_deref(), Some("53100"));
+    until("free space", || free_mib(&disk) > 200);
+    assert_eq!(load(800), None);
+}
+
+#[test]
+fn committed_upload_is_folded_on_a_disk_without_room_for_all_its_versions() {
+    let Some(disk) = SmallDisk::mount(400) else {
+        return;
+    };
+    let setup = Setup::new(binary(), &disk.path().join("data"));
+    let server = setup.start();
+    let mut client = Client::connect(setup.port);
+    client.run(TABLE);
+    assert_eq!(client.ask(&insert(600)).code(), None);
+    server.kill_9();
+    let mut other = File::create(disk.path().join("other")).unwrap();
+    let mut fill = || while free_mib(&disk) > 10 && other.write_all(&vec![1; 1 << 20]).is_ok() {};
+    fill();
+    let server = setup.start();
+    let unfolded = || {
+        let text = metrics(server.url());
+        let line = text.lines().find(|line| line.starts_with(UNFOLDED));
+        line.unwrap().to_owned()
+    };
+    for round in (0..).take_while(|_| has_pieces(server.url())) {
+        let before = unfolded();
+        until("progress of the fold", || {
+            // The other program also takes the space that the log and the reserve give back at first.
+            if round < 5 {
+                fill();
+            }
+            unfolded() != before || !has_pieces(server.url())
+        });
+    }
+    assert_eq!(
+        Client::connect(setup.port).value("SELECT count(*) FROM t"),
+        "601"
+    );
+}
+
+#[test]
+fn transaction_that_alone_exceeds_the_quota_fails_with_53100() {
+    let alone = super::alone(&[]);
+    let mut client = Client::connect(alone.setup.port);
+    client.run(TABLE);
+    let line = format!("ranges set --quota-mib 20 --endpoint {}", alone.setup.url());
+    let Ended(code, text) = flotilla(&line, "sql:postgres");
+    assert_eq!(code, 0, "{text}");
+    assert_eq!(client.ask(&insert(300)).code(), Some("53100"));
+    until("free space", || !has_pieces(alone.server.url()));
+    assert_eq!(client.ask(&insert(100)).code(), None);
+    assert_eq!(client.value("SELECT count(*) FROM t"), "101");
 }
 
 #[test]

@@ -89,7 +89,8 @@ async fn erase(cx: &mut Context, storage: u32, wait: Wait) -> Result<Progress> {
         return delete_or_postpone(cx, storage, entry).await;
     };
     let database = cx.ensure_database().await?;
-    let is_urgent = cx.store().is_short_of_space() && !cx.store().is_pinned(database, unused_since);
+    let is_urgent =
+        cx.shared.is_urgent(database, storage) && !cx.store().is_pinned(database, unused_since);
     match cx
         .get_stored(std::slice::from_ref(&entry), unused_since)
         .await
@@ -121,7 +122,8 @@ async fn erase(cx: &mut Context, storage: u32, wait: Wait) -> Result<Progress> {
 
 async fn delete_or_postpone(cx: &mut Context, storage: u32, entry: Bytes) -> Result<Progress> {
     let (mut pages, mut writes, mut bytes) = (Pages::new(storage), vec![(entry.clone(), None)], 0);
-    let mut is_large = cx.store().is_short_of_space();
+    let database = cx.ensure_database().await?;
+    let mut is_large = cx.shared.is_urgent(database, storage);
     while !is_large && let Some(pairs) = pages.next(cx).await? {
         for (key, _) in pairs {
             bytes += key.len();

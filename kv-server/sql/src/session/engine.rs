@@ -264,7 +264,8 @@ fn sweep_later(shared: &Arc<Shared>, database: DatabaseId, name: String) {
         let (store, mut left) = (&for_task.store, HISTORY_PAUSE);
         while !left.is_zero() {
             store.sleep(SPACE_POLL).await;
-            left = left.saturating_sub(if store.is_short_of_space() {
+            let has_failed_load = for_task.caches().failed_loads.contains_key(&database);
+            left = left.saturating_sub(if has_failed_load || store.is_short_of_space() {
                 left
             } else {
                 SPACE_POLL
@@ -294,7 +295,7 @@ async fn sweep(shared: Arc<Shared>, database: DatabaseId, name: String) {
                 shared.caches().swept.remove(&database);
             }
             Ok(true) => sweep_later(&shared, database, name.clone()),
-            _ => {}
+            _ => drop(shared.caches().failed_loads.remove(&database)),
         }
         let mut caches = shared.caches();
         if caches.janitors.remove(&database) != Some(true) {

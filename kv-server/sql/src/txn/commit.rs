@@ -238,10 +238,19 @@ impl Context {
         if self.changes_channels() {
             self.register(&self.txn.state.channels).await?;
         }
-        match self.has_writes() {
-            true => Box::pin(self.commit_writes()).await,
-            false => Ok(()),
+        if !self.has_writes() {
+            return Ok(());
         }
+        Box::pin(self.commit_writes()).await.inspect_err(|error| {
+            if error.code == code::DISK_FULL
+                && self.txn.needs_janitor
+                && self.store().is_short_of_space()
+                && let Some(database) = self.database
+            {
+                let mut caches = self.shared.caches();
+                (caches.failed_loads.entry(database).or_default()).extend(&self.txn.new_storages);
+            }
+        })
     }
 
     pub(super) fn trace(&mut self, committed: &Committed) {

@@ -42,6 +42,8 @@ pub(crate) struct Caches {
     pub(crate) swept: BTreeSet<DatabaseId>,
     /// The databases whose janitor will run again because a storage waits for the history to pass.
     pub(crate) postponed: BTreeSet<DatabaseId>,
+    /// The storages of loads that have filled the disk. The janitor erases them as on a full disk, although their temporary files are gone.
+    pub(crate) failed_loads: BTreeMap<DatabaseId, BTreeSet<u32>>,
     /// The writes of this member that no statistics reflect yet.
     pub(crate) changes: BTreeMap<DatabaseId, Changes>,
     pub(super) samples: Samples,
@@ -70,6 +72,12 @@ impl Shared {
             memory: Arc::default(),
             caches: Mutex::default(),
         }
+    }
+
+    /// Whether the janitor erases a storage without waiting for the history.
+    pub(crate) fn is_urgent(&self, database: DatabaseId, storage: u32) -> bool {
+        self.store.is_short_of_space()
+            || (self.caches().failed_loads.get(&database)).is_some_and(|all| all.contains(&storage))
     }
 
     /// The source of temporary files and memory for a new session.

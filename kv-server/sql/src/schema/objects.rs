@@ -12,7 +12,8 @@ use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 use super::acl::Security;
 use super::cache::{Cache, Contents, Journal, Pairs};
 use super::{
-    CONSTRAINT, Definition, ForeignKey, Named, Sequence, Statistics, Table, codec, format_1, keys,
+    CONSTRAINT, Column, Definition, ForeignKey, Named, Sequence, Statistics, Table, codec,
+    format_1, keys,
 };
 
 /// A journal restarts once it is this much longer than four times the number of objects.
@@ -220,6 +221,11 @@ pub(crate) struct Objects {
 }
 
 impl Objects {
+    /// The memory of an object's descriptor; 0 if there is none.
+    pub(crate) fn bytes_of(&self, oid: u32) -> usize {
+        self.entries.get(&oid).map_or(0, |entry| entry.bytes)
+    }
+
     /// The keys of all statistics, and then of all descriptors.
     pub(crate) fn span() -> Span {
         Span {
@@ -553,11 +559,18 @@ impl Entry {
             }
             Object::Sequence(_) => 0,
         };
+        let columns = match &object {
+            Object::Table(table) => table.columns.capacity() * size_of::<Column>(),
+            _ => 0,
+        };
         Ok(Arc::new(Self {
             version,
             object,
             security,
-            bytes: ENTRY_BYTES + STORED_FACTOR * bytes.len() + EXPRESSION_FACTOR * expressions,
+            bytes: ENTRY_BYTES
+                + columns
+                + STORED_FACTOR * bytes.len()
+                + EXPRESSION_FACTOR * expressions,
             rows: Cache::default(),
         }))
     }

@@ -139,7 +139,7 @@ impl Session {
                 state(&mut self.cx).portals.clear();
                 self.deallocate_all();
                 self.cx.reset_settings();
-                self.cx.unlisten(None);
+                self.cx.unlisten_all();
                 self.cx.unlock_all_advisory();
                 "DISCARD ALL"
             }
@@ -333,8 +333,9 @@ pub(super) async fn shared_command(
             .await
             .map(|()| "SET CONSTRAINTS")?,
         S::Listen(channel) => cx.listen(&channel.text).await.map(|()| "LISTEN")?,
-        S::Unlisten(channel) => {
-            cx.unlisten(channel.as_ref().map(|name| name.text.as_str()));
+        S::Unlisten(Some(channel)) => cx.unlisten(&channel.text).map(|()| "UNLISTEN")?,
+        S::Unlisten(None) => {
+            cx.unlisten_all();
             "UNLISTEN"
         }
         S::Notify { channel, payload } => {

@@ -3,6 +3,7 @@
 //! Whoever owns such memory holds a [`Charge`]. A value has no single owner, so the session's [`Ledger`] keeps a reference to each large
 //! one, and counts it until that is the last reference. Small values are bounded by the size of a batch.
 
+use std::ops::Deref;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -112,7 +113,7 @@ impl Charge {
         Ok(())
     }
 
-    fn shrink_to(&mut self, bytes: usize) {
+    pub(super) fn shrink_to(&mut self, bytes: usize) {
         self.resize(bytes.min(self.bytes))
             .expect("only growth can fail");
     }
@@ -121,6 +122,31 @@ impl Charge {
 impl Drop for Charge {
     fn drop(&mut self) {
         self.shrink_to(0);
+    }
+}
+
+/// A value that savepoints share until it changes. Each copy counts for as long as it lives.
+#[derive(Clone, Default)]
+pub(super) struct Shareable<T>(Arc<(T, Option<Arc<Charge>>)>);
+
+impl<T: Clone> Shareable<T> {
+    /// The charge is for the value after the change.
+    pub(super) fn change(&mut self, charge: Charge) -> &mut T {
+        let (value, memory) = Arc::make_mut(&mut self.0);
+        *memory = Some(Arc::new(charge));
+        value
+    }
+
+    pub(super) fn is_same(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+}
+
+impl<T> Deref for Shareable<T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        &self.0.0
     }
 }
 

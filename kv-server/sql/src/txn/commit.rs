@@ -1,12 +1,12 @@
 //! The start and the end of a transaction, savepoints, and notifications, which take effect with the commit.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use flotilla_sql_store::{Committed, Notification};
 use flotilla_sql_types::{Error, Result, code};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 
+use super::account::Shareable;
 use super::checks::Checks;
 use super::constraints::Queue;
 use super::context::{Access, Context, Isolation, Severity, State, View};
@@ -321,7 +321,7 @@ impl Context {
     }
 
     fn changes_channels(&self) -> bool {
-        !Arc::ptr_eq(&self.start.channels, &self.txn.state.channels)
+        !self.start.channels.is_same(&self.txn.state.channels)
     }
 
     async fn register(&self, channels: &BTreeSet<String>) -> Result<()> {
@@ -344,16 +344,27 @@ impl Context {
             let text = format!("a session can listen on at most {CHANNELS_MAX} channels");
             return Err(Error::new(code::PROGRAM_LIMIT_EXCEEDED, text));
         }
-        Arc::make_mut(&mut self.txn.state.channels).insert(channel.to_owned());
+        self.change_channels()?.insert(channel.to_owned());
         Ok(())
     }
 
-    /// Stops listening on one channel, or on all.
-    pub(crate) fn unlisten(&mut self, channel: Option<&str>) {
+    pub(crate) fn unlisten(&mut self, channel: &str) -> Result<()> {
         if !self.txn.state.channels.is_empty() {
-            let channels = Arc::make_mut(&mut self.txn.state.channels);
-            channels.retain(|name| channel.is_some_and(|gone| gone != name));
+            self.change_channels()?.remove(channel);
         }
+        Ok(())
+    }
+
+    pub(crate) fn unlisten_all(&mut self) {
+        if !self.txn.state.channels.is_empty() {
+            self.txn.state.channels = Shareable::default();
+        }
+    }
+
+    fn change_channels(&mut self) -> Result<&mut BTreeSet<String>> {
+        let channels = &mut self.txn.state.channels;
+        let bytes = (channels.len() + 1) * (CHANNEL_BYTES_MAX + size_of::<String>());
+        Ok(channels.change(self.cancel.charge(bytes)?))
     }
 
     pub(crate) async fn notify(&mut self, channel: &str, payload: &str) -> Result<()> {

@@ -12,7 +12,7 @@ use flotilla_sql_store::{
 use flotilla_sql_types::calendar::UNIX_EPOCH_US;
 use flotilla_sql_types::{self as types, Error, Result, Value, budget};
 
-use super::account::{Account, Charge, Ledger};
+use super::account::{Account, Charge, Ledger, Shareable};
 use super::authority::Authority;
 use super::cancel::Cancel;
 use super::catalog::Schema;
@@ -111,7 +111,7 @@ pub(super) struct State {
     pub(super) is_uncommitted: bool,
     pub(super) writes: Writes,
     pub(super) changes_schema: bool,
-    /// The bytes of memory that the transaction has added to the permanent descriptors.
+    /// The bytes of memory that the transaction has added to the permanent descriptors, and those of the descriptors that savepoints keep.
     pub(super) schema_growth: usize,
     pub(super) role_changes: Option<Arc<RoleChanges>>,
     pub(super) schema: Schema,
@@ -122,7 +122,7 @@ pub(super) struct State {
     pub(super) settings: Arc<Settings>,
     pub(super) lasting_settings: Arc<Settings>,
     /// The channels on which the session listens after the commit.
-    pub(super) channels: Arc<BTreeSet<String>>,
+    pub(super) channels: Shareable<BTreeSet<String>>,
 }
 
 pub(super) struct Transaction {
@@ -192,6 +192,7 @@ pub(crate) struct Context {
     pub(super) initial_settings: Arc<Settings>,
     /// The advisory locks of the session, with the number of their grants.
     pub(super) advisory: BTreeMap<(Name, Mode), u32>,
+    pub(super) advisory_memory: Charge,
     /// The last number that the session took from each sequence, and the oid of the last of them.
     pub(super) sequence_values: BTreeMap<u32, i64>,
     pub(super) last_sequence: Option<u32>,
@@ -260,7 +261,7 @@ impl Context {
             deferred_triggers: None,
             settings: settings.clone(),
             lasting_settings: settings.clone(),
-            channels: Arc::default(),
+            channels: Shareable::default(),
         };
         let catalog = Arc::new(Catalog::new(
             state.schema.objects.clone(),
@@ -271,6 +272,7 @@ impl Context {
         ));
         Self {
             schema_memory: Charge::new(account.clone()),
+            advisory_memory: Charge::new(account.clone()),
             written: Vec::new(),
             cursors: Vec::new(),
             addresses: [None; 2],

@@ -10,6 +10,7 @@ use flotilla_sql_types::functions::choose;
 use flotilla_sql_types::{Error, Result, Type, Value, code, key, to_text};
 
 use super::context::{Access, Context, Severity};
+use super::held::EXACT_BYTES;
 use super::locks::LockName;
 use super::privileges::Securable;
 use super::shared::store_error;
@@ -343,6 +344,7 @@ impl Context {
         };
         let listed = (name.target(), mode);
         let has = self.advisory.contains_key(&lock) || {
+            (self.advisory_memory).resize((self.advisory.len() + 1) * EXACT_BYTES)?;
             self.listed_locks.lists().awaited = (wait == Wait::Queue).then_some(listed);
             let reply = self.request(request).await;
             self.listed_locks.lists().awaited = None;
@@ -366,6 +368,7 @@ impl Context {
             }
             Some(1) => {
                 self.advisory.remove(&lock);
+                (self.advisory_memory).shrink_to(self.advisory.len() * EXACT_BYTES);
                 self.listed_locks
                     .lists()
                     .session
@@ -382,6 +385,7 @@ impl Context {
     pub(crate) fn unlock_all_advisory(&mut self) {
         if !self.advisory.is_empty() {
             self.listed_locks.lists().session.clear();
+            self.advisory_memory.shrink_to(0);
             let locks = std::mem::take(&mut self.advisory).into_keys().collect();
             self.connection.unlock(locks, Scope::Session);
             self.txn.needs_finish = true;

@@ -25,7 +25,7 @@ const EXACT_LOCKS_MAX: usize = 100_000;
 /// With this many times more, it waits for them.
 const EXACT_FACTOR: usize = 3;
 /// The memory of a single lock in the session, the member's client of the lock service, and the oracle.
-const EXACT_BYTES: usize = 384;
+pub(super) const EXACT_BYTES: usize = 384;
 /// A transaction merges the intervals of one storage and mode when they are more.
 const INTERVALS_MAX: usize = 256;
 /// With this many times more, it waits for the gaps.

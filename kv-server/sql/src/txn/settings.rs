@@ -6,12 +6,16 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use flotilla_sql_types::{Error, Result, TimeZone, code, reference, search};
 
+use super::account::Shareable;
+use super::cancel::Cancel;
 use super::context::{Access, Context, Isolation};
 use crate::schema::Catalog;
 
 /// The most settings of its own, with a dot in their names, that a session can have; and the longest value.
 const CUSTOM_MAX: usize = 1000;
 const VALUE_BYTES_MAX: usize = 64 << 10;
+/// The memory of a setting beside its texts.
+const ENTRY_BYTES: usize = 96;
 
 #[derive(Clone, Copy)]
 enum Kind {
@@ -209,7 +213,7 @@ impl PlannerSettings {
 /// The values that differ from their defaults, and the parsed form of those that have an effect. A timeout of 0 is none.
 #[derive(Clone)]
 pub(crate) struct Settings {
-    values: BTreeMap<String, String>,
+    values: Shareable<BTreeMap<String, String>>,
     pub(super) default_isolation: Isolation,
     pub(super) is_default_read_only: bool,
     pub(super) is_default_deferrable: bool,
@@ -238,7 +242,7 @@ pub(crate) struct Settings {
 impl Default for Settings {
     fn default() -> Self {
         Self {
-            values: BTreeMap::new(),
+            values: Shareable::default(),
             default_isolation: Isolation::ReadCommitted,
             is_default_read_only: false,
             is_default_deferrable: false,
@@ -273,7 +277,7 @@ impl Settings {
     }
 
     /// Stores a value in its normal form.
-    fn store(&mut self, name: &str, value: &str) -> Result<()> {
+    fn store(&mut self, name: &str, value: &str, cancel: &Cancel) -> Result<()> {
         let milliseconds = || milliseconds(value).unwrap_or(0);
         match name {
             "default_transaction_isolation" => {
@@ -328,7 +332,11 @@ impl Settings {
             let text = format!("a session can change at most {CUSTOM_MAX} settings");
             return Err(Error::new(code::PROGRAM_LIMIT_EXCEEDED, text));
         }
-        self.values.insert(name.to_owned(), value.to_owned());
+        let others = self.values.iter().filter(|(other, _)| *other != name);
+        let texts: usize = others.map(|(name, value)| name.len() + value.len()).sum();
+        let entries = self.values.len() + 1 + self.search_path.len();
+        let charge = cancel.charge(texts + name.len() + value.len() + entries * ENTRY_BYTES)?;
+        (self.values.change(charge)).insert(name.to_owned(), value.to_owned());
         Ok(())
     }
 }
@@ -647,12 +655,12 @@ impl Context {
             _ => {}
         }
         let state = &mut self.txn.state;
-        Arc::make_mut(&mut state.settings).store(name, &value)?;
+        Arc::make_mut(&mut state.settings).store(name, &value, &self.cancel)?;
         if !is_local {
-            Arc::make_mut(&mut state.lasting_settings).store(name, &value)?;
+            Arc::make_mut(&mut state.lasting_settings).store(name, &value, &self.cancel)?;
         } else if known(name).is_none() && !state.lasting_settings.values.contains_key(name) {
             // A custom setting exists from its first use on.
-            Arc::make_mut(&mut state.lasting_settings).store(name, "")?;
+            Arc::make_mut(&mut state.lasting_settings).store(name, "", &self.cancel)?;
         }
         self.apply_settings();
         Ok(())
@@ -706,6 +714,7 @@ impl Context {
                         .values
                         .get(name)
                         .map_or(default, String::as_str),
+                    &self.cancel,
                 )?;
             }
         }

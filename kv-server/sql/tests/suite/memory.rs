@@ -76,6 +76,45 @@ fn definitions_count_towards_the_limits() {
 }
 
 #[test]
+fn state_of_a_session_and_its_copies_count_towards_the_limits() {
+    let with_savepoints = |count: usize, command: &str| {
+        let all = (1..=count).map(|n| command.replace('#', &n.to_string()));
+        format!(
+            "begin; savepoint s; {}",
+            Vec::from_iter(all).join("; savepoint s; ")
+        )
+    };
+    #[rustfmt::skip]
+    check(&[
+        ("select count(set_config('a.b' || g, repeat('x', 65000), false)) from generate_series(1, 900) g", "53200"),
+        ("select count(length(set_config('a.b' || BIG, '', false))) from SERIES", "53200"),
+    ]);
+    let member = small_member(MEMBER_BYTES / 4);
+    let setup = format!(
+        "create table wide ({}); create function f(n int) returns int language plpgsql set a.n = '1' as $$ begin return f(n - 1) + 1; end $$",
+        list("c# int", 300)
+    );
+    member.run(&mut member.connect(), &setup);
+    let long = "select set_config('a.long', repeat('x', 60000), false), set_config('a.longer', repeat('x', 65000), false);";
+    for text in [
+        format!("{long} {}", with_savepoints(300, "set a.n = '#'")),
+        format!("{long} select f(0)"),
+        with_savepoints(1_000, "listen channel_#"),
+        with_savepoints(200, "alter table wide alter c1 set default #"),
+        "select count(pg_advisory_lock(g)) from generate_series(1, 100000) g".to_owned(),
+    ] {
+        let (mut session, mut result) = (member.connect(), String::new());
+        let peak = allocation_counter::measure(|| result = member.query(&mut session, &text));
+        assert_eq!(result, "53200", "{text:.200}");
+        assert!(
+            peak.bytes_max < MEMBER_BYTES as u64,
+            "{text:.200}: {} bytes",
+            peak.bytes_max
+        );
+    }
+}
+
+#[test]
 fn rows_that_fit_one_by_one_stream_through_every_operator() {
     #[rustfmt::skip]
     let sources = [

@@ -10,7 +10,7 @@ use flotilla_sql_types::Result;
 use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 
 use super::acl::Security;
-use super::cache::{Cache, Contents, Journal, Pairs};
+use super::cache::{Cache, Contents, Journal, Pairs, differences};
 use super::{
     CONSTRAINT, Column, Definition, ForeignKey, Named, Sequence, Statistics, Table, codec,
     format_1, keys,
@@ -22,6 +22,8 @@ const JOURNAL_SLACK: usize = 1024;
 const ENTRY_BYTES: usize = 1024;
 const STORED_FACTOR: usize = 2;
 const EXPRESSION_FACTOR: usize = 32;
+/// The nodes of a snapshot's trees that a change of one descriptor copies.
+const PATH_BYTES: usize = 4096;
 
 /// A decoded descriptor.
 #[derive(Clone, Debug)]
@@ -221,9 +223,19 @@ pub(crate) struct Objects {
 }
 
 impl Objects {
-    /// The memory of an object's descriptor; 0 if there is none.
-    pub(crate) fn bytes_of(&self, oid: u32) -> usize {
-        self.entries.get(&oid).map_or(0, |entry| entry.bytes)
+    /// About the memory that this snapshot does not share with another.
+    pub(crate) fn bytes_beyond(&self, other: &Self) -> usize {
+        if std::ptr::eq(self, other) {
+            return 0;
+        }
+        let own = |oid| match [self, other].map(|objects| objects.entries.get(&oid)) {
+            [Some(a), Some(b)] if Arc::ptr_eq(a, b) => 0,
+            [entry, _] => PATH_BYTES + entry.map_or(0, |entry| entry.bytes),
+        };
+        (differences(&self.journal, &other.journal)
+            .into_iter()
+            .map(own))
+        .sum()
     }
 
     /// The keys of all statistics, and then of all descriptors.

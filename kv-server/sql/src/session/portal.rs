@@ -237,7 +237,9 @@ pub(super) fn add_portal(
     if !name.is_empty() {
         check_portal_name(cx, name)?;
         let memory = portal.memory.insert(cx.reservation());
-        memory.grow(name.len() + portal.prepared.text_bytes())?;
+        // The only portal costs no more than the session's catalog.
+        let pinned = cx.pin_catalog() * usize::from(!state(cx).portals.is_empty());
+        memory.grow(name.len() + portal.prepared.text_bytes() + pinned)?;
         memory.grow_by_row(&portal.parameters)?;
         portal.listed = Some(cx.list_cursor(
             name,

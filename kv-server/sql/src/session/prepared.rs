@@ -14,7 +14,7 @@ use crate::ddl::analyze::CHANGED_ROWS_MIN;
 use crate::query::{Binder, Plan, Premises};
 use crate::schema::Catalog;
 use crate::txn::settings::{PlannerSettings, spelling};
-use crate::txn::{Access, Charge, Context};
+use crate::txn::{Access, Charge, Context, PlanCache};
 use crate::write::Write;
 
 /// The longest text that a session parses.
@@ -49,10 +49,43 @@ pub(super) struct Prepared {
     /// Whether the client may know the description, so that a new plan must match it.
     is_described: bool,
     described_for: Weak<Catalog>,
-    /// The newest is last. All are for the same catalog and settings.
-    plans: Mutex<Vec<Arc<Planned>>>,
+    plans: Arc<Plans>,
     /// Counts the syntax trees of all statements of its text.
     memory: Arc<Source>,
+}
+
+#[derive(Default)]
+struct Plans {
+    /// The newest is last. All are for the same catalog and settings.
+    all: Mutex<Vec<Arc<Planned>>>,
+    /// Those of the last plan that was cleared.
+    bounded_parameters: Mutex<Option<Vec<usize>>>,
+}
+
+impl Plans {
+    fn new(plan: Option<Arc<Planned>>, cx: &Context) -> Arc<Self> {
+        let plans = Arc::new(Self {
+            all: Mutex::new(Vec::from_iter(plan)),
+            ..Self::default()
+        });
+        cx.note_plan(Arc::<Self>::downgrade(&plans));
+        plans
+    }
+}
+
+impl PlanCache for Plans {
+    fn clear(&self) {
+        // Whoever has the lock is replacing the plans.
+        if let Ok(mut all) = self.all.try_lock()
+            && let Some(last) = std::mem::take(&mut *all).pop()
+        {
+            *lock(&self.bounded_parameters) = Some(last.bounded_parameters.clone());
+        }
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 pub(super) struct Planned {
@@ -169,7 +202,7 @@ impl Prepared {
             description: Arc::default(),
             is_described: false,
             described_for: Weak::new(),
-            plans: Mutex::default(),
+            plans: Arc::default(),
             memory,
         }
     }
@@ -259,7 +292,7 @@ impl Prepared {
             description,
             is_described: true,
             described_for: Arc::downgrade(cx.catalog()),
-            plans: Mutex::new(Vec::from_iter(plan)),
+            plans: Plans::new(plan, cx),
             memory,
         })
     }
@@ -282,7 +315,7 @@ impl Prepared {
                 columns: None,
             }),
             described_for: Arc::downgrade(cx.catalog()),
-            plans: Mutex::new(vec![plan]),
+            plans: Plans::new(Some(plan), cx),
             ..Self::unplanned(statement, text, self.memory.clone())
         })
     }
@@ -369,13 +402,13 @@ impl Prepared {
     }
 
     fn cached(&self) -> MutexGuard<'_, Vec<Arc<Planned>>> {
-        self.plans.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.plans.all)
     }
 
     pub(super) fn ignores_bounds(&self, parameter: usize) -> bool {
-        self.cached()
-            .last()
-            .is_some_and(|plan| !plan.bounded_parameters.contains(&parameter))
+        let (cached, cleared) = (self.cached(), lock(&self.plans.bounded_parameters));
+        let bounded = cached.last().map(|plan| &plan.bounded_parameters);
+        (bounded.or(cleared.as_ref())).is_some_and(|bounded| !bounded.contains(&parameter))
     }
 
     /// Whether preparing its text now would give the same description.
@@ -407,6 +440,7 @@ impl Prepared {
         if !matches!(kind, StatementKind::Declare(_)) {
             self.check_columns(plan.columns.as_deref())?;
         }
+        cx.note_plan(Arc::<Plans>::downgrade(&self.plans));
         *cached = vec![plan.clone()];
         Ok(plan)
     }

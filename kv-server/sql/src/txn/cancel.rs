@@ -222,6 +222,13 @@ impl Cancel {
         charge.resize(bytes).map(|()| charge)
     }
 
+    /// Counts memory that exists already, even beyond the limits.
+    pub(super) fn force_charge(&self, bytes: usize) -> Charge {
+        let mut charge = Charge::new(self.account.clone());
+        charge.force(bytes).expect("a forced charge has no limit");
+        charge
+    }
+
     /// Runs one call of the session within its budget.
     pub(crate) async fn run<T>(
         self: Arc<Self>,

@@ -249,7 +249,7 @@ impl Context {
                     .get(*role)
                     .is_some_and(|role| role.is_stored)
         });
-        let growth = self.reserve_schema(oid, &objects)?;
+        let growth = self.reserve_schema(&objects)?;
         self.write(keys::descriptor(oid), bytes)?;
         (self.txn.state.schema.objects, self.txn.state.changes_schema) = (objects, true);
         self.txn.state.schema_growth = growth;
@@ -278,7 +278,7 @@ impl Context {
     /// Fails with 53200 if changed descriptors need too much memory. Returns the transaction's new `schema_growth`.
     ///
     /// A member keeps all descriptors of a database in memory, so it could not use one whose descriptors did not fit.
-    fn reserve_schema(&mut self, oid: u32, objects: &Objects) -> Result<usize> {
+    fn reserve_schema(&mut self, objects: &Objects) -> Result<usize> {
         let ([before, _], [after, temporary]) = (self.catalog.bytes, objects.bytes);
         let limit = self.shared.limits.member_bytes / 2;
         if after > before && after > limit {
@@ -289,9 +289,7 @@ impl Context {
                 ))
                 .hint("Drop unused objects, or give the server more memory with --cache-bytes."));
         }
-        // A savepoint may keep the descriptor that is replaced.
-        let kept = usize::from(self.txn.mark > 0) * self.catalog.bytes_of(oid);
-        let growth = (self.txn.state.schema_growth + after + kept).saturating_sub(before);
+        let growth = (self.txn.state.schema_growth + after).saturating_sub(before);
         self.schema_memory
             .resize(growth + temporary)
             .map(|()| growth)

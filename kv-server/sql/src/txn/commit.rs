@@ -6,7 +6,7 @@ use flotilla_sql_store::{Committed, Notification};
 use flotilla_sql_types::{Error, Result, code};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 
-use super::account::Shareable;
+use super::account::{Charge, Shareable};
 use super::checks::Checks;
 use super::constraints::Queue;
 use super::context::{Access, Context, Isolation, Severity, State, View};
@@ -28,6 +28,8 @@ pub(crate) struct Savepoint {
     notices: usize,
     /// The number of the next portal.
     pub(crate) portals: u64,
+    /// For the parts of the state that it alone may keep.
+    _memory: Option<Charge>,
 }
 
 fn identity(notification: &Notification) -> u128 {
@@ -143,17 +145,20 @@ impl Context {
 
     pub(crate) fn savepoint(&mut self) -> Savepoint {
         self.txn.mark = self.txn.mark.saturating_add(1);
+        let (pinned, state) = (self.pin_catalog(), &self.txn.state);
+        let tables = (state.deferred_triggers.as_ref()).map_or(0, |all| all.tables.len());
+        let oids = tables + state.current_storages.len();
+        let bytes = pinned + state.constraints.copied_bytes() + oids * size_of::<u64>();
         Savepoint {
-            state: self.txn.state.clone(),
-            mark: self.txn.mark,
-            notifications: self.txn.notifications.len(),
-            notices: self.notices.len(),
-            portals: self.routines.portals,
+            // Beyond the limits, the session's next charge fails.
+            _memory: (bytes > 0).then(|| self.cancel.force_charge(bytes)),
+            ..self.mark_statement()
         }
     }
 
     /// Counts the memory of open savepoints and their names, or fails with 53200.
     pub(crate) fn count_savepoints(&mut self, count: usize) -> Result<()> {
+        self.cancel.charge(size_of::<Savepoint>())?;
         let memory = self
             .txn
             .savepoint_memory
@@ -191,6 +196,7 @@ impl Context {
             notifications: self.txn.notifications.len(),
             notices: self.notices.len(),
             portals: self.routines.portals,
+            _memory: None,
         }
     }
 
@@ -302,7 +308,7 @@ impl Context {
             txn.checks = Checks::default();
         }
         txn.is_size_limited = false;
-        txn.savepoint_memory = None;
+        (txn.savepoint_memory, self.pins.last) = (None, None);
         txn.held.clear();
         txn.id = None;
         txn.sequence_states.clear();

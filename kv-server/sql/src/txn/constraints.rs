@@ -42,6 +42,14 @@ pub(super) struct Queue {
     modes: Option<Arc<BTreeMap<u32, bool>>>,
 }
 
+impl Queue {
+    /// The memory that a copy does not share.
+    pub(super) fn copied_bytes(&self) -> usize {
+        let modes = self.modes.as_ref().map_or(0, |modes| modes.len());
+        (self.immediate.len() + self.deferred.len()) * size_of::<Group>() + modes * size_of::<u64>()
+    }
+}
+
 impl Context {
     /// Whether writes to a table cause the checks and actions of a constraint. In PostgreSQL these are triggers, which can be suspended.
     pub(crate) fn fires(&self, table: &Table, constraint: u32) -> bool {

@@ -20,6 +20,7 @@ use super::checks::Checks;
 use super::constraints::Queue;
 use super::held::Held;
 use super::limits::Reservation;
+use super::pins::Pins;
 use super::role_changes::RoleChanges;
 use super::routines::{DeferredTriggers, Routines};
 use super::settings::Settings;
@@ -111,7 +112,7 @@ pub(super) struct State {
     pub(super) is_uncommitted: bool,
     pub(super) writes: Writes,
     pub(super) changes_schema: bool,
-    /// The bytes of memory that the transaction has added to the permanent descriptors, and those of the descriptors that savepoints keep.
+    /// The bytes of memory that the transaction has added to the permanent descriptors.
     pub(super) schema_growth: usize,
     pub(super) role_changes: Option<Arc<RoleChanges>>,
     pub(super) schema: Schema,
@@ -204,6 +205,7 @@ pub(crate) struct Context {
     pub(crate) spill: Spill,
     pub(crate) ledger: Ledger,
     pub(super) schema_memory: Charge,
+    pub(super) pins: Pins,
     pub(super) slice_start_us: i64,
     /// The timestamp and the count in the last key that [`Self::new_row_key`] returned.
     row_key: (Timestamp, u64),
@@ -273,6 +275,7 @@ impl Context {
         Self {
             schema_memory: Charge::new(account.clone()),
             advisory_memory: Charge::new(account.clone()),
+            pins: Pins::default(),
             written: Vec::new(),
             cursors: Vec::new(),
             addresses: [None; 2],

@@ -8,6 +8,8 @@ use flotilla_sql_types::{Error, Result, Value};
 
 /// The shared counters change in steps of this size, so that small statements never touch them.
 pub(super) const STEP_BYTES: usize = 64 << 10;
+/// In a session with more reservations, as for many cursors, the uncounted remainders would add up. The further ones count every byte.
+const STEPPED_MAX: usize = 64;
 
 /// Bounds on the memory of sorts, hash tables and buffered results. Sorts and hash tables spill to a file before that, if the engine has
 /// any. A statement that still exceeds one fails with 53200.
@@ -69,6 +71,8 @@ pub(crate) type OpenSpill = Box<dyn Fn() -> io::Result<Box<dyn SpillFile>> + Sen
 pub(crate) struct Reservation {
     used: usize,
     counted: usize,
+    /// The bits of `used` that count.
+    mask: usize,
     /// The session's counter and the member's, each with its limit.
     counters: [(Arc<AtomicUsize>, usize); 2],
 }
@@ -78,6 +82,10 @@ impl Reservation {
         Self {
             used: 0,
             counted: 0,
+            mask: match Arc::strong_count(session) {
+                ..=STEPPED_MAX => !(STEP_BYTES - 1),
+                _ => usize::MAX,
+            },
             counters: [
                 (session.clone(), limits.session_bytes),
                 (member.clone(), limits.member_bytes),
@@ -92,7 +100,7 @@ impl Reservation {
     /// Adds bytes, or fails with 53200.
     pub(crate) fn grow(&mut self, bytes: usize) -> Result<()> {
         self.used = self.used.saturating_add(bytes);
-        let more = (self.used - self.used % STEP_BYTES).saturating_sub(self.counted);
+        let more = (self.used & self.mask).saturating_sub(self.counted);
         if more == 0 {
             return Ok(());
         }

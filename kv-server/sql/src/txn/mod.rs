@@ -22,6 +22,7 @@ mod listed_locks;
 mod listed_sessions;
 mod locks;
 mod memory;
+mod pins;
 mod privileges;
 mod reads;
 mod role_changes;
@@ -53,6 +54,7 @@ pub(crate) use limits::{OpenSpill, Reservation};
 pub(crate) use listed_sessions::serve_members;
 pub(crate) use locks::{LockName, Locked, is_restart, without_restart};
 pub(crate) use memory::output_size;
+pub(crate) use pins::PlanCache;
 
 pub(crate) use routines::{
     Changed, Firing, Invocation, Purpose, Reference, Returned, RoutineCall, VariableType, Variables,

@@ -39,6 +39,10 @@ fn conflict() -> Error {
 }
 
 impl RoleChanges {
+    pub(super) fn count(&self) -> usize {
+        self.roles.len() + self.databases.len()
+    }
+
     pub(super) fn apply(&self, roles: &mut Roles) {
         self.roles.keys().for_each(|oid| roles.remove(*oid));
         self.roles

@@ -95,12 +95,36 @@ fn state_of_a_session_and_its_copies_count_towards_the_limits() {
         list("c# int", 300)
     );
     member.run(&mut member.connect(), &setup);
+    let each = |count, command: &str| list(command, count).replace(";,", ";");
+    let children = each(
+        100,
+        "create table child# (p int references parent initially deferred);",
+    );
+    member.run(
+        &mut member.connect(),
+        &format!("create table parent (p int primary key); {children}"),
+    );
+    let in_loop = |body: &str| {
+        format!("do $$ declare c refcursor; begin for i in 1..1000 loop {body}; end loop; end $$")
+    };
     let long = "select set_config('a.long', repeat('x', 60000), false), set_config('a.longer', repeat('x', 65000), false);";
     for text in [
         format!("{long} {}", with_savepoints(300, "set a.n = '#'")),
         format!("{long} select f(0)"),
         with_savepoints(1_000, "listen channel_#"),
         with_savepoints(200, "alter table wide alter c1 set default #"),
+        with_savepoints(1_000, "create role r#"),
+        format!(
+            "begin; {} {}",
+            each(100, "insert into child# values (1);"),
+            "savepoint s;".repeat(3_000)
+        ),
+        in_loop(
+            "c := null; open c scroll for select repeat('x', 200) || g from generate_series(1, 190) g; move last in c",
+        ),
+        in_loop(
+            "alter table wide alter c1 set default 1; c := null; open c for select * from wide",
+        ),
         "select count(pg_advisory_lock(g)) from generate_series(1, 100000) g".to_owned(),
     ] {
         let (mut session, mut result) = (member.connect(), String::new());
@@ -112,6 +136,32 @@ fn state_of_a_session_and_its_copies_count_towards_the_limits() {
             peak.bytes_max
         );
     }
+}
+
+#[test]
+fn replaced_descriptors_that_nothing_needs_are_freed_and_do_not_count() {
+    let member = small_member(MEMBER_BYTES / 4);
+    let [mut session, mut other] = [member.connect(), member.connect()];
+    member.run(
+        &mut session,
+        &format!("create table wide ({})", list("c# int", 300)),
+    );
+    let alter = "alter table wide alter c1 set default 1";
+    let peak = allocation_counter::measure(|| {
+        for number in 0..100 {
+            member.run(&mut other, alter);
+            member.run(
+                &mut session,
+                &format!("prepare p{number} as select c1 from wide"),
+            );
+        }
+    });
+    assert!(peak.bytes_max < 6 << 20, "{} bytes", peak.bytes_max);
+    let migration = format!("savepoint s; {alter}; release s;").repeat(100);
+    member.run(
+        &mut session,
+        &format!("execute p0; begin; savepoint first; {migration} commit"),
+    );
 }
 
 #[test]

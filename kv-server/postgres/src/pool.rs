@@ -34,6 +34,8 @@ const TURN: Duration = Duration::from_millis(10);
 const QUEUED_POLL: Duration = Duration::from_millis(100);
 /// The longest wait within a function call, which notices no cancel meanwhile.
 const BLOCKED_MAX: Duration = Duration::from_millis(250);
+/// The longest time for which a statement keeps its core from other threads.
+const BURST: Duration = Duration::from_millis(1);
 
 pub(crate) struct Pool {
     /// Only its blocking threads are used, which start on demand and exit when they are idle. `None` during the drop.
@@ -53,6 +55,7 @@ struct Turn {
 
 thread_local! {
     static CURRENT: Cell<Option<Turn>> = const { Cell::new(None) };
+    static END_OF_BURST: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 
 struct Unpark(Thread);
@@ -63,12 +66,21 @@ impl Wake for Unpark {
     }
 }
 
+/// When statements occupy all cores, the kernel would make each thread that a request wakes wait for several of its ticks.
+fn share_core(now: Instant) {
+    if END_OF_BURST.get().is_none_or(|end| now > end) {
+        thread::yield_now();
+        END_OF_BURST.set(Some(Instant::now() + BURST));
+    }
+}
+
 /// Lets the waiting statements run if this thread's turn is over. After [`BLOCKED_MAX`] it takes a turn without a permit.
 fn pass_turn() {
     let Some(mut turn) = CURRENT.take() else {
         return;
     };
     let now = Instant::now();
+    share_core(now);
     if now > turn.end {
         turn.permit = None;
         let waker = Waker::from(Arc::new(Unpark(thread::current())));
@@ -130,6 +142,8 @@ fn take_turn<T>(
         } else if let Poll::Ready(output) = session.as_mut().poll(&mut Context::from_waker(&waker))
         {
             return Some(output);
+        } else {
+            share_core(Instant::now());
         }
     }
     cancel.set_thread(true);

@@ -4,11 +4,13 @@
     sql-neighbours.py FLOTILLA [SECONDS]
 
 It starts a server of its own, and measures each load for SECONDS (default 10). Requests go through the JSON gateway on a fixed schedule,
-and their latency counts from the scheduled time, so a stall counts for every request that it delays. Exits with 1 if a p99 reaches 20 ms."""
+and their latency counts from the scheduled time, so a stall counts for every request that it delays. Exits with 1 if a p99 reaches 20 ms.
+The last column is the time for which a hypervisor has stopped the average core. Such a stall counts too."""
 
 import contextlib
 import http.client
 import json
+import os
 import socket
 import struct
 import subprocess
@@ -58,6 +60,11 @@ def call(connection: http.client.HTTPConnection, path: str, body: dict[str, str]
         raise RuntimeError(f"{path}: {response.decode()}")
 
 
+def stolen_ms() -> float:
+    with open("/proc/stat") as file:
+        return int(file.readline().split()[8]) * 1000 / os.sysconf("SC_CLK_TCK") / (os.cpu_count() or 1)
+
+
 def measure(port: int, seconds: float) -> dict[str, list[float]]:
     # Several connections reach all RPC threads.
     connections = [http.client.HTTPConnection("127.0.0.1", port, timeout=30) for _ in range(CONNECTIONS)]
@@ -83,21 +90,23 @@ def run(port: int, seconds: float) -> float:
     connection = http.client.HTTPConnection("127.0.0.1", port, timeout=30)
     call(connection, "/v3/lease/grant", {"ID": "1", "TTL": "5"}, b'"TTL"')
     call(connection, "/v3/kv/put", {"key": "aw==", "lease": "1"}, b'"header"')
-    print("| load | request | p50, ms | p99, ms | max, ms |\n|---|---|---|---|---|")
+    print("| load | request | p50, ms | p99, ms | max, ms | stolen, ms |\n|---|---|---|---|---|---|")
     worst = 0.0
     for load, texts in LOADS.items():
         sessions = [Session(port) for _ in texts]
         with ThreadPoolExecutor(4) as threads:
             outcomes = threads.map(Session.repeat, sessions, texts)
             try:
+                before = stolen_ms()
                 latencies = measure(port, seconds)
+                stolen = stolen_ms() - before
             finally:
                 for session in sessions:
                     session.socket.shutdown(socket.SHUT_RDWR)
             list(outcomes)
         for name, times in latencies.items():
             p50, p99 = (sorted(times)[len(times) * percent // 100] for percent in (50, 99))
-            print(f"| {load} | {name} | {p50:.1f} | {p99:.1f} | {max(times):.1f} |", flush=True)
+            print(f"| {load} | {name} | {p50:.1f} | {p99:.1f} | {max(times):.1f} | {stolen:.0f} |", flush=True)
             worst = max(worst, p99)
         # The server ends the statements of a closed connection within a second.
         time.sleep(1)

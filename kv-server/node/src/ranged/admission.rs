@@ -15,7 +15,7 @@ use super::{Inner, map};
 const ROWS_PER_DELETE: u64 = 3;
 /// The most that pieces take on a follower's disk, in its log and its tables, before its report of free space shows them.
 const UNREPORTED_BYTES_MAX: u64 = 1 << 30;
-/// Shorter writes go on beside an upload that is about to be refused.
+/// Shorter writes need not leave room for folds, so that an upload that is too large does not make them fail.
 const BULK_BYTES: u64 = 64 << 10;
 
 impl Inner {

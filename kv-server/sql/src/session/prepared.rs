@@ -75,7 +75,7 @@ impl Plans {
 
 impl PlanCache for Plans {
     fn clear(&self) {
-        // Whoever has the lock is replacing the plans.
+        // The holder of the lock is replacing the plans.
         if let Ok(mut all) = self.all.try_lock()
             && let Some(last) = std::mem::take(&mut *all).pop()
         {

@@ -11,6 +11,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use clap::ArgMatches;
+use flotilla_cli_data::allocator::purge_in_background;
 use kv_server::api::VERSION;
 use kv_server::assembly::{FrontSetup, Listeners, Server, ServerSetup, SqlSetup, StartError};
 use kv_server::auth::{Jwt, JwtOptions, Tokens};
@@ -147,6 +148,7 @@ fn start_and_serve(
     }
     configuration.log();
     raise_file_limit()?;
+    purge_in_background().map_err(|error| Failure::failed("starting a thread", error))?;
     info!(version = crate::version::VERSION, data_dir = %config.data_dir.display(), "starting");
 
     let tokens = signed_tokens(&config.auth_token)?;

@@ -2,6 +2,7 @@
 //!
 //! A release build optimises this package, but not the binary's own. The package is internal to the binary and has no stable interface.
 
+pub mod allocator;
 pub mod backup;
 pub mod engine;
 pub mod keys;
@@ -13,7 +14,3 @@ pub mod snapshot;
 pub mod sql;
 
 use flotilla_cli_common::{failure, output, text, user};
-
-/// The binary's allocator. Every allocation calls a function that compiles where this is declared, so it needs an optimised package.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

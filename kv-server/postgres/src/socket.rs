@@ -8,12 +8,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use flotilla_sql::Charge;
 use flotilla_sql::types::{Error, Result, code};
 use multiraft_net::tls::TlsStream;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio::task::yield_now;
 use tokio::time::{Sleep, sleep, timeout};
 
 use crate::decode::{HEADER_BYTES, frame_bytes};
@@ -25,6 +26,8 @@ use crate::registry::{Handle, lock};
 const BUFFER_BYTES: usize = 16 << 10;
 /// A read needs this much free space, or the buffer grows first.
 const READ_BYTES_MIN: usize = 1 << 10;
+/// After this much of a long message, the thread serves its other clients.
+const READ_BYTES_MAX: usize = 128 << 10;
 /// How much is read ahead of a running statement. A disconnect behind more is noticed when the statement ends.
 const READ_AHEAD_BYTES_MAX: usize = 1 << 20;
 /// How long statements continue after the end of the input. Some clients send a last statement and close without waiting.
@@ -89,7 +92,8 @@ impl Io {
             self.has_grown |= !input.is_empty();
             input.reserve(BUFFER_BYTES.max(input.len() / 2));
         }
-        if let Ok(1..) = ready!(pin!(self.stream.read_buf(input)).poll(task)) {
+        let mut room = input.limit(READ_BYTES_MAX);
+        if let Ok(1..) = ready!(pin!(self.stream.read_buf(&mut room)).poll(task)) {
             return Poll::Ready(true);
         }
         self.closed = Some(Box::pin(sleep(CLOSED_GRACE)));
@@ -218,7 +222,11 @@ impl Socket {
     ) -> Poll<Result<Bytes>> {
         self.handle.check()?;
         let mut io = lock(&self.io);
+        let pause_at = io.input.len() + READ_BYTES_MAX;
         loop {
+            if io.input.len() >= pause_at {
+                ready!(pin!(yield_now()).poll(task));
+            }
             match io.take_frame(is_typed, bytes_max) {
                 Ok(Some(frame)) => return Poll::Ready(Ok(frame)),
                 Ok(_) if ready!(io.poll_read(task)) => io.keepalive.has_request = true,

@@ -30,16 +30,20 @@ LOADS = {"idle": [], **{name: [text] * 4 for name, text in STATEMENTS.items()}, 
 REQUESTS = [("get", "/v3/kv/range", {"key": "aw=="}, b'"kvs"'), ("renewal", "/v3/lease/keepalive", {"ID": "1"}, b'"TTL"')]
 
 
+def message(kind: bytes, text: str) -> bytes:
+    return kind + struct.pack("!I", len(text) + 5) + text.encode() + b"\0"
+
+
 class Session:
     """A client of PostgreSQL's simple query protocol."""
 
     def __init__(self, port: int) -> None:
         self.socket = socket.create_connection(("127.0.0.1", port))
         self.input = self.socket.makefile("rb")
-        self.ask(b"", "\0\3\0\0user\0postgres\0")
+        self.ask(message(b"", "\0\3\0\0user\0postgres\0"))
 
-    def ask(self, kind: bytes, text: str) -> None:
-        self.socket.sendall(kind + struct.pack("!I", len(text) + 5) + text.encode() + b"\0")
+    def ask(self, request: bytes) -> None:
+        self.socket.sendall(request)
         while len(head := self.input.read(5)) == 5:
             body = self.input.read(int.from_bytes(head[1:], "big") - 4)
             if head[:1] == b"E":
@@ -48,10 +52,10 @@ class Session:
                 return
         raise ConnectionError("the connection is closed")
 
-    def repeat(self, text: str) -> None:
+    def repeat(self, request: bytes) -> None:
         with contextlib.suppress(ConnectionError):
             while True:
-                self.ask(b"Q", text)
+                self.ask(request)
 
 
 def call(connection: http.client.HTTPConnection, path: str, body: dict[str, str], expected: bytes) -> None:
@@ -86,7 +90,7 @@ def run(port: int, seconds: float) -> float:
             Session(port)
             break
         time.sleep(0.1)
-    Session(port).ask(b"Q", "CREATE TABLE t AS SELECT md5(g::text) s FROM generate_series(1, 20000) g")
+    Session(port).ask(message(b"Q", "CREATE TABLE t AS SELECT md5(g::text) s FROM generate_series(1, 20000) g"))
     connection = http.client.HTTPConnection("127.0.0.1", port, timeout=30)
     call(connection, "/v3/lease/grant", {"ID": "1", "TTL": "5"}, b'"TTL"')
     call(connection, "/v3/kv/put", {"key": "aw==", "lease": "1"}, b'"header"')
@@ -95,7 +99,8 @@ def run(port: int, seconds: float) -> float:
     for load, texts in LOADS.items():
         sessions = [Session(port) for _ in texts]
         with ThreadPoolExecutor(4) as threads:
-            outcomes = threads.map(Session.repeat, sessions, texts)
+            # Encoding a long text in another thread would keep the interpreter's lock from the measuring one.
+            outcomes = threads.map(Session.repeat, sessions, [message(b"Q", text) for text in texts])
             try:
                 before = stolen_ms()
                 latencies = measure(port, seconds)

@@ -38,10 +38,7 @@ impl Term<'_> {
     pub(super) fn find<'e>(&self, entries: &'e [Entry<'e>]) -> &'e [Entry<'e>] {
         let rest =
             &entries[entries.partition_point(|entry| entry.lexeme < self.lexeme.as_bytes())..];
-        &rest[..rest
-            .iter()
-            .take_while(|entry| self.matches(entry.lexeme))
-            .count()]
+        &rest[..rest.partition_point(|entry| self.matches(entry.lexeme))]
     }
 }
 

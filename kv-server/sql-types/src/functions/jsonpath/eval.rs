@@ -228,6 +228,7 @@ impl<'a> Query<'a> {
             Node::Last => number(scope.last.into()),
             Node::Literal(json) => Item::Json(json.clone()),
             Node::Variable(name) => {
+                budget::spend(name.len())?;
                 let found = self.variables.get(name);
                 let missing = || {
                     Error::new(
@@ -328,6 +329,7 @@ impl<'a> Query<'a> {
             .or((!self.path.is_strict).then_some(1));
         match (step, &item, length) {
             (Step::Member(key), Item::Json(object @ Jsonb::Object(_)), _) => {
+                budget::spend(key.len())?;
                 match object.get(key) {
                     Some(value) => sink(Item::Json(value.clone())),
                     None => scope.mismatch(&|| {

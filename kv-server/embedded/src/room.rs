@@ -88,6 +88,14 @@ impl Keyspace {
         Ok(())
     }
 
+    /// The revision up to which history may go, if open watches keep theirs.
+    pub(crate) fn floor_for_watches(&self) -> Result<i64> {
+        Ok(match self.store.retention() {
+            Retention::Bytes(_) => self.store.overdue_floor(&*self.hub)?,
+            _ => self.store.history_floor()?,
+        })
+    }
+
     fn progress(&self) -> MutexGuard<'_, State> {
         self.room.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -124,7 +132,11 @@ impl Keyspace {
                 if last.is_some_and(|(_, at)| at.elapsed() < REPEAT_AFTER) {
                     return false;
                 }
-                let floor = self.compactable(self.store.history_floor().ok());
+                let floor = match self.is_blocked(bytes) {
+                    true => self.store.history_floor().ok(),
+                    false => self.floor_for_watches().ok(),
+                };
+                let floor = self.compactable(floor);
                 // The last round may have failed, or a snapshot may have held on to the space.
                 if last.is_some() && floor.is_none() && size.in_use >= nearly_full(quota) {
                     return false;

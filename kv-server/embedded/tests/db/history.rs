@@ -110,6 +110,20 @@ fn without_history_snapshots_transactions_and_open_watches_still_work() {
 }
 
 #[test]
+fn open_watch_keeps_its_history_until_the_quota_is_reached() {
+    let options = Db::options().history(Keep::None).quota(40 << 20);
+    let db = options.open_temporary().unwrap();
+    let mut watch = db.watch(..).unwrap();
+    let value = vec![1; 3 << 20];
+    for revision in [(); 10].map(|()| db.put("a", &value).unwrap()) {
+        assert_eq!(watch.next().unwrap().unwrap().revision, revision);
+    }
+    for _ in 0..20 {
+        db.put("a", &value).unwrap();
+    }
+}
+
+#[test]
 fn past_is_read_as_it_was() {
     let dir = tempfile::tempdir().unwrap();
     let db = Db::open(dir.path()).unwrap();

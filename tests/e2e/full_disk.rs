@@ -73,14 +73,19 @@ fn delete_in_parts(db: &Db) {
 
 #[test]
 fn write_is_accepted_right_after_a_shrink_has_freed_the_log() {
-    for _ in 0..flotilla_effort::pick(2, 2, 40) {
+    for round in 0..flotilla_effort::pick(2, 2, 80) {
         let Some(disk) = SmallDisk::mount(32) else {
             return;
         };
         let db = Db::open(disk.path().join("data")).unwrap();
         (0..).find(|number| !put_hundred(&db, *number, 3_000));
         db.shrink().unwrap();
-        db.put("a", "b").unwrap();
+        let mut batch = Batch::new();
+        batch.put("a", "b");
+        match round % 2 {
+            0 => db.write(batch).unwrap(),
+            _ => db.submit(batch).wait().unwrap(),
+        };
     }
 }
 

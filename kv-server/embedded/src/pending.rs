@@ -47,7 +47,8 @@ impl<T> Pending<T> {
         Self { state, shared }
     }
 
-    /// Blocks this thread until the write is on disk. Not for the threads of an async runtime, where this is awaited instead.
+    /// Blocks this thread until the write is as durable as after [`Db::write`](crate::Db::write).
+    /// Not for the threads of an async runtime, where this is awaited instead.
     ///
     /// # Errors
     /// As for [`Db::write`](crate::Db::write).

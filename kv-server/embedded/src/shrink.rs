@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use flotilla_keyspace::mvcc::Retention;
 use flotilla_keyspace::{Cluster as _, reply};
 use flotilla_node::NodeError;
 use multiraft::HostError;
@@ -46,12 +45,7 @@ impl Db {
             crate::room::sleep(PAUSE);
             shared.check()
         };
-        let floor = match store.retention() {
-            // Open watches raise this limit.
-            Retention::Bytes(_) => store.overdue_floor(&*keyspace.hub)?,
-            _ => store.history_floor()?,
-        };
-        if let Some(floor) = keyspace.compactable(Some(floor))
+        if let Some(floor) = keyspace.compactable(Some(keyspace.floor_for_watches()?))
             && let Err(error) = self.compact(floor)
             && error.kind() != ErrorKind::Compacted
         {
@@ -78,15 +72,18 @@ impl Db {
             }
             Ok(())
         };
-        let shrink_log = || -> Result<()> {
-            engine.try_persist().map_err(NodeError::Engine)?;
+        let compact_log = || -> Result<()> {
             let (sender, compacted) = reply::channel();
             keyspace
                 .handle
                 .shrink_log(Box::new(move |done| sender.send(done)));
             block_on(compacted)
                 .unwrap_or(Err(HostError::Stopped))
-                .map_err(|error| shared.explain(error))?;
+                .map_err(|error| shared.explain(error))
+        };
+        let shrink_log = || -> Result<()> {
+            engine.try_persist().map_err(NodeError::Engine)?;
+            compact_log()?;
             shared.log.shrink().map_err(NodeError::Log)?;
             // This measures the free space again, with what the log has freed.
             engine.room_for_writes();
@@ -104,6 +101,9 @@ impl Db {
             rewritten?;
         }
         shrink_log()?;
+        // The host refuses writes until a turn starts with the space free, and the first of these may join a turn that has started.
+        compact_log()?;
+        compact_log()?;
         if !is_complete {
             let text = "the files were shrunk, but the compaction of history has not finished; check the free disk space and `Db::health`, then try again";
             return Err(Error::new(ErrorKind::Busy, text));

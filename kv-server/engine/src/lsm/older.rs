@@ -27,6 +27,8 @@ pub(super) struct Older {
 
 struct Probe {
     run: Arc<Run>,
+    /// The extents before this one end at or below the last key.
+    at: usize,
     /// The run has no row from the last key up to this one.
     gap_end: Option<Bytes>,
     /// Since the last read: the keys that a filter has denied, and those that lay in the gap.
@@ -84,6 +86,7 @@ impl Probe {
     fn new(run: &Arc<Run>) -> Self {
         Self {
             run: Arc::clone(run),
+            at: 0,
             gap_end: None,
             misses: 0,
             skipped: 0,
@@ -110,7 +113,12 @@ impl Probe {
                 MISSES_PER_READ
             };
         }
-        let Some(extent) = self.run.find(key) else {
+        let extents = &self.run.extents;
+        if (extents.get(self.at)).is_some_and(|extent| compare(key, &extent.to).is_ge()) {
+            self.at = self.run.first_after(key);
+        }
+        let Some(extent) = (extents.get(self.at)).filter(|next| compare(key, &next.from).is_ge())
+        else {
             return Ok(None);
         };
         match extent

@@ -179,7 +179,7 @@ impl Run {
 
     /// The position of the first extent that ends after the key.
     #[inline]
-    fn first_after(&self, key: &[u8]) -> usize {
+    pub(super) fn first_after(&self, key: &[u8]) -> usize {
         let started = self.fences.interval(key);
         match started.checked_sub(1) {
             Some(last) if compare(key, &self.extents[last].to).is_lt() => last,

@@ -98,9 +98,11 @@ pub(crate) fn protocol(
     options: Options,
     metrics: &Metrics,
 ) -> (Arc<dyn Protocol>, Router<Api>) {
+    let mut limits = Limits::within(cache_bytes, flotilla_node::memory_limit());
+    limits.is_exhausted = flotilla_node::is_memory_exhausted;
     let engine = Engine::spilling(
         ranges.sql_store(),
-        Limits::within(cache_bytes, flotilla_node::memory_limit()),
+        limits,
         Box::new(move || Ok(Box::new(tempfile::tempfile_in(&directory)?))),
     );
     engine.start_janitors();

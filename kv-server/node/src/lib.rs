@@ -119,7 +119,7 @@ pub use keyspace::Keyspace;
 pub use keyspaces::cluster_of;
 pub use keyspaces::{Front, Serve, WantedKeyspace};
 pub use levels::Level;
-pub use memory_limit::memory_limit;
+pub use memory_limit::{is_memory_exhausted, memory_limit};
 pub use options::NodeOptions;
 pub use peers::{PeerBook, known_members};
 pub use ranged::Ranges;

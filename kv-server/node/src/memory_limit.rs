@@ -1,55 +1,112 @@
 //! The memory that the operating system allows this process.
 
 use std::path::Path;
+use std::sync::{Mutex, OnceLock, PoisonError};
+use std::time::{Duration, Instant};
+
+/// How long a measurement of the process's memory is used.
+const MEASURED_EVERY: Duration = Duration::from_millis(5);
+/// The resource limits, each with the figure in `/proc/self/status` that it bounds.
+const RESOURCES: [(&str, &str); 2] = [
+    ("Max address space", "VmSize:"),
+    ("Max data size", "VmData:"),
+];
 
 /// The least of the machine's memory, the limits of the process's control groups, and its resource limits. `None` outside of Linux.
 #[doc(hidden)]
 #[must_use]
+pub fn memory_limit() -> Option<u64> {
+    Limits::new(&read).least()
+}
+
+/// Whether the process is so close to one of those limits that the kernel may soon kill it, or refuse an allocation.
+#[doc(hidden)]
+#[must_use]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "only the server measures its process"
+)]
+pub fn is_memory_exhausted() -> bool {
+    static LIMITS: OnceLock<Limits> = OnceLock::new();
+    static LAST: Mutex<Option<(Instant, bool)>> = Mutex::new(None);
+    let mut last = LAST.lock().unwrap_or_else(PoisonError::into_inner);
+    last.take_if(|(at, _)| at.elapsed() > MEASURED_EVERY);
+    let measure = || {
+        let limits = LIMITS.get_or_init(|| Limits::new(&read));
+        let is_reached = limits.are_reached(&read("/proc/self/status"));
+        (Instant::now(), is_reached)
+    };
+    last.get_or_insert_with(measure).1
+}
+
 #[expect(
     clippy::disallowed_methods,
     reason = "these files belong to the kernel"
 )]
-pub fn memory_limit() -> Option<u64> {
-    least_limit(&|path| std::fs::read_to_string(path).unwrap_or_default())
+fn read(path: &str) -> String {
+    std::fs::read_to_string(path).unwrap_or_default()
 }
 
-fn least_limit(read: &dyn Fn(&str) -> String) -> Option<u64> {
-    let number = |path: &str, label: &str| {
-        read(path).lines().find_map(|line| {
-            line.strip_prefix(label)?
-                .split_whitespace()
-                .next()?
-                .parse::<u64>()
-                .ok()
-        })
-    };
-    // These also count the stacks of threads, and the pages that the allocator or a growing buffer has mapped and not used.
-    let usable = |limit: u64| limit - (limit / 2).min(limit / 4 + (256 << 20));
-    let mut limits = vec![
-        number("/proc/meminfo", "MemTotal:").map(|kib| kib << 10),
-        number("/proc/self/limits", "Max address space").map(usable),
-        number("/proc/self/limits", "Max data size").map(usable),
-    ];
-    for line in read("/proc/self/cgroup").lines() {
-        let (mount, group, file) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
-            [_, "", group] => ("", group, "memory.max"),
-            [_, "memory", group] => ("/memory", group, "memory.limit_in_bytes"),
-            _ => continue,
-        };
-        // A container may see its own group at the root of the mount.
-        for group in Path::new(group).ancestors() {
-            limits.push(number(
-                &format!("/sys/fs/cgroup{mount}{}", group.join(file).display()),
-                "",
-            ));
+fn number(text: &str, label: &str) -> Option<u64> {
+    text.lines().find_map(|line| {
+        let mut words = line.strip_prefix(label)?.split_whitespace();
+        words.next()?.parse().ok()
+    })
+}
+
+/// The part of a resource limit that is left for data. It also counts the stacks of threads, and the pages that the allocator or a growing
+/// buffer has mapped and not used.
+fn usable(limit: u64) -> u64 {
+    limit - (limit / 2).min(limit / 4 + (256 << 20))
+}
+
+struct Limits {
+    resident: Option<u64>,
+    /// In the order of [`RESOURCES`].
+    mapped: [Option<u64>; 2],
+}
+
+impl Limits {
+    fn new(read: &dyn Fn(&str) -> String) -> Self {
+        let mut resident = vec![number(&read("/proc/meminfo"), "MemTotal:").map(|kib| kib << 10)];
+        for line in read("/proc/self/cgroup").lines() {
+            let (mount, group, file) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
+                [_, "", group] => ("", group, "memory.max"),
+                [_, "memory", group] => ("/memory", group, "memory.limit_in_bytes"),
+                _ => continue,
+            };
+            // A container may see its own group at the root of the mount.
+            for group in Path::new(group).ancestors() {
+                let path = format!("/sys/fs/cgroup{mount}{}", group.join(file).display());
+                resident.push(number(&read(&path), ""));
+            }
+        }
+        Self {
+            resident: resident.into_iter().flatten().min(),
+            mapped: RESOURCES.map(|(label, _)| number(&read("/proc/self/limits"), label)),
         }
     }
-    limits.into_iter().flatten().min()
+
+    fn least(&self) -> Option<u64> {
+        let mapped = self.mapped.into_iter().flatten().map(usable);
+        mapped.chain(self.resident).min()
+    }
+
+    fn are_reached(&self, status: &str) -> bool {
+        let bytes = |label| number(status, label).unwrap_or(0) << 10;
+        let resident = bytes("RssAnon:");
+        // The allocator never unmaps its arenas, so only the resident memory shows that they have room again.
+        let is_mapped = |(limit, (_, label)): (Option<u64>, _)| {
+            limit.is_some_and(|limit| bytes(label) > limit / 8 * 7 && resident > usable(limit))
+        };
+        self.resident.is_some_and(|limit| resident > limit / 8 * 7)
+            || self.mapped.into_iter().zip(RESOURCES).any(is_mapped)
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::least_limit;
+    use super::Limits;
 
     #[test]
     fn least_limit_of_any_source_applies() {
@@ -71,7 +128,24 @@ mod tests {
                     _ => "",
                 })
             };
-            assert_eq!(least_limit(&read), Some(expected), "{file}");
+            assert_eq!(Limits::new(&read).least(), Some(expected), "{file}");
+        }
+    }
+
+    #[test]
+    fn resource_limit_is_reached_only_while_its_pages_are_in_use() {
+        let limits = Limits {
+            resident: Some(1_000 << 10),
+            mapped: [None, Some(400 << 10)],
+        };
+        for (resident, data, expected) in [
+            (100, 390, false),
+            (210, 300, false),
+            (210, 360, true),
+            (880, 0, true),
+        ] {
+            let status = format!("VmSize: 9000 kB\nRssAnon: {resident} kB\nVmData: {data} kB\n");
+            assert_eq!(limits.are_reached(&status), expected, "{status}");
         }
     }
 }

@@ -37,6 +37,7 @@ impl Session {
     fn fail_boxed(&mut self) -> Pending<'_, ()> {
         Box::pin(async move {
             self.cx.notices.clear();
+            self.cx.routines.raised_memory = None;
             self.cx.expect_execute(false);
             // The failure may be a lack of memory.
             self.cx.routines.calls = None;

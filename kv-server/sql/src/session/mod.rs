@@ -184,7 +184,7 @@ impl Session {
                         .statements
                         .get(&name.text)
                         .and_then(|p| p.description.columns.clone());
-                    prepared.describe(columns);
+                    prepared.describe(columns, &self.cx)?;
                 }
                 Some(StatementKind::Fetch {
                     cursor,
@@ -192,7 +192,7 @@ impl Session {
                     ..
                 }) => {
                     let columns = self.portal_columns(&cursor.text).ok().flatten();
-                    prepared.describe(columns);
+                    prepared.describe(columns, &self.cx)?;
                 }
                 _ => {}
             }
@@ -410,6 +410,7 @@ impl Session {
                 client.notice(&notice);
             }
         }
+        self.cx.routines.raised_memory = None;
     }
 
     /// The state of the transaction.

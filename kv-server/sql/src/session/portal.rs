@@ -11,7 +11,7 @@ use super::cursors::Scroll;
 use super::prepared::Prepared;
 use crate::client::Column;
 use crate::query::{Cursor, Plan};
-use crate::txn::{Context, ListedCursor, Reservation, RowQueue, Savepoint, View};
+use crate::txn::{Charge, Context, ListedCursor, Reservation, RowQueue, Savepoint, View};
 
 const PORTALS_MAX: usize = 10_000;
 
@@ -52,6 +52,8 @@ pub(super) struct Rows {
     /// The number of rows that were taken.
     pub(super) position: u64,
     buffered: RowQueue,
+    /// Counts the rows that a routine has read ahead.
+    memory: Option<Charge>,
     running: Option<Running>,
 }
 
@@ -99,6 +101,7 @@ impl Rows {
             tag,
             position: 0,
             buffered: rows,
+            memory: None,
             running: None,
         })
     }
@@ -157,7 +160,14 @@ impl Rows {
             if self.position > 1 {
                 cx.checkpoint().await?;
             }
-            self.buffered = self.compute(rows_max, cx).await?.unwrap_or_default().into();
+            self.memory = None;
+            let rows = self.compute(rows_max, cx).await?.unwrap_or_default();
+            if cx.routines.depth > 0 {
+                let bytes: usize = rows.iter().flatten().map(Value::memory_size).sum();
+                // The ledger counts large values.
+                self.memory = cx.hold(bytes.min(2 * cx.batch_bytes()))?;
+            }
+            self.buffered = rows.into();
         }
         let row = self.buffered.pop()?;
         self.position += u64::from(row.is_some());

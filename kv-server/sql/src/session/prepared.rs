@@ -40,12 +40,23 @@ pub struct Description {
     pub columns: Option<Arc<[Column]>>,
 }
 
+impl Description {
+    /// The columns outlive the plan that has counted them.
+    fn charge(&self, cx: &Context) -> Result<Charge> {
+        let columns = self.columns.as_deref().unwrap_or_default();
+        let names: usize = columns.iter().map(|column| column.name.len()).sum();
+        let lists = 2 * size_of_val(&*self.parameters) + size_of_val(columns);
+        cx.cancel.charge(lists + 2 * names)
+    }
+}
+
 pub(super) struct Prepared {
     /// `None` for an empty text.
     pub(super) statement: Option<ast::Statement>,
     /// The start of its text, for `pg_stat_activity`.
     pub(super) text: Arc<str>,
     pub(super) description: Arc<Description>,
+    description_memory: Option<Charge>,
     /// Whether the client may know the description, so that a new plan must match it.
     is_described: bool,
     described_for: Weak<Catalog>,
@@ -150,6 +161,10 @@ pub(super) async fn parse_statements(
     budget::take_failure()?;
     let (statements, commands) =
         parsed.map_err(|error| Error::new(error.code, error.message).at(error.offset))?;
+    if text.len() > COMMAND_BYTES_MAX {
+        // A routine prepares all of them at once.
+        trees += statements.len().saturating_sub(1) * 4 * size_of::<Prepared>();
+    }
     memory.resize(trees)?;
     Ok((
         statements,
@@ -200,6 +215,7 @@ impl Prepared {
             text: shortened(&text[statement.span.clone()]),
             statement: Some(statement),
             description: Arc::default(),
+            description_memory: None,
             is_described: false,
             described_for: Weak::new(),
             plans: Arc::default(),
@@ -289,6 +305,7 @@ impl Prepared {
         Ok(Self {
             statement,
             text: shortened(text),
+            description_memory: Some(description.charge(cx)?),
             description,
             is_described: true,
             described_for: Arc::downgrade(cx.catalog()),
@@ -356,12 +373,14 @@ impl Prepared {
     }
 
     /// Sets the columns of `EXECUTE` or `FETCH`, which come from another object of the session.
-    pub(super) fn describe(&mut self, columns: Option<Arc<[Column]>>) {
+    pub(super) fn describe(&mut self, columns: Option<Arc<[Column]>>, cx: &Context) -> Result<()> {
         let parameters = self.description.parameters.clone();
         self.description = Arc::new(Description {
             parameters,
             columns,
         });
+        self.description_memory = Some(self.description.charge(cx)?);
+        Ok(())
     }
 
     pub(super) fn kind(&self) -> Option<&StatementKind> {

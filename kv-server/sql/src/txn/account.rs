@@ -10,6 +10,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use flotilla_sql_types::budget::FREE_BYTES;
 use flotilla_sql_types::{Error, Result, Value, code};
 
+use super::limits::Limits;
+
 /// A session may use this multiple of its limit for sorts: the largest `INSERT` that a transaction can commit needs it.
 const SESSION_FACTOR: usize = 3;
 const SESSION_BYTES_MIN: usize = 64 << 20;
@@ -27,19 +29,31 @@ pub(super) struct Account {
     member: Arc<AtomicUsize>,
     member_limit: usize,
     large_charges: AtomicUsize,
+    is_exhausted: fn() -> bool,
 }
 
 impl Account {
-    pub(super) fn new(session_bytes: usize, member: Arc<AtomicUsize>, member_limit: usize) -> Self {
+    pub(super) fn new(limits: Limits, member: Arc<AtomicUsize>) -> Self {
         Self {
             used: Mutex::new(0),
-            limit: session_bytes
+            limit: (limits.session_bytes)
                 .saturating_mul(SESSION_FACTOR)
                 .max(SESSION_BYTES_MIN),
             member,
-            member_limit,
+            member_limit: limits.member_bytes,
             large_charges: AtomicUsize::new(0),
+            is_exhausted: limits.is_exhausted,
         }
+    }
+
+    /// The last defence, against memory that nothing counts. Statements call it when they grow large or long.
+    pub(super) fn check_process(&self) -> Result<()> {
+        if !(self.is_exhausted)() {
+            return Ok(());
+        }
+        Err(Error::new(code::OUT_OF_MEMORY, "out of memory")
+            .detail("The server has nearly reached the memory limit of its process.")
+            .hint("Retry later, or close sessions with many prepared statements or cursors."))
     }
 
     pub(super) fn has_large_charge(&self) -> bool {
@@ -55,6 +69,9 @@ impl Account {
         }
         let [before, after] = [*used, total].map(|bytes| bytes.saturating_sub(ALLOWANCE_BYTES));
         if after > before {
+            if !is_forced {
+                self.check_process()?;
+            }
             let add = |all: usize| {
                 all.checked_add(after - before)
                     .filter(|all| is_forced || *all <= self.member_limit)

@@ -276,6 +276,14 @@ impl Cancel {
         self.is_long() && self.is_on_shared_thread.load(Relaxed)
     }
 
+    /// Fails a long call if the process is about to run out of memory.
+    fn check_process(&self) -> Result<()> {
+        match self.is_long() {
+            true => self.account.check_process(),
+            false => Ok(()),
+        }
+    }
+
     /// Declares the call long. On a shared thread that fails the attempt, if there is one.
     fn become_long(&self) -> Result<()> {
         self.is_long.store(true, Relaxed);
@@ -355,6 +363,7 @@ impl budget::Owner for Cancel {
             pause();
         }
         self.check()?;
+        self.check_process()?;
         if self.is_on_shared_thread.load(Relaxed)
             && (self.is_long() || self.store.clock_us() > self.long_from_us.load(Relaxed))
         {
@@ -407,6 +416,7 @@ impl Context {
         self.cancel.check()?;
         if self.cancel.must_move() || self.shared.store.clock_us() - self.slice_start_us > SLICE_US
         {
+            self.cancel.check_process()?;
             yield_now().await;
             self.slice_start_us = self.shared.store.clock_us();
         }

@@ -241,11 +241,7 @@ impl types::Host for Cancel {
 
 impl Context {
     pub(crate) fn new(shared: Arc<Shared>, user: &str, database: &str, process_id: i32) -> Self {
-        let account = Arc::new(Account::new(
-            shared.limits.session_bytes,
-            shared.memory.clone(),
-            shared.limits.member_bytes,
-        ));
+        let account = Arc::new(Account::new(shared.limits, shared.memory.clone()));
         let cancel = Arc::new(Cancel::new(shared.store.clone(), account.clone()));
         let settings = Arc::new(Settings::default());
         let state = State {
@@ -505,7 +501,10 @@ impl Context {
             return Ok(());
         }
         *bytes += error_size(&fields);
-        if *bytes > RAISED_BYTES_MAX {
+        let memory = &mut self.routines.raised_memory;
+        let memory = memory.get_or_insert_with(|| self.cancel.force_charge(0));
+        if *bytes > RAISED_BYTES_MAX || memory.resize(2 * *bytes).is_err() {
+            *bytes = RAISED_BYTES_MAX + 1;
             fields = Error::new("00000", "further notices are omitted");
         }
         fields.routine = MINOR_LEVELS

@@ -23,6 +23,9 @@ pub struct Limits {
     /// For tests: a transaction with more keys than this spills, locks intervals and commits in pieces.
     #[doc(hidden)]
     pub large_keys: Option<usize>,
+    /// Whether the process is about to run out of memory, whatever has taken it. Then only small statements run.
+    #[doc(hidden)]
+    pub is_exhausted: fn() -> bool,
 }
 
 impl Default for Limits {
@@ -31,6 +34,7 @@ impl Default for Limits {
             session_bytes: 256 << 20,
             member_bytes: 1 << 30,
             large_keys: None,
+            is_exhausted: || false,
         }
     }
 }
@@ -55,7 +59,7 @@ impl Limits {
         Self {
             session_bytes: member_bytes / 4,
             member_bytes,
-            large_keys: None,
+            ..Self::default()
         }
     }
 }
@@ -110,7 +114,7 @@ impl Reservation {
             if counter.fetch_add(more, Relaxed) + more > *limit {
                 result = Err(Error::new("53200", "out of memory")
                     .detail(format!(
-                        "{owner} may use {} MiB for sorts, hash tables and buffered rows.",
+                        "{owner} may use {} MiB for sorts, hash tables, buffered rows and locks.",
                         limit >> 20
                     ))
                     .hint("Add an index or a LIMIT, or process the rows in parts."));

@@ -7,6 +7,8 @@ use super::context::Context;
 use super::limits::{Reservation, STEP_BYTES};
 
 const BATCH_BYTES_MAX: usize = 1 << 20;
+/// In a routine even such small buffers count, because recursion multiplies them.
+const NESTED_BYTES_MIN: usize = 2 << 10;
 /// Each column can repeat the same large value, so the memory of a row does not bound its text.
 const OUTPUT_BYTES_MAX: usize = 256 << 20;
 
@@ -37,7 +39,11 @@ impl Context {
 
     /// Counts a buffer, unless it is small.
     pub(crate) fn hold(&self, bytes: usize) -> Result<Option<Charge>> {
-        (bytes >= STEP_BYTES)
+        let bytes_min = match self.routines.depth {
+            0 => STEP_BYTES,
+            _ => NESTED_BYTES_MIN,
+        };
+        (bytes >= bytes_min)
             .then(|| self.cancel.charge(bytes))
             .transpose()
     }

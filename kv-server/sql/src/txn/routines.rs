@@ -10,6 +10,7 @@ use flotilla_sql_store::Pending;
 use flotilla_sql_syntax::plpgsql::{Namespace, Slot};
 use flotilla_sql_types::{Error, Modifier, Result, Shape, Value, code};
 
+use super::account::Charge;
 use super::constraints::Group;
 use super::context::{Context, View};
 use super::spill::{Records, RowQueue};
@@ -214,6 +215,8 @@ pub(crate) struct Routines {
     /// The tables that statements in progress are changing.
     pub(crate) busy: Vec<u32>,
     pub(super) raised_bytes: usize,
+    /// Counts the queued notices, and their copy in the output.
+    pub(crate) raised_memory: Option<Charge>,
     /// Counts the writes to tables that were busy, the transactions that routines have ended, and all portals.
     pub(crate) reentries: u64,
     pub(crate) commits: u64,

@@ -21,7 +21,7 @@ use flotilla_sql_syntax::ast::{self, ExprKind, StatementKind};
 use flotilla_sql_syntax::lowered::is_merge;
 use flotilla_sql_syntax::routine::fires::{BEFORE, DELETE, INSERT, INSTEAD, ROW, UPDATE};
 use flotilla_sql_syntax::routine::{SELECTED, operands_of};
-use flotilla_sql_types::{Error, Result, Value, code};
+use flotilla_sql_types::{Error, Result, Value, budget, code};
 
 pub(crate) use edit::insert_rows;
 pub(crate) use triggers::enforce;
@@ -87,6 +87,8 @@ impl Write {
             return Err(Error::unsupported("writing to a transition table"));
         }
         let table = target(statement, name, catalog).map_err(|error| error.at(name.offset))?;
+        // The rules and the plan have a place for an expression for each column.
+        budget::allocate(2 * table.columns.len() * size_of::<Option<Expr>>())?;
         let mut rules = TableRules::new(catalog, table, types)?;
         let mut outputs = (Vec::new(), Vec::new());
         let mut bind_returning = |binder: &mut Binder<'_>, scope: &Scope| -> Result<()> {

@@ -1,5 +1,7 @@
 //! Statements that are large in every way we know. Each gives its result or an error within the member's memory, as the allocator measures it.
 
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
 use flotilla_sql::Limits;
 use flotilla_sql::types::{Type, from_text};
 use futures_lite::future::block_on;
@@ -136,6 +138,62 @@ fn state_of_a_session_and_its_copies_count_towards_the_limits() {
             peak.bytes_max
         );
     }
+}
+
+#[test]
+fn what_recursion_and_prepared_statements_multiply_counts_towards_the_limits() {
+    let member = small_member(MEMBER_BYTES / 4);
+    let function = |name: &str, body: &str| {
+        format!(
+            "create function {name}(n int) returns int language plpgsql as $$ declare r record; begin {body}; return 0; end $$;"
+        )
+    };
+    let setup = [
+        format!("create table wide ({});", list("c# int", 1_000)),
+        function(
+            "loops",
+            "for r in select repeat('x', 900) || i from generate_series(1, 50) i loop return loops(n - 1); end loop",
+        ),
+        function(
+            "dynamic",
+            "execute 'select dynamic(1);' || repeat('end;', 1000)",
+        ),
+    ];
+    member.run(&mut member.connect(), &setup.concat());
+    let each = |command: &str| list(command, 500).replace(";,", ";");
+    for text in [
+        "select loops(0)".to_owned(),
+        "select dynamic(0)".to_owned(),
+        each("prepare p# as insert into wide (c1) values (1);"),
+        each("prepare p# as select * from wide; create temp table t# ();"),
+    ] {
+        let (mut session, mut result) = (member.connect(), String::new());
+        let peak = allocation_counter::measure(|| result = member.query(&mut session, &text));
+        assert_eq!(result, "53200", "{text:.60}");
+        let bytes = peak.bytes_max as usize;
+        assert!(bytes < MEMBER_BYTES * 3 / 4, "{text:.60}: {bytes} bytes");
+    }
+}
+
+#[test]
+fn only_small_statements_run_while_the_process_is_out_of_memory() {
+    static IS_EXHAUSTED: AtomicBool = AtomicBool::new(false);
+    let mut limits = Limits::default();
+    limits.is_exhausted = || IS_EXHAUSTED.load(Relaxed);
+    let member = Member::with_limits(limits);
+    let mut session = member.connect();
+    let prepare = format!(
+        "create table t (k int primary key); prepare p as select 1 in ({})",
+        list("#", 100_000)
+    );
+    member.run(&mut session, &prepare);
+    IS_EXHAUSTED.store(true, Relaxed);
+    let large = "select length(repeat('x', 3000000))";
+    assert_eq!(member.query(&mut session, large), "53200");
+    member.run(&mut session, "begin; rollback; deallocate all");
+    member.run(&mut session, "insert into t values (1); select * from t");
+    IS_EXHAUSTED.store(false, Relaxed);
+    member.run(&mut session, large);
 }
 
 #[test]

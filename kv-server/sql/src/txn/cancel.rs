@@ -276,14 +276,6 @@ impl Cancel {
         self.is_long() && self.is_on_shared_thread.load(Relaxed)
     }
 
-    /// Fails a long call if the process is about to run out of memory.
-    fn check_process(&self) -> Result<()> {
-        match self.is_long() {
-            true => self.account.check_process(),
-            false => Ok(()),
-        }
-    }
-
     /// Declares the call long. On a shared thread that fails the attempt, if there is one.
     fn become_long(&self) -> Result<()> {
         self.is_long.store(true, Relaxed);
@@ -363,7 +355,6 @@ impl budget::Owner for Cancel {
             pause();
         }
         self.check()?;
-        self.check_process()?;
         if self.is_on_shared_thread.load(Relaxed)
             && (self.is_long() || self.store.clock_us() > self.long_from_us.load(Relaxed))
         {
@@ -416,7 +407,10 @@ impl Context {
         self.cancel.check()?;
         if self.cancel.must_move() || self.shared.store.clock_us() - self.slice_start_us > SLICE_US
         {
-            self.cancel.check_process()?;
+            // Commands that free memory have no checkpoints.
+            if self.cancel.is_long() {
+                self.cancel.account.check_process()?;
+            }
             yield_now().await;
             self.slice_start_us = self.shared.store.clock_us();
         }

@@ -17,6 +17,8 @@ const SESSION_FACTOR: usize = 3;
 const SESSION_BYTES_MIN: usize = 64 << 20;
 /// This much of each session does not count for the member, so that small statements run when large ones have taken all memory.
 const ALLOWANCE_BYTES: usize = 1 << 20;
+/// A session asks whether the process has memory each time it has grown by this much. The allowances of many sessions could exhaust it.
+const CHECKED_BYTES: usize = 32 << 10;
 /// Reading or freeing this much takes too long for a thread that serves other clients.
 const LARGE_BYTES: usize = 4 << 20;
 /// The smallest value that the ledger lists.
@@ -67,11 +69,11 @@ impl Account {
         if total > self.limit && new > old && !is_forced {
             return Err(out_of_memory("A session", self.limit).hint("Divide the statement, use smaller values, or close prepared statements and cursors."));
         }
+        if total / CHECKED_BYTES > *used / CHECKED_BYTES && !is_forced {
+            self.check_process()?;
+        }
         let [before, after] = [*used, total].map(|bytes| bytes.saturating_sub(ALLOWANCE_BYTES));
         if after > before {
-            if !is_forced {
-                self.check_process()?;
-            }
             let add = |all: usize| {
                 all.checked_add(after - before)
                     .filter(|all| is_forced || *all <= self.member_limit)

@@ -190,6 +190,8 @@ fn only_small_statements_run_while_the_process_is_out_of_memory() {
     IS_EXHAUSTED.store(true, Relaxed);
     let large = "select length(repeat('x', 3000000))";
     assert_eq!(member.query(&mut session, large), "53200");
+    let medium = format!("prepare p as select 1 in ({})", list("#", 800));
+    assert_eq!(member.query(&mut member.connect(), &medium), "53200");
     member.run(&mut session, "begin; rollback; deallocate all");
     member.run(&mut session, "insert into t values (1); select * from t");
     IS_EXHAUSTED.store(false, Relaxed);

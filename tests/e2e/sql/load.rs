@@ -206,6 +206,23 @@ fn commits_of_long_rows_succeed_or_change_nothing_under_a_ulimit() {
 }
 
 #[test]
+fn sessions_that_are_small_one_by_one_cannot_exhaust_a_ulimit() {
+    let member = limited();
+    let text = format!("create view v as select {}a", "a,".repeat(2_000));
+    let mut clients = Vec::new();
+    let refusal = (0..900).find_map(|_| {
+        clients.push(Client::connect(member.setup.port));
+        (0..7).find_map(|name| {
+            let request = frame(b'P', format!("{name}\0{text}\0\0\0").as_bytes());
+            let response = clients.last_mut()?.ask(&[request, sync()].concat());
+            response.field(b'D').map(str::to_owned)
+        })
+    });
+    assert!(refusal.unwrap().contains("memory limit of its process"));
+    assert_eq!(clients[0].value("select 1"), "1");
+}
+
+#[test]
 fn stacks_of_many_heavy_statements_leave_room_under_a_ulimit() {
     let member = limited();
     // Their stacks alone would exceed the limit.

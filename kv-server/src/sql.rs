@@ -100,6 +100,12 @@ pub(crate) fn protocol(
 ) -> (Arc<dyn Protocol>, Router<Api>) {
     let mut limits = Limits::within(cache_bytes, flotilla_node::memory_limit());
     limits.is_exhausted = flotilla_node::is_memory_exhausted;
+    // The first call opens a file, before clients can use up the descriptors.
+    if (limits.is_exhausted)() {
+        tracing::warn!(
+            "the process is near its memory limit, so large SQL statements will fail; raise the limit"
+        );
+    }
     let engine = Engine::spilling(
         ranges.sql_store(),
         limits,

@@ -1,7 +1,9 @@
 //! The memory that the operating system allows this process.
 
+use std::fs::File;
+use std::io::{self, Seek as _};
 use std::path::Path;
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::{LazyLock, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// How long a measurement of the process's memory is used.
@@ -20,23 +22,44 @@ pub fn memory_limit() -> Option<u64> {
 }
 
 /// Whether the process is so close to one of those limits that the kernel may soon kill it, or refuse an allocation.
+///
+/// The first call opens a file, so that later ones work without a free descriptor.
 #[doc(hidden)]
 #[must_use]
+pub fn is_memory_exhausted() -> bool {
+    static GAUGE: LazyLock<Mutex<Option<Gauge>>> = LazyLock::new(|| Mutex::new(Gauge::open()));
+    let mut gauge = GAUGE.lock().unwrap_or_else(PoisonError::into_inner);
+    gauge.as_mut().is_some_and(Gauge::is_exhausted)
+}
+
+struct Gauge {
+    limits: Limits,
+    status: File,
+    last: Option<(Instant, bool)>,
+}
+
 #[expect(
     clippy::disallowed_methods,
     reason = "only the server measures its process"
 )]
-pub fn is_memory_exhausted() -> bool {
-    static LIMITS: OnceLock<Limits> = OnceLock::new();
-    static LAST: Mutex<Option<(Instant, bool)>> = Mutex::new(None);
-    let mut last = LAST.lock().unwrap_or_else(PoisonError::into_inner);
-    last.take_if(|(at, _)| at.elapsed() > MEASURED_EVERY);
-    let measure = || {
-        let limits = LIMITS.get_or_init(|| Limits::new(&read));
-        let is_reached = limits.are_reached(&read("/proc/self/status"));
-        (Instant::now(), is_reached)
-    };
-    last.get_or_insert_with(measure).1
+impl Gauge {
+    fn open() -> Option<Self> {
+        Some(Self {
+            limits: Limits::new(&read),
+            status: File::open("/proc/self/status").ok()?,
+            last: None,
+        })
+    }
+
+    fn is_exhausted(&mut self) -> bool {
+        self.last.take_if(|(at, _)| at.elapsed() > MEASURED_EVERY);
+        let measure = || {
+            let status = (self.status.rewind()).and_then(|()| io::read_to_string(&self.status));
+            let is_reached = status.is_ok_and(|status| self.limits.are_reached(&status));
+            (Instant::now(), is_reached)
+        };
+        self.last.get_or_insert_with(measure).1
+    }
 }
 
 #[expect(
@@ -106,7 +129,17 @@ impl Limits {
 
 #[cfg(test)]
 mod tests {
-    use super::Limits;
+    use super::{Gauge, Limits};
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn gauge_measures_again_through_its_open_file() {
+        let mut gauge = Gauge::open().unwrap();
+        for (limit, expected) in [(u64::MAX, false), (8, true), (u64::MAX, false), (8, true)] {
+            (gauge.limits.resident, gauge.last) = (Some(limit), None);
+            assert_eq!(gauge.is_exhausted(), expected);
+        }
+    }
 
     #[test]
     fn least_limit_of_any_source_applies() {

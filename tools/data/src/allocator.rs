@@ -2,7 +2,7 @@
 
 use std::ffi::c_long;
 use std::time::Duration;
-use std::{fs, io, thread};
+use std::{env, fs, io, thread};
 
 use kv_server::node::is_memory_exhausted;
 use mimalloc::sys::{
@@ -29,10 +29,18 @@ pub fn purge_in_background() -> io::Result<()> {
         .name("flotilla-purge".to_owned())
         .stack_size(256 << 10)
         .spawn(move || purge_every(Duration::from_millis(delay)))?;
-    // With these thresholds, only a forced collection purges.
-    let never = c_long::from(i32::MAX);
-    mimalloc::option_set(mi_option_arena_purge_mult, never);
-    mimalloc::option_set(mi_option_arena_purge_immediate_size, never);
+    // With these thresholds, only a forced collection purges. The user's own settings stay.
+    for (option, variable) in [
+        (mi_option_arena_purge_mult, "MIMALLOC_ARENA_PURGE_MULT"),
+        (
+            mi_option_arena_purge_immediate_size,
+            "MIMALLOC_ARENA_PURGE_IMMEDIATE_SIZE",
+        ),
+    ] {
+        if env::var_os(variable).is_none() {
+            mimalloc::option_set(option, c_long::from(i32::MAX));
+        }
+    }
     Ok(())
 }
 

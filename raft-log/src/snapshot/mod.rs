@@ -194,7 +194,7 @@ impl SnapshotStore {
         let (dir, latch) = (&options.dir, Latch::new(Arc::clone(&vfs)));
         latch.create_dir_all(dir)?;
         let catalog = Catalog::new(Arc::clone(&vfs), dir, Some(options.store));
-        let mut is_new = true;
+        let (mut is_new, mut interrupted) = (true, Vec::new());
         for group in catalog.groups()? {
             let dir = catalog.group_dir(group);
             for name in catalog.names(group)? {
@@ -202,13 +202,18 @@ impl SnapshotStore {
                     pins::remove(&vfs, &dir.join(name))?;
                 } else {
                     is_new = false;
+                    interrupted.extend(parse_part_name(&name).map(|_| group));
                 }
             }
             latch.sync_dir(&dir)?;
         }
         let numbers = Numbers::open(Arc::clone(&latch), dir, options.store, is_new)?;
         latch.sync_dir(dir)?;
-        Ok(Self(Shared::new(catalog, options, numbers, latch)))
+        let shared = Shared::new(catalog, options, numbers, latch);
+        for group in interrupted {
+            shared.set_interrupted(group, true);
+        }
+        Ok(Self(shared))
     }
 
     /// Begins a snapshot. One of each group can be in the making, until it is installed or dropped.
@@ -357,13 +362,18 @@ impl SnapshotStore {
     fn make_room_for_part(&self) -> Result<(), SnapshotError> {
         let mut parts: Vec<(u64, PathBuf)> = Vec::new();
         let mut used = 0;
-        for group in self.0.catalog.groups()? {
-            let dir = self.0.catalog.group_dir(group);
-            for name in self.0.catalog.names(group)? {
-                match parse_part_name(&name) {
-                    Some(_) if self.0.is_receiving(group) => used += 1,
-                    Some((_, _, number)) => parts.push((number, dir.join(name))),
-                    None => {}
+        for group in self.0.groups_with_parts() {
+            // Before the listing, so that a receive which ends meanwhile is not forgotten.
+            self.0.set_interrupted(group, false);
+            let (dir, names) = (self.0.catalog.group_dir(group), self.0.catalog.names(group));
+            for name in names.inspect_err(|_| self.0.set_interrupted(group, true))? {
+                let Some((_, _, number)) = parse_part_name(&name) else {
+                    continue;
+                };
+                self.0.set_interrupted(group, true);
+                match self.0.is_receiving(group) {
+                    true => used += 1,
+                    false => parts.push((number, dir.join(name))),
                 }
             }
         }

@@ -30,6 +30,8 @@ pub(super) struct Shared {
 struct Claims {
     making: BTreeSet<GroupId>,
     receiving: BTreeSet<GroupId>,
+    /// Groups that may have a partial file without a receive.
+    interrupted: BTreeSet<GroupId>,
     /// Complete files that no record refers to yet.
     pending: BTreeSet<PathBuf>,
 }
@@ -95,6 +97,19 @@ impl Shared {
         self.claims().receiving.contains(&group)
     }
 
+    /// The groups that may have a partial file.
+    pub(super) fn groups_with_parts(&self) -> BTreeSet<GroupId> {
+        let claims = self.claims();
+        &claims.receiving | &claims.interrupted
+    }
+
+    pub(super) fn set_interrupted(&self, group: GroupId, is_interrupted: bool) {
+        match is_interrupted {
+            true => self.claims().interrupted.insert(group),
+            false => self.claims().interrupted.remove(&group),
+        };
+    }
+
     /// True for a complete file whose reference is still to be written.
     pub(super) fn is_pending(&self, path: &PathBuf) -> bool {
         self.claims().pending.contains(path)
@@ -158,7 +173,10 @@ impl Drop for Claim {
         let mut claims = self.shared.claims();
         match self.work {
             Work::Making => claims.making.remove(&self.group),
-            Work::Receiving => claims.receiving.remove(&self.group),
+            Work::Receiving => {
+                claims.interrupted.insert(self.group);
+                claims.receiving.remove(&self.group)
+            }
         };
         if let Some(path) = &self.pending {
             claims.pending.remove(path);

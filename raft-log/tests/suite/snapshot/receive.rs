@@ -290,6 +290,18 @@ fn abort_leaves_nothing() {
 }
 
 #[test]
+fn receive_lists_no_directory_of_a_group_without_a_partial_file() {
+    let ((manifest, ..), fs) = (sent(), SimFs::new(1));
+    let store = coarse(&fs).unwrap();
+    // Listing a file fails.
+    let other = format!("{DIR}/group-{:016x}", 99);
+    fs.write_file(&other, b"").unwrap();
+    let error = raft_log::vfs::Vfs::list(&fs, other.as_ref()).unwrap_err();
+    assert_ne!(error.kind(), std::io::ErrorKind::NotFound);
+    store.receive(manifest, CREATION).unwrap();
+}
+
+#[test]
 fn receives_are_bounded_in_number_and_so_are_their_files() {
     let (manifest, chunks, _) = sent();
     let fs = SimFs::new(1);

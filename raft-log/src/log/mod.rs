@@ -34,8 +34,8 @@ mod votes;
 mod waiters;
 mod writer;
 
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
@@ -251,7 +251,7 @@ impl Shared {
         }
         let (seq, offset, segment) = (core.next_seq, core.offset, core.segment);
         let (mut votes, mut created, mut ended) = (Vec::new(), Vec::new(), Vec::new());
-        let mut places = places.into_iter();
+        let (mut places, mut voters) = (places.into_iter(), BTreeSet::new());
         for (id, record) in batch.into_records() {
             // What its slot says: the term and vote of its log, and which log that is.
             let slot_of = |groups: &Groups| groups.map.get(&id).map(|group| group.slot(id));
@@ -269,7 +269,9 @@ impl Shared {
             });
             let after = promises.then(|| slot_of(&core.groups)).flatten();
             if let Some(slot) = after.filter(|_| after != before) {
-                votes.retain(|slot: &Slot| slot.group != id);
+                if !voters.insert(id) {
+                    votes.retain(|slot: &Slot| slot.group != id);
+                }
                 votes.push(slot);
             }
         }

@@ -1,7 +1,7 @@
 """Measures a cluster of real processes that grows and shrinks. Exits with 1 if a figure misses its aim.
 
 grow    1 to 3 to 9 members under load, the loss of one, and back to 3; the members beyond the fifth are stores
-cost    the time of a split and of a move, with 100 ranges and with --ranges
+cost    the time of a split and of a move, with 100 ranges and with --ranges; then restarts of one member and of all
 reload  pgbench after the first load and after five more; needs pgbench on the PATH
 """
 
@@ -35,12 +35,12 @@ def report(text: str, is_met: bool = True) -> None:
         missed.append(text)
 
 
-def wait(what: str, is_done: Callable[[], bool], seconds: float = 1_800) -> float:
+def wait(what: str, is_done: Callable[[], bool], seconds: float = 1_800, pause: float = 0.5) -> float:
     began = time.monotonic()
     while not is_done():
         if time.monotonic() > began + seconds:
             sys.exit(f"timed out waiting for {what}")
-        time.sleep(0.5)
+        time.sleep(pause)
     return time.monotonic() - began
 
 
@@ -263,9 +263,40 @@ def cost(cluster: Cluster, args: argparse.Namespace) -> None:
     wait("a healthy cluster", lambda: cluster.attempt("status").returncode == 0)
     cluster.create("few", 100)
     few = measure("early")
-    cluster.create("many", (args.ranges or 20_000) - 100)
+    places = cluster.create("many", (args.ranges or 20_000) - 100)
     for kind, small, large in zip(["a split", "a move", "processor time of both"], few, measure("late")):
         report(f"{kind}: {small * 1e3:.0f} ms, then {large * 1e3:.0f} ms", large <= 2 * small)
+    restart(cluster, places)
+
+
+def restart(cluster: Cluster, places: list[tuple[str, bytes]]) -> None:
+    def is_led() -> bool:
+        leaders = {one["leader"] for one in cluster.ranges()}
+        return "0" not in leaders and len(leaders) <= len(cluster.members)
+
+    def recover(step: str, began: float) -> None:
+        load = Load(cluster.port, places)
+        load.start()
+        wait("a write", lambda: bool(load.written), 120)
+        first = time.monotonic() - began
+        # A list of all ranges takes much processor time.
+        wait("leaders", is_led, 300, pause=3)
+        led = time.monotonic() - began
+        time.sleep(10)
+        load.stop.set()
+        load.join()
+        text = f"{step}: first write after {first:.1f} s, all ranges led after {led:.0f} s"
+        report(f"{text}; longest request {load.longest:.1f} s, {load.failures} failed")
+
+    cluster.kill(3)
+    recover("one member is killed", time.monotonic())
+    began = time.monotonic()
+    cluster.start(3)
+    recover("it restarts", began)
+    cluster.close()
+    began = time.monotonic()
+    cluster.start(0, 1, 2, 3)
+    recover("all restart", began)
 
 
 def reload(cluster: Cluster, args: argparse.Namespace) -> None:

@@ -9,6 +9,7 @@ mod applying;
 mod backups;
 mod forwarding;
 mod guard;
+mod pacing;
 mod paused;
 mod probe;
 mod retention;
@@ -158,6 +159,7 @@ pub struct HostCore<S: StateMachine> {
     also_full: Box<dyn Fn() -> bool + Send>,
     /// When it is next tried to lead nothing on a full disk.
     leave_at: u64,
+    pacing: pacing::Pacing,
     probe: probe::Probe,
     retention: retention::Retention,
     /// The position of the awake group that applies first in the next turn.
@@ -210,6 +212,7 @@ impl<S: StateMachine> HostCore<S> {
             log_is_full: false,
             also_full: Box::new(|| false),
             leave_at: 0,
+            pacing: pacing::Pacing::default(),
             probe: probe::Probe::default(),
             retention: retention::Retention::default(),
             apply_from: 0,
@@ -241,6 +244,7 @@ impl<S: StateMachine> HostCore<S> {
         self.log_is_full = shortage.is_some();
         self.full = self.log_is_full || (self.also_full)();
         self.inbox.set_full(self.full);
+        self.start_pacing_if_needed();
         self.slots.tick(now);
         self.take_inbox(now);
         self.take_arrived();
@@ -248,6 +252,7 @@ impl<S: StateMachine> HostCore<S> {
             stores.set_full(self.full);
         }
         self.watch(now);
+        self.pace(now);
         if self.full && now >= self.leave_at {
             self.leave_at = now + HOUSEKEEPING_TICKS;
             self.leave_full_disk(now);
@@ -744,6 +749,7 @@ impl<S: StateMachine> HostCore<S> {
         let rests = self.keeper.as_ref().and_then(|k| k.rests.deadline());
         let own = groups.into_iter().chain(housekeeping).chain(rests);
         let own = own.chain(self.pauses.deadline().map(|at| at.max(now + 1)));
+        let own = own.chain(self.pacing.deadline(now));
         own.chain(forward).chain(beats).chain(leave).min()
     }
 

@@ -29,6 +29,9 @@ pub(super) struct Slot<S: StateMachine> {
     pub(super) guard: Guard,
     /// Since when no leader is known, of a group with several voters.
     pub(super) leaderless_since: Option<u64>,
+    /// It is in the queue of elections, or in that of leaders which have missed a change of a store.
+    pub(super) awaits_election: bool,
+    pub(super) is_uninformed: bool,
     /// Somebody else votes as well.
     is_shared: bool,
     /// There may be something for the log to give up.
@@ -301,6 +304,8 @@ impl<S: StateMachine> Slot<S> {
                 false => Guard::Off,
             },
             leaderless_since: None,
+            awaits_election: false,
+            is_uninformed: false,
             is_shared: false,
             is_dirty: true,
             is_awake: true,

@@ -1,7 +1,8 @@
 //! The host's part in store liveness: it exchanges beats with the stores that it shares groups with, and lets groups sleep
 //! whose other members' stores are all alive. A range also sleeps beside a dead follower.
 //!
-//! A store that dies, comes to life or starts again wakes every group that has a member there, once.
+//! A store that dies, comes to life or starts again wakes every group that has a member there, once. On a host with many ranges, only
+//! the followers of that store wake at once: see `pacing`.
 
 use std::collections::BTreeMap;
 
@@ -37,10 +38,21 @@ pub(super) struct Stores {
 }
 
 impl Stores {
+    fn is_alive(&self, id: NodeId) -> bool {
+        self.told.get(&id).is_some_and(|told| told.0)
+    }
+
+    /// Whether most voters of a group are alive.
+    pub(super) fn has_majority<S: StateMachine>(&self, slot: &Slot<S>) -> bool {
+        let (me, voters) = (slot.group.status().id, &slot.members.voters);
+        let alive = voters.iter().filter(|id| **id == me || self.is_alive(**id));
+        2 * alive.count() > voters.len()
+    }
+
     /// Tells a group whether it may sleep.
-    fn permit_sleep<S: StateMachine>(&self, slot: &mut Slot<S>) {
+    pub(super) fn permit_sleep<S: StateMachine>(&self, slot: &mut Slot<S>) {
         let (me, mut absent) = (slot.group.status().id, slot.members.members());
-        absent.retain(|id| *id != me && !self.told.get(id).is_some_and(|told| told.0));
+        absent.retain(|id| *id != me && !self.is_alive(*id));
         slot.group
             .allow_sleep(absent.is_empty() || is_shard(slot.group.id()));
         if is_shard(slot.group.id()) {
@@ -185,9 +197,17 @@ impl<S: StateMachine> HostCore<S> {
             if !is_touched {
                 continue;
             }
-
+            let (status, is_asleep) = (slot.group.status(), slot.group.is_asleep());
+            let is_paced = self.pacing.is_on && is_shard(slot.group.id());
+            if is_paced && is_asleep && status.role == Role::Leader {
+                if !std::mem::replace(&mut slot.is_uninformed, true) {
+                    self.pacing.uninformed.push_back(slot.group.id());
+                }
+                continue;
+            }
+            let has_leader = status.leader.is_some_and(|id| !changed.contains(&id));
             // A store that started again knows nothing of what its groups were told: they begin anew.
-            if slot.group.is_asleep() {
+            if is_asleep && !(is_paced && has_leader) {
                 self.slots.wake_at(at).group.allow_sleep(false);
             }
             stores.permit_sleep(self.slots.at(at));

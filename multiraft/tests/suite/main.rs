@@ -12,4 +12,5 @@ mod ranged;
 mod sleep;
 mod snapshots;
 #[cfg(feature = "net")]
+mod storms;
 mod transport;

@@ -19,6 +19,14 @@ impl Core {
         let base = self.config.election_ticks;
         self.election_timeout = base + self.rng.below(base);
         self.ticks_since_contact = 0;
+        self.is_election_due = false;
+    }
+
+    /// From now on an election timeout only makes the member forget its leader. Returns whether that has happened, in which case the owner
+    /// starts the election with [`Self::hasten_election`].
+    pub(crate) fn defer_elections(&mut self) -> bool {
+        self.defers_elections = true;
+        self.is_election_due
     }
 
     /// Ends the wait for a leader now, if none is known and no campaign is under way. It asks first, so it disturbs no leader, and may be

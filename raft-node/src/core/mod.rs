@@ -224,6 +224,9 @@ pub struct Core {
     clock: u64,
     ticks_since_contact: u64,
     election_timeout: u64,
+    /// The owner starts the elections, and whether one is due.
+    defers_elections: bool,
+    is_election_due: bool,
     rng: Rng,
 }
 
@@ -283,6 +286,8 @@ impl Core {
             clock: 0,
             ticks_since_contact: 0,
             election_timeout: 0,
+            defers_elections: false,
+            is_election_due: false,
             rng,
             log,
             config,
@@ -573,6 +578,11 @@ impl Core {
                         // Its vote for itself could not become durable either; or it could serve nobody; or it
                         // has promised not to vote.
                         self.draw_election_timeout();
+                        return;
+                    }
+                    if self.defers_elections && !self.membership.is_sole_voter(self.config.id) {
+                        self.resign(out);
+                        self.is_election_due = true;
                         return;
                     }
                     self.ask_first(out);

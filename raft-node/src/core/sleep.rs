@@ -40,12 +40,16 @@ impl Core {
         !allowed && self.wake()
     }
 
-    /// Names the members that the group does not wait for before it sleeps. A change wakes it.
+    /// Names the members that the group does not wait for before it sleeps. A change wakes it, unless it follows a leader that is present.
     #[doc(hidden)]
     pub fn sleep_without(&mut self, absent: Vec<NodeId>) {
         if self.sleep.absent != absent {
+            let is_elsewhere = |leader| leader != self.config.id && !absent.contains(&leader);
+            let follows = self.leader.is_some_and(is_elsewhere);
             self.sleep.absent = absent;
-            self.wake();
+            if !follows {
+                self.wake();
+            }
         }
     }
 

@@ -259,6 +259,12 @@ impl<S: StateMachine> Group<S> {
         self.absorb();
     }
 
+    /// Leaves it to the owner to start elections, with [`Self::hasten_election`]. Returns whether one is due.
+    #[doc(hidden)]
+    pub fn defer_elections(&mut self) -> bool {
+        self.core.defer_elections()
+    }
+
     /// As [`Core::change_in_progress`].
     #[must_use]
     pub fn change_in_progress(&self) -> bool {

@@ -570,7 +570,8 @@ impl Work {
     fn led(&self) -> impl Iterator<Item = (GroupId, GroupStatus)> {
         let handle = &self.parts.handle;
         let groups = handle.groups().into_iter();
-        let groups = groups.filter(|group| *group != DATA_GROUP);
+        let is_led = |group| handle.leader(group).is_some_and(|(_, is_here)| is_here);
+        let groups = groups.filter(move |group| *group != DATA_GROUP && is_led(*group));
         let statuses = groups.filter_map(|group| Some((group, handle.status(group)?)));
         statuses.filter(|(_, status)| status.leader == Some(status.node))
     }

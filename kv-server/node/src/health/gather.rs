@@ -236,8 +236,8 @@ impl Known {
         let groups = handle.groups().into_iter();
         let ranges = groups.filter(|group| *group == MAP_GROUP || *group >= FIRST_RANGE);
         let leaderless = ranges.filter(|range| {
-            let status = handle.status(*range).unwrap_or_default();
-            status.voters.contains(&me) && !status.leader.is_some_and(answers)
+            !handle.leader(*range).is_some_and(|(id, _)| answers(id))
+                && (handle.status(*range)).is_some_and(|status| status.voters.contains(&me))
         });
         let lost = quorums.iter().flat_map(|keyspace| census.lost(keyspace));
         let elsewhere = lost.filter(|range| !handle.has(*range));

@@ -27,6 +27,8 @@ use flotilla_proto::range::Move;
 /// While replicas move, looks come so many times as often.
 const HASTE: u32 = 10;
 
+/// The search for expiring history visits each replica, so it comes one pause later for so many.
+const REPLICAS_PER_PAUSE: usize = 2_000;
 /// Leaders are balanced after so many pauses, by when the stores have reported the previous transfers.
 const LEADERS_EVERY: u32 = 3;
 /// Consecutive rounds that have to find a store overloaded.
@@ -56,7 +58,8 @@ async fn run(ranges: Arc<Inner>) {
         zones::wish(&ranges, &map);
         let (has_work, mut pause) = (reporting::wish(&ranges), ranges.timing.balance_every);
         // Every store of a cluster runs this task, even while nobody uses it.
-        if has_work && resumed_at.is_none_or(|at| ranges.runtime.since(at) >= pause) {
+        let interval = pause * (1 + seen.len() / REPLICAS_PER_PAUSE) as u32;
+        if has_work && resumed_at.is_none_or(|at| ranges.runtime.since(at) >= interval) {
             resumed_at = Some(ranges.runtime.now());
             history::resume(&ranges, &mut seen);
         }

@@ -93,6 +93,10 @@ impl Ranges {
                     loop {
                         self.0.learn_leaders(&map, Some(row)).await;
                         leaderless.retain(|range| self.0.leader(*range).is_none());
+                        // A new database is fastest at the member of its first client.
+                        if let ([range], Some(_)) = (&leaderless[..], database) {
+                            self.0.handle.hasten_election(*range);
+                        }
                         match leaderless.first() {
                             None => return Ok((self.describe(name, row), creation)),
                             Some(_) if client.pause().await => {}

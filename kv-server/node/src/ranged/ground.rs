@@ -245,11 +245,12 @@ impl Ground for RangePlace {
     }
 
     /// A sealed range has no view, so its leader responds to nothing. The range that replaces it draws its low mark after the seal, and so
-    /// above every read and refusal that rests on an earlier view.
+    /// above every read and refusal that rests on an earlier view. A read-only store cannot end a merge, so its sealed ranges stay current.
     fn view(&self) -> Result<RangeView, StateError> {
         let view = self.place.store.view();
         if view.as_ref().is_ok_and(|view| view.sealed_for().is_some())
             && !MergeBug::SealedRangeReads.is_on()
+            && !(self.ranges.upgrade()).is_some_and(|ranges| ranges.disk.member.is_read_only())
         {
             return Err(StateError("the range is being merged".to_owned()));
         }

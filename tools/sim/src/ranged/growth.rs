@@ -226,6 +226,38 @@ fn value_in(done: &Done) -> Option<&[u8]> {
     }
 }
 
+#[test]
+fn read_only_start_serves_all_keys_after_a_crash_at_any_step_of_a_merge() {
+    let (key, now) = (Bytes::from("k00001"), Timestamp::ZERO);
+    for ms in (0..).step_by(2) {
+        let mut world = cluster(1, 3, 1);
+        execute(&mut world, Operation::Put(key.clone(), "kept".into()), now);
+        let process = world.stores[0].up.as_ref().unwrap();
+        let (ranges, is_merged) = (process.ranges.clone(), Shared::<bool>::default());
+        let for_task = is_merged.clone();
+        process.executor.spawner.run(async move {
+            let merged = ranges.merge(BANK, Span::default()).await;
+            *for_task.get() = merged.is_ok();
+        });
+        world.run_until(world.now + ms);
+        world.stores[0].is_read_only = true;
+        let crash = Crash {
+            kind: CrashKind::Process,
+            keep: 0,
+            loses_engine: false,
+            down_ms: 1,
+        };
+        world.crash(0, crash);
+        world.start(0);
+        let read = execute(&mut world, Operation::Get(key.clone()), now);
+        assert_eq!(value_in(&read), Some(&b"kept"[..]), "after {ms} ms");
+        if *is_merged.get() {
+            return;
+        }
+        assert!(ms < SECOND, "the merge does not end");
+    }
+}
+
 /// The only replica of a source is on a store that does not learn of the merge, and that a client then asks.
 fn merge_behind_the_back_of_a_source() {
     let mut world = cluster(3, 3, 1);

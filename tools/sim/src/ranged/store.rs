@@ -43,6 +43,8 @@ pub(super) struct Store {
     pub(super) boot: u64,
     /// The next start finds the engine damaged, if log and snapshots can rebuild it.
     pub(super) loses_engine: bool,
+    /// The next start refuses writes, like a database that is opened read-only.
+    pub(super) is_read_only: bool,
     /// The sync time that it reports.
     pub(super) sync_time: Shared<Option<Duration>>,
     /// Stands for the file `AGES`.
@@ -79,6 +81,7 @@ pub(super) struct Process {
 struct Cluster {
     id: NodeId,
     boot: u64,
+    is_read_only: bool,
     sync_time: Shared<Option<Duration>>,
     seed: u64,
     settings: Settings,
@@ -120,6 +123,10 @@ impl Member for Cluster {
     }
 
     fn want_map(&self) {}
+
+    fn is_read_only(&self) -> bool {
+        self.is_read_only
+    }
 
     fn check_level(&self) -> Result<(), String> {
         Ok(())
@@ -186,6 +193,7 @@ impl Store {
             up: None,
             boot: 0,
             loses_engine: false,
+            is_read_only: false,
             ages: Shared::default(),
             sync_time: Shared::default(),
             settings: settings.clone(),
@@ -209,6 +217,7 @@ impl Store {
         let member = Arc::new(Cluster {
             id: self.id,
             boot: self.boot,
+            is_read_only: self.is_read_only,
             seed,
             large: self.large_keys.map(|keys| (tasks, keys)),
             settings: self.settings.clone(),

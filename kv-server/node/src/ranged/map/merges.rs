@@ -6,8 +6,8 @@ use prost::Message;
 use raft_log::{GroupId, NodeId};
 
 use super::{
-    MERGEABLE, MERGES, Map, RETIRED, first_replicas, future_holders, put_or_delete, range_key,
-    unchanged,
+    MERGEABLE, MERGES, MISMATCHES, Map, RETIRED, first_replicas, future_holders, put_or_delete,
+    range_key, unchanged,
 };
 use flotilla_keyspace::ranged::merge::{Bounds, MergeBug};
 use flotilla_proto::range::Range;
@@ -96,7 +96,7 @@ impl Map {
         ])
     }
 
-    /// Starts to merge neighbours into the range `number`. None unless they are adjacent and at rest.
+    /// Starts to merge neighbours into the range `number`. None unless they are adjacent and at rest, and none would lose a replica.
     ///
     /// It raises their epochs, so that a move, merge or drop fails if it was computed from a map without this merge.
     pub(in crate::ranged) fn start_merge(
@@ -129,7 +129,8 @@ impl Map {
         let mut operations = Vec::new();
         for group in groups {
             let (start, source) = row.range(*group)?;
-            if *start != merge.range.end || !self.is_at_rest(*group) {
+            let loses_replica = source.replicas.len() > members.len();
+            if *start != merge.range.end || !self.is_at_rest(*group) || loses_replica {
                 return None;
             }
             let epoch = source.epoch + 1;
@@ -171,6 +172,7 @@ impl Map {
             operations.extend([
                 unchanged(key.clone(), range),
                 put_or_delete(key, (nth == 0).then(|| merge.range.encode_to_vec().into())),
+                is_present(key_of(MISMATCHES, group.0), false),
                 is_present(key_of(MERGEABLE, group.0), is_mergeable),
                 set_flag(MERGEABLE, group.0, None),
             ]);

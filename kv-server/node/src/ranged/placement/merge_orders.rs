@@ -138,7 +138,7 @@ impl Ranges {
     ) -> Pending<'a, Result<GroupId, RangedError>> {
         Box::pin(async move {
             let busy = || {
-                RangedError::NotReady("the ranges are moving, merging or being repaired, or a replica is unreachable; try again".to_owned())
+                RangedError::NotReady("the ranges are being moved, split, merged, loaded or repaired, or a replica is unreachable; try again".to_owned())
             };
             let (map, mut sources) = (self.0.map(), Vec::new());
             let (row, places) = map

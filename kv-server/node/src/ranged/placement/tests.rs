@@ -495,3 +495,14 @@ fn only_small_quiet_neighbours_of_automatic_splits_merge() {
         [2, 2, 1, 2, 1, 1]
     );
 }
+
+#[test]
+fn merge_waits_while_it_would_leave_keys_with_fewer_replicas() {
+    let mut cluster = Cluster::new(3, 3);
+    for range in &mut cluster.ranges {
+        range.end = (range.number + 1).to_be_bytes().to_vec().into();
+    }
+    cluster.ranges[1].replicas.truncate(1);
+    let starts = |groups: [u64; 2]| cluster.map().start_merge(&groups.map(GroupId), 9, false);
+    assert!(starts([0, 1]).is_some() && starts([1, 2]).is_none());
+}

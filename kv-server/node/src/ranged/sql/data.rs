@@ -197,7 +197,8 @@ impl Data {
             .read_now(range)
             .then(|| self.ranges.0.view(range))??;
         let standing = view.standing();
-        if !standing.has_begun || standing.undecided > 0 || !standing.bounds.contains(key) {
+        let is_settled = standing.undecided == 0 && view.sealed_for().is_none();
+        if !standing.has_begun || !is_settled || !standing.bounds.contains(key) {
             return None;
         }
         Some(

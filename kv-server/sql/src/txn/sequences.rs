@@ -242,7 +242,10 @@ impl Context {
             wait: Wait::Queue,
             is_advisory: false,
         };
-        self.request(request).await.map(drop)
+        self.listed_locks.lists().awaited = Some((LockName::Key(key).target(), Mode::Exclusive));
+        let reply = self.request(request).await;
+        self.listed_locks.lists().awaited = None;
+        reply.map(drop)
     }
 
     fn unlock_state(&self, key: &[u8]) {

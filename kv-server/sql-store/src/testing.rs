@@ -106,6 +106,10 @@ pub enum Bug {
     ReadsNotChecked,
     /// A sequence hands out a block that it has not reserved durably.
     BlockNotReserved,
+    /// Later statements also read at the timestamp of a `Parse`.
+    ParseOutlivesExecute,
+    /// A constant query takes no snapshot, even as the first of a transaction that keeps one.
+    ConstantSkipsSnapshot,
 }
 
 #[cfg(any(test, feature = "seeded-bugs"))]

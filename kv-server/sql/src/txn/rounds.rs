@@ -36,12 +36,15 @@ impl Context {
 
     /// Says whether the next `Execute` has arrived already, so that it can read at the timestamp of its `Parse`.
     pub(crate) fn expect_execute(&mut self, has_arrived: bool) {
-        self.rounds.fresh_after = has_arrived.then_some(self.txn.latest.timestamp);
+        if has_arrived || !bug(Bug::ParseOutlivesExecute) {
+            self.rounds.fresh_after = has_arrived.then_some(self.txn.latest.timestamp);
+        }
     }
 
     /// Whether a statement that reads nothing can do without a view. In a block, the first query ends the time for `SET TRANSACTION`.
     pub(crate) fn can_skip_view(&self) -> bool {
         self.txn.snapshot.is_some()
+            || bug(Bug::ConstantSkipsSnapshot)
             || (!self.is_in_block && self.isolation() == Isolation::ReadCommitted)
     }
 
@@ -58,11 +61,8 @@ impl Context {
     /// Like [`Self::open_view`], but it asks for locks instead of a timestamp, and uses the grant's. It waits for none of them. Unless all are
     /// free, it keeps only the first, which is that of the table.
     pub(crate) async fn open_view_with(&mut self, locks: &[(LockName<'_>, Mode)]) -> Result<()> {
-        let stale = self
-            .rounds
-            .fresh_after
-            .take()
-            .unwrap_or(self.txn.latest.timestamp);
+        let stale = (self.rounds.fresh_after).unwrap_or(self.txn.latest.timestamp);
+        self.expect_execute(false);
         if !locks.is_empty()
             && self.can_lock_early()
             && self

@@ -128,6 +128,23 @@ fn snapshot_does_not_see_a_later_commit() {
 }
 
 #[test]
+fn timestamp_of_a_parse_serves_only_its_execute() {
+    let first = format!("{READ}; BEGIN; {READ} AND n >= 0\\g");
+    let steps = [&first, "UPDATE t SET n = 1 WHERE id = 1", READ];
+    fails_only_with(Bug::ParseOutlivesExecute, &|| alternate(&steps) != [1]);
+}
+
+#[test]
+fn constant_query_takes_the_snapshot_of_its_transaction() {
+    let steps = [
+        "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1",
+        "UPDATE t SET n = 1 WHERE id = 1",
+        READ,
+    ];
+    fails_only_with(Bug::ConstantSkipsSnapshot, &|| alternate(&steps) != [0]);
+}
+
+#[test]
 fn insert_obeys_a_schema_that_its_member_did_not_know() {
     let steps = [
         READ,

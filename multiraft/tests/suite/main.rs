@@ -11,6 +11,6 @@ mod proposer;
 mod ranged;
 mod sleep;
 mod snapshots;
-#[cfg(feature = "net")]
 mod storms;
+#[cfg(feature = "net")]
 mod transport;

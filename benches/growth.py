@@ -2,7 +2,7 @@
 
 grow    1 to 3 to 9 members under load, the loss of one, and back to 3; the members beyond the fifth are stores
 cost    the time of a split and of a move, with 100 ranges and with --ranges; then restarts of one member and of all
-reload  pgbench after the first load and after five more; needs pgbench on the PATH
+reload  pgbench after five reloads and after the first load, in alternating rounds; needs pgbench on the PATH
 """
 
 import argparse
@@ -300,21 +300,24 @@ def restart(cluster: Cluster, places: list[tuple[str, bytes]]) -> None:
 
 
 def reload(cluster: Cluster, args: argparse.Namespace) -> None:
-    def pgbench(*flags: str) -> str:
-        command = ["pgbench", "-h", "127.0.0.1", "-p", str(cluster.port), "-U", "postgres", *flags, "postgres"]
+    def pgbench(server: Cluster, *flags: str) -> str:
+        command = ["pgbench", "-h", "127.0.0.1", "-p", str(server.port), "-U", "postgres", *flags, "postgres"]
         return subprocess.run(command, check=True, capture_output=True, text=True).stdout
 
-    cluster.start(0)
-    rates = []
-    for loads in (1, 5):
-        for _ in range(loads):
-            pgbench("-i", "-s", str(args.scale))
+    def rate(server: Cluster) -> float:
+        return float(pgbench(server, "-n", "-M", "prepared", "-c", "8", "-T", "3").split("tps = ")[1].split()[0])
+
+    (cluster.folder / "once").mkdir()
+    with contextlib.closing(Cluster(cluster.binary, cluster.folder / "once", cluster.port + 2)) as once:
+        for server, loads in ((cluster, 6), (once, 1)):
+            server.start(0)
+            for _ in range(loads):
+                pgbench(server, "-i", "-s", str(args.scale))
         # Leaders check the sizes of their ranges every ten seconds.
         time.sleep(22)
-        runs = (pgbench("-n", "-M", "prepared", "-c", "8", "-T", "5") for _ in range(3))
-        rates.append(statistics.median(float(run.split("tps = ")[1].split()[0]) for run in runs))
-        report(f"{rates[-1]:.0f} transactions per second in {len(cluster.ranges())} ranges")
-    report(f"after five reloads: {rates[1] / rates[0]:.2f} of the first rate", rates[1] >= 0.95 * rates[0])
+        ratios = [rate(cluster) / rate(once) for _ in range(11)]
+    ratio, ranges = statistics.median(ratios), len(cluster.ranges())
+    report(f"after five reloads: {ratio:.2f} of the first rate ({min(ratios):.2f} to {max(ratios):.2f}), in {ranges} ranges", ratio >= 0.95)
 
 
 def main() -> None:

@@ -16,6 +16,7 @@ use raft_log::vfs::RealFs;
 use raft_log::{GroupId, Index, NodeId, StoreId, Term};
 use raft_node::core::{Message, SnapshotReport};
 
+use super::receiving::RECEIVERS_MAX;
 use super::{
     Inbound, Links, Me, Members, QueueLimits, SNAPSHOT_BYTES_PER_SECOND, SnapshotInbound,
     StoreGate, Transport, TransportSetup,
@@ -82,7 +83,7 @@ impl SnapshotInbound for Taker {
     fn deliver(&self, from: NodeId, sent_in: Term, pending: PendingSnapshot, reply: Reply<()>) {
         let mut reader = self
             .store
-            .open_snapshot(GROUP, pending.reference())
+            .open_snapshot(pending.group(), pending.reference())
             .unwrap();
         let mut content = Vec::new();
         std::io::Read::read_to_end(&mut reader, &mut content).unwrap();
@@ -98,6 +99,7 @@ impl SnapshotInbound for Taker {
 fn store(dir: &std::path::Path, of: NodeId) -> SnapshotStore {
     let mut options = SnapshotOptions::new(dir.join(format!("{of}")), StoreId(of.0));
     options.chunk_bytes = CHUNK;
+    options.receives_max = RECEIVERS_MAX;
     // Written as it comes.
     options.sync_bytes = u64::from(CHUNK);
     SnapshotStore::open_with(Arc::new(RealFs::default()), options).unwrap()
@@ -185,6 +187,19 @@ struct World {
     b_address: SocketAddr,
 }
 
+fn snapshot(store: &SnapshotStore, group: GroupId, content: &[u8]) -> PendingSnapshot {
+    let meta = SnapshotMeta {
+        group,
+        creation: 7,
+        index: Index(90),
+        term: Term(4),
+        membership: Bytes::from_static(b"members"),
+    };
+    let mut writer = store.create(meta).unwrap();
+    writer.write_all(content).unwrap();
+    writer.finish().unwrap()
+}
+
 /// A world with B's listener.
 fn world(bytes_per_second: u64) -> (World, TcpListener) {
     let dir = tempfile::tempdir().unwrap();
@@ -192,16 +207,7 @@ fn world(bytes_per_second: u64) -> (World, TcpListener) {
         .map(|at| (at % 251) as u8)
         .collect();
     let store = store(dir.path(), A);
-    let meta = SnapshotMeta {
-        group: GROUP,
-        creation: 7,
-        index: Index(90),
-        term: Term(4),
-        membership: Bytes::from_static(b"members"),
-    };
-    let mut writer = store.create(meta).unwrap();
-    writer.write_all(&content).unwrap();
-    let pending = writer.finish().unwrap();
+    let pending = snapshot(&store, GROUP, &content);
     let ((at_a, a_address), (at_b, b_address)) = (bind(), bind());
     let a = start(A, at_a, (B, b_address), None, bytes_per_second);
     let world = World {
@@ -322,6 +328,72 @@ fn transport_stops_while_a_host_has_not_taken_up_a_snapshot() {
     let _thread = std::thread::Builder::new().spawn(stop).unwrap();
     assert_eq!(stopped.recv_timeout(PATIENCE), Ok(()));
     assert_eq!(world.end(), SnapshotReport::Failed);
+}
+
+#[test]
+fn ranges_share_lanes_and_a_member_with_busy_receivers_still_sends() {
+    const C: NodeId = NodeId(0xc);
+    let dir = tempfile::tempdir().unwrap();
+    let (listeners, addresses): (Vec<_>, Vec<_>) = (0..3).map(|_| bind()).unzip();
+    let start = |(me, listener)| {
+        let urls = [A, B, C]
+            .into_iter()
+            .zip(&addresses)
+            .filter(|(id, _)| *id != me);
+        let urls = urls.map(|(id, address)| (id, vec![format!("http://{address}")]));
+        let (sender, got) = channel();
+        let taker = Arc::new(Taker {
+            store: store(dir.path(), me),
+            got: Mutex::new(sender),
+            answer: Ok(()),
+            covered: false,
+            silent: Some(Mutex::default()),
+        });
+        let (peers, inbound) = ((urls.collect(), Disks(None)), Arc::clone(&taker));
+        let (outbox, transport) = start_among(
+            me,
+            listener,
+            peers,
+            Some(inbound),
+            SNAPSHOT_BYTES_PER_SECOND,
+        );
+        (outbox, got, taker, transport)
+    };
+    let mut members: Vec<_> = [A, B, C].into_iter().zip(listeners).map(start).collect();
+    let mut kept = Vec::new();
+    let mut send = |(outbox, _, taker, _): &mut (Box<dyn Outbox>, _, Arc<Taker>, _), group, to| {
+        let pending = snapshot(&taker.store, GroupId(group), b"content");
+        let (reference, tell) = (pending.reference().clone(), Box::new(|_| {}));
+        outbox.send_snapshot(Transfers::default().begin(
+            &taker.store,
+            GroupId(group),
+            (to, Term(5)),
+            reference,
+            tell,
+        ));
+        kept.push(pending);
+    };
+    let arrive = |got: &Receiver<Got>, count| {
+        let whole =
+            std::iter::repeat_with(|| next(got)).filter(|got| matches!(got, Got::Whole(..)));
+        whole.take(count).for_each(drop);
+    };
+    for range in 0..RECEIVERS_MAX {
+        send(&mut members[range % 2 * 2], (1 << 32) + range as u64, B);
+    }
+    arrive(&members[1].1, RECEIVERS_MAX);
+    send(&mut members[1], 1, A);
+    send(&mut members[1], 2, A);
+    arrive(&members[0].1, 1);
+    let second = members[0].1.recv_timeout(Duration::from_millis(100));
+    assert!(
+        second.is_err(),
+        "other groups wait for the member's own lane"
+    );
+    let first = members[0].2.silent.as_ref().unwrap().lock().unwrap().pop();
+    let reply = first.expect("the first snapshot awaits its reply");
+    reply(Ok(()));
+    arrive(&members[0].1, 1);
 }
 
 #[test]

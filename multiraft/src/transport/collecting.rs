@@ -25,6 +25,8 @@ use super::{Shared, TLS_HELLO_TIMEOUT, hello_timeout, pb};
 pub(super) struct Meeting {
     /// Takes the call of the other member, for as long as a snapshot waits for it here.
     waiting: Mutex<Option<oneshot::Sender<Call>>>,
+    /// Held from the wait to the end of the transfer: the member comes for one snapshot at a time.
+    pub(super) turn: tokio::sync::Mutex<()>,
     /// A snapshot waits at the other member.
     pub(super) invited: Notify,
 }
@@ -98,5 +100,7 @@ async fn collect(shared: &Arc<Shared>, from: NodeId, url: &str) -> Result<(), St
     let shaken = timeout(hello_timeout(url), shake).await;
     let inbound = shaken.unwrap_or_else(|_| Err("no response in time".to_owned()))?;
     let received = receive(shared, from, inbound, answers).await;
-    received.map_err(|error| format!("the thread that receives the snapshot exited: {error}"))
+    received
+        .flatten()
+        .map_err(|error| format!("the thread that receives the snapshot exited: {error}"))
 }

@@ -63,7 +63,7 @@ use bytes::Bytes;
 use raft_log::{GroupId, NodeId, StoreId};
 use raft_node::StateMachine;
 use raft_node::core::Message;
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinSet;
 
 use crate::forward::ForwardMessage;
@@ -251,8 +251,8 @@ pub struct TransportSetup {
 
 /// What a disk and a network of today hardly notice.
 pub const SNAPSHOT_BYTES_PER_SECOND: u64 = 32 << 20;
-/// Threads that read and write snapshots for the transport: more snapshots wait.
-const BLOCKING_THREADS_MAX: usize = 8;
+/// Threads that read and write snapshots for the transport. Those beyond the receivers' read the chunks that it sends.
+const BLOCKING_THREADS_MAX: usize = receiving::RECEIVERS_MAX + 4;
 
 /// What all tasks of a transport share.
 struct Shared {
@@ -264,6 +264,9 @@ struct Shared {
     directory: Option<Arc<dyn Directory>>,
     snapshots: Option<Arc<dyn SnapshotInbound>>,
     snapshot_bytes_per_second: u64,
+    spare_lanes: Arc<Semaphore>,
+    /// The snapshots that may still be received at this time.
+    receivers: Arc<Semaphore>,
     tls: Option<ClientTls>,
     /// Who called and is no member; only the newest refusal counts.
     strangers: Counters,
@@ -340,6 +343,8 @@ impl Transport {
             directory: setup.directory,
             snapshots: setup.snapshots,
             snapshot_bytes_per_second: setup.snapshot_bytes_per_second.max(1),
+            spare_lanes: Arc::new(Semaphore::new(sending::SPARE_LANES)),
+            receivers: Arc::new(Semaphore::new(receiving::RECEIVERS_MAX)),
             tls: setup.tls,
         });
         let (stop, stopped) = oneshot::channel();
@@ -456,7 +461,7 @@ async fn run(shared: Arc<Shared>, listeners: Vec<Listener>, seed: u64) -> String
                 continue;
             }
             let (for_snapshots, to) = (Arc::clone(&shared), Arc::clone(&peer));
-            tasks.spawn(async move { sending::keep(for_snapshots, id, to).await });
+            tasks.spawn(async move { sending::keep(for_snapshots, to).await });
             let (for_collecting, from) = (Arc::clone(&shared), Arc::clone(&peer));
             tasks.spawn(async move { collecting::keep(for_collecting, id, from).await });
             tasks.spawn(relay::keep(Arc::clone(&shared), id, Arc::clone(&peer)));

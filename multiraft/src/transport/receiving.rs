@@ -12,7 +12,7 @@ use raft_log::{GroupId, Index, Log, NodeId, SnapshotRef, StoreId, Term};
 use raft_node::StateMachine;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
-use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::task::{JoinError, JoinHandle, spawn_blocking};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
@@ -20,6 +20,9 @@ use super::pb::snapshot_frame::Body;
 use super::{Shared, pb};
 use crate::{HostHandle, Reply, begin_receive};
 
+/// The snapshots that a member receives at a time. Each keeps a thread while it waits for its sender. If they could keep all threads,
+/// members that send to each other could read no chunk, and would wait for ever.
+pub(super) const RECEIVERS_MAX: usize = 8;
 /// Frames between the network and the disk.
 const FRAMES_MAX: usize = 2;
 /// Answers that the sender has not taken; more than it lets be on their way.
@@ -102,7 +105,7 @@ pub(super) fn receive(
     from: NodeId,
     mut inbound: Streaming<pb::SnapshotFrame>,
     answers: Answers,
-) -> JoinHandle<()> {
+) -> JoinHandle<Result<(), JoinError>> {
     let (frames, received) = mpsc::channel(FRAMES_MAX);
     tokio::spawn(async move {
         // A stream that ended badly and one that ended early are the same to the file.
@@ -114,7 +117,7 @@ pub(super) fn receive(
     });
     let snapshots = shared.snapshots.clone();
     let name = shared.name(from);
-    spawn_blocking(move || {
+    let write = move || {
         let taken = match snapshots {
             Some(snapshots) => take(snapshots.as_ref(), (from, &name), received, &answers),
             None => Err(Status::unimplemented(
@@ -134,6 +137,11 @@ pub(super) fn receive(
         };
         // Who sent it may be gone as well.
         let _ = answers.blocking_send(last);
+    };
+    let receivers = Arc::clone(&shared.receivers);
+    tokio::spawn(async move {
+        let _permit = receivers.acquire().await;
+        spawn_blocking(write).await
     })
 }
 

@@ -1,6 +1,8 @@
 //! Snapshots on their way to one member: each on a connection of its own, so that a big one keeps no message waiting.
 //!
-//! One goes at a time. The receiver says which chunk it wants next, first and after each that it took, so that one that
+//! Each member has one lane for them, and the snapshots of ranges also use [`SPARE_LANES`].
+//!
+//! The receiver says which chunk it wants next, first and after each that it took, so that one that
 //! was cut short goes on where it ended; a few chunks are on their way at a time, and not more bytes in a second than
 //! [`super::TransportSetup::snapshot_bytes_per_second`]. Files are read on threads for that.
 
@@ -10,8 +12,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use raft_log::NodeId;
 use raft_log::snapshot::{SnapshotError, SnapshotSender};
-use tokio::sync::mpsc;
-use tokio::task::spawn_blocking;
+use tokio::sync::{Semaphore, mpsc};
+use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status, Streaming};
@@ -21,7 +23,12 @@ use super::outbox::Peer;
 use super::pb::snapshot_frame::Body;
 use super::{Shared, hello_timeout, pb, relay};
 use crate::SnapshotTransfer;
+use crate::shards::{is_shard, paced_bytes};
 
+/// The further snapshots that a member sends at a time, to all others together. A small one mostly waits for round trips and syncs.
+pub(super) const SPARE_LANES: usize = 3;
+/// After a snapshot that took longer or failed, a member gets one at a time: several windows could overload its link.
+const QUICK: Duration = Duration::from_secs(1);
 /// Bytes on their way that the receiver has not answered: what a slow network takes in less time than a connection may
 /// stay silent.
 const WINDOW_BYTES: u64 = 1 << 20;
@@ -29,7 +36,7 @@ const WINDOW_BYTES: u64 = 1 << 20;
 const LOOK: Duration = Duration::from_secs(1);
 
 /// Carries what is to go to a member, for as long as it is one. Returns a reason when that cannot be.
-pub(super) async fn keep(shared: Arc<Shared>, to: NodeId, peer: Arc<Peer>) -> Option<String> {
+pub(super) async fn keep(shared: Arc<Shared>, peer: Arc<Peer>) -> Option<String> {
     let carried = peer
         .carried
         .lock()
@@ -39,29 +46,56 @@ pub(super) async fn keep(shared: Arc<Shared>, to: NodeId, peer: Arc<Peer>) -> Op
         return Some("the links are already in use by another transport".to_owned());
     };
     let mut moved = peer.urls.subscribe();
-    loop {
-        let transfer = tokio::select! {
-            transfer = carried.recv() => transfer?,
-            _ = moved.wait_for(Vec::is_empty) => return None,
-        };
-        if !transfer.is_wanted() {
-            continue;
+    let (own_lane, mut running) = (Arc::new(Semaphore::new(1)), JoinSet::new());
+    let start_all = async {
+        let mut was_quick = true;
+        loop {
+            let transfer = tokio::select! {
+                biased;
+                Some(ended) = running.join_next() => {
+                    match ended {
+                        Ok(is_quick) => was_quick = is_quick,
+                        Err(error) => return Some(format!("the task that sends a snapshot failed: {error}")),
+                    }
+                    continue;
+                }
+                transfer = carried.recv() => transfer?,
+            };
+            let may_overlap = was_quick && is_shard(transfer.group());
+            let lane = tokio::select! {
+                biased;
+                lane = Arc::clone(&own_lane).acquire_owned() => lane,
+                lane = Arc::clone(&shared.spare_lanes).acquire_owned(), if may_overlap => lane,
+            };
+            if !transfer.is_wanted() {
+                continue;
+            }
+            let (shared, peer) = (Arc::clone(&shared), Arc::clone(&peer));
+            running.spawn(async move {
+                let (_lane, began) = (lane, Instant::now());
+                carry_and_report(&shared, transfer, &peer).await && began.elapsed() < QUICK
+            });
         }
-        let (group, snapshot) = (transfer.group(), transfer.snapshot().clone());
-        let carried = tokio::select! {
-            carried = carry(&shared, transfer, &peer) => carried,
-            _ = moved.wait_for(Vec::is_empty) => return None,
-        };
-        peer.counters.carried(carried.is_ok());
-        match carried {
-            Ok(()) => {
-                tracing::info!(%group, to = shared.name(to), index = %snapshot.index, "sent a snapshot to a member");
-            }
-            Err(reason) => {
-                tracing::warn!(%group, to = shared.name(to), index = %snapshot.index, reason, "failed to send a snapshot to a member");
-            }
+    };
+    tokio::select! {
+        failure = start_all => failure,
+        _ = moved.wait_for(Vec::is_empty) => None,
+    }
+}
+
+/// True if the snapshot was taken.
+async fn carry_and_report(shared: &Shared, transfer: SnapshotTransfer, peer: &Peer) -> bool {
+    let (group, index) = (transfer.group(), transfer.snapshot().index);
+    let carried = carry(shared, transfer, peer).await;
+    peer.counters.carried(carried.is_ok());
+    let to = shared.name(peer.id);
+    match &carried {
+        Ok(()) => tracing::info!(%group, to, %index, "sent a snapshot to a member"),
+        Err(reason) => {
+            tracing::warn!(%group, to, %index, reason, "failed to send a snapshot to a member")
         }
     }
+    carried.is_ok()
 }
 
 /// Carries one; dropped before it is taken, it has failed.
@@ -90,6 +124,7 @@ async fn carry(shared: &Shared, transfer: SnapshotTransfer, peer: &Peer) -> Resu
         }
     }
     if peer.queue.is_answered() {
+        let _turn = peer.meeting.turn.lock().await;
         match peer.meeting.wait().await {
             Ok(call) => {
                 let offer = frame(Body::Offer(offer(&transfer, &sender)));
@@ -295,7 +330,7 @@ async fn send(
                         return Err(error.to_string());
                     }
                 };
-                let paced = crate::shards::paced_bytes(course.transfer.group(), bytes.len() as u64);
+                let paced = paced_bytes(course.transfer.group(), bytes.len() as u64);
                 let micros = paced.saturating_mul(1_000_000) / shared.snapshot_bytes_per_second;
                 free_at = free_at.max(Instant::now()) + Duration::from_micros(micros);
                 let chunk = Body::Chunk(pb::SnapshotChunk { number, bytes });

@@ -20,6 +20,7 @@ mod scram;
 mod server;
 mod slow;
 mod socket;
+mod tcp_info;
 mod users;
 
 #[doc(hidden)]

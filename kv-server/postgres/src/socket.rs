@@ -159,7 +159,7 @@ impl Socket {
     pub(crate) fn new(stream: Box<dyn Stream>, handle: Arc<Handle>) -> Self {
         let io = Mutex::new(Io {
             stream,
-            keepalive: Keepalive::default(),
+            keepalive: Keepalive::new(),
             input: BytesMut::new(),
             has_grown: false,
             closed: None,
@@ -229,8 +229,11 @@ impl Socket {
             }
             match io.take_frame(is_typed, bytes_max) {
                 Ok(Some(frame)) => return Poll::Ready(Ok(frame)),
-                Ok(_) if ready!(io.poll_read(task)) => io.keepalive.has_request = true,
-                Ok(_) => return Poll::Ready(Err(self.handle.end(disconnected()))),
+                Ok(_) => match io.poll_read(task) {
+                    Poll::Ready(true) => io.keepalive.has_request = true,
+                    Poll::Pending if !self.has_vanished(&mut io) => return Poll::Pending,
+                    _ => return Poll::Ready(Err(self.handle.end(disconnected()))),
+                },
                 Err(error) => return Poll::Ready(Err(self.handle.end(error))),
             }
         }
@@ -250,10 +253,19 @@ impl Socket {
                 output.bytes.len() - output.sent,
                 self.handle.blocks_others(),
             );
-            io.poll_write(task, output)
-                .map_err(|error| self.handle.end(error))
+            let written = io.poll_write(task, output);
+            if self.has_vanished(io) {
+                return Poll::Ready(Err(self.handle.end(disconnected())));
+            }
+            written.map_err(|error| self.handle.end(error))
         })
         .await
+    }
+
+    /// Comes before each wait.
+    fn has_vanished(&self, io: &mut Io) -> bool {
+        io.keepalive
+            .has_vanished(io.stream.tcp(), &self.handle.waker)
     }
 
     /// Runs a call of the session to its end, and interrupts it if the client disconnects.
@@ -276,10 +288,11 @@ impl Socket {
         let before = (io.input.len(), io.closed.is_some());
         while io.input.len() < READ_AHEAD_BYTES_MAX && io.poll_read(task) == Poll::Ready(true) {}
 
-        if let Some(grace) = &mut io.closed
-            && grace.as_mut().poll(task).is_ready()
-            && self.handle.check().is_ok()
-        {
+        let is_closed = io
+            .closed
+            .as_mut()
+            .is_some_and(|grace| grace.as_mut().poll(task).is_ready());
+        if (is_closed || self.has_vanished(&mut io)) && self.handle.check().is_ok() {
             self.handle.end(disconnected());
         }
         before != (io.input.len(), io.closed.is_some())

@@ -13,7 +13,9 @@ from partitions import Member, wait_until_healthy
 CLIENTS = {
     "idle": ("SELECT 1", 35),
     "response under way": ("SELECT pg_sleep(15)", 60),
-    "long response under way": ("SET tcp_user_timeout = '28s'\nSELECT pg_sleep(10), repeat('x', 10000000)", 60),
+    "response that fits the socket's buffer": ("SELECT pg_sleep(10), repeat('x', 20000)", 60),
+    "long response under way": ("SELECT pg_sleep(10), repeat('x', 10000000)", 60),
+    "statement that waits after some rows": ("SELECT repeat('x', 5000), pg_sleep(('{10,0,0,0,0,300}'::int[])[n]) FROM generate_series(1, 6) n", 60),
     "own settings": ("SET tcp_keepalives_idle = 2; SET tcp_keepalives_interval = 1; SET tcp_keepalives_count = 2", 10),
     "own timeout": ("SET tcp_user_timeout = '12s'", 20),
 }

@@ -44,9 +44,14 @@ struct Gauge {
 )]
 impl Gauge {
     fn open() -> Option<Self> {
+        let status = File::open("/proc/self/status").inspect_err(|error| {
+            if cfg!(target_os = "linux") {
+                tracing::warn!(%error, "cannot read /proc/self/status, so large statements are not refused when memory runs short; mount /proc and restart");
+            }
+        });
         Some(Self {
             limits: Limits::new(&read),
-            status: File::open("/proc/self/status").ok()?,
+            status: status.ok()?,
             last: None,
         })
     }

@@ -110,11 +110,15 @@ pub enum Bug {
     ParseOutlivesExecute,
     /// A constant query takes no snapshot, even as the first of a transaction that keeps one.
     ConstantSkipsSnapshot,
+    /// A transaction that finds the lock table full fails, and does not lock intervals instead.
+    FullTableNoEscalation,
 }
 
 #[cfg(any(test, feature = "seeded-bugs"))]
 thread_local! {
     static ACTIVE: std::cell::Cell<Option<Bug>> = const { std::cell::Cell::new(None) };
+    /// The capacity of the lock services that start on this thread.
+    pub static LOCK_CAPACITY: std::cell::Cell<usize> = const { std::cell::Cell::new(crate::locks::CAPACITY) };
 }
 
 /// Runs `work` with a bug in all lock services and sessions that run on this thread meanwhile.
@@ -144,4 +148,11 @@ pub fn bug(bug: Bug) -> bool {
 #[must_use]
 pub const fn bug(_: Bug) -> bool {
     false
+}
+
+pub(crate) fn lock_capacity() -> usize {
+    #[cfg(any(test, feature = "seeded-bugs"))]
+    return LOCK_CAPACITY.get();
+    #[cfg(not(any(test, feature = "seeded-bugs")))]
+    crate::locks::CAPACITY
 }

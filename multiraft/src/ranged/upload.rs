@@ -60,6 +60,10 @@ pub enum Bug {
     SnapshotReopensUploads,
     /// An erase or a merge does not wait for an upload.
     RemovalIgnoresUpload,
+    /// A range does not count an adopted upload as undecided.
+    AdoptionNotUndecided,
+    /// Open uploads count against the limit of a range's unfolded ones.
+    OpenUploadsFillSlots,
 }
 
 raft_log::bug_switch!(Bug);

@@ -112,7 +112,7 @@ mod table {
     /// The same for merges. The tests of the state machine and of `ranged::growth` find the other variants.
     const OF_MERGES: &[(MergeBug, u64)] = &[(MergeBug::MergeRetiresNothing, 1)];
 
-    /// The same for uploads, with the seed to try first. The tests in `flotilla_keyspace::ranged` find the other variants.
+    /// The same for uploads, with the seed to try first. The scenarios in `ranged::upload_rules` and `ranged::sql` find the others.
     const OF_UPLOADS: &[(upload::Bug, u64)] = &[
         (upload::Bug::UploadNotCounted, 3),
         (upload::Bug::AdoptionNotCounted, 16),

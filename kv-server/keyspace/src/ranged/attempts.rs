@@ -45,7 +45,7 @@ impl Attempts {
 
     /// Whether no transaction has anything unfinished here.
     pub(super) fn is_empty(&self) -> bool {
-        self.parts.is_empty() && self.records.is_empty() && self.uploads.is_empty()
+        self.parts.is_empty() && self.records.is_empty() && !self.uploads.block_seal()
     }
 
     /// How many parts have no decision.

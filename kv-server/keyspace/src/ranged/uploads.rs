@@ -354,7 +354,8 @@ impl Uploads {
     pub(super) fn undecided(&self) -> u32 {
         let adopted =
             |(_, upload): (_, &Upload)| u32::from(matches!(upload.state, UploadState::Adopted(_)));
-        self.iter().map(adopted).sum()
+        let counted = self.iter().filter(|_| !is_on(Bug::AdoptionNotUndecided));
+        counted.map(adopted).sum()
     }
 
     /// The undecided ones below a timestamp that may have some of the keys.
@@ -388,6 +389,13 @@ impl Uploads {
         let has_it =
             |upload: &Upload| upload.at() == Some(at) && upload.piece_around(key).is_some();
         self.iter().any(|(_, upload)| has_it(upload)) && !is_on(Bug::PartMissesUpload)
+    }
+
+    /// Whether a merge has to wait, because it copies no pieces.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn block_seal(&self) -> bool {
+        !self.is_empty() && !is_on(Bug::RemovalIgnoresUpload)
     }
 
     /// Whether an interval may still get versions from an adopted or committed upload.

@@ -164,6 +164,7 @@ impl Context {
             self.listed_locks.lists().awaited = None;
             let is_crowded = has_keys
                 && !is_counted
+                && !bug(Bug::FullTableNoEscalation)
                 && reply
                     .as_ref()
                     .is_err_and(|error| error.code == code::OUT_OF_MEMORY);

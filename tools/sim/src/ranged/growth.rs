@@ -4,81 +4,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flotilla_effort::pick;
-use flotilla_keyspace::ranged::{MAP_GROUP, RangedAdmin as _, RangedError, RangedKeyspaces as _};
-use flotilla_node::ranged::Ranges;
-use flotilla_proto::v1::CreateRequest;
-use multiraft::ranged::{Done, Operation, Outcome, Span, Timestamp};
-use raft_log::vfs::sim::{CrashKind, Rng};
+use flotilla_keyspace::ranged::{MAP_GROUP, RangedAdmin as _, RangedKeyspaces as _};
+use multiraft::ranged::{Operation, Span, Timestamp};
+use raft_log::vfs::sim::CrashKind;
 use raft_log::{GroupId, NodeId};
 
 use super::SECOND;
 use super::faults::Crash;
 use super::scenarios::transaction;
-use super::settings::Settings;
+use super::script::{ask, ask_at, cluster, execute, value_in};
 use super::workload::BANK;
 use super::world::World;
 use crate::oracle::Shared;
-
-/// Runs a request on the first store.
-fn ask<T: Send + 'static, F>(world: &mut World, request: impl FnOnce(Ranges) -> F) -> T
-where
-    F: Future<Output = Result<T, RangedError>> + Send + 'static,
-{
-    ask_at(world, 0, request)
-}
-
-fn ask_at<T: Send + 'static, F>(
-    world: &mut World,
-    store: usize,
-    request: impl FnOnce(Ranges) -> F,
-) -> T
-where
-    F: Future<Output = Result<T, RangedError>> + Send + 'static,
-{
-    let (process, outcome) = (
-        world.stores[store].up.as_ref().unwrap(),
-        Shared::<Option<T>>::default(),
-    );
-    let (request, for_task) = (request(process.ranges.clone()), outcome.clone());
-    process.executor.spawner.run(async move {
-        let done = request.await.unwrap();
-        *for_task.get() = Some(done);
-    });
-    world.wait_for(|_| outcome.get().take().ok_or("no response".to_owned()))
-}
-
-/// A keyspace on the first three stores. The others do not run yet.
-fn cluster(stores: usize, ranges: usize, replicas: u32) -> World {
-    let mut rng = Rng::new(1);
-    let settings = Settings {
-        stores,
-        voters: stores.min(3),
-        history_ms: 10,
-        balance_ms: 300,
-        note_ms: SECOND,
-        dead_ms: 20 * SECOND,
-        sync_ms_max: 2,
-        flush_ms_max: 2,
-        catch_up_entries: 5_000,
-        ..Settings::draw(&mut rng)
-    };
-    let mut world = World::with_settings(settings, rng, false);
-    (0..stores.min(3)).for_each(|store| world.start(store));
-    world.run_until(4 * SECOND);
-    let request = CreateRequest {
-        name: BANK.to_owned(),
-        split_keys: (1..ranges).map(|nth| format!("k{nth:05}").into()).collect(),
-        split_bytes: 1 << 20,
-        replicas,
-        history_seconds: 180,
-        ..CreateRequest::default()
-    };
-    ask(
-        &mut world,
-        |ranges| async move { ranges.create(request).await },
-    );
-    world
-}
 
 /// The replicas and the leaderships of ranges on each store that runs.
 fn shares(world: &World) -> Vec<[usize; 2]> {
@@ -209,20 +146,6 @@ fn emptied_ranges_merge_and_a_manual_split_stays() {
         }
         world.wait_for(|world| super::rest::check_ranges(&world.stores));
         world.end();
-    }
-}
-
-fn execute(world: &mut World, operation: Operation, at: Timestamp) -> Done {
-    ask(world, |ranges| async move {
-        ranges.execute(transaction(BANK, &[operation], at)).await
-    })
-    .0
-}
-
-fn value_in(done: &Done) -> Option<&[u8]> {
-    match &done.outcomes[0] {
-        Outcome::Found(found) => found.pairs.first().map(|(_, value)| value),
-        _ => None,
     }
 }
 

@@ -37,11 +37,15 @@ mod rest;
 mod runtime;
 #[cfg(test)]
 mod scenarios;
+#[cfg(test)]
+mod script;
 mod settings;
 #[cfg(test)]
 mod sql;
 mod store;
 mod transfers;
+#[cfg(test)]
+mod upload_rules;
 mod uploads;
 mod votes;
 mod workload;

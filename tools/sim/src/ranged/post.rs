@@ -88,6 +88,9 @@ pub(super) struct Jams {
     pub(super) rifts: BTreeMap<GroupId, (Vec<NodeId>, u64)>,
     /// Messages of all groups above this one are lost, so that a split stays open.
     pub(super) mute_above: Option<(GroupId, u64)>,
+    /// Copies of the calls and responses between stores, for a test that delivers them again.
+    #[cfg(test)]
+    pub(super) recorded: Option<Vec<(usize, usize, Letter)>>,
 }
 
 impl Jams {
@@ -149,6 +152,10 @@ impl World {
             && self.jams.stale.get(&to).is_some_and(|end| *end > now)
         {
             return;
+        }
+        #[cfg(test)]
+        if let (Some(recorded), Letter::Forward(..)) = (&mut self.jams.recorded, &letter) {
+            recorded.push((from, to, letter.clone()));
         }
         #[cfg(test)]
         if let Some(mesh) = &mut self.mesh {

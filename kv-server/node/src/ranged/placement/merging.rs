@@ -292,7 +292,7 @@ impl Inner {
             .ok()
             .filter(|view| view.sealed_for() == merge)?;
         // The seal would fail here, and the other sources would wait for it in vain.
-        if view.standing().split.is_some() || !place.store.uploads().is_empty() {
+        if view.standing().split.is_some() || place.store.uploads().block_seal() {
             return None;
         }
         let rows_max = self.disk.member.merge_page_rows();

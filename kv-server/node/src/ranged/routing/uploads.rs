@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use multiraft::forward::CallReply;
-use multiraft::ranged::upload::Adoption;
+use multiraft::ranged::upload::{Adoption, Bug, is_on};
 use multiraft::ranged::{
     Fate, Full, Ground as _, No, Operation, Part, Span, Taken, Timestamp, View as _,
 };
@@ -103,8 +103,11 @@ impl Inner {
                 if !self.piece_fits(place.group, &piece) {
                     return Some(plain(Kind::FullDisk));
                 }
-                let is_crowded =
-                    uploads.get(id).is_none() && uploads.committed().count() >= UNFOLDED_MAX;
+                let unfolded = match is_on(Bug::OpenUploadsFillSlots) {
+                    true => uploads.iter().count(),
+                    false => uploads.committed().count(),
+                };
+                let is_crowded = uploads.get(id).is_none() && unfolded >= UNFOLDED_MAX;
                 if is_crowded || self.disk.engine.is_behind() {
                     return Some(plain(if self.disk.engine.out_of_space() {
                         Kind::FullDisk

@@ -5,13 +5,14 @@
 //!
 //! - `run`: the phases of a run. - `client`: one session. - `ledger`: what the clients were told.
 //! - `workloads`, `lists`, `large`: transactions and invariants.
-//! - `round_trips`, `shortcuts`, `views`: scripted tests, on a `stage`.
+//! - `round_trips`, `shortcuts`, `large_rules`, `views`: scripted tests, on a `stage`.
 //!
 //! `FLOTILLA_SEED` runs one seed and prints its trace, `FLOTILLA_SIM_RUNS` multiplies the seeds, and `FLOTILLA_SIM_FIRST` is the first one.
 //! `FLOTILLA_SIM_BUG` looks for one bug alone.
 
 mod client;
 mod large;
+mod large_rules;
 mod ledger;
 mod lists;
 mod round_trips;

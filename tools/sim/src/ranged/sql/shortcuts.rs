@@ -56,7 +56,7 @@ fn reads_at_deposed_oracle(
 }
 
 #[track_caller]
-fn fails_only_with(bug: Bug, fails: &dyn Fn() -> bool) {
+pub(super) fn fails_only_with(bug: Bug, fails: &dyn Fn() -> bool) {
     assert_eq!(
         [fails(), with_bug(bug, fails)],
         [false, true],

@@ -36,6 +36,10 @@ pub(super) type Running<T> = Shared<Option<(T, u64)>>;
 impl Stage {
     /// Store 0 leads everything.
     pub(super) fn new(stores: usize, voters: usize, schema: &str) -> Self {
+        Self::with_limits(stores, voters, schema, Limits::default())
+    }
+
+    pub(super) fn with_limits(stores: usize, voters: usize, schema: &str, limits: Limits) -> Self {
         let mut rng = Rng::new(1);
         let mut settings = Settings::draw(&mut rng);
         (settings.stores, settings.voters, settings.replicas) = (stores, voters, 3);
@@ -50,7 +54,7 @@ impl Stage {
         (0..stores).for_each(|store| world.start(store));
         let up = world.stores.iter().flat_map(|store| &store.up);
         let engines = up
-            .map(|process| Engine::new(process.ranges.sql_store(), Limits::default()))
+            .map(|process| Engine::new(process.ranges.sql_store(), limits))
             .collect();
         let mut stage = Self {
             world,

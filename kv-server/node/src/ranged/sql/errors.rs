@@ -32,7 +32,7 @@ pub(super) fn of_refusal(refusal: Refusal) -> StoreError {
         Refusal::Beyond(_) => (Kind::TooLarge, "the response would be too long"),
         Refusal::Full(Full::Disk) => (
             Kind::NoSpace,
-            "the disk is full; free disk space, drop a table or a database, or delete in smaller parts",
+            "the disk is full, or too small for this transaction; free disk space, drop a table or a database, or use smaller transactions",
         ),
         Refusal::Full(Full::Queue) => (Kind::Unavailable, "the server is overloaded"),
         Refusal::NoLeader => (

@@ -600,13 +600,21 @@ fn unchanged(key: Bytes, known: &Range) -> Operation {
 
 /// Notes whether a member is drained.
 pub(super) fn drain(member: NodeId, is_drained: bool) -> Vec<Operation> {
-    let key = [DRAINED.as_bytes(), &member.0.to_be_bytes()]
-        .concat()
-        .into();
+    let key = drained_key(member);
     vec![match is_drained {
         true => Operation::Put(key, Bytes::new()),
         false => Operation::Delete(key),
     }]
+}
+
+pub(super) fn is_not_drained(member: NodeId) -> Operation {
+    Operation::Check(Keys::One(drained_key(member)), Expected::Present(false))
+}
+
+fn drained_key(member: NodeId) -> Bytes {
+    [DRAINED.as_bytes(), &member.0.to_be_bytes()]
+        .concat()
+        .into()
 }
 
 fn epoch_key(member: u64) -> Bytes {

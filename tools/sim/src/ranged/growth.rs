@@ -12,7 +12,8 @@ use raft_log::{GroupId, NodeId};
 use super::SECOND;
 use super::faults::Crash;
 use super::scenarios::transaction;
-use super::script::{ask, ask_at, cluster, execute, value_in};
+use super::script::{ask, ask_at, cluster, execute, spawn, value_in, wait};
+use super::settings::id_of;
 use super::workload::BANK;
 use super::world::World;
 use crate::oracle::Shared;
@@ -88,6 +89,23 @@ fn grown_cluster_evens_out_sleeps_beside_a_dead_store_and_replaces_it() {
     );
     wait_until_even(&mut world, ranges);
     world.end();
+}
+
+#[test]
+fn overlapping_drains_leave_each_range_its_replicas() {
+    for pause_ms in [0, 100] {
+        let mut world = cluster(4, 12, 3);
+        world.start(3);
+        wait_until_even(&mut world, 12);
+        let drains = [0, 1, 2, 3].map(|store| {
+            world.run_until(world.now + pause_ms);
+            spawn(&world, store, |ranges| async move {
+                ranges.drain(id_of(store), true).await
+            })
+        });
+        let accepted = drains.iter().flat_map(|drain| wait(&mut world, drain));
+        assert_eq!(accepted.count(), 1, "{pause_ms} ms apart");
+    }
 }
 
 #[test]

@@ -138,42 +138,47 @@ impl Ranges {
         is_drained: bool,
     ) -> Pending<'_, Result<(), RangedError>> {
         Box::pin(async move {
-            let (client, map) = (self.0.client(None), self.fresh().await?);
-            let places = self.places(&client, &map).await?;
-            if !places.has(member) {
-                return no_member(member);
+            let client = self.0.client(None);
+            loop {
+                let map = self.fresh().await?;
+                let places = self.places(&client, &map).await?;
+                if !places.has(member) {
+                    return no_member(member);
+                }
+                let mut held = (map.placed().map(|(_, range)| range))
+                    .filter(|range| map::replica(range, member).is_some());
+                if is_drained
+                    && map.drained.contains(&member)
+                    && let Some(full) = held.find_map(|range| places.full_target(range))
+                {
+                    return Err(RangedError::NotReady(format!(
+                        "the drain is waiting, because the disk of member {:x} is full; free some space there, or add a member",
+                        full.0
+                    )));
+                }
+                drop(held);
+                if map.drained.contains(&member) == is_drained || !self.0.handle.has(MAP_GROUP) {
+                    return Ok(());
+                }
+                if is_drained && let Some(range) = places.obstacle_to_drain(member, &map) {
+                    return Err(RangedError::NotReady(format!(
+                        "no other member can host range {}: add one first, or remove this member without draining it",
+                        range.number
+                    )));
+                }
+                // Two drains must not count on each other's stores.
+                let mut operations: Vec<_> = places
+                    .open()
+                    .map(|(id, _)| map::is_not_drained(id))
+                    .collect();
+                operations.extend(map::drain(member, is_drained));
+                if self.commit(&client, operations).await? {
+                    return self.fresh().await.map(drop);
+                }
+                if !client.pause().await {
+                    return Err(RangedError::Refused(MAP_GROUP, Refusal::NoLeader));
+                }
             }
-            let held = || {
-                map.placed()
-                    .map(|(_, range)| range)
-                    .filter(|range| map::replica(range, member).is_some())
-            };
-            if is_drained
-                && map.drained.contains(&member)
-                && let Some(full) = held().find_map(|range| places.full_target(range))
-            {
-                return Err(RangedError::NotReady(format!(
-                    "the drain is waiting, because the disk of member {:x} is full; free some space there, or add a member",
-                    full.0
-                )));
-            }
-            if map.drained.contains(&member) == is_drained || !self.0.handle.has(MAP_GROUP) {
-                return Ok(());
-            }
-
-            let (free, stuck): (Vec<&Range>, Vec<&Range>) =
-                held().partition(|range| places.can_spare(member, range));
-            // Beside ranges that can move, one that all stores hold loses a replica: as it would by the removal, which the others wait for.
-            let mut stuck = stuck.into_iter();
-            let stuck = stuck.find(|range| free.is_empty() || range.replicas.len() == 1);
-            if let Some(range) = stuck.filter(|_| is_drained) {
-                return Err(RangedError::NotReady(format!(
-                    "no other member can host range {}: add one first, or remove this member without draining it",
-                    range.number
-                )));
-            }
-            self.commit(&client, map::drain(member, is_drained)).await?;
-            self.fresh().await.map(drop)
         })
     }
 

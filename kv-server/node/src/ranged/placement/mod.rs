@@ -162,12 +162,22 @@ impl Places {
             .filter(|_| others().all(|id| self.is_full(id)))
     }
 
-    /// Whether a range can do without a member. During a move its row names both stores, and one of them is free afterwards.
-    pub(super) fn can_spare(&self, member: NodeId, range: &Range) -> bool {
-        let source = range.r#move.map(|wish| NodeId(wish.from));
-        holders(range).all(|holder| holder != member)
-            || source.is_some_and(|source| source == member || self.is_open(source))
-            || self.has_other_for(range)
+    /// A range that forbids the drain of a member. It counts the stores that would stay, so moves in progress make no difference.
+    ///
+    /// If some of the member's ranges can move, the others lose a replica, as they would by its removal.
+    pub(super) fn obstacle_to_drain<'a>(&self, member: NodeId, map: &'a Map) -> Option<&'a Range> {
+        let staying = self.open().filter(|(id, _)| *id != member).count();
+        let is_held = |range| holders(range).any(|id| id == member);
+        // The member may be the target of an earlier drain.
+        let is_awaited = |range| self.is_open(member) && holders(range).any(|id| !self.is_open(id));
+        if map
+            .placed()
+            .any(|(wanted, range)| wanted <= staying && is_held(range))
+        {
+            return None;
+        }
+        let mut short = map.placed().filter(|(wanted, _)| *wanted > staying);
+        short.find_map(|(_, range)| (is_held(range) || is_awaited(range)).then_some(range))
     }
 
     /// How many other stores among some are in the zone of a store.

@@ -156,11 +156,19 @@ fn new_ranges_are_spread_evenly_and_stay() {
 #[test]
 fn any_of_four_members_can_be_drained_during_a_move_unless_its_source_is() {
     let spared = |cluster: &Cluster| {
-        [1, 2, 3, 4].map(|id| cluster.places().can_spare(NodeId(id), &cluster.ranges[0]))
+        let (places, map) = (cluster.places(), cluster.map());
+        [1, 2, 3, 4].map(|id| places.obstacle_to_drain(NodeId(id), &map).is_none())
     };
     let mut cluster = Cluster::new(3, 1);
     assert_eq!(spared(&cluster), [false, false, false, true]);
     cluster.add(4, true);
+    cluster.drained.insert(NodeId(1));
+    assert_eq!(
+        spared(&cluster),
+        [true, false, false, false],
+        "before the move"
+    );
+    cluster.drained.clear();
     let range = &mut cluster.ranges[0];
     range.replicas.extend(first_replicas(&[NodeId(4)]));
     range.r#move = Some(Move {

@@ -223,6 +223,11 @@ pub(super) fn version(keys: Keys, key: &[u8], at: Timestamp) -> Bytes {
     numbered(keys, RANGE_PAST, key, !at.0)
 }
 
+/// The last bytes of the rows of all versions at a timestamp.
+pub(super) fn version_suffix(at: Timestamp) -> [u8; 8] {
+    (!at.0).to_be_bytes()
+}
+
 /// The first one below a timestamp.
 pub(super) fn version_below(keys: Keys, key: &[u8], below: Timestamp) -> Bytes {
     version(keys, key, below.before())

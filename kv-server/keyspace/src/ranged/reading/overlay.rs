@@ -1,7 +1,7 @@
 //! Merges the committed uploads of a range with its versions. For each key the newest timestamp wins, and so does a newer deletion.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
@@ -9,12 +9,14 @@ use multiraft::ranged::upload::{Bug, is_on};
 use multiraft::ranged::{Span, Timestamp};
 
 use super::{Reading, See};
+use crate::mvcc::read::Read as _;
 use crate::ranged::codec;
 use crate::ranged::extents::{self, Extent};
 use crate::ranged::home::Rows;
 use crate::ranged::piece::Piece;
 use crate::ranged::uploads::{Upload, Uploads, read_piece};
-use crate::state::codec::RANGE_PAST;
+use crate::ranged::versions::Live;
+use crate::state::codec::{PREFIX, RANGE_LIVE, RANGE_PAST};
 use flotilla_engine::EngineError;
 
 /// The extents that a search for changes keeps in memory.
@@ -360,20 +362,31 @@ impl<'a> Reading<'a> {
         }
         let mut is_wanted = true;
         let mut show = |key: &[u8]| {
-            let fits = see(at, key);
-            is_wanted &= fits;
-            fits
+            if see(at, key) {
+                return ControlFlow::Continue(());
+            }
+            is_wanted = false;
+            ControlFlow::Break(())
         };
-        let after = Reading {
-            at: at.plus(1),
-            ..*self
+        // A read as of `at` would seek once for each key with a long history. Passing the other versions costs far less.
+        let rows = Rows {
+            home: self.keys,
+            bounds: within,
         };
-        after.visit_overlaid(within, false, &mut |key, written, _| {
-            written != at || show(key)
+        let (from, to) = rows.of(RANGE_LIVE);
+        self.snapshot.visit(&from, &to, &mut |row, record| {
+            Ok(match Live::decode(record)?.at == at {
+                true => show(&row[PREFIX..]),
+                false => ControlFlow::Continue(()),
+            })
         })?;
-        if extent.record.deletes {
-            Reading { at, ..*self }.visit_overlaid(within, false, &mut |key, _, _| show(key))?;
-        }
+        let ((from, to), suffix) = (rows.of(RANGE_PAST), codec::version_suffix(at));
+        self.snapshot.visit(&from, &to, &mut |row, _| {
+            Ok(match row.ends_with(&suffix) {
+                true => show(&codec::read_version(row)?.0),
+                false => ControlFlow::Continue(()),
+            })
+        })?;
         Ok(is_wanted)
     }
 }

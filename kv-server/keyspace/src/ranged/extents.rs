@@ -29,9 +29,6 @@ pub(super) struct Record {
     /// The member that has sent the piece.
     #[prost(uint64, tag = "4")]
     pub(super) owner: u64,
-    /// The dense write may have deletions.
-    #[prost(bool, tag = "5")]
-    pub(super) deletes: bool,
 }
 
 #[derive(Clone)]

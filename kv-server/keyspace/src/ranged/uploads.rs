@@ -299,7 +299,6 @@ impl Uploads {
             keys,
             bytes,
             owner,
-            deletes: false,
         };
         let header = Extent {
             start,

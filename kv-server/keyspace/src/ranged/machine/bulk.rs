@@ -194,8 +194,7 @@ impl RangeMachine {
                 .visit(&mut |_, _| false)?;
         self.meta.newest = self.meta.newest.max(at);
         self.meta.written += piece.bytes().len() as u64;
-        let deletes = piece.writes().any(|(_, value)| value.is_none());
-        if deletes {
+        if piece.writes().any(|(_, value)| value.is_none()) {
             self.store.deletions().forget(at);
         }
         changes.reserve(2 * piece.bytes().len() + ROW_BYTES * piece.keys());
@@ -217,7 +216,6 @@ impl RangeMachine {
                 let Span { start, end } = piece.span_of(first..writer.next);
                 let record = Record {
                     end,
-                    deletes,
                     ..Record::default()
                 };
                 Extent {

@@ -117,8 +117,8 @@ pub enum Bug {
 #[cfg(any(test, feature = "seeded-bugs"))]
 thread_local! {
     static ACTIVE: std::cell::Cell<Option<Bug>> = const { std::cell::Cell::new(None) };
-    /// The capacity of the lock services that start on this thread.
-    pub static LOCK_CAPACITY: std::cell::Cell<usize> = const { std::cell::Cell::new(crate::locks::CAPACITY) };
+    /// Replaces the capacity of the lock services that start on this thread.
+    pub static LOCK_CAPACITY: std::cell::Cell<Option<usize>> = const { std::cell::Cell::new(None) };
 }
 
 /// Runs `work` with a bug in all lock services and sessions that run on this thread meanwhile.
@@ -150,9 +150,9 @@ pub const fn bug(_: Bug) -> bool {
     false
 }
 
-pub(crate) fn lock_capacity() -> usize {
+pub(crate) fn lock_capacity() -> Option<usize> {
     #[cfg(any(test, feature = "seeded-bugs"))]
     return LOCK_CAPACITY.get();
     #[cfg(not(any(test, feature = "seeded-bugs")))]
-    crate::locks::CAPACITY
+    None
 }

@@ -8,7 +8,7 @@ use super::protocol::{
     TICKS_PER_ELECTION, advisory_buckets, granted_locks, size_of_notification,
 };
 use crate::extents::PlacedRequest;
-use crate::locks::{Outcome, Table};
+use crate::locks::{CAPACITY, Outcome, Table};
 use crate::messages::{Block, Name, Notification, Timestamp};
 use crate::testing::{Bug, bug};
 
@@ -121,7 +121,7 @@ impl Server {
         Self {
             term,
             stamp: bug(Bug::StampOfOldTerm).then_some(0),
-            table: Table::new(crate::testing::lock_capacity()),
+            table: Table::new(crate::testing::lock_capacity().unwrap_or(CAPACITY)),
             peers: rows.iter().map(peer).collect(),
             deferred: Vec::new(),
             withheld: Vec::new(),

@@ -9,7 +9,7 @@ use super::stage::Stage;
 
 #[test]
 fn transaction_that_fills_the_lock_table_locks_intervals() {
-    LOCK_CAPACITY.set(100);
+    LOCK_CAPACITY.set(Some(100));
     fails_only_with(Bug::FullTableNoEscalation, &|| {
         let schema = "CREATE TABLE t (id int PRIMARY KEY, n int); INSERT INTO t VALUES (0, 0)";
         let mut stage = Stage::new(1, 1, schema);

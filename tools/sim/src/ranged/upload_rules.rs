@@ -157,7 +157,7 @@ fn late_copies_of_pieces_do_not_set_a_fold_back() {
     });
 }
 
-/// The leader discards the upload after some time. If that is between the count and the adoption, the client is told of a failure.
+/// The leader discards the upload after some time. If that is between the count and the adoption, the client gets an error.
 #[test]
 fn late_copy_of_a_refused_adoption_commits_nothing() {
     fails_only_with(Bug::AdoptionRefusedForNow, || {

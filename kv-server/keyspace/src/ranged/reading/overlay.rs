@@ -22,6 +22,9 @@ use flotilla_engine::EngineError;
 /// The extents that a search for changes keeps in memory.
 const EXTENTS_MAX: usize = if cfg!(test) { 2 } else { 1_024 };
 
+/// The versions at other timestamps that a search for changes passes before it seeks.
+const PASSED_MAX: usize = if cfg!(test) { 2 } else { 128 };
+
 /// The uploads of one view.
 pub(in crate::ranged) struct Overlay {
     pub(in crate::ranged) uploads: Uploads,
@@ -360,33 +363,63 @@ impl<'a> Reading<'a> {
             let piece = self.piece(extent)?;
             return Ok(piece.within(within).all(|nth| see(at, piece.key(nth))));
         }
-        let mut is_wanted = true;
-        let mut show = |key: &[u8]| {
-            if see(at, key) {
-                return ControlFlow::Continue(());
-            }
-            is_wanted = false;
-            ControlFlow::Break(())
-        };
-        // A read as of `at` would seek once for each key with a long history. Passing the other versions costs far less.
-        let rows = Rows {
-            home: self.keys,
-            bounds: within,
-        };
-        let (from, to) = rows.of(RANGE_LIVE);
+        // A read as of `at` would seek once for each key with a history. Passing the other versions costs far less.
+        let (from, to) = self.rows_in(within).of(RANGE_LIVE);
+        let mut refused = None;
         self.snapshot.visit(&from, &to, &mut |row, record| {
-            Ok(match Live::decode(record)?.at == at {
-                true => show(&row[PREFIX..]),
-                false => ControlFlow::Continue(()),
-            })
+            if Live::decode(record)?.at != at || see(at, &row[PREFIX..]) {
+                return Ok(ControlFlow::Continue(()));
+            }
+            refused = Some(Bytes::copy_from_slice(&row[PREFIX..]));
+            Ok(ControlFlow::Break(()))
         })?;
-        let ((from, to), suffix) = (rows.of(RANGE_PAST), codec::version_suffix(at));
-        self.snapshot.visit(&from, &to, &mut |row, _| {
-            Ok(match row.ends_with(&suffix) {
-                true => show(&codec::read_version(row)?.0),
-                false => ControlFlow::Continue(()),
-            })
-        })?;
+        let wanted = Span {
+            start: within.start.clone(),
+            end: refused.as_ref().unwrap_or(&within.end).clone(),
+        };
+        Ok(self.show_past(at, &wanted, see)? && refused.is_none())
+    }
+
+    fn rows_in<'s>(&self, bounds: &'s Span) -> Rows<'s> {
+        Rows {
+            home: self.keys,
+            bounds,
+        }
+    }
+
+    /// Shows the keys that have a past version at a timestamp. False if `see` has refused one.
+    fn show_past(
+        &self,
+        at: Timestamp,
+        within: &Span,
+        see: &mut dyn FnMut(Timestamp, &[u8]) -> bool,
+    ) -> Result<bool, EngineError> {
+        let ((from, to), suffix) = (
+            self.rows_in(within).of(RANGE_PAST),
+            codec::version_suffix(at),
+        );
+        let (mut next, mut is_wanted) = (Some(from), true);
+        while let Some(from) = next.take() {
+            let mut passed = 0;
+            self.snapshot.visit(&from, &to, &mut |row, _| {
+                if row.ends_with(&suffix) {
+                    passed = 0;
+                    is_wanted = see(at, &codec::read_version(row)?.0);
+                } else if passed == PASSED_MAX {
+                    let (key, found) = codec::read_version(row)?;
+                    next = Some(match found > at {
+                        true => codec::version(self.keys, &key, at),
+                        false => codec::version_end(self.keys, &key),
+                    });
+                } else {
+                    passed += 1;
+                }
+                Ok(match is_wanted && next.is_none() {
+                    true => ControlFlow::Continue(()),
+                    false => ControlFlow::Break(()),
+                })
+            })?;
+        }
         Ok(is_wanted)
     }
 }

@@ -396,7 +396,7 @@ pub const RULES: &[Rule] = &[
         what: "{detail}",
         effect: "{spare}",
         advice: "stop no member until the replicas have been copied; if they make no progress, check the disk and the log of the newest \
-                 member",
+                 member, and remove a drained member or undo its drain",
         command: "flotilla ranges list",
         scope: Scope::All,
         is_told_early: true,

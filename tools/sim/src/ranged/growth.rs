@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use flotilla_effort::pick;
 use flotilla_keyspace::ranged::{MAP_GROUP, RangedAdmin as _, RangedKeyspaces as _};
+use flotilla_proto::v1::CreateRequest;
 use multiraft::ranged::{Operation, Span, Timestamp};
 use raft_log::vfs::sim::CrashKind;
 use raft_log::{GroupId, NodeId};
@@ -106,6 +107,31 @@ fn overlapping_drains_leave_each_range_its_replicas() {
         let accepted = drains.iter().flat_map(|drain| wait(&mut world, drain));
         assert_eq!(accepted.count(), 1, "{pause_ms} ms apart");
     }
+}
+
+/// The ranges with one replica can always move.
+#[test]
+fn keyspace_with_one_replica_does_not_let_drains_strip_another() {
+    let mut world = cluster(4, 12, 3);
+    world.start(3);
+    wait_until_even(&mut world, 12);
+    let request = CreateRequest {
+        name: "scratch".to_owned(),
+        split_keys: (1..8).map(|nth| format!("k{nth}").into()).collect(),
+        replicas: 1,
+        ..CreateRequest::default()
+    };
+    ask(
+        &mut world,
+        |ranges| async move { ranges.create(request).await },
+    );
+    let accepted = [0, 1, 2].map(|store| {
+        let drain = spawn(&world, 3, |ranges| async move {
+            ranges.drain(id_of(store), true).await
+        });
+        wait(&mut world, &drain).is_ok()
+    });
+    assert_eq!(accepted, [true, true, false]);
 }
 
 #[test]

@@ -27,7 +27,10 @@ impl Ranges {
             return Vec::new();
         }
         let map = self.0.map();
-        let stores = self.0.places(&map).map_or(0, |places| places.open_count());
+        let stores = self
+            .0
+            .places(&map)
+            .map_or(0, |places| places.store_count(&map));
         let quorum = |range: &Range| {
             let group = GroupId(range.number);
             let voters = match range.replicas.is_empty() {

@@ -160,10 +160,13 @@ impl Ranges {
                 if map.drained.contains(&member) == is_drained || !self.0.handle.has(MAP_GROUP) {
                     return Ok(());
                 }
-                if is_drained && let Some(range) = places.obstacle_to_drain(member, &map) {
+                if is_drained && let Some((wanted, range)) = places.obstacle_to_drain(member, &map)
+                {
                     return Err(RangedError::NotReady(format!(
-                        "no other member can host range {}: add one first, or remove this member without draining it",
-                        range.number
+                        "no other member can host range {}, which should have {wanted} replicas, and the stores that would stay number {}: add members first, \
+                         lower its keyspace's replicas, or remove this member without draining it",
+                        range.number,
+                        places.open().filter(|(id, _)| *id != member).count()
                     )));
                 }
                 // Two drains must not count on each other's stores.

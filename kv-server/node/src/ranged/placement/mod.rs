@@ -140,9 +140,9 @@ impl Places {
         open.map(|(id, store)| (*id, *store))
     }
 
-    /// The number of stores that may hold ranges.
-    pub(super) fn open_count(&self) -> usize {
-        self.open().count()
+    /// The number of stores, including those that are drained and not yet removed.
+    pub(super) fn store_count(&self, map: &Map) -> usize {
+        self.open().count() + map.drained.iter().filter(|id| self.has(**id)).count()
     }
 
     /// Whether a store that does not hold a range may hold it, now or once it is back.
@@ -164,20 +164,25 @@ impl Places {
 
     /// A range that forbids the drain of a member. It counts the stores that would stay, so moves in progress make no difference.
     ///
-    /// If some of the member's ranges can move, the others lose a replica, as they would by its removal.
-    pub(super) fn obstacle_to_drain<'a>(&self, member: NodeId, map: &'a Map) -> Option<&'a Range> {
+    /// If some of the member's ranges can move, the others lose a replica, as they would by its removal. Each keeps at least half.
+    /// The result includes the replicas that the range should have.
+    pub(super) fn obstacle_to_drain<'a>(
+        &self,
+        member: NodeId,
+        map: &'a Map,
+    ) -> Option<(usize, &'a Range)> {
         let staying = self.open().filter(|(id, _)| *id != member).count();
         let is_held = |range| holders(range).any(|id| id == member);
         // The member may be the target of an earlier drain.
         let is_awaited = |range| self.is_open(member) && holders(range).any(|id| !self.is_open(id));
-        if map
-            .placed()
-            .any(|(wanted, range)| wanted <= staying && is_held(range))
-        {
-            return None;
-        }
-        let mut short = map.placed().filter(|(wanted, _)| *wanted > staying);
-        short.find_map(|(_, range)| (is_held(range) || is_awaited(range)).then_some(range))
+        let can_move = (map.placed()).any(|(wanted, range)| wanted <= staying && is_held(range));
+        let stores = self.store_count(map);
+        let is_short = |wanted: usize| match can_move {
+            true => 2 * staying < wanted.min(stores),
+            false => staying < wanted,
+        };
+        (map.placed())
+            .find(|(wanted, range)| is_short(*wanted) && (is_held(range) || is_awaited(range)))
     }
 
     /// How many other stores among some are in the zone of a store.

@@ -73,9 +73,18 @@ impl Map {
 
     /// Whether a range is not moving, merging or being repaired.
     pub(in crate::ranged) fn is_at_rest(&self, range: GroupId) -> bool {
-        !self.moving.contains(&range)
-            && !self.is_merging(range)
-            && !self.mismatches.contains_key(&range)
+        self.activity(range).is_none()
+    }
+
+    /// What keeps a range from rest, as the predicate of a sentence.
+    pub(in crate::ranged) fn activity(&self, range: GroupId) -> Option<&'static str> {
+        if self.moving.contains(&range) {
+            Some("is moving")
+        } else if self.is_merging(range) {
+            Some("is part of another merge")
+        } else {
+            (self.mismatches.contains_key(&range)).then_some("has replicas that differ")
+        }
     }
 
     /// Allows or forbids automatic merges of a range with its left neighbour, unless the range has changed since this map.

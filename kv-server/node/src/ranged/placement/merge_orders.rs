@@ -138,7 +138,7 @@ impl Ranges {
     ) -> Pending<'a, Result<GroupId, RangedError>> {
         Box::pin(async move {
             let busy = || {
-                RangedError::NotReady("the ranges are being moved, split, merged, loaded or repaired, or a replica is unreachable; try again".to_owned())
+                RangedError::NotReady("the ranges are being split, loaded or replicated, or one has no leader; try again".to_owned())
             };
             let (map, mut sources) = (self.0.map(), Vec::new());
             let (row, places) = map
@@ -150,8 +150,17 @@ impl Ranges {
                 if holders(range).any(|id| places.is_full(id)) {
                     return Err(RangedError::Refused(*group, Refusal::Full(Full::Disk)));
                 }
-                if !map.is_at_rest(*group) || !holders(range).all(|id| places.is_heard(id)) {
-                    return Err(busy());
+                let silent = holders(range).find(|id| !places.is_heard(*id));
+                let cause = (map.activity(*group).map(str::to_owned)).or_else(|| {
+                    silent.map(|id| {
+                        format!("has a replica on member {:x}, which is unreachable", id.0)
+                    })
+                });
+                if let Some(cause) = cause {
+                    return Err(RangedError::NotReady(format!(
+                        "range {} {cause}; try again",
+                        group.0
+                    )));
                 }
                 sources.push(Bounds {
                     range: group.0,

@@ -64,6 +64,12 @@ pub enum Bug {
     AdoptionNotUndecided,
     /// Open uploads count against the limit of a range's unfolded ones.
     OpenUploadsFillSlots,
+    /// An open upload counts against the quota.
+    QuotaCountsUpload,
+    /// Each piece checks the quota again.
+    QuotaCheckedAgain,
+    /// A full keyspace refuses an upload of deletions.
+    QuotaRefusesDeletions,
 }
 
 raft_log::bug_switch!(Bug);

@@ -5,6 +5,7 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use multiraft::forward::CallReply;
+use multiraft::ranged::upload::{Bug, is_on};
 use multiraft::ranged::{Timestamp, View as _};
 use prost::Message;
 use raft_log::{GroupId, Index, NodeId};
@@ -103,8 +104,10 @@ impl Inner {
             return Some(last.bytes + written.saturating_sub(last.written));
         }
         let split_at = view.split_at();
+        let counted = view.uploads().filter(|_| is_on(Bug::QuotaCountsUpload));
+        let uploaded = counted.map_or(0, |all| all.iter().map(|(_, one)| one.bytes).sum());
         let walk = move || {
-            let (mut bytes, mut keys, _uncached) = (0, 0, BulkRead::start());
+            let (mut bytes, mut keys, _uncached) = (uploaded, 0, BulkRead::start());
             let walked = view.scan(&view.standing().bounds, Timestamp::MAX, &mut |found| {
                 bytes += (found.key.len() + found.value.len()) as u64;
                 keys += 1;

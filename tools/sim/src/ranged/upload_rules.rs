@@ -19,7 +19,7 @@ use crate::oracle::Shared;
 
 /// The scenario returns whether it has seen the rule broken.
 #[track_caller]
-fn fails_only_with(bug: Bug, fails: fn() -> bool) {
+pub(super) fn fails_only_with(bug: Bug, fails: fn() -> bool) {
     assert_eq!(
         [fails(), with_bug(bug, fails)],
         [false, true],

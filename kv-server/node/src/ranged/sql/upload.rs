@@ -2,6 +2,7 @@
 
 use std::pin::pin;
 
+use multiraft::ranged::upload::{Bug, is_on};
 use multiraft::ranged::{Full, Refusal};
 
 use super::RangedConnection;
@@ -68,8 +69,8 @@ impl SessionUpload<'_> {
                 RangedError::OVER_QUOTA.to_owned(),
             )));
         }
-        if self.put_bytes > 0
-            && !std::mem::replace(&mut self.has_checked_quota, true)
+        if (self.put_bytes > 0 || is_on(Bug::QuotaRefusesDeletions))
+            && !std::mem::replace(&mut self.has_checked_quota, !is_on(Bug::QuotaCheckedAgain))
             && map.is_full(database.0)
         {
             data.ranges

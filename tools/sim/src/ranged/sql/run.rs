@@ -25,7 +25,7 @@ use crate::ranged::{Plan, Report, SECOND};
 use crate::world::run::text_of;
 
 /// The keyspace of the first database.
-const KEYSPACE: &str = "sql-1";
+pub(super) const KEYSPACE: &str = "sql-1";
 /// Keys at which the operator may split it.
 const PLACES: usize = 4;
 /// How often the run looks for stores that have restarted.

@@ -36,10 +36,16 @@ pub(super) type Running<T> = Shared<Option<(T, u64)>>;
 impl Stage {
     /// Store 0 leads everything.
     pub(super) fn new(stores: usize, voters: usize, schema: &str) -> Self {
-        Self::with_limits(stores, voters, schema, Limits::default())
+        Self::with_settings(stores, voters, schema, Limits::default(), &|_| {})
     }
 
-    pub(super) fn with_limits(stores: usize, voters: usize, schema: &str, limits: Limits) -> Self {
+    pub(super) fn with_settings(
+        stores: usize,
+        voters: usize,
+        schema: &str,
+        limits: Limits,
+        change: &dyn Fn(&mut Settings),
+    ) -> Self {
         let mut rng = Rng::new(1);
         let mut settings = Settings::draw(&mut rng);
         (settings.stores, settings.voters, settings.replicas) = (stores, voters, 3);
@@ -50,6 +56,7 @@ impl Stage {
         ) = (0, SECOND, 1_000 * SECOND);
         (settings.catch_up_entries, settings.snapshot_entries) = (5_000, 10_000);
         settings.note_ms = 10 * SECOND;
+        change(&mut settings);
         let mut world = World::with_settings(settings, rng, crate::run::is_narrowed());
         (0..stores).for_each(|store| world.start(store));
         let up = world.stores.iter().flat_map(|store| &store.up);

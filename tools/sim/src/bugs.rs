@@ -115,20 +115,19 @@ mod table {
     /// The same for uploads, with the seed to try first. The scenarios in `ranged::upload_rules` and `ranged::sql` find the others.
     const OF_UPLOADS: &[(upload::Bug, u64)] = &[
         (upload::Bug::UploadNotCounted, 3),
-        (upload::Bug::AdoptionNotCounted, 16),
         (upload::Bug::AdoptionSkipsMarks, 157),
         (upload::Bug::AdoptionKeepsNewest, 23),
-        (upload::Bug::PieceStoredTwice, 16),
+        (upload::Bug::PieceStoredTwice, 31),
         (upload::Bug::SettlesAnyUpload, 16),
         (upload::Bug::DiscardsAdopted, 16),
         (upload::Bug::ReadSkipsAdopted, 17),
         (upload::Bug::FoldsUndecided, 2),
-        (upload::Bug::UploadHidesLater, 16),
+        (upload::Bug::UploadHidesLater, 2),
         (upload::Bug::UploadRevivesDeleted, 16),
         (upload::Bug::PartMissesUpload, 17),
         (upload::Bug::FeedSkipsUpload, 16),
         (upload::Bug::FeedIndexMissesUpload, 16),
-        (upload::Bug::SplitKeepsPiece, 10),
+        (upload::Bug::SplitKeepsPiece, 17),
         (upload::Bug::SnapshotReopensUploads, 9),
     ];
 

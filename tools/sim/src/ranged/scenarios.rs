@@ -4,7 +4,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use flotilla_effort::pick;
-use flotilla_keyspace::ranged::{RangedAdmin as _, RangedError, RangedKeyspaces as _, Transaction};
+use flotilla_keyspace::ranged::{
+    MAP_GROUP, RangedAdmin as _, RangedError, RangedKeyspaces as _, Transaction,
+};
+use flotilla_keyspace::testing::{Bug, with_bug};
 use flotilla_node::ranged::Ranges;
 use flotilla_proto::v1::{CreateRequest, WatchResponse};
 use multiraft::ranged::{Done, Operation, Outcome, Refusal, Span, Timestamp};
@@ -12,6 +15,7 @@ use raft_log::vfs::sim::{CrashKind, Rng};
 
 use super::SECOND;
 use super::faults::Crash;
+use super::script::{ask_at, cluster, execute, lead, spawn, value_in, wait};
 use super::settings::Settings;
 use super::workload::BANK;
 use super::world::{Event, World};
@@ -305,4 +309,47 @@ fn corrupt_range_directory_is_repaired() {
         assert!(world.find_row(store, |key, _| is_next(key)).is_some());
         world.end();
     }
+}
+
+/// A leader's tasks stand still in the middle of a deletion, until it leads again. The leader in between has served a later read.
+#[test]
+fn write_that_was_evaluated_in_an_earlier_term_changes_no_snapshot() {
+    let changes_snapshot = || {
+        let mut world = cluster(3, 1, 3);
+        let range = world.stores[0].up.as_ref().unwrap().handle.groups()[1];
+        lead(&mut world, MAP_GROUP, 1);
+        lead(&mut world, range, 0);
+        (0..20).any(|ms| {
+            execute(
+                &mut world,
+                Operation::Put("k".into(), "v".into()),
+                Timestamp::ZERO,
+            );
+            let deletion = transaction(
+                BANK,
+                &[Operation::DeleteSpan(Span::default())],
+                Timestamp::ZERO,
+            );
+            let deleted = spawn(
+                &world,
+                0,
+                |ranges| async move { ranges.execute(deletion).await },
+            );
+            world.run_until(world.now + ms);
+            world.stores[0].up.as_mut().unwrap().tasks_paused_until = world.now + SECOND;
+            lead(&mut world, range, 1);
+            let read = transaction(BANK, &[Operation::Get("k".into())], Timestamp::ZERO);
+            let (before, _) = ask_at(
+                &mut world,
+                1,
+                |ranges| async move { ranges.execute(read).await },
+            );
+            lead(&mut world, range, 0);
+            wait(&mut world, &deleted).unwrap();
+            let after = execute(&mut world, Operation::Get("k".into()), before.at);
+            value_in(&before) != value_in(&after)
+        })
+    };
+    let with_bug = with_bug(Bug::OtherTermApplies, changes_snapshot);
+    assert_eq!([changes_snapshot(), with_bug], [false, true]);
 }

@@ -4,11 +4,12 @@ use flotilla_keyspace::ranged::{RangedError, RangedKeyspaces as _};
 use flotilla_node::ranged::Ranges;
 use flotilla_proto::v1::CreateRequest;
 use multiraft::ranged::{Done, Operation, Outcome, Timestamp};
+use raft_log::GroupId;
 use raft_log::vfs::sim::Rng;
 
 use super::SECOND;
 use super::scenarios::transaction;
-use super::settings::Settings;
+use super::settings::{Settings, id_of, place_of};
 use super::workload::BANK;
 use super::world::World;
 use crate::oracle::Shared;
@@ -110,4 +111,17 @@ pub(super) fn value_in(done: &Done) -> Option<&[u8]> {
         Outcome::Found(found) => found.pairs.first().map(|(_, value)| value),
         _ => None,
     }
+}
+
+/// Transfers the leadership of a group, without any task.
+pub(super) fn lead(world: &mut World, group: GroupId, store: usize) {
+    world.wait_for(|world| {
+        let handle = |store: usize| &world.stores[store].up.as_ref().unwrap().handle;
+        match handle(store).leader(group) {
+            Some((_, true)) => return Ok(()),
+            Some((leader, false)) => handle(place_of(leader)).transfer(group, id_of(store)),
+            None => {}
+        }
+        Err(format!("store {store} does not lead {group}"))
+    });
 }

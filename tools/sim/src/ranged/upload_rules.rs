@@ -10,6 +10,7 @@ use raft_log::GroupId;
 
 use super::SECOND;
 use super::faults::Fault;
+use super::post::Letter;
 use super::rest::view;
 use super::scenarios::transaction;
 use super::script::{cluster, cluster_with, execute, spawn, value_in, wait};
@@ -157,17 +158,41 @@ fn late_copies_of_pieces_do_not_set_a_fold_back() {
     });
 }
 
-/// The leader discards the upload after some time. If that is between the count and the adoption, the client gets an error.
+/// The leader discards an upload after some time, which may be between its count and its adoption. The world records calls.
+fn discarding_after(ms: u64) -> World {
+    let mut world = cluster_with(3, 1, 3, &|settings| {
+        settings.upload_pace.patience = Duration::ZERO;
+        settings.upload_pace.fold_pause = Duration::from_millis(ms);
+    });
+    has(&mut world, key(9));
+    (world.jams.delay_ms, world.jams.recorded) = (10, Some(Vec::new()));
+    world
+}
+
+#[test]
+fn late_copy_of_one_piece_does_not_pass_for_a_discarded_upload() {
+    fails_only_with(Bug::AdoptionNotCounted, || {
+        (40..200).step_by(10).any(|ms| {
+            let mut world = discarding_after(ms);
+            let outcome = start_upload(&world, follower(&world), (0..6).map(key), 1);
+            while outcome.get().is_none() {
+                let mut calls = world.jams.recorded.iter().flatten();
+                let first_piece = calls.find(|(.., letter)| matches!(letter, Letter::Forward(_, call) if format!("{call:?}").contains("a001")));
+                if let Some((from, to, letter)) = first_piece.cloned() {
+                    world.deliver(from, to, letter);
+                }
+                world.run_until(world.now + 5);
+            }
+            wait(&mut world, &outcome).is_ok() != has(&mut world, key(4))
+        })
+    });
+}
+
 #[test]
 fn late_copy_of_a_refused_adoption_commits_nothing() {
     fails_only_with(Bug::AdoptionRefusedForNow, || {
         (60..200).step_by(20).any(|ms| {
-            let mut world = cluster_with(3, 1, 3, &|settings| {
-                settings.upload_pace.patience = Duration::ZERO;
-                settings.upload_pace.fold_pause = Duration::from_millis(ms);
-            });
-            has(&mut world, key(9));
-            (world.jams.delay_ms, world.jams.recorded) = (10, Some(Vec::new()));
+            let mut world = discarding_after(ms);
             let outcome = start_upload(&world, follower(&world), (0..3).map(key), 1);
             let outcome = wait(&mut world, &outcome);
             let calls = world.jams.recorded.take().unwrap();

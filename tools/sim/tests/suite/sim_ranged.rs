@@ -110,8 +110,10 @@ fn each_seeded_bug_is_found_within_its_seeds() {
     let mut all = bugs::of_ranges();
     all.retain(|(bug, _)| one.as_ref().is_none_or(|one| one == bug));
     assert!(!all.is_empty(), "there is no bug {one:?}");
+    // Random faults reach it too rarely. A scripted test in `ranged::scenarios` finds it.
+    all.retain(|(bug, _)| one.is_some() || bug != "OtherTermApplies");
     // The bugs of uploads and merges come last, and need an optimised build.
-    all.truncate(pick(1, 9, usize::MAX));
+    all.truncate(pick(1, 8, usize::MAX));
     all.retain(|(bug, known)| {
         let Some(failure) = find(bug, *known) else {
             return true;

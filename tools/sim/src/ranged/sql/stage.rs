@@ -9,7 +9,8 @@ use raft_log::vfs::sim::Rng;
 use super::client::{Results, Rows, startup};
 use crate::oracle::Shared;
 use crate::ranged::SECOND;
-use crate::ranged::settings::{Settings, id_of, place_of};
+use crate::ranged::script;
+use crate::ranged::settings::Settings;
 use crate::ranged::store::Process;
 use crate::ranged::world::World;
 
@@ -87,15 +88,7 @@ impl Stage {
     }
 
     pub(super) fn lead(&mut self, group: GroupId, store: usize) {
-        self.world.wait_for(|world| {
-            let handle = |store: usize| &world.stores[store].up.as_ref().unwrap().handle;
-            match handle(store).leader(group) {
-                Some((_, true)) => return Ok(()),
-                Some((leader, false)) => handle(place_of(leader)).transfer(group, id_of(store)),
-                None => {}
-            }
-            Err(format!("store {store} does not lead {group}"))
-        });
+        script::lead(&mut self.world, group, store);
     }
 
     pub(super) fn spawn<T: Send + 'static>(

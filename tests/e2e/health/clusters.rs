@@ -299,18 +299,22 @@ fn member_that_cannot_catch_up_is_told_of_until_it_does() {
     // Most of the writes come before the wait, whose deadline they would use up on a busy machine.
     (0..5).for_each(|_| fill(1_000, 10));
     let mut fills = 0;
+    let mut fill_unless = |is_so: bool| {
+        if !is_so && fills < 20 {
+            fills += 1;
+            fill(1_000, 10);
+        }
+        is_so
+    };
     watched.begins("member-behind", |watched| {
         watched.when("member that is behind", |sample| {
-            let is_so = lag(sample).0 >= 5_000;
-            if !is_so && fills < 20 {
-                fills += 1;
-                fill(1_000, 10);
-            }
-            is_so
+            fill_unless(lag(sample).0 >= 5_000)
         })
     });
+    // A new leader probes from the end of its log, so it sends no snapshot until it has compacted that far.
     watched.begins("snapshot-fails", |watched| {
         watched.when("snapshots that fail", |sample| {
+            fill_unless(lag(sample).1 >= 1 || is_reported(sample, "snapshot-fails"));
             lag(sample).1 >= 3 || is_reported(sample, "snapshot-fails")
         })
     });

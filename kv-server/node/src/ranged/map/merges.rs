@@ -76,7 +76,7 @@ impl Map {
         self.activity(range).is_none()
     }
 
-    /// What keeps a range from rest, as the predicate of a sentence.
+    /// The reason why a range is not at rest, such as "is moving".
     pub(in crate::ranged) fn activity(&self, range: GroupId) -> Option<&'static str> {
         if self.moving.contains(&range) {
             Some("is moving")

@@ -26,6 +26,8 @@ const TYPICAL_ROW_BYTES: u64 = 128;
 const LIST_RATIO: usize = 4;
 /// A shorter list is merged with whatever comes.
 const SHORT_LIST: usize = 16;
+/// A merge halves two lists while both are longer than this.
+const HALVED_LIST: usize = if cfg!(test) { 2 } else { 128 };
 
 /// Where a row is. Most comparisons need only the digest.
 #[derive(Clone, Copy)]
@@ -77,7 +79,26 @@ impl Rows {
     /// Of two rows with the same key, the newer one stays.
     fn merge(&self, older: &[Slot], newer: &[Slot]) -> Vec<Slot> {
         let mut merged = Vec::with_capacity(older.len() + newer.len());
+        self.merge_into(&mut merged, older, newer);
+        merged
+    }
+
+    /// Sorted writes make lists that alternate in long stretches. Halving finds those, so they are copied without comparisons.
+    fn merge_into(&self, merged: &mut Vec<Slot>, older: &[Slot], newer: &[Slot]) {
+        if older.is_empty() {
+            return merged.extend_from_slice(newer);
+        }
+        if older.len().min(newer.len()) > HALVED_LIST {
+            let (low, high) = newer.split_at(newer.len() / 2);
+            let at = self.below(older, (high[0].digest, self.row(high[0]).0));
+            self.merge_into(merged, &older[..at], low);
+            return self.merge_into(merged, &older[at..], high);
+        }
         let mut old = 0;
+        if let Some(first) = newer.first().filter(|_| older.len() > HALVED_LIST) {
+            old = self.below(older, (first.digest, self.row(*first).0));
+            merged.extend_from_slice(&older[..old]);
+        }
         for new in newer {
             while let Some(slot) = older.get(old) {
                 if !slot.digest.is_clearly_below(new.digest) {
@@ -94,7 +115,6 @@ impl Rows {
             merged.push(*new);
         }
         merged.extend_from_slice(&older[old..]);
-        merged
     }
 }
 

@@ -171,10 +171,15 @@ impl Floors {
         self.find(key).is_some_and(|floor| until <= floor.floor)
     }
 
+    /// Those that overlap an interval. Rows that were written under one floor may have several now, or one for a part of them.
+    pub(crate) fn overlapping(&self, from: &[u8], to: &[u8]) -> &[Interval] {
+        let floors = self.from(from);
+        &floors[..floors.partition_point(|floor| floor.from < to)]
+    }
+
     /// Whether an interval may have expired rows, if none of its headers has a number below `least`.
     pub(crate) fn reach(&self, from: &[u8], to: &[u8], least: u64) -> bool {
-        let mut floors = self.from(from).iter().take_while(|floor| floor.from < to);
-        floors.any(|floor| {
+        self.overlapping(from, to).iter().any(|floor| {
             let least = match floor.number_in {
                 NumberIn::Value => least,
                 NumberIn::Key if floor.from < from => floor.number(from, &[]).unwrap_or(0),

@@ -8,7 +8,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::bugs::{Bug, bug};
 use super::cursor::Cursor;
 use super::files::Files;
-use super::older::Older;
+use super::older::{Charged, Older};
 use super::output::Output;
 use super::tree::{Run, Runs};
 use crate::EngineError;
@@ -111,18 +111,20 @@ impl Copier {
                 .is_some_and(|(floor, number)| number <= floor.floor);
             if has_expired || value.is_none() {
                 let includes_history = has_expired || !bug(Bug::TombstoneIgnoresHistory);
-                let hides = self.older.may_have(
-                    key,
-                    includes_history,
-                    matches!(self.purpose, Purpose::Flush),
-                )?;
+                let charged = match (&self.purpose, floor) {
+                    (Purpose::Flush, Some(_)) => Charged::Main,
+                    (Purpose::Flush, None) => Charged::All,
+                    _ => Charged::None,
+                };
+                let hides = self.older.may_have(key, includes_history, charged)?;
                 if !hides || (has_expired && bug(Bug::ExpiredRowHidesNothing)) {
                     continue;
                 }
             }
             let is_history = match &self.purpose {
                 Purpose::Flush if number.is_some() => {
-                    !self.older.may_have(key, false, false)? || bug(Bug::HistoryBelowOlderRow)
+                    !self.older.may_have(key, false, Charged::None)?
+                        || bug(Bug::HistoryBelowOlderRow)
                 }
                 Purpose::Flush | Purpose::MainMerge => false,
                 Purpose::HistoryMerge(main) if floor.is_none() && has(main, key)? => continue,

@@ -8,11 +8,12 @@
 //! - A reader skips a run only together with all older ones.
 //!
 //! Each extent lies in the interval of one floor, and knows the bounds of its rows' numbers. So it expires as a whole without being read,
-//! whatever other keyspaces share its table.
+//! whatever other keyspaces share its table. If that interval is divided, the extent waits for all its parts.
 
 use std::sync::Arc;
 
 use super::bugs::{Bug, bug};
+use super::keys::successor;
 use super::tree::{Extent, Run, Runs, overlaps};
 use crate::expiry::Floors;
 
@@ -33,7 +34,12 @@ pub(super) fn without_expired(runs: &Runs, floors: &Floors) -> Option<Vec<Arc<Ru
                 } else {
                     greatest
                 };
-                floors.has_expired(&extent.from, last)
+                let to = match bug(Bug::HistorySpansFloors) {
+                    true => &successor(&extent.from),
+                    false => &extent.to,
+                };
+                let floors = floors.overlapping(&extent.from, to);
+                !floors.is_empty() && floors.iter().all(|floor| last <= floor.floor)
             });
             !has_expired || (overlaps(&kept, extent) && !bug(Bug::NewerHistoryExpiresFirst))
         };

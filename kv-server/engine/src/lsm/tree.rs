@@ -106,7 +106,9 @@ impl Extent {
     pub(super) fn may_have_expired(&self) -> bool {
         let floors = self.table.files.floors.load();
         match self.numbers {
-            Some((least, _)) => floors.has_expired(&self.from, least),
+            Some((least, _)) => {
+                (floors.overlapping(&self.from, &self.to).iter()).any(|floor| least <= floor.floor)
+            }
             None => floors.reach(&self.from, &self.to, self.table.least_until.load(Relaxed)),
         }
     }

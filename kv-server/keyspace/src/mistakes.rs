@@ -12,6 +12,14 @@ pub(crate) enum Mistake {
     ForgottenDeletionsCount,
     /// Trimming removes a deletion, and keeps the older versions of its key.
     DeletionTrimmedAlone,
+    /// The engine's floor of a range rises before the walk has removed the versions without a header.
+    RangeExpiresBeforeWalk,
+    /// A read of a range trusts a version whose deletion the engine has dropped.
+    RangeReadIgnoresHeader,
+    /// An abort makes such a version live.
+    AbortRestoresSuperseded,
+    /// A snapshot of a range omits an expired deletion, and keeps the older versions of its key.
+    CopyKeepsOlderThanExpired,
     /// A conversion that resumes within a key takes an old version for the newest.
     ConversionForgetsKey,
     /// A read returns an expired version that the engine still has.

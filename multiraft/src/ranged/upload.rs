@@ -46,6 +46,10 @@ pub enum Bug {
     UploadHidesLater,
     /// An uploaded value revives a key that was deleted later.
     UploadRevivesDeleted,
+    /// A write intent makes its predecessor expire, although it may abort.
+    IntentExpiresPredecessor,
+    /// The engine drops the versions that a fold has superseded before the GC threshold reaches them.
+    VersionsExpireEarly,
     /// Recovery does not find a part that is an upload.
     PartMissesUpload,
     /// The GC threshold passes an upload that is not folded.

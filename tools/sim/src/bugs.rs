@@ -124,6 +124,7 @@ mod table {
         (upload::Bug::FoldsUndecided, 2),
         (upload::Bug::UploadHidesLater, 2),
         (upload::Bug::UploadRevivesDeleted, 16),
+        (upload::Bug::IntentExpiresPredecessor, 2),
         (upload::Bug::PartMissesUpload, 17),
         (upload::Bug::FeedSkipsUpload, 16),
         (upload::Bug::FeedIndexMissesUpload, 16),

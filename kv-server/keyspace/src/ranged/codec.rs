@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use multiraft::ranged::upload::{Bug, is_on};
 use multiraft::ranged::{
     Attempt, RequestName, RequestRow, RequestState, Span, Standing, Timestamp,
 };
@@ -19,6 +20,7 @@ use crate::state::codec::{
     FORMAT, Fields, Keys, PREFIX, RANGE_ATTEMPT, RANGE_PAST, RANGE_REQUEST, RANGE_UNDECIDED,
     RANGE_WRITTEN, damaged, escape, put_membership, read_numbered, record, split_numbered,
 };
+use flotilla_engine::expiry::{Interval, NumberIn, split_short_header};
 use flotilla_engine::{EngineError, Mark, Snapshot};
 use flotilla_proto::range::{Record, Split, Undecided};
 
@@ -30,6 +32,7 @@ const HAS_BEGUN: u8 = 1;
 const HAS_SEAL: u8 = 2;
 const IS_SEALED: u8 = 4;
 const HAS_UPLOADS: u8 = 8;
+const HAS_HEADERS: u8 = 16;
 /// By its place: what became of a request.
 const REQUEST_STATES: [RequestState; 3] =
     [RequestState::Done, RequestState::Failed, RequestState::Open];
@@ -56,6 +59,16 @@ pub(crate) struct RangeMeta {
     pub(super) membership: Option<(Index, Membership)>,
     /// The encoded states of its uploads; empty if all are open.
     pub(super) uploads: Bytes,
+    /// None if this replica has written no [expiring version](super::expiring). It is no part of a snapshot or a hash.
+    pub(super) headers: Option<Headers>,
+}
+
+/// The numbers in the headers of a replica's expiring versions.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(super) struct Headers {
+    /// The engine may drop the versions up to this number.
+    pub(super) expired: Timestamp,
+    pub(super) greatest: Timestamp,
 }
 
 impl RangeMeta {
@@ -82,6 +95,21 @@ impl RangeMeta {
             home: self.keys(),
             bounds: &self.standing.bounds,
         }
+    }
+
+    /// The floor of its expiring versions, for the engine.
+    pub(crate) fn floor(&self) -> Option<Interval> {
+        let floor = match is_on(Bug::VersionsExpireEarly) {
+            true => self.headers?.greatest.0,
+            false => self.headers?.expired.0,
+        };
+        let (from, to) = self.rows().of(RANGE_PAST);
+        Some(Interval {
+            from,
+            to,
+            floor,
+            number_in: NumberIn::Value,
+        })
     }
 
     pub(crate) fn applied(self) -> Applied {
@@ -129,7 +157,8 @@ impl RangeMeta {
             flag(HAS_BEGUN, *has_begun)
                 | flag(HAS_SEAL, self.seal != 0)
                 | flag(IS_SEALED, self.is_sealed)
-                | flag(HAS_UPLOADS, !self.uploads.is_empty()),
+                | flag(HAS_UPLOADS, !self.uploads.is_empty())
+                | flag(HAS_HEADERS, self.headers.is_some()),
         );
         out.put_u32_le(*undecided);
         if self.seal != 0 {
@@ -138,6 +167,10 @@ impl RangeMeta {
         if !self.uploads.is_empty() {
             out.put_u32_le(u32::try_from(self.uploads.len()).expect("a range has few uploads"));
             out.put_slice(&self.uploads);
+        }
+        if let Some(Headers { expired, greatest }) = self.headers {
+            out.put_u64_le(expired.0);
+            out.put_u64_le(greatest.0);
         }
         put_membership(&mut out, self.membership.as_ref());
         out.freeze()
@@ -190,6 +223,13 @@ impl RangeMeta {
             uploads: match flags & HAS_UPLOADS {
                 0 => Bytes::new(),
                 _ => fields.bytes()?,
+            },
+            headers: match flags & HAS_HEADERS {
+                0 => None,
+                _ => Some(Headers {
+                    expired: Timestamp(fields.u64()?),
+                    greatest: Timestamp(fields.u64()?),
+                }),
             },
         })
     }
@@ -266,9 +306,9 @@ pub(super) fn put_value(out: &mut BytesMut, value: Option<&[u8]>) {
     out.extend_from_slice(value.unwrap_or_default());
 }
 
-/// The value; none for a tombstone.
+/// The value; none for a tombstone. It skips the header of an expiring version.
 pub(super) fn decode_value(record: &[u8]) -> Result<Option<&[u8]>, EngineError> {
-    match record {
+    match split_short_header(record).map_or(record, |(_, rest)| rest) {
         [FORMAT, TOMBSTONE] => Ok(None),
         [FORMAT, 0, value @ ..] => Ok(Some(value)),
         _ => Err(damaged("the version of a ranged key is malformed")),

@@ -46,7 +46,7 @@ pub(super) fn of(snapshot: &Arc<dyn Snapshot>, meta: &RangeMeta) -> Result<u64, 
     }
     // The versions of a key come newest first.
     let mut at_floor = bytes::Bytes::new();
-    for pair in versions::canonical(snapshot, rows) {
+    for pair in versions::canonical(snapshot, rows, standing.floor) {
         let (row, record) = pair?;
         if codec::read_version(&row)?.1 <= standing.floor {
             let is_hidden = are_of_one_key(&row, &std::mem::replace(&mut at_floor, row.clone()));

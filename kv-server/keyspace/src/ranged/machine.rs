@@ -33,17 +33,18 @@ use super::sweep::Incoming;
 use super::versions::{self, Live, Splitter, Versions};
 use super::{AFTER_SPLIT, MAP_GROUP};
 use crate::key_readers::KeyReaders;
+use crate::mistakes::{Mistake, is_made};
 use crate::mvcc::read::Read as _;
 use crate::state::buffer::RowBuffer as Changes;
 use crate::state::codec::{
     FORMAT, PREFIX, RANGE_LIVE, RANGE_PAST, RANGE_TABLES, RANGE_VERSION, RANGE_WRITTEN, damaged,
 };
-use crate::state::damage;
 use crate::state::install::PAIR_OVERHEAD_BYTES;
 use crate::state::linear::{INSTALL_STEP_BYTES, UPKEEP_PAUSE};
 use crate::state::lookups::{Lookups, Stored};
 use crate::state::snapshot::{Content, Pairs};
 use crate::state::types::{CommandOutput, CommandResult};
+use crate::state::{damage, floors};
 use crate::testing::{Bug, bug};
 use flotilla_engine::{Change, Encoded, Engine, EngineError, Snapshot, Trouble};
 use flotilla_proto::range::{self as pb, Command, Request, command::Op};
@@ -64,6 +65,8 @@ pub struct RangeMachine {
     attempts: Attempts,
     store: Arc<RangeStore>,
     readers: Arc<KeyReaders>,
+    /// Whether the engine drops expired rows.
+    can_expire: bool,
     trimming: Option<Expiry>,
     /// The engine key at which the erase of the next entry continues.
     erase_from: Option<Bytes>,
@@ -106,7 +109,7 @@ impl Cut for RangeCut {
             return Err(io::Error::other("the range is being split"));
         }
         let mut meta = self.meta.clone();
-        meta.home = (GroupId(0), 0);
+        (meta.home, meta.headers) = ((GroupId(0), 0), None);
         if upload::is_on(upload::Bug::SnapshotReopensUploads) {
             meta.uploads.clear();
         }
@@ -117,7 +120,7 @@ impl Cut for RangeCut {
                 RANGE_VERSION if self.meta.is_loading() => {
                     merging::stored_versions(&self.snapshot, rows)
                 }
-                RANGE_VERSION => versions::canonical(&self.snapshot, rows),
+                RANGE_VERSION => versions::canonical(&self.snapshot, rows, meta.standing.floor),
                 _ => self.snapshot.scan(&from, &to),
             };
             for pair in found {
@@ -159,6 +162,7 @@ impl RangeMachine {
         store.schema_writes().forget(meta.newest);
         let machine = Self {
             attempts,
+            can_expire: floors::register(engine.as_ref()),
             engine,
             group,
             // A crash may have cut a walk short.
@@ -336,8 +340,13 @@ impl RangeMachine {
                 let floor = Timestamp(trim.floor).min(self.attempts.uploads.floor_max());
                 standing.floor = standing.floor.max(floor);
                 standing.forgotten = standing.forgotten.max(Timestamp(trim.forgotten));
+                if let Some(headers) = &mut self.meta.headers
+                    && is_made(Mistake::RangeExpiresBeforeWalk)
+                {
+                    headers.expired = standing.floor;
+                }
                 self.store.deletions().forget(standing.floor);
-                self.trimming = Some(Expiry::default());
+                self.trimming.get_or_insert_default();
             }
             Op::Reserve(edge) => self.meta.edge = self.meta.edge.max(Timestamp(edge)),
             Op::Split(split) if !self.meta.standing.may_split(&split.key) => return Ok(false),
@@ -437,7 +446,8 @@ impl RangeMachine {
             };
             let former = former.as_deref().map(Live::decode).transpose()?;
             let may_be_deleted = || is_late && self.store.deletions().may_have(key, at);
-            versions.add((key, at, value), former, may_be_deleted)?;
+            let expires = upload::is_on(upload::Bug::IntentExpiresPredecessor);
+            versions.add((key, at, value), former, may_be_deleted, expires)?;
             if value.is_none() {
                 self.store.deletions().add(key, self.meta.newest);
             }

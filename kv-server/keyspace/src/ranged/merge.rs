@@ -12,6 +12,7 @@ use raft_log::Term;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::codec::{self, RangeMeta};
+use super::expiring::{has_expired, without_header};
 use super::extents::Extent;
 use super::versions::Live;
 use crate::mvcc::read::Read as _;
@@ -199,6 +200,10 @@ impl Reader<'_> {
                     || MergeBug::MergeCopiesTrimmedRows.is_on()
                 {
                     let key = [&[table], &row[PREFIX..]].concat().into();
+                    let record = match table {
+                        RANGE_PAST => without_header(record),
+                        _ => record,
+                    };
                     if !see(Row { key, record }) {
                         return Ok(());
                     }
@@ -221,7 +226,7 @@ impl Reader<'_> {
             RANGE_LIVE => return Ok(true),
             _ => codec::read_version(row)?,
         };
-        if at > floor || codec::decode_value(record)?.is_none() {
+        if at > floor || has_expired(record, floor) || codec::decode_value(record)?.is_none() {
             return Ok(at > floor);
         }
         // Of a key's values up to the floor, only the newest stays.

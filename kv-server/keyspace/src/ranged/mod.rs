@@ -12,6 +12,7 @@ mod attempts;
 mod codec;
 mod deletions;
 mod entry;
+mod expiring;
 mod extents;
 mod feed;
 mod gaps;

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use multiraft::ranged::Timestamp;
 
 use super::codec::{self, RangeMeta};
+use super::expiring::{has_expired, without_header};
 use super::extents;
 use super::piece::Piece;
 use super::uploads::Uploads;
@@ -58,8 +59,12 @@ pub(crate) fn repair(repair: &mut Repair<'_>, mark: Mark) -> Result<(), EngineEr
             is_orphan = codec::decode_value(&record)?.is_some() && engine.get(&live)?.is_none();
             newest = row.clone();
         }
+        // The walk may have lost the rows that lead it here. Then a deletion must not expire before the versions that it hides.
+        is_orphan |= has_expired(&record, meta.standing.floor);
         if is_orphan {
             repair.set(&row, Change::Delete)?;
+        } else if has_expired(&record, Timestamp::MAX) {
+            repair.set(&row, Change::Put(without_header(record)))?;
         }
     }
     // The floor stays below all transactions in flight.

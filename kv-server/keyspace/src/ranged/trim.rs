@@ -9,6 +9,7 @@ use bytes::Bytes;
 use multiraft::ranged::{Standing, Timestamp};
 
 use super::codec;
+use super::expiring::has_expired;
 use super::extents::Extent;
 use super::home::Rows;
 use super::versions::Live;
@@ -134,6 +135,11 @@ impl Trimming {
                 are_hidden = false;
             }
             *left = left.saturating_sub(1);
+            if has_expired(record, floor) {
+                // The engine drops it after the walk.
+                are_hidden = true;
+                return Ok(ControlFlow::Continue(()));
+            }
             let mut is_useless = are_hidden;
             if !are_hidden
                 && let (key, at) = codec::read_version(row)?

@@ -11,8 +11,8 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use multiraft::ranged::Timestamp;
 
-use super::codec;
 use super::home::Rows;
+use super::{codec, expiring};
 use crate::mistakes::{Mistake, is_made};
 use crate::mvcc::read::{Pairs, Read};
 use crate::state::buffer::RowBuffer as Changes;
@@ -22,6 +22,7 @@ use crate::state::codec::{
 };
 use crate::state::live::INLINE_BYTES_MAX;
 use crate::state::lookups::Stored;
+use flotilla_engine::expiry::put_short_header;
 use flotilla_engine::{Engine, EngineError, Pair, Snapshot};
 
 const INLINE: u8 = 0;
@@ -97,11 +98,22 @@ impl Versions<'_> {
         first.transpose()?.map(timed).transpose()
     }
 
-    /// Without a value the version is a deletion.
-    fn put_past(&mut self, key: &[u8], at: Timestamp, value: Option<&[u8]>) {
+    /// Without a value the version is a deletion. With `until` it expires.
+    fn put_past(
+        &mut self,
+        key: &[u8],
+        at: Timestamp,
+        value: Option<&[u8]>,
+        until: Option<Timestamp>,
+    ) {
         self.changes.put_with(
             |out| codec::put_version(out, self.keys, key, at),
-            |out| codec::put_value(out, value),
+            |out| {
+                if let Some(until) = until {
+                    put_short_header(out, until.0);
+                }
+                codec::put_value(out, value);
+            },
         );
     }
 
@@ -120,12 +132,13 @@ impl Versions<'_> {
     }
 
     /// Adds a version; timestamps arrive in any order. `former` is the key's live row. `may_be_deleted` is false if the key is known to have
-    /// no deletion at or after this timestamp.
+    /// no deletion at or after this timestamp. With `expires` it writes [expiring versions](expiring), so it must be committed.
     pub(super) fn add(
         &mut self,
         (key, at, value): (&[u8], Timestamp, Option<&[u8]>),
         former: Option<Live<'_>>,
         may_be_deleted: impl FnOnce() -> bool,
+        expires: bool,
     ) -> Result<(), EngineError> {
         let newest = match former {
             Some(former) => Some(former.at),
@@ -135,17 +148,21 @@ impl Versions<'_> {
             None => None,
         };
         if newest > Some(at) && !is_made(Mistake::LateWriteBecomesLive) {
-            self.put_past(key, at, value);
+            self.put_past(key, at, value, None);
             return Ok(());
         }
-        if let Some((at, value)) = former.and_then(|former| Some((former.at, former.value?))) {
-            self.put_past(key, at, Some(value));
-        }
-        let live = value.map(|value| Live::of(at, value));
+        let (live, until) = (
+            value.map(|value| Live::of(at, value)),
+            expires.then_some(at),
+        );
         if live.is_none_or(|live| live.value.is_none()) {
-            self.put_past(key, at, value);
+            self.put_past(key, at, value, until.filter(|_| value.is_none()));
         } else if newest == Some(at) {
             self.remove_past(key, at);
+        }
+        // The older version comes second, so that sorted keys append to the batch.
+        if let Some(former) = former.filter(|former| former.at != at && former.value.is_some()) {
+            self.put_past(key, former.at, former.value, until);
         }
         if live.is_some() || former.is_some() {
             self.set_live(key, live);
@@ -164,6 +181,8 @@ impl Versions<'_> {
         }
         if let Some((at, record)) = self.newest_past(key)?
             && let Some(value) = codec::decode_value(&record)?
+            && (!expiring::has_expired(&record, Timestamp::MAX)
+                || is_made(Mistake::AbortRestoresSuperseded))
             && !is_made(Mistake::AbortRestoresNothing)
         {
             let live = Live::of(at, value);
@@ -177,7 +196,11 @@ impl Versions<'_> {
 }
 
 /// The canonical rows of a range's versions, in order. Their keys begin with the number of the table of the past.
-pub(super) fn canonical<'a>(snapshot: &'a Arc<dyn Snapshot>, rows: Rows<'_>) -> Pairs<'a> {
+pub(super) fn canonical<'a>(
+    snapshot: &'a Arc<dyn Snapshot>,
+    rows: Rows<'_>,
+    floor: Timestamp,
+) -> Pairs<'a> {
     let keys = rows.home;
     let stored = |table| {
         let (from, to) = rows.of(table);
@@ -189,7 +212,7 @@ pub(super) fn canonical<'a>(snapshot: &'a Arc<dyn Snapshot>, rows: Rows<'_>) -> 
         Ok(value.map(|value| (row, codec::encode_value(Some(value)))))
     };
     let live = stored(RANGE_LIVE).filter_map(move |pair| pair.and_then(translate).transpose());
-    crate::state::canonical::merge(Box::new(live), stored(RANGE_PAST))
+    crate::state::canonical::merge(Box::new(live), expiring::copied(stored(RANGE_PAST), floor))
 }
 
 /// Translates canonical rows, which arrive in order, into stored ones.

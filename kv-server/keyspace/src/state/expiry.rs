@@ -16,7 +16,6 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::encoding::{decode_varint, encode_varint};
 
 use super::codec::{self, Keys, Meta, REVISION, VERSION, Version, damaged};
-use super::groups::is_range;
 use super::live;
 use crate::mistakes::{Mistake, is_made};
 use flotilla_engine::expiry::{
@@ -153,15 +152,14 @@ pub(crate) fn is_conclusive(record: &[u8]) -> bool {
     until(record).is_some() || is_made(Mistake::SkippedDeletionRevives)
 }
 
-/// For the engine.
+/// For the engine. The mark is not that of a range.
 pub(crate) fn floor_of(mark: &Mark) -> Vec<Interval> {
-    let meta = (!is_range(mark.group)).then(|| Meta::decode(mark.record.clone()));
-    let Some(Ok(Meta {
+    let Ok(Meta {
         generation,
         compact,
         expiry: Some(Expiry { floor, .. }),
         ..
-    })) = meta
+    }) = Meta::decode(mark.record.clone())
     else {
         return Vec::new();
     };

@@ -18,7 +18,8 @@ use super::batch::Batch;
 use super::canonical;
 use super::codec::{Keys, Meta, damaged};
 use super::damage;
-use super::expiry::{self, Expiry};
+use super::expiry::Expiry;
+use super::floors;
 use super::install::{Install, Sweep};
 use super::job::Ready;
 use super::log_entry::{Content, Decoded, Proposed};
@@ -134,7 +135,7 @@ impl LinearMachine {
         if meta.bytes.is_none() {
             meta.bytes = Some(size::walk(&snapshot, keys, meta.expired())?);
         }
-        if kind == KeyspaceKind::Etcd && engine.expire_intervals_by(Box::new(expiry::floor_of)) {
+        if kind == KeyspaceKind::Etcd && floors::register(engine.as_ref()) {
             meta.expiry.get_or_insert(Expiry::after(meta.revision));
         }
         let mut tables = Tables::default();

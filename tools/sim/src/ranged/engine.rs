@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
+use flotilla_engine::expiry::IntervalsOf;
 use flotilla_engine::{Engine, EngineBatch, EngineError, Mark, Snapshot};
 use raft_log::{GroupId, Index};
 
@@ -39,6 +40,10 @@ impl Engine for SlowEngine {
 
     fn write(&self, batch: EngineBatch) -> Result<(), EngineError> {
         self.inner.write(batch)
+    }
+
+    fn expire_intervals_by(&self, floor_of: IntervalsOf) -> bool {
+        self.inner.expire_intervals_by(floor_of)
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {

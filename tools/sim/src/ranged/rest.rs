@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use flotilla_engine::Engine as _;
+use flotilla_engine::expiry::split_short_header;
 use flotilla_keyspace::mvcc::range::{MAP_GROUP, RangeMachine, RangeView};
 use flotilla_proto::range::Range;
 use multiraft::ranged::{Keys, Span, Timestamp, View as _};
@@ -198,13 +199,20 @@ fn rows_of(store: &Store, map: &Map) -> Result<BTreeMap<GroupId, Vec<Row>>, Stri
         else {
             return Err(format!("store {id} has a row without an owner: {key:?}"));
         };
-        let first = homes.entry(owner).or_insert_with(|| home.clone());
+        let (first, floor) = homes
+            .entry(owner)
+            .or_insert_with(|| (home.clone(), view(store, owner).standing().floor));
         require!(
             *first == home,
             "store {id} has rows of {} in two homes: {key:?}",
             name(owner)
         );
-        own.push((key[0], rest, value));
+        // Each engine drops expired versions at its own pace, and a snapshot has no headers.
+        match split_short_header(&value).filter(|_| key[0] == PAST) {
+            Some((until, _)) if until <= floor.0 => {}
+            Some((_, plain)) => own.push((PAST, rest, value.slice_ref(plain))),
+            None => own.push((key[0], rest, value)),
+        }
     }
     Ok(rows)
 }

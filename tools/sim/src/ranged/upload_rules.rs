@@ -8,7 +8,6 @@ use multiraft::ranged::upload::{Bug, with_bug};
 use multiraft::ranged::{Change, Done, Operation, Span, Timestamp};
 use raft_log::GroupId;
 
-use super::SECOND;
 use super::faults::Fault;
 use super::post::Letter;
 use super::rest::view;
@@ -16,6 +15,7 @@ use super::scenarios::transaction;
 use super::script::{cluster, cluster_with, execute, spawn, value_in, wait};
 use super::workload::BANK;
 use super::world::World;
+use super::{Plan, SECOND, run};
 use crate::oracle::Shared;
 
 /// The scenario returns whether it has seen the rule broken.
@@ -93,6 +93,17 @@ fn deletion_outlives_the_history_while_an_earlier_upload_is_not_folded() {
         }
         has(&mut world, key(3))
     });
+}
+
+/// Only the real engine drops versions by itself. `.ci/run` runs this seed without the bug.
+#[test]
+fn random_faults_reach_the_expiry_of_folded_versions() {
+    let plan = Plan {
+        lsm: true,
+        ..Plan::new(2)
+    };
+    let failure = with_bug(Bug::VersionsExpireEarly, || run(&plan, false));
+    assert!(failure.is_err());
 }
 
 #[test]

@@ -208,6 +208,8 @@ impl RangeMachine {
             piece,
             at,
             next: 0,
+            can_expire: self.can_expire,
+            has_headers: false,
         };
         while writer.next < piece.keys() {
             let first = writer.next;
@@ -230,9 +232,14 @@ impl RangeMachine {
             let mut lookups = Lookups::new(engine, &self.readers, keys, RANGE_LIVE);
             for nth in writer.next..end {
                 let stored = lookups.next(&mut (nth..end).map(|nth| Some(piece.key(nth))));
-                writer.write(writer.versions.live(piece.key(nth), stored)?.as_deref())?;
+                let former = writer.versions.live(piece.key(nth), stored)?;
+                writer.write(former.as_deref(), false)?;
             }
             writer.list(first..end);
+        }
+        if writer.has_headers {
+            let headers = self.meta.headers.get_or_insert_default();
+            headers.greatest = headers.greatest.max(at);
         }
         Ok(())
     }
@@ -246,11 +253,14 @@ struct Writer<'a> {
     piece: &'a Piece,
     at: Timestamp,
     next: usize,
+    can_expire: bool,
+    /// Whether it may have written an expiring version.
+    has_headers: bool,
 }
 
 impl Writer<'_> {
     /// Writes the next key, given its live row.
-    fn write(&mut self, former: Option<&[u8]>) -> Result<(), EngineError> {
+    fn write(&mut self, former: Option<&[u8]>, is_dense: bool) -> Result<(), EngineError> {
         let ((key, value), keys) = (self.piece.write(self.next), self.versions.keys);
         self.next += 1;
         let mut is_deleted = false;
@@ -263,8 +273,10 @@ impl Writer<'_> {
                 past.visit(from, to, &mut |_, _| false)? && !is_on(Bug::UploadRevivesDeleted);
         }
         let former = former.map(Live::decode).transpose()?;
+        let expires = is_dense && self.can_expire;
+        self.has_headers |= expires && (former.is_some() || value.is_none());
         self.versions
-            .add((key, self.at, value), former, || is_deleted)
+            .add((key, self.at, value), former, || is_deleted, expires)
     }
 
     /// Writes at least one key. It takes the live rows from one scan, until that passes too many others.
@@ -285,7 +297,7 @@ impl Writer<'_> {
                         .map(|left| credit = left)
                         .is_some());
                 }
-                self.write(order.is_eq().then_some(record))?;
+                self.write(order.is_eq().then_some(record), true)?;
                 credit = PASSED_MAX.min(credit + PASSED_PER_KEY);
                 if order.is_eq() {
                     return Ok(true);
@@ -299,7 +311,7 @@ impl Writer<'_> {
                     == Ok(true)
             })?;
         while !is_stopped && self.next < piece.keys() {
-            self.write(None)?;
+            self.write(None, true)?;
         }
         failure.map_or(Ok(()), Err)
     }

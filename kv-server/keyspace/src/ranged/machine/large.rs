@@ -121,7 +121,10 @@ impl RangeMachine {
             return Ok(None);
         };
         let (copy, count, rows) = *outcome?;
+        // A walk may have ended meanwhile.
+        let headers = self.meta.headers;
         (self.meta, self.attempts) = (copy.meta, copy.attempts);
+        self.meta.headers = headers;
         self.publish(rows).map_err(failed)?;
         if self.group == MAP_GROUP {
             self.store.tell();

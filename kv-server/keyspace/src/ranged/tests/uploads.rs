@@ -1,5 +1,6 @@
 //! Uploads against maps that keep everything. Pieces come twice and in any order, and ranges split, restart and move between all steps.
 
+mod expiring;
 mod leader;
 
 use std::collections::BTreeSet;
@@ -12,6 +13,7 @@ use raft_log::vfs::sim::SimFs;
 
 use super::*;
 use crate::mvcc::read::Read as _;
+use crate::state::floors;
 use crate::state::repair::Repair;
 use crate::state::rig::small_engine;
 use flotilla_engine::lsm::salvage::Hole;
@@ -38,6 +40,21 @@ impl Range {
             self.apply_encoded(vec![op.in_term(TERM)])[..],
             [Ok(CommandResult::Range(true))]
         )
+    }
+
+    /// Removes those of the expired rows that `goes` selects, as the engine may.
+    fn drop_expired(&self, goes: &mut dyn FnMut(&[u8]) -> bool) {
+        let snapshot = self.engine.snapshot();
+        for floor in self.engine.marks().iter().flat_map(floors::of) {
+            let rows = snapshot.scan(&floor.from, &floor.to).map(Result::unwrap);
+            let expired = rows.filter(|(row, record)| {
+                floor
+                    .number(row, record)
+                    .is_some_and(|number| number <= floor.floor)
+                    && goes(record)
+            });
+            Sweep::remove(self.engine.as_ref(), expired.map(|(row, _)| row)).unwrap();
+        }
     }
 
     fn bounds(&self) -> Span {
@@ -201,7 +218,10 @@ impl World {
                     },
                 );
                 let hash = range.hash();
-                range.rest();
+                if self.random.random_ratio(3, 4) {
+                    range.rest();
+                }
+                range.drop_expired(&mut |_| self.random.random());
                 assert_eq!(range.hash(), hash);
             }
             1 => *range = Range::open_as(Arc::clone(&range.engine), *group),
@@ -209,6 +229,16 @@ impl World {
                 let mut other = Range::open_as(Arc::new(MemoryEngine::new()), *group);
                 install(range, &mut other, 7);
                 assert_eq!(other.hash(), range.hash());
+                let merged = |range: &Range| {
+                    range
+                        .store
+                        .view()
+                        .unwrap()
+                        .merged_rows()
+                        .summary(u64::MAX)
+                        .unwrap()
+                };
+                assert_eq!(merged(&other), merged(range));
                 // The rows that it leaves behind would count at the end.
                 if count == 1 {
                     *range = other;
@@ -342,6 +372,7 @@ impl World {
                 },
             );
             range.rest();
+            range.drop_expired(&mut |_| true);
             assert_eq!(
                 range.scan(&range.bounds(), Timestamp::MAX),
                 expected(&self.history, &range.bounds(), Timestamp::MAX)
@@ -361,8 +392,8 @@ fn begun(engine: Arc<dyn Engine>) -> Range {
 }
 
 fn run(seed: u64) {
-    let engine: Arc<dyn Engine> = match seed % 4 {
-        3 => small_engine(&SimFs::new(seed)),
+    let engine: Arc<dyn Engine> = match seed % 2 {
+        1 => small_engine(&SimFs::new(seed)),
         _ => Arc::new(MemoryEngine::new()),
     };
     let mut world = World {

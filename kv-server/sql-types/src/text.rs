@@ -41,10 +41,16 @@ fn is_phrase(ty: Type) -> bool {
         )
 }
 
+/// It has no early exit, so that the compiler vectorises it.
+#[inline]
+fn has_nul(bytes: &[u8]) -> bool {
+    bytes.iter().fold(false, |found, byte| found | (*byte == 0))
+}
+
 /// Checks text from a client. Invalid UTF-8 and NUL are the error 22021.
 pub fn utf8(bytes: &[u8]) -> Result<&str> {
     let position = match str::from_utf8(bytes) {
-        Ok(text) if !bytes.contains(&0) => return Ok(text),
+        Ok(text) if !has_nul(bytes) => return Ok(text),
         Ok(_) => bytes.iter().take_while(|byte| **byte != 0).count(),
         Err(error) => error.valid_up_to(),
     };
@@ -63,7 +69,7 @@ pub fn utf8(bytes: &[u8]) -> Result<&str> {
 
 /// Parses the text form. A modifier is applied afterwards, by [`fit`](crate::fit()).
 pub fn from_text(ty: Type, text: &str, cx: &Context) -> Result<Value> {
-    if text.contains('\0') {
+    if has_nul(text.as_bytes()) {
         utf8(text.as_bytes())?;
     }
     if text.len() > PHRASE_BYTES_MAX && is_phrase(ty) {

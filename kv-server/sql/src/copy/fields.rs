@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use flotilla_sql_types::{Result, utf8};
+use memchr::memchr2;
 
 use super::bad_format;
 use super::options::{Format, Options};
@@ -23,35 +24,56 @@ const FIELDS_MAX: usize = 4096;
 #[derive(Default)]
 pub(super) struct Fields {
     bytes: Vec<u8>,
-    /// The part of `bytes` for each field; `None` is null.
-    ranges: Vec<Option<Range<usize>>>,
+    all: Vec<Field>,
+}
+
+enum Field {
+    Null,
+    /// A part of the line, without quotes or escapes.
+    Plain(Range<usize>),
+    /// A part of [`Fields::bytes`].
+    Decoded(Range<usize>),
 }
 
 impl Fields {
     pub(super) fn len(&self) -> usize {
-        self.ranges.len()
+        self.all.len()
     }
 
-    /// The text of a field; `None` is null. Escapes can make it invalid UTF-8.
-    pub(super) fn get(&self, position: usize) -> Result<Option<&str>> {
-        let range = self.ranges[position].clone();
-        range.map(|range| utf8(&self.bytes[range])).transpose()
+    /// The text of a field of that line; `None` is null. Escapes can make it invalid UTF-8.
+    #[inline]
+    pub(super) fn get<'a>(&'a self, line: &'a str, position: usize) -> Result<Option<&'a str>> {
+        match &self.all[position] {
+            Field::Null => Ok(None),
+            Field::Plain(range) => Ok(Some(&line[range.clone()])),
+            Field::Decoded(range) => utf8(&self.bytes[range.clone()]).map(Some),
+        }
     }
 
     pub(super) fn split(&mut self, line: &str, options: &Options<'_>) -> Result<()> {
         self.bytes.clear();
-        self.ranges.clear();
-        let mut rest = Some(line.as_bytes());
-        while let Some(text) = rest.filter(|_| self.ranges.len() < FIELDS_MAX) {
-            let start = self.bytes.len();
-            let length = match options.format {
-                Format::Csv => read_csv(text, options, &mut self.bytes)?,
-                _ => read_text(text, options.delimiter, &mut self.bytes),
+        self.all.clear();
+        let (is_csv, line, mut at) = (options.format == Format::Csv, line.as_bytes(), 0);
+        let special = if is_csv { options.quote } else { b'\\' };
+        while let Some(text) = line.get(at..).filter(|_| self.all.len() < FIELDS_MAX) {
+            let (length, field) = match memchr2(options.delimiter, special, text) {
+                Some(found) if text[found] == special => {
+                    let start = self.bytes.len();
+                    let length = match is_csv {
+                        true => read_csv(text, options, &mut self.bytes)?,
+                        false => read_text(text, options.delimiter, &mut self.bytes),
+                    };
+                    (length, Field::Decoded(start..self.bytes.len()))
+                }
+                found => {
+                    let length = found.unwrap_or(text.len());
+                    (length, Field::Plain(at..at + length))
+                }
             };
             // The option has no quote, so a quoted field is never null.
             let is_null = &text[..length] == options.null.as_bytes();
-            (self.ranges).push((!is_null).then_some(start..self.bytes.len()));
-            rest = text.get(length + 1..);
+            self.all.push(if is_null { Field::Null } else { field });
+            at += length + 1;
         }
         Ok(())
     }

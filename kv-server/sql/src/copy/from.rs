@@ -135,7 +135,7 @@ impl Reader<'_> {
         }
         for (field, position) in self.positions.iter().enumerate() {
             let expected = &self.rules.table.columns[*position].name;
-            let found = match self.fields.get(field)? {
+            let found = match self.fields.get(&self.text, field)? {
                 Some(name) if name == expected => continue,
                 Some(name) => format!("\"{name}\""),
                 None => format!("null value (\"{}\")", self.options.null),
@@ -235,7 +235,7 @@ impl Reader<'_> {
             }
             let text = match self
                 .fields
-                .get(field)
+                .get(&self.text, field)
                 .map_err(|error| self.at_line(error))?
             {
                 None if self.is_never_null[field] => null,
@@ -243,8 +243,10 @@ impl Reader<'_> {
                 Some(text) if self.is_null_if_quoted[field] && text == null => continue,
                 Some(text) => text,
             };
-            let value = from_text(column.ty, text, &cx.types);
-            let value = value.and_then(|value| fit(column.ty, column.modifier, value, false));
+            let mut value = from_text(column.ty, text, &cx.types);
+            if column.modifier >= 0 {
+                value = value.and_then(|value| fit(column.ty, column.modifier, value, false));
+            }
             let line = self.input.line;
             row[position] =
                 value.map_err(|e| located(e, table, line, Some(&column.name), Some(text)))?;

@@ -106,7 +106,11 @@ impl<'a> Input<'a> {
         self.line += 1;
         while !self.is_marked {
             let is_special = |byte: &u8| self.is_special[usize::from(*byte)];
-            let Some(distance) = self.rest()[at..].iter().position(is_special) else {
+            let found = match is_csv {
+                true => self.rest()[at..].iter().position(is_special),
+                false => memchr::memchr3(b'\n', b'\r', b'\\', &self.rest()[at..]),
+            };
+            let Some(distance) = found else {
                 at = self.rest().len();
                 if self.need(at + 1).await? {
                     continue;

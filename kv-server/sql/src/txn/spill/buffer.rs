@@ -23,6 +23,8 @@ const MEMTABLE_BYTES: usize = 8 << 20;
 const UNCOUNTED_BYTES: usize = 64 << 10;
 /// This many runs of a similar size become one.
 const MERGED_RUNS: usize = 8;
+/// The same for runs that nobody has read. The commit merges them anyway.
+const MERGED_UNREAD_RUNS: usize = 32;
 /// Temporary tables keep this many deletions in any case.
 const DELETIONS_MIN: usize = 1024;
 
@@ -328,8 +330,12 @@ impl Buffer {
     }
 
     fn merge(&mut self, is_total: bool, spill: &Spill) -> Result<()> {
-        let (total_bytes, count) = (self.file_bytes(), spill.count(MERGED_RUNS).max(2));
+        let total_bytes = self.file_bytes();
         for runs in self.runs.values_mut() {
+            let count = match runs.iter().any(Run::was_read) {
+                true => spill.count(MERGED_RUNS).max(2),
+                false => spill.count(MERGED_UNREAD_RUNS).max(2),
+            };
             let Some(first) = is_total
                 .then_some(0)
                 .or_else(|| first_to_merge(runs, count))

@@ -22,6 +22,23 @@ pub(in crate::txn) fn storage_of(key: &[u8]) -> u32 {
     key.first_chunk().map_or(0, |b| u32::from_be_bytes(*b))
 }
 
+/// The 16 bytes after the storage, padded with zeros. Within a storage, a lower head means a lower key.
+#[inline]
+pub(super) fn head_of(key: &[u8]) -> u128 {
+    let rest = key.get(4..).unwrap_or_default();
+    if let Some(head) = rest.first_chunk() {
+        return u128::from_be_bytes(*head);
+    }
+    // Two overlapping loads are several times as fast as a copy into a buffer.
+    if let Some((high, low)) = rest.first_chunk().zip(rest.last_chunk()) {
+        let [high, low] = [high, low].map(|half| u128::from(u64::from_be_bytes(*half)));
+        return high << 64 | low << (8 * (16 - rest.len()));
+    }
+    (rest.iter().enumerate()).fold(0, |head, (at, byte)| {
+        head | u128::from(*byte) << (120 - 8 * at)
+    })
+}
+
 /// The number of a key's first record is the *id* of the key.
 #[derive(Clone, Copy)]
 struct Record {
@@ -210,10 +227,8 @@ impl Memtable {
         let ids = std::mem::replace(&mut self.sorted, self.records.len() as u32)..self.sorted;
         let mut new = Vec::with_capacity(ids.len());
         for id in ids.filter(|id| self.records[*id as usize].older == NONE) {
-            let (key, mut head) = (self.key(id), [0; 16]);
-            let rest = &key[4..key.len().min(20)];
-            head[..rest.len()].copy_from_slice(rest);
-            new.push((u128::from_be_bytes(head), storage_of(key), id));
+            let key = self.key(id);
+            new.push((head_of(key), storage_of(key), id));
         }
         // Rows and index entries alternate, but the keys of each storage often arrive in order.
         new.sort_by_key(|key| key.1);

@@ -149,6 +149,12 @@ impl Run {
         !self.blocks.is_empty()
     }
 
+    /// A run whose blocks are too long for the cache always counts as read.
+    pub(super) fn was_read(&self) -> bool {
+        let cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        cache.is_some() || self.blocks[0].length as usize > WRITE_BYTES
+    }
+
     /// A block, and whether it came from the file.
     fn load(&self, number: usize) -> Result<(Arc<Loaded>, bool)> {
         let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);

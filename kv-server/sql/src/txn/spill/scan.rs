@@ -1,9 +1,11 @@
 //! Merges the memtable and the runs of one storage.
 
+use std::cmp::Ordering;
+
 use flotilla_sql_store::Direction;
 use flotilla_sql_types::{Result, budget};
 
-use super::memtable::{Entry, Memtable};
+use super::memtable::{Entry, Memtable, head_of};
 use super::run::{Cursor, Run};
 
 pub(super) enum Source<'a> {
@@ -21,10 +23,33 @@ impl Source<'_> {
     }
 }
 
+struct Ranked<'a> {
+    source: Source<'a>,
+    age: usize,
+    /// Of its current key. Most comparisons need no more.
+    head: u128,
+}
+
+impl<'a> Ranked<'a> {
+    fn new(source: Source<'a>, age: usize) -> Self {
+        Self {
+            source,
+            age,
+            head: 0,
+        }
+    }
+
+    #[inline]
+    fn key_order(&self, other: &Self) -> Ordering {
+        (self.head.cmp(&other.head))
+            .then_with(|| self.source.entry().key.cmp(other.source.entry().key))
+    }
+}
+
 /// The entries that a reader of a version sees, deletions included.
 pub(in crate::txn) struct Scan<'a> {
-    /// Each with its age. They are sorted by their current keys, and then by age.
-    sources: Vec<(Source<'a>, usize)>,
+    /// They are sorted by their current keys, and then by age.
+    sources: Vec<Ranked<'a>>,
     /// The memtable, and its keys that the scan has not reached.
     memory: Option<(&'a Memtable, &'a [u32])>,
     /// The key at which runs stop, if any.
@@ -73,7 +98,7 @@ impl<'a> Scan<'a> {
             )
         });
         if let Some(entry) = self.next_in_memory()? {
-            self.sources.push((Source::Memory(entry), 0));
+            self.sources.push(Ranked::new(Source::Memory(entry), 0));
         }
         let (first, limit) = match self.direction {
             Direction::Forward => (start, end),
@@ -89,8 +114,11 @@ impl<'a> Scan<'a> {
     }
 
     fn add_run(&mut self, run: &'a Run, age: usize, first: &[u8]) -> Result<()> {
-        self.sources
-            .insert(0, (Source::Run(Cursor::new(run, first)?), age));
+        if let [only] = &mut self.sources[..] {
+            only.head = head_of(only.source.entry().key);
+        }
+        let source = Source::Run(Cursor::new(run, first)?);
+        self.sources.insert(0, Ranked::new(source, age));
         self.settle(0)
     }
 
@@ -115,14 +143,14 @@ impl<'a> Scan<'a> {
     /// The current entry; `None` at the end.
     #[inline]
     pub(in crate::txn) fn entry(&self) -> Option<Entry<'_>> {
-        self.sources.first().map(|source| source.0.entry())
+        self.sources.first().map(|first| first.source.entry())
     }
 
     /// Moves past the current entry, which must exist.
     pub(in crate::txn) fn advance(&mut self) -> Result<()> {
         while !self.shows_all_versions
-            && let [(newest, _), (older, _), ..] = &self.sources[..]
-            && newest.entry().key == older.entry().key
+            && let [newest, older, ..] = &self.sources[..]
+            && newest.key_order(older).is_eq()
         {
             self.pass(1)?;
         }
@@ -130,7 +158,7 @@ impl<'a> Scan<'a> {
     }
 
     fn pass(&mut self, at: usize) -> Result<()> {
-        match (&mut self.sources[at].0, self.direction) {
+        match (&mut self.sources[at].source, self.direction) {
             (Source::Memory(_), _) => {}
             (Source::Run(cursor), Direction::Forward) => cursor.pass(!self.shows_all_versions)?,
             (Source::Run(cursor), Direction::Backward) => cursor.seek_version(u64::MAX)?,
@@ -140,10 +168,10 @@ impl<'a> Scan<'a> {
 
     /// Brings a source to its next visible entry, and to its place among the later sources.
     fn settle(&mut self, at: usize) -> Result<()> {
-        let has_entry = match (&mut self.sources[at].0, self.direction) {
+        let has_entry = match (&mut self.sources[at].source, self.direction) {
             (Source::Memory(_), _) => self
                 .next_in_memory()?
-                .inspect(|entry| self.sources[at].0 = Source::Memory(*entry))
+                .inspect(|entry| self.sources[at].source = Source::Memory(*entry))
                 .is_some(),
             (Source::Run(cursor), Direction::Forward) => cursor.settle(
                 self.version,
@@ -155,13 +183,16 @@ impl<'a> Scan<'a> {
         };
         if !has_entry {
             self.sources.remove(at);
-        } else if at + 1 < self.sources.len() {
-            let (key, age) = (self.sources[at].0.entry().key, self.sources[at].1);
-            let passed =
-                self.sources[at + 1..].partition_point(|(other, other_age)| match self.direction {
-                    Direction::Forward => (other.entry().key, *other_age) < (key, age),
-                    Direction::Backward => (key, *other_age) < (other.entry().key, age),
-                });
+        } else if self.sources.len() > 1 {
+            self.sources[at].head = head_of(self.sources[at].source.entry().key);
+            let moved = &self.sources[at];
+            let passed = self.sources[at + 1..].partition_point(|other| {
+                let order = match self.direction {
+                    Direction::Forward => other.key_order(moved),
+                    Direction::Backward => moved.key_order(other),
+                };
+                order.then(other.age.cmp(&moved.age)).is_lt()
+            });
             self.sources[at..=at + passed].rotate_left(1);
         }
         Ok(())

@@ -1,14 +1,14 @@
 //! Sends the write buffer to the store.
 //!
 //! A small commit is one request, and a large one is an upload. Before either, many keys of storages that the transaction has created go
-//! out as commits of their own, which the store writes only once. Those storages are on the janitor's list until the last commit.
+//! out as commits of their own. Those storages are on the janitor's list until the last commit.
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use flotilla_sql_store::testing::{Bug, bug};
-use flotilla_sql_store::upload::{UPLOAD_BYTES, UPLOAD_KEYS};
+use flotilla_sql_store::upload::{UPLOAD_BYTES, UPLOAD_KEYS, Upload};
 use flotilla_sql_store::{
     COMMIT_BYTES_MAX, COMMIT_KEYS_MAX, Commit, Committed, DatabaseId, Direction, StoreError,
     StoreErrorKind, Wait,
@@ -24,6 +24,10 @@ use crate::schema::{arena, keys};
 
 /// The store applies these while the session prepares the next chunk.
 const CHUNKS_IN_FLIGHT_MAX: usize = 2;
+/// The store writes an upload twice and a chunk once, but a chunk costs more for each key. So shorter writes of new storages are uploads.
+const SHORT_WRITE_BYTES: usize = 128;
+/// The size of each such upload. Between them, ranges split and the store checks the quota.
+const PART_BYTES: usize = 4 << 20;
 /// A long row ends its piece or chunk. The readers of the buffer, the store's queue and the log hold about this many copies of it.
 const LONG_ROW_COPIES: usize = 7;
 const LONG_ROW_BYTES_MIN: usize = 256 << 10;
@@ -257,21 +261,9 @@ impl Context {
             self.sorted_writes(),
             std::mem::take(&mut self.buffers[PERMANENT]),
         );
-        let sent: Result<()> = async {
-            let mut reader = Reader::new(&buffer, &writes, None);
-            while reader.read(&mut |entry| {
-                self.count_written(entry.key);
-                Ok(!upload.push(entry.key, entry.value).map_err(store_error)?)
-            })? {
-                self.cancel
-                    .interruptible(upload.flush(), 0)
-                    .await?
-                    .map_err(store_error)?;
-                self.checkpoint().await?;
-            }
-            Ok(())
-        }
-        .await;
+        let mut reader = Reader::new(&buffer, &writes, None);
+        let sent = self.push(&mut reader, upload.as_mut(), None).await;
+        drop(reader);
         self.buffers[PERMANENT] = buffer;
         sent?;
         // Readers wait while the store checks reads, so an upload takes only a few. A single request is better than a wait for other writers.
@@ -287,6 +279,36 @@ impl Context {
         let committed = upload.commit(checks, self.changes_schema()).await;
         self.trace(&committed.map_err(store_error)?);
         Ok(true)
+    }
+
+    /// Passes writes to an upload until they exceed a size, and tells whether they do.
+    async fn push(
+        &mut self,
+        reader: &mut Reader<'_>,
+        upload: &mut dyn Upload,
+        limit: Option<Size>,
+    ) -> Result<bool> {
+        let (mut size, mut exceeds) = (Size::default(), false);
+        while reader.read(&mut |Entry { key, value, .. }| {
+            if value.is_none() && self.is_new_storage(storage_of(key)) {
+                return Ok(true);
+            }
+            self.count_written(key);
+            size.keys += 1;
+            size.bytes += key.len() + value.map_or(0, <[u8]>::len);
+            exceeds = limit.is_some_and(|limit| size.exceeds(limit));
+            Ok(!upload.push(key, value).map_err(store_error)? && !exceeds)
+        })? {
+            if exceeds {
+                return Ok(true);
+            }
+            self.cancel
+                .interruptible(upload.flush(), 0)
+                .await?
+                .map_err(store_error)?;
+            self.checkpoint().await?;
+        }
+        Ok(false)
     }
 
     async fn send_new_storages(&mut self, database: DatabaseId, chunk: Size) -> Result<()> {
@@ -315,13 +337,12 @@ impl Context {
             self.commit_apart(list.collect()).await?;
         }
         let buffer = std::mem::take(&mut self.buffers[PERMANENT]);
-        let sent = self
-            .send_chunks(
-                database,
-                Reader::new(&buffer, &writes, Some(&storages)),
-                chunk,
-            )
-            .await;
+        let reader = Reader::new(&buffer, &writes, Some(&storages));
+        let Size { keys, bytes } = writes.new_size;
+        let sent = match keys > 8 * chunk.keys && bytes / keys < SHORT_WRITE_BYTES {
+            true => self.send_parts(database, reader, chunk).await,
+            false => self.send_chunks(database, reader, chunk).await,
+        };
         self.buffers[PERMANENT] = buffer;
         sent?;
         for storage in storages {
@@ -330,6 +351,39 @@ impl Context {
             self.delete(keys::garbage(storage))?;
         }
         Ok(())
+    }
+
+    /// Like [`Self::send_chunks`], with uploads if the store has them.
+    async fn send_parts(
+        &mut self,
+        database: DatabaseId,
+        mut reader: Reader<'_>,
+        chunk: Size,
+    ) -> Result<()> {
+        let (connection, keys) = (self.connection.clone(), self.spill.count(usize::MAX));
+        let part = Some(Size {
+            keys,
+            bytes: PART_BYTES,
+        });
+        loop {
+            let upload = self
+                .cancel
+                .interruptible(connection.upload(database), 0)
+                .await?;
+            let Some(mut upload) = upload.map_err(store_error)? else {
+                return Box::pin(self.send_chunks(database, reader, chunk)).await;
+            };
+            let has_more = self.push(&mut reader, upload.as_mut(), part).await?;
+            // Its outcome does not matter after a cancel: the janitor erases the storages.
+            let committed = self
+                .cancel
+                .interruptible(upload.commit(Vec::new(), false), 0)
+                .await?;
+            committed.map_err(part_error)?;
+            if !has_more {
+                return Ok(());
+            }
+        }
     }
 
     async fn send_chunks(

@@ -20,8 +20,6 @@ pub mod checkers;
 pub mod consul;
 pub mod engine;
 pub mod forwarding;
-pub mod hot_paths;
-pub mod leader;
 pub mod model;
 pub mod node;
 pub mod oracle;
@@ -33,3 +31,5 @@ pub mod solo;
 pub mod tasks;
 pub mod workload;
 pub mod world;
+
+pub use flotilla_hot_paths::{hot_paths, leader};

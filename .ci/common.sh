@@ -81,3 +81,33 @@ some_tests() {
     cargo test --quiet --profile "$FLOTILLA_PROFILE" --workspace --test "$1" -- "${@:2}" 2>&1 | tee "$log"
     grep -qE '^test result: ok\. [1-9]' "$log" || fail "no test of $1 matches $2"
 }
+
+# package_tests PATTERN: runs the test programs of the packages whose folders match. `cargo test -p` would build them again, with other
+# features.
+package_tests() {
+    local dir program count=0
+    cargo test --quiet --profile "$FLOTILLA_PROFILE" --workspace --no-run --message-format json | python3 -c '
+import json, os, re, sys
+for unit in map(json.loads, sys.stdin):
+    if unit.get("executable") and unit["profile"]["test"]:
+        folder = os.path.relpath(os.path.dirname(unit["manifest_path"]))
+        if re.fullmatch(sys.argv[1], folder):
+            print(folder, unit["executable"])' "$1" | sort >"$work/programs"
+    while read -r dir program; do
+        echo "$dir: $(basename "$program")"
+        (cd "$dir" && RUST_TEST_THREADS=6 "$program" --quiet </dev/null)
+        count=$((count + 1))
+    done <"$work/programs"
+    [ "$count" -gt 0 ] || fail "no package matches $1"
+}
+
+# with_each_feature COMMAND...: appends cargo's arguments for each documented feature alone. The workspace has them together.
+with_each_feature() {
+    local feature
+    "$@" -p raft-log --features sim
+    "$@" -p multiraft --no-default-features --all-targets
+    "$@" -p flotilla-client
+    "$@" -p flotilla-db --all-targets
+    for feature in json stream sql cluster serve; do "$@" -p flotilla-db --features "$feature"; done
+    "$@" -p flotilla --no-default-features
+}

@@ -95,7 +95,7 @@ fn deletion_outlives_the_history_while_an_earlier_upload_is_not_folded() {
     });
 }
 
-/// Only the real engine drops versions by itself. `.ci/run` runs this seed without the bug.
+/// Only the real engine drops versions by itself. `.ci/long optimised` runs this seed without the bug.
 #[test]
 fn random_faults_reach_the_expiry_of_folded_versions() {
     let plan = Plan {

@@ -82,10 +82,10 @@ some_tests() {
     grep -qE '^test result: ok\. [1-9]' "$log" || fail "no test of $1 matches $2"
 }
 
-# package_tests PATTERN: runs the test programs of the packages whose folders match. `cargo test -p` would build them again, with other
-# features.
+# package_tests PATTERN: runs the test programs of the packages whose folders match, also after one has failed. `cargo test -p` would
+# build them again, with other features. The variables are those of .cargo/config.toml.
 package_tests() {
-    local dir program count=0
+    local dir program count=0 failed=()
     cargo test --quiet --profile "$FLOTILLA_PROFILE" --workspace --no-run --message-format json | python3 -c '
 import json, os, re, sys
 for unit in map(json.loads, sys.stdin):
@@ -95,10 +95,11 @@ for unit in map(json.loads, sys.stdin):
             print(folder, unit["executable"])' "$1" | sort >"$work/programs"
     while read -r dir program; do
         echo "$dir: $(basename "$program")"
-        (cd "$dir" && RUST_TEST_THREADS=6 "$program" --quiet </dev/null)
+        (cd "$dir" && RUST_TEST_THREADS=6 PROPTEST_RNG_SEED=${PROPTEST_RNG_SEED:-1} "$program" --quiet </dev/null) || failed+=("$dir")
         count=$((count + 1))
     done <"$work/programs"
     [ "$count" -gt 0 ] || fail "no package matches $1"
+    [ "${#failed[@]}" = 0 ] || fail "tests of ${failed[*]}"
 }
 
 # with_each_feature COMMAND...: appends cargo's arguments for each documented feature alone. The workspace has them together.

@@ -18,7 +18,7 @@ use std::io::Write;
 pub enum Effort {
     /// `cargo test --workspace`, without optimisation.
     Quick,
-    /// `.ci/run`.
+    /// `.ci/long optimised`, and parts of `.ci/run`.
     Ci,
     /// `.ci/long`.
     Long,

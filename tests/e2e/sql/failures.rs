@@ -142,6 +142,8 @@ fn three_members_share_tables_locks_cancels_and_notifications_and_survive_a_deat
     let update = query("UPDATE a SET n = n + 1 WHERE id = 1 RETURNING n");
     waiter.send(&update);
     assert_eq!(waiter.cancel_through(ports[2]).code(), Some("57014"));
+    // A repeated request may still be on its way between the members, and would cancel the session's next statement.
+    let mut waiter = Client::connect(ports[1]);
     waiter.send(&update);
     cluster.kill(first);
     assert_eq!(waiter.response().value(), b"2");

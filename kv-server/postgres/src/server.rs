@@ -244,8 +244,9 @@ impl Shared {
                     self.session(&socket, &mut output, request, user, is_anonymous)
                         .await?;
                 }
+                // Clients wait for this connection's end before their next statement, which a late request would cancel.
                 First::Cancel(key) if !self.registry.cancel(key) => {
-                    self.engine.store().forward_cancel(key)
+                    self.engine.store().deliver_cancel(key).await
                 }
                 _ => {}
             }

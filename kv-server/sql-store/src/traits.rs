@@ -138,6 +138,13 @@ pub trait Store: Send + Sync {
     /// Passes the key of a cancel request to the other members, without a guarantee of delivery.
     fn forward_cancel(&self, key: u64);
 
+    /// As [`Self::forward_cancel`]. The result is ready once those members have handled the key, or have not responded in time.
+    #[doc(hidden)]
+    fn deliver_cancel(&self, key: u64) -> Pending<'_, ()> {
+        self.forward_cancel(key);
+        Box::pin(ready(()))
+    }
+
     /// Registers the receiver of the cancel keys that other members forward. It must not block.
     fn on_cancel(&self, receiver: Box<dyn Fn(u64) + Send + Sync>);
 

@@ -184,12 +184,17 @@ impl Client {
         while self.byte().is_some() {}
     }
 
+    /// Sends a cancel request to `port`, and waits until the server closes that connection.
+    pub(crate) fn request_cancel(&self, port: u16) {
+        let request = [b"\0\0\0\x10\x04\xd2\x16\x2e", &self.key[..]].concat();
+        assert_eq!(Self::open(port).ask(&request).kinds(), "");
+    }
+
     /// Sends cancel requests to `port` until the running statement responds: one that arrives before the statement has no effect.
     pub(crate) fn cancel_through(&mut self, port: u16) -> Response {
-        let request = [b"\0\0\0\x10\x04\xd2\x16\x2e", &self.key[..]].concat();
         self.socket.set_read_timeout(Some(PATIENCE / 300)).unwrap();
         let has_responded = (0..300).any(|_| {
-            assert_eq!(Self::open(port).ask(&request).kinds(), "");
+            self.request_cancel(port);
             self.socket.peek(&mut [0]).is_ok()
         });
         assert!(has_responded, "the statement was not cancelled");

@@ -142,8 +142,11 @@ fn three_members_share_tables_locks_cancels_and_notifications_and_survive_a_deat
     let update = query("UPDATE a SET n = n + 1 WHERE id = 1 RETURNING n");
     waiter.send(&update);
     assert_eq!(waiter.cancel_through(ports[2]).code(), Some("57014"));
-    // A repeated request may still be on its way between the members, and would cancel the session's next statement.
-    let mut waiter = Client::connect(ports[1]);
+    for _ in 0..20 {
+        waiter.request_cancel(ports[2]);
+        waiter.send(&query("SELECT pg_sleep(0.02)"));
+        assert_eq!(waiter.response().code(), None, "a late cancel request");
+    }
     waiter.send(&update);
     cluster.kill(first);
     assert_eq!(waiter.response().value(), b"2");

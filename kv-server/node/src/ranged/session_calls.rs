@@ -66,10 +66,20 @@ impl Inner {
             .filter(|id| *id != self.me)
     }
 
-    /// Passes a cancel key to the other members, which must have the level `SQL`.
-    pub(super) fn forward_cancel(&self, key: u64) {
-        for member in self.other_members().filter(|id| self.is_heard(*id)) {
-            drop(self.call_store(member, encode(LockOp::Cancel(key))));
+    /// Sends a cancel key to the other members at once. The result waits for their responses, for at most an election timeout.
+    pub(super) fn forward_cancel(&self, key: u64) -> impl Future<Output = ()> {
+        // Only a database proves that the other members know the message.
+        let is_known = self.held(MAP_GROUP).is_some() && self.map().databases().next().is_some();
+        let calls: Vec<_> = (self.other_members())
+            .filter(|id| is_known && self.is_heard(*id))
+            .map(|member| self.call_store(member, encode(LockOp::Cancel(key))))
+            .collect();
+        let began = self.runtime.now();
+        async move {
+            for mut called in calls {
+                let left = (self.timing.election).saturating_sub(self.runtime.since(began));
+                self.answer_within(left, &mut called).await;
+            }
         }
     }
 

@@ -204,11 +204,11 @@ impl Store for RangedStore {
     }
 
     fn forward_cancel(&self, key: u64) {
-        // Only a database proves that the other members know the message.
-        let ranges = &self.0.ranges.0;
-        if ranges.held(MAP_GROUP).is_some() && ranges.map().databases().next().is_some() {
-            ranges.forward_cancel(key);
-        }
+        drop(self.deliver_cancel(key));
+    }
+
+    fn deliver_cancel(&self, key: u64) -> Pending<'_, ()> {
+        Box::pin(self.0.ranges.0.forward_cancel(key))
     }
 
     fn on_cancel(&self, receiver: Box<dyn Fn(u64) + Send + Sync>) {

@@ -18,6 +18,9 @@ use super::ranged::{Executor, Ranges};
 use flotilla_engine::Engine;
 use flotilla_keyspace::mvcc::{KvStateMachine, Store};
 
+/// A log with more bytes of compacted entries, and no others, starts a new segment before it closes.
+const COMPACTED_BYTES_MAX: u64 = 4 << 20;
+
 /// Ends in order, once, at the latest when it is dropped. Whoever holds parts of the node meets errors from then on.
 pub(super) struct Running {
     /// None once it has ended.
@@ -64,7 +67,7 @@ impl Running {
         // Each is stopped whatever became of the others; the first failure is most often the cause of the rest.
         let groups = host.end().map_err(NodeError::Host);
         let engine = self.engine.close().map_err(NodeError::Engine);
-        let host = groups.map(give_back);
+        let host = groups.map(|groups| give_back(groups, &self.log));
         self.network.stop();
         if let Some(publisher) = self.publisher.take() {
             publisher.join();
@@ -87,8 +90,20 @@ impl Running {
 }
 
 /// Takes from the log what the engine has durably, now that it has all that it will have.
-fn give_back(mut groups: HostCore<KvStateMachine>) {
-    if let Err(error) = groups.compact() {
+fn give_back(mut groups: HostCore<KvStateMachine>, log: &Log) {
+    let is_compacted =
+        |id| (log.group(id)).is_none_or(|group| group.base.index == group.last_index);
+    let compacted = groups.compact().and_then(|()| {
+        // The log never removes its newest segment, and the next start would read all of it.
+        let is_due = log.entry_bytes() > COMPACTED_BYTES_MAX
+            && log.shortage().is_none()
+            && log.groups().into_iter().all(is_compacted);
+        if is_due {
+            log.shrink()?;
+        }
+        Ok(())
+    });
+    if let Err(error) = compacted {
         // The next run does it; a log that failed says so when it is closed.
         warn!(%error, "cannot compact the log at shutdown; the next run compacts it");
     }

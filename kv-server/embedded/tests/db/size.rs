@@ -86,3 +86,19 @@ fn log_of_live_data_rebuilds_the_tables_and_shrink_frees_both() {
     assert_eq!(db.count(..).unwrap(), 3);
     assert_eq!(db.shrink().unwrap_err().kind(), ErrorKind::ReadOnly);
 }
+
+#[test]
+fn close_removes_the_entries_that_the_log_has_compacted() {
+    let dir = tempfile::tempdir().unwrap();
+    let db = Db::open(dir.path()).unwrap();
+    // More than the log keeps to rebuild the tables.
+    for key in 0..80_u8 {
+        db.put([key], vec![key; 1_000_000]).unwrap();
+    }
+    db.close().unwrap();
+    let used = disk_usage(&dir.path().join("log"));
+    assert!(used <= 5 * MIB, "{used} bytes");
+    let db = Db::open(dir.path()).unwrap();
+    assert_eq!(db.count(..).unwrap(), 80);
+    assert_eq!(db.get([79]).unwrap().unwrap(), vec![79; 1_000_000]);
+}

@@ -5,6 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use multiraft::REMOVED_ADVICE;
+use raft_log::vfs::{is_out_of_files, is_out_of_space};
 use raft_log::{ErrorKind, LogError, NodeId};
 use raft_node::core::ConfigError;
 use raft_node::driver::OpenError;
@@ -116,6 +117,18 @@ impl NodeError {
                 error.is_damage() || matches!(error, SnapshotError::NumbersUnknown { .. })
             }
             _ => self.engine_damage().is_some(),
+        }
+    }
+
+    /// Whether a file operation found no disk space or no descriptor. The log's errors do not count: it keeps the batch that failed.
+    pub(super) fn is_shortage(&self) -> bool {
+        match self {
+            Self::Io { source, .. }
+            | Self::Backup(source)
+            | Self::Snapshot(SnapshotError::Io { source, .. }) => {
+                is_out_of_space(source) || is_out_of_files(source)
+            }
+            _ => false,
         }
     }
 

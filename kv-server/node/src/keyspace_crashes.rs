@@ -458,3 +458,25 @@ fn crash_while_a_keyspace_begins_leaves_none_or_one_that_is_whole() {
         }
     }
 }
+
+#[test]
+fn keyspace_begins_after_a_shortage_of_descriptors_or_space() {
+    let shortages: [fn(&SimFs, bool); 2] = [SimFs::set_out_of_files, |disk, is_short| {
+        disk.set_capacity(is_short.then_some(0))
+    }];
+    for set_shortage in shortages {
+        let mut world = World::new((KeyspaceKind::Etcd, true), CrashKind::Power, 1 << 40, 0);
+        world.upload();
+        let member = world.member.as_ref().unwrap();
+        let beginning = GroupBootstrap {
+            creation: cluster_of(member.identity.cluster, NAME),
+            first: member.peers.first(),
+            kind: KeyspaceKind::Etcd,
+        };
+        set_shortage(&world.disk, true);
+        let error = (member.context.adopt_upload(GROUP, &beginning, None)).unwrap_err();
+        assert!(error.is_shortage(), "{error:?}");
+        set_shortage(&world.disk, false);
+        assert!(world.run());
+    }
+}

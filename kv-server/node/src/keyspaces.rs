@@ -419,10 +419,14 @@ impl Work {
         group: GroupId,
         opened: Result<T, NodeError>,
     ) -> Result<Option<T>, String> {
-        if let Err(NodeError::Identity(error)) = &opened
-            && !matches!(error, IdentityError::Unsynced { .. })
-        {
+        let may_pass = |error: &NodeError| match error {
             // `PEERS` cannot be written, most often for want of room.
+            NodeError::Identity(error) => !matches!(error, IdentityError::Unsynced { .. }),
+            error => error.is_shortage(),
+        };
+        if let Err(error) = &opened
+            && may_pass(error)
+        {
             if self.told.insert(Task::Begin(group)) {
                 warn!(name, %error, "cannot start a keyspace yet; retrying");
             }

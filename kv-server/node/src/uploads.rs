@@ -16,6 +16,7 @@ use std::sync::{Arc, mpsc};
 use multiraft::{HostHandle, SnapshotState};
 use raft_log::vfs::{OpenMode, VfsFile};
 use raft_log::{GroupId, SnapshotRef};
+use raft_node::StateMachine;
 
 use super::error::NodeError;
 use super::keyspace::{GroupBootstrap, NodeContext};
@@ -60,7 +61,8 @@ impl NodeContext {
         };
         let snapshot = || self.log.group(group).and_then(|info| info.snapshot);
         // Another client's upload may have won the registration.
-        if how.first.voters == [self.member] && snapshot().is_none() {
+        let is_own = how.first.voters == [self.member];
+        if is_own && snapshot().is_none() {
             let (_, applied) = replay::describe(upload).map_err(unread)?;
             let change = RestoreChange {
                 membership: how.first.clone(),
@@ -74,9 +76,10 @@ impl NodeContext {
                 applied,
                 &mut |out| replay::copy_restored(&mut self.read_file(&path)?, &change, out),
             )?;
-            if let Some((host, snapshot)) = host.zip(snapshot()) {
-                self.install(host, (group, how), &snapshot)?;
-            }
+        }
+        // An earlier attempt may have failed after it wrote the snapshot.
+        if is_own && let Some((host, snapshot)) = host.zip(snapshot()) {
+            self.install(host, (group, how), &snapshot)?;
         }
         remove(&self.vfs, &path)?;
         sync_dir(&self.vfs, &self.config.data_dir)
@@ -97,6 +100,9 @@ impl NodeContext {
             },
         );
         let (mut machine, _) = LinearMachine::open_of(how.kind, engine, options, Nobody::sinks())?;
+        if machine.applied().index >= snapshot.index {
+            return Ok(());
+        }
         machine.begin_install(
             snapshot,
             Box::new(self.snapshots.open_snapshot(group, snapshot)?),

@@ -6,7 +6,7 @@
 //! Nobody waits for the seat. A thread that finds it taken leaves its request in the inbox, and stands in a list; a thread that
 //! leaves the seat calls the first of that list who still has no answer, or else the host's thread if anything is left to do.
 //!
-//! A thread keeps the seat during its sync. Applying one batch while the next is synced halves the writes per sync, which costs more than
+//! A thread keeps the seat during its sync. Applying one batch while the next is synced halves the writes per sync, which costs as much as
 //! the overlap saves.
 
 use std::collections::VecDeque;

@@ -50,6 +50,8 @@ pub enum Bug {
     DeferExemptGroup,
     /// Recovery treats a deferred tail like any other.
     DeferredTailIsSuspect,
+    /// A close leaves deferred batches unsynced.
+    CloseSkipsSync,
 }
 
 /// The switch of a crate for its seeded bugs: `with_bug` puts one in, `bug` asks. The crate has a feature `seeded-bugs`.

@@ -3,6 +3,8 @@
 //! Each write of the program makes one revision, and its changes follow from that number. So the revision that is found afterwards says
 //! exactly which keys, values and history have to be there.
 
+mod escapes;
+
 use std::collections::BTreeMap;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
@@ -215,6 +217,8 @@ struct Machine<'a> {
     variant: &'static str,
     dir: TempDir,
     returned: Returned,
+    /// Further variables of the program's environment.
+    variables: Vec<(&'static str, String)>,
 }
 
 impl<'a> Machine<'a> {
@@ -224,6 +228,7 @@ impl<'a> Machine<'a> {
             library,
             dir: tempfile::tempdir_in(within).unwrap(),
             returned: Returned::default(),
+            variables: Vec::new(),
         }
     }
 
@@ -254,6 +259,7 @@ impl<'a> Machine<'a> {
             .env("FILE_CALLS_SYNCED", self.path(syncs))
             .env(CHILD, &data)
             .env(VARIANT, self.variant)
+            .envs(self.variables.clone())
             .envs((fault.kill == 0).then_some((FAILING, "1")))
             .output()
             .unwrap();
@@ -303,7 +309,10 @@ fn prepare() -> Option<(TempDir, TempDir, Library)> {
 #[test]
 fn kill_9_between_any_two_calls_keeps_what_returned_across_power_loss() {
     if let Some(dir) = env::var_os(CHILD) {
-        return write(Path::new(&dir));
+        return match number(escapes::ESCAPE) {
+            Some(escape) => escapes::program(Path::new(&dir), escape as usize),
+            None => write(Path::new(&dir)),
+        };
     }
     let Some((dir, _compiled, library)) = prepare() else {
         return;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use flotilla_backup::{Archive, Directory, News, Plan, When, WriteOptions};
 use flotilla_keyspace::Cluster as _;
+use flotilla_node::testing::{Bug, is_on};
 use flotilla_node::{NodeConfig, RestoreOptions, restore_backup};
 use raft_log::vfs::{RealFs, SharedVfs};
 
@@ -34,7 +35,9 @@ impl Db {
     pub fn backup(&self, mut to: impl Write) -> Result<i64> {
         self.fresh()?;
         let backup = self.store().backup()?;
-        self.sync()?;
+        if !is_on(Bug::BackupBeforeSync) {
+            self.sync()?;
+        }
         let source = self.keyspace_parts().source;
         let mut write = || -> io::Result<()> {
             let content = backup.content_len()?;

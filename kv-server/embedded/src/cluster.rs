@@ -8,6 +8,7 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use flotilla_keyspace::{Error as Refusal, Keyspace};
+use flotilla_node::testing::{Bug, is_on};
 use flotilla_node::{
     InitialCluster, InitialState, Node, NodeConfig, NodeOptions, refusal as refusal_of,
 };
@@ -326,7 +327,9 @@ impl Cluster {
             Some(_) => Err(invalid("this member is already listening for peers")),
             None => bound.link(node, &shared.failing),
         })?;
-        syncs.keep();
+        if !is_on(Bug::ListeningDefersSyncs) {
+            syncs.keep();
+        }
         let url = bound.url.unwrap_or_default();
         self.publish(&url).map_err(|error| {
             let text = format!(

@@ -5,6 +5,7 @@ use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
 use std::sync::Arc;
 
 use flotilla_node::NodeError;
+use flotilla_node::testing::{Bug, is_on};
 use kv_server::assembly::{FrontSetup, StartError, serve_front};
 use kv_server::server::ServerHandle;
 use raft_log::log::EagerSyncs;
@@ -22,7 +23,7 @@ pub struct Server {
     /// None once it has ended.
     handle: Option<ServerHandle>,
     /// Clients of etcd and PostgreSQL rely on durable writes.
-    _syncs: EagerSyncs,
+    _syncs: Option<EagerSyncs>,
     /// The last to go.
     _shared: Arc<Shared>,
 }
@@ -87,7 +88,7 @@ impl Db {
         let failed = |error: StartError| Error::new(ErrorKind::Failed, error.to_string());
         Ok(Server {
             handle: Some(served.map_err(failed)?),
-            _syncs: syncs,
+            _syncs: (!is_on(Bug::ServingDefersSyncs)).then_some(syncs),
             _shared: shared,
         })
     }

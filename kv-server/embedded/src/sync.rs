@@ -3,6 +3,7 @@
 use std::future::poll_fn;
 
 use flotilla_node::NodeError;
+use flotilla_node::testing::{Bug, is_on};
 use raft_log::{Log, Ticket};
 
 use crate::{Db, Result};
@@ -33,7 +34,7 @@ pub(crate) struct SyncBarrier {
 impl SyncBarrier {
     pub(crate) fn new(log: &Log) -> Self {
         Self {
-            log: log.may_defer().then(|| log.clone()),
+            log: (log.may_defer() && !is_on(Bug::WatchBeforeSync)).then(|| log.clone()),
             ticket: None,
         }
     }

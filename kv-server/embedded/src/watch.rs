@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use flotilla_keyspace::mvcc::{Excerpt, RevisionEvents, Store};
 use flotilla_keyspace::watch::{Signal, Subscription, Tail, WatchHub};
+use flotilla_node::testing::{Bug, is_on};
 
 use crate::entry::Changes;
 use crate::keys::{KeyRange, Keys};
@@ -122,7 +123,10 @@ impl Db {
     /// ```
     pub fn history(&self, keys: impl KeyRange, from: i64) -> History {
         let (fresh, last) = (self.fresh(), self.store().revision());
-        let refused = fresh.and_then(|()| self.sync()).err();
+        let refused = match is_on(Bug::HistoryBeforeSync) {
+            true => fresh.err(),
+            false => fresh.and_then(|()| self.sync()).err(),
+        };
         History {
             store: Arc::clone(self.store()),
             keys: keys.keys(),

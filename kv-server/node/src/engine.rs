@@ -14,6 +14,7 @@ use super::directory::Disks;
 use super::error::NodeError;
 use super::identity::{FORMAT_ENGINE, IdentityError, raise_format};
 use super::overlay::Overlay;
+use super::testing::{Bug, bug};
 use flotilla_engine::lsm::{LsmEngine, LsmOptions, RESERVE};
 use flotilla_engine::{Engine, EngineError, Trouble};
 use flotilla_keyspace::mvcc::Survey;
@@ -196,7 +197,9 @@ fn open_lsm(disks: &Disks, data_dir: &Path, options: LsmOptions) -> Result<LsmEn
         &mut claim,
     )?;
     // An engine of format 4 needs no migration, and `LsmEngine::open` migrates one without a claim.
-    claim()?;
+    if !bug(Bug::FormatNotRaised) {
+        claim()?;
+    }
     Ok(engine)
 }
 
@@ -323,7 +326,7 @@ mod tests {
 
     #[test]
     fn new_or_unclaimed_engine_is_opened_and_identity_gets_its_format() {
-        for exists in [false, true] {
+        let format_after_open = |exists| {
             let (data, vfs) = directory();
             if exists {
                 survey(&data.path().join("engine")).unwrap();
@@ -331,8 +334,14 @@ mod tests {
             let format = || read_format(vfs.as_ref(), data.path()).unwrap();
             assert_eq!(format(), Some(1));
             survey_at_start(&Disks::unpinned(&vfs), data.path()).unwrap();
-            assert_eq!(format(), Some(FORMAT_ENGINE));
-        }
+            format()
+        };
+        assert_eq!(
+            [false, true].map(format_after_open),
+            [Some(FORMAT_ENGINE); 2]
+        );
+        let seeded = crate::testing::with_bug(Bug::FormatNotRaised, || format_after_open(true));
+        assert_eq!(seeded, Some(1));
     }
 
     #[test]

@@ -9,6 +9,7 @@ use raft_log::vfs::{SharedVfs, Vfs};
 use super::error::NodeError;
 use super::identity::{Identity, IdentityError};
 use super::owner::has_files;
+use super::testing::{Bug, bug};
 use super::text;
 
 const FILE_NAME: &str = "HISTORY";
@@ -55,6 +56,7 @@ fn write(vfs: &dyn Vfs, dir: &Path, kept: Retention) -> Result<(), IdentityError
     let line = match kept {
         Retention::All => "revisions 0\n".to_owned(),
         Retention::Revisions(revisions) => format!("revisions {revisions}\n"),
+        Retention::Bytes(0) if bug(Bug::NoHistoryStoredAsAll) => "revisions 0\n".to_owned(),
         Retention::Bytes(bytes) => format!("bytes {bytes}\n"),
     };
     let text = text::seal(KIND, &line);
@@ -113,10 +115,15 @@ mod tests {
         let (fs, dir) = (SimFs::new(1), Path::new(""));
         assert_eq!(read(&fs, dir).unwrap(), None);
         let revisions = [0, 10_000, i64::MAX].map(of_revisions);
-        for kept in [revisions, [0, 1, u64::MAX].map(Retention::Bytes)].concat() {
-            write(&fs, dir, kept).unwrap();
-            assert_eq!(read(&fs, dir).unwrap(), Some(kept));
-        }
+        let all = [revisions, [0, 1, u64::MAX].map(Retention::Bytes)].concat();
+        let misread = || {
+            all.iter().find(|kept| {
+                write(&fs, dir, **kept).unwrap();
+                read(&fs, dir).unwrap() != Some(**kept)
+            })
+        };
+        assert_eq!(misread(), None);
+        assert!(crate::testing::with_bug(Bug::NoHistoryStoredAsAll, misread).is_some());
         for bad in ["revisions -1\n", "revisions x\n", "bytes -1\n", ""] {
             text::write(&fs, dir, FILE_NAME, &text::seal(KIND, bad)).unwrap();
             let error = read(&fs, dir).unwrap_err();

@@ -78,6 +78,8 @@ pub mod salvage;
 mod snapshots;
 mod start;
 mod sync_times;
+#[doc(hidden)]
+pub mod testing;
 mod text;
 mod unfinished;
 mod upkeep;

@@ -381,6 +381,10 @@ impl Log {
             .shrinking
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
+        if bug(Bug::CloseSkipsSync) {
+            self.0.stop();
+            return Ok(());
+        }
         // Deferred batches become durable even if queued ones find no space.
         let synced = self.sync();
         let core = self.0.core();

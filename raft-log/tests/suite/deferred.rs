@@ -153,7 +153,12 @@ fn sweep(seed: u64) -> Result<usize, String> {
             synced = written.len();
         }
     }
-    Ok(losses)
+    log.close().unwrap();
+    fs.crash(CrashKind::Power);
+    match recovered(&fs, &written)? {
+        found if found < written.len() => Err(format!("the close kept only {found} entries")),
+        _ => Ok(losses),
+    }
 }
 
 #[test]
@@ -168,6 +173,7 @@ fn crash_at_any_operation_takes_at_most_a_suffix_of_the_unsynced_entries() {
 #[test]
 fn sweep_finds_seeded_bugs() {
     for bug in [
+        Bug::CloseSkipsSync,
         Bug::DeferredCountsAsSynced,
         Bug::DeferEveryRecord,
         Bug::DeferExemptGroup,
@@ -255,4 +261,10 @@ fn failed_sync_is_final() {
     log.try_append(GROUP, entry).unwrap_err();
     log.write(WriteBatch::new()).unwrap_err();
     log.close().unwrap_err();
+}
+
+#[test]
+fn ignored_failure_of_a_deferred_sync_is_found() {
+    let check = || std::panic::catch_unwind(failed_sync_is_final);
+    with_bug(Bug::GoOnAfterFailedSync, check).unwrap_err();
 }

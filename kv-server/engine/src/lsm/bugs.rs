@@ -24,6 +24,8 @@ pub(super) enum Bug {
     DropSparesHistory,
     /// A request to persist is forgotten while an earlier memtable waits for its flush.
     RequestLostBehindFlush,
+    /// The reserve does not grow with the memtables of a burst.
+    ReserveIgnoresBurst,
     /// `drop_range` leaves the active memtable as it is.
     DropWithoutFlush,
     /// A merge step continues after `drop_range` has removed some of its input.

@@ -22,6 +22,7 @@ use crate::health::backups::{DEFAULT, label, ranged_label};
 use crate::keyspace::NodeContext;
 use crate::keyspaces::Hosted;
 use crate::peers::PeerBook;
+use crate::testing::{Bug, bug};
 use crate::wait::block_within;
 use crate::{Node, Ranges};
 use flotilla_keyspace::mvcc::{KvStateMachine, Store};
@@ -145,6 +146,9 @@ impl Backups {
             return Err(CallError::Unavailable(text.to_owned()));
         }
         self.execute(op, sink)?;
+        if bug(Bug::ArchiveBeforeSync) {
+            return Ok(());
+        }
         // The client stores a moment after its calls. It must hold no write that a power loss can still undo here.
         self.context
             .log

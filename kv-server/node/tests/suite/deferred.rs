@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use flotilla_node::testing::{Bug, with_bug};
 use flotilla_node::{DATA_GROUP, Node, NodeConfig, NodeOptions, Observers};
 use flotilla_proto::command::{Command, command::Op};
 use flotilla_proto::etcdserverpb::PutRequest;
@@ -28,8 +29,8 @@ fn start(dir: &Path) -> Node {
     node
 }
 
-/// Runs `work` after an unsynced put, which must be synced afterwards.
-fn assert_syncs(node: &Node, what: &str, work: &dyn Fn()) {
+/// Runs `work` after an unsynced put. Returns whether the put is synced afterwards.
+fn syncs(node: &Node, work: &dyn Fn()) -> bool {
     let op = Some(Op::Put(PutRequest {
         key: "key".into(),
         ..PutRequest::default()
@@ -43,26 +44,33 @@ fn assert_syncs(node: &Node, what: &str, work: &dyn Fn()) {
         node.log.deferred()
     });
     work();
-    assert!(
-        node.log
-            .poll_sync(ticket.unwrap(), std::task::Waker::noop())
-            .is_ready(),
-        "{what}"
-    );
+    let synced = node
+        .log
+        .poll_sync(ticket.unwrap(), std::task::Waker::noop());
+    synced.is_ready()
 }
 
 #[test]
 fn engine_commit_and_other_files_sync_the_log_first() {
     let dir = tempfile::tempdir().unwrap();
     let node = start(dir.path());
-    assert_syncs(&node, "a flush", &|| node.engine.persist().unwrap());
-    assert_syncs(&node, "PEERS", &|| {
-        assert!(node.all_have(flotilla_node::Level::NEWEST))
-    });
-    assert_syncs(&node, "a snapshot", &|| {
+    assert!(syncs(&node, &|| node.engine.persist().unwrap()), "a flush");
+    let write_peers = || assert!(node.all_have(flotilla_node::Level::NEWEST));
+    assert!(syncs(&node, &write_peers), "PEERS");
+    let make_snapshot = || {
         let (reply, made) = capture();
         node.handle.make_snapshot(DATA_GROUP, reply);
         made.recv().unwrap().unwrap();
-    });
+    };
+    assert!(syncs(&node, &make_snapshot), "a snapshot");
+    node.stop().unwrap();
+}
+
+#[test]
+fn flush_ahead_of_the_log_is_found() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = with_bug(Bug::FilesAheadOfLog, || start(dir.path()));
+    // Background work may sync the log by chance.
+    assert!(!(0..20).all(|_| syncs(&node, &|| node.engine.persist().unwrap())));
     node.stop().unwrap();
 }

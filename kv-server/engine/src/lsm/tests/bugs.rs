@@ -21,12 +21,14 @@ const HISTORY: Check = history::check_seed;
 const CRASH: Check = crash::check_call;
 const FAILED_SYNC: Check = |nth| _ = faults::fail_once(Fault::Sync, Errno::IO, nth);
 const DROP: Check = |_| faults::drop_range_at_any_step_of_a_merge_removes_its_keys_for_good();
+const RESERVE: Check =
+    |_| faults::reserve_holds_both_memtables_when_the_disk_fills_during_a_burst();
 const FLIP: Check = |_| damage::flipped_byte_gives_an_error_or_the_right_answer();
 const MIGRATION: Check =
     |_| migration::claim_that_fails_leaves_the_old_files_and_their_later_changes_are_copied();
 
 /// Each bug, with its check and the first seed that finds it.
-const BUGS: [(Bug, Check, u64); 24] = [
+const BUGS: [(Bug, Check, u64); 25] = [
     (Bug::TombstoneDroppedAbove, MODEL, 0),
     (Bug::HistoryBelowOlderRow, HISTORY, 0),
     (Bug::HistoryNotCommitted, HISTORY, 0),
@@ -37,6 +39,7 @@ const BUGS: [(Bug, Check, u64); 24] = [
     (Bug::TombstoneIgnoresHistory, HISTORY, 0),
     (Bug::DropSparesHistory, HISTORY, 0),
     (Bug::RequestLostBehindFlush, MODEL, 0),
+    (Bug::ReserveIgnoresBurst, RESERVE, 0),
     (Bug::DropWithoutFlush, CRASH, 3),
     (Bug::MergeOutlivesDrop, DROP, 0),
     (Bug::NoteHidesNewer, QUEUES, 0),

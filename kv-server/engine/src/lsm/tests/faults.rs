@@ -286,6 +286,27 @@ fn reclaim_on_a_full_disk_releases_the_reserve() {
 }
 
 #[test]
+pub(super) fn reserve_holds_both_memtables_when_the_disk_fills_during_a_burst() {
+    let fs = SimFs::new(1);
+    fs.set_allocates(true);
+    let engine = open(&fs, LsmOptions::default()).unwrap();
+    let mebibyte = "x".repeat(1 << 20);
+    for index in 1..=78 {
+        let row = put(&format!("k{index:02}"), &mebibyte);
+        engine.write(batch(index, [row])).unwrap();
+        // The clock stands still, so the burst goes on. The last 30 MiB stay in the memtables.
+        if index <= 48 {
+            settle(&engine, Duration::ZERO);
+        }
+    }
+    assert_eq!(engine.durable_index(GROUP), Index(48));
+    leave_room(&fs, 0);
+    engine.request_reclaim().unwrap();
+    settle(&engine, Duration::ZERO);
+    assert_eq!(engine.durable_index(GROUP), Index(78));
+}
+
+#[test]
 fn start_on_a_full_disk_reports_it_until_a_flush_works_or_there_is_room() {
     let (fs, _) = fresh();
     leave_room(&fs, 2000);

@@ -90,6 +90,35 @@ fn write_is_accepted_right_after_a_shrink_has_freed_the_log() {
 }
 
 #[test]
+fn closed_library_opens_on_a_disk_that_another_program_has_filled() {
+    let Some(disk) = SmallDisk::mount(32) else {
+        return;
+    };
+    let dir = disk.path().join("data");
+    let db = Db::open(&dir).unwrap();
+    assert!(put_hundred(&db, 0, 100));
+    db.close().unwrap();
+    // Each round takes the space that the one before has left.
+    let refusal = (0..20).find_map(|round| {
+        take_all(&disk.path().join(format!("other-{round}")));
+        let db = match Db::open(&dir) {
+            Err(error) if round > 0 => return Some(error),
+            opened => opened.unwrap(),
+        };
+        assert_eq!(db.count(..).unwrap(), 100 - u64::from(round > 0));
+        if round == 0 {
+            assert!(db.delete(key(0)).unwrap());
+        }
+        is_accepted(db.close());
+        None
+    });
+    let refusal = refusal.unwrap();
+    assert_eq!(refusal.kind(), ErrorKind::NoSpace, "{refusal}");
+    std::fs::remove_file(disk.path().join("other-0")).unwrap();
+    assert_eq!(Db::open(&dir).unwrap().count(..).unwrap(), 99);
+}
+
+#[test]
 fn library_deletes_its_way_out_of_a_full_disk() {
     // The disk, the values, and after how many batches another program takes the rest of the disk.
     let cases = [

@@ -151,6 +151,17 @@ impl Db {
         let is_linked = peers.link(&mut node, &failing)?;
         // A member of several waits for others as long as it takes, and says so to those that ask.
         if !node.wait_until_serving()? && !is_linked {
+            if let Some(cause) = node
+                .log
+                .shortage()
+                .filter(|cause| cause.kind() == raft_log::ErrorKind::Full)
+            {
+                let text = format!(
+                    "{cause}; free 1 MiB on the disk of {}, or open it with `Options::read_only`",
+                    dir.display()
+                );
+                return Err(Error::new(ErrorKind::NoSpace, text));
+            }
             let text = format!("{} has no leader", dir.display());
             return Err(Error::new(ErrorKind::NoLeader, text));
         }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use super::format::{BATCH_HEADER, BodyEncoder};
 use super::manifest::Manifest;
 use super::segment::Prepared;
-use super::size::segment_size;
+use super::size::{segment_bytes_min, segment_size};
 use super::state::Thread;
 use super::writer::Item;
 use super::{Core, Shared, segment};
@@ -20,6 +20,8 @@ use crate::{ErrorKind, IoMode, LogError};
 const FULL_RETRY: Duration = Duration::from_secs(1);
 /// How long nothing must have been submitted before the newest batch is marked as synced.
 const IDLE: Duration = Duration::from_millis(50);
+/// The space that a closed log keeps, so that the next start can make a segment on a full disk. A log of shorter segments keeps none.
+const KEPT_BYTES: u64 = 256 << 10;
 
 impl Core {
     /// The oldest segment, if it holds no live entry and that fact is synced.
@@ -100,7 +102,7 @@ impl Shared {
     }
 
     /// Gives back at the end what the next run does not need: old segments, the file that waits to become a segment, and the zeros
-    /// behind the last batch. Nothing depends on it: the next start removes what is left.
+    /// behind the last batch. It keeps [`KEPT_BYTES`] of one of the latter two. Nothing depends on it: the next start removes what is left.
     pub(super) fn leave(&self) {
         let _ = self.purge().map(|mut files| files.clear());
         let ready = self
@@ -109,16 +111,25 @@ impl Shared {
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .take();
-        if let Some(Prepared { path, file, .. }) = ready {
-            let _ = self.vfs.remove(&path);
-            drop(file);
-        }
+        let kept = match segment_bytes_min(&self.options) > KEPT_BYTES {
+            true => KEPT_BYTES,
+            false => 0,
+        };
         let core = self.core();
         let footer = core.groups.footer_room(core.segment);
-        let (from, to) = (core.offset, core.size.saturating_sub(footer));
+        let (from, to) = (core.offset + kept, core.size.saturating_sub(footer));
         let file = core.files.get(&core.segment).cloned();
         drop(core);
-        if let Some(file) = file {
+        if let Some(Prepared {
+            path, file, size, ..
+        }) = ready
+        {
+            let is_kept = kept > 0 && from > to && file.set_len(size.min(kept)).is_ok();
+            if !is_kept {
+                let _ = self.vfs.remove(&path);
+            }
+        }
+        if let Some(file) = file.filter(|_| from < to) {
             let _ = file.discard_zeros(from, to);
         }
     }

@@ -457,6 +457,32 @@ fn start_of_a_closed_log_on_a_full_disk_reads_and_goes_on_when_there_is_space() 
 }
 
 #[test]
+fn closed_log_keeps_the_space_to_write_after_a_start_on_a_full_disk() {
+    let open = |fs: &SimFs| {
+        let mut options = LogOptions::new("/log", StoreId(1));
+        options.io = IoMode::Inline;
+        Log::open(fs.shared(), options).unwrap().0
+    };
+    // The log closes at each part of its first segment of 1 MiB, and in the second one.
+    for last in (1..=36).step_by(flotilla_effort::pick(3, 1, 1)) {
+        let fs = SimFs::new(last);
+        fs.set_allocates(last.is_multiple_of(2));
+        let log = open(&fs);
+        log.write(compact(0)).unwrap();
+        for index in 1..=last {
+            log.write(batch_of(index, 31_500)).unwrap();
+            log.drive().unwrap();
+        }
+        log.close().unwrap();
+        drop(log);
+        fill_up(&fs);
+        let log = open(&fs);
+        let written = log.write(batch_of(last + 1, 50_000));
+        written.unwrap_or_else(|error| panic!("after {last} entries: {error}"));
+    }
+}
+
+#[test]
 fn start_that_must_copy_on_a_full_disk_says_how_much_is_missing_and_works_with_that() {
     let fs = SimFs::new(1);
     let (log, last) = filled(&fs, u64::MAX);

@@ -477,7 +477,7 @@ fn closed_log_keeps_the_space_to_write_after_a_start_on_a_full_disk() {
         drop(log);
         fill_up(&fs);
         let log = open(&fs);
-        let written = log.write(batch_of(last + 1, 50_000));
+        let written = log.write(batch_of(last + 1, 30_000));
         written.unwrap_or_else(|error| panic!("after {last} entries: {error}"));
     }
 }

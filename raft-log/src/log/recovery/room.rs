@@ -32,27 +32,25 @@ pub(in super::super) fn recover(
     vfs: &SharedVfs,
     options: &LogOptions,
 ) -> Result<Recovered, LogError> {
-    let usual = |plan: &Plan| vec![plan.next.usual_size(options, plan)];
     let plan = judge_with(vfs, options, true)?;
-    let takes_over = plan.next.instead_of.is_some();
-    let sizes = usual(&plan);
+    let sizes = [plan.next.usual_size(options, &plan)];
     match make(vfs, options, plan, &sizes) {
         Err(error) if error.kind() == ErrorKind::Full => {}
         other => return other,
     }
-    // Nothing has changed that counts, but judged is what is there now.
-    let plan = judge_with(vfs, options, true)?;
-    give_back(vfs, options, plan.idle);
-    let least = plan.next.least_size(&plan);
-    let mut sizes = vec![usual(&plan)[0] / 2 / SEGMENT_DATA * SEGMENT_DATA];
-    while let Some(size) = sizes.last().filter(|size| **size > least) {
-        sizes.push((size / 2 / SEGMENT_DATA * SEGMENT_DATA).max(least));
-    }
-    sizes.retain(|size| *size > least);
-    sizes.push(least);
-    match make(vfs, options, plan, &sizes) {
-        Err(error) if error.kind() == ErrorKind::Full => {}
-        other => return other,
+    for take_over in [true, false] {
+        // Nothing has changed that counts, but judged is what is there now.
+        let plan = judge_with(vfs, options, take_over)?;
+        give_back(vfs, options, plan.idle);
+        let mut sizes = plan.next.smaller_sizes(options, &plan);
+        let takes_over = plan.next.instead_of.is_some();
+        // The copy of the last segment is optional, and must leave room for entries.
+        sizes.retain(|size| !takes_over || *size >= 2 * plan.next.needed(&plan));
+        match make(vfs, options, plan, &sizes) {
+            Err(error) if error.kind() == ErrorKind::Full && takes_over => {}
+            Err(error) if error.kind() == ErrorKind::Full => break,
+            other => return other,
+        }
     }
     let plan = judge_with(vfs, options, false)?;
     if plan.may_wait() {
@@ -60,13 +58,6 @@ pub(in super::super) fn recover(
     }
     let needed = plan.next.least_size(&plan) + MANIFEST_BYTES;
     let text = full(vfs, options, &plan, needed);
-    if takes_over {
-        let sizes = [plan.next.least_size(&plan)];
-        match make(vfs, options, plan, &sizes) {
-            Err(error) if error.kind() == ErrorKind::Full => {}
-            other => return other,
-        }
-    }
     Err(LogError::of(ErrorKind::Full, &options.dir, text))
 }
 
@@ -121,6 +112,17 @@ impl NextSegment {
     fn usual_size(&self, options: &LogOptions, plan: &Plan) -> u64 {
         let (wanted, needed) = (options.segment_bytes_min, self.needed(plan));
         segment_size(options, wanted, self.checkpoint_len, needed)
+    }
+
+    /// Half of the usual size, half of that, and so on, and at last the least size.
+    fn smaller_sizes(&self, options: &LogOptions, plan: &Plan) -> Vec<u64> {
+        let least = self.least_size(plan);
+        let half = |size: &u64| Some(size / 2 / SEGMENT_DATA * SEGMENT_DATA);
+        let halves = std::iter::successors(half(&self.usual_size(options, plan)), half);
+        halves
+            .take_while(|size| *size > least)
+            .chain([least])
+            .collect()
     }
 
     fn least_size(&self, plan: &Plan) -> u64 {

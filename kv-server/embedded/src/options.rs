@@ -160,8 +160,8 @@ impl Options {
 
     /// Compresses the data files that are written from now on, with LZ4. Default no; history is always compressed.
     ///
-    /// Text and JSON shrink to about two fifths, and a read that misses the cache takes longer. Data that does not shrink is stored as it is.
-    /// The directory does not remember the option, and opens with either setting.
+    /// Text and JSON shrink to about two fifths, and a read that misses the cache takes longer. Data that does not shrink is stored as it is,
+    /// and so is a value of 2 MiB or more. The directory does not remember the option, and opens with either setting.
     pub fn compression(mut self, compression: bool) -> Self {
         self.compression = compression;
         self

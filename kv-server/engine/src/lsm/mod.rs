@@ -219,7 +219,7 @@ impl LsmEngine {
             let flushed = self.shared.lock().flushed_count;
             while self.shared.lock().flushed_count == flushed {
                 if worker.step(&|| *now)? != Stepped::Worked {
-                    return Err(disk_full("persist", "the flush keeps failing"));
+                    return Err(no_room_to_flush());
                 }
             }
         }
@@ -392,7 +392,7 @@ impl Engine for LsmEngine {
         state.awaited_flushes = state.awaited_flushes.max(flushes);
         while state.check().map(|()| state.flushed_count < flushes)? {
             if state.is_stalled && self.shared.is_out_of_space() {
-                return Err(disk_full("persist", "the flush keeps failing"));
+                return Err(no_room_to_flush());
             }
             state = self.wait(state, LONG_WAIT)?;
         }
@@ -606,4 +606,10 @@ impl Engine for LsmEngine {
             persisted => persisted,
         }
     }
+}
+
+fn no_room_to_flush() -> EngineError {
+    let text =
+        "the disk has no room for a flush; free some space or delete more keys, then try again";
+    disk_full("persist", text)
 }

@@ -81,7 +81,8 @@ impl Db {
     /// ```
     ///
     /// # Errors
-    /// [`ErrorKind::InUse`] when somebody has it open, [`ErrorKind::Damaged`] when files are not as they were written.
+    /// [`ErrorKind::InUse`] when somebody has it open, [`ErrorKind::Damaged`] when files are not as they were written,
+    /// [`ErrorKind::NoSpace`] when the disk is too full for the first write to the log.
     pub fn open(dir: impl AsRef<Path>) -> Result<Self> {
         Self::options().open(dir)
     }

@@ -102,7 +102,7 @@ impl Shared {
     }
 
     /// Gives back at the end what the next run does not need: old segments, the file that waits to become a segment, and the zeros
-    /// behind the last batch. It keeps [`KEPT_BYTES`] of one of the latter two. Nothing depends on it: the next start removes what is left.
+    /// behind the last batch. It keeps [`KEPT_BYTES`] of those zeros or, if there are fewer, of that file. The next start removes what is left.
     pub(super) fn leave(&self) {
         let _ = self.purge().map(|mut files| files.clear());
         let ready = self
@@ -119,12 +119,13 @@ impl Shared {
         let footer = core.groups.footer_room(core.segment);
         let (from, to) = (core.offset + kept, core.size.saturating_sub(footer));
         let file = core.files.get(&core.segment).cloned();
+        let needs_file = kept > 0 && from > to && core.error.is_none();
         drop(core);
         if let Some(Prepared {
             path, file, size, ..
         }) = ready
         {
-            let is_kept = kept > 0 && from > to && file.set_len(size.min(kept)).is_ok();
+            let is_kept = needs_file && file.set_len(size.min(kept)).is_ok();
             if !is_kept {
                 let _ = self.vfs.remove(&path);
             }

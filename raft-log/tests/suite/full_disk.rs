@@ -510,6 +510,39 @@ fn start_that_must_copy_on_a_full_disk_says_how_much_is_missing_and_works_with_t
     }
 }
 
+#[test]
+fn start_with_little_space_copies_the_last_segment_if_a_checkpoint_of_its_groups_is_larger() {
+    const GROUPS: u64 = 2_000;
+    let mut options = LogOptions::new("/log", StoreId(1));
+    options.io = IoMode::Inline;
+    let fs = SimFs::new(1);
+    let (log, _) = Log::open(fs.shared(), options.clone()).unwrap();
+    let mut creations = WriteBatch::new();
+    for group in 1..=GROUPS {
+        creations.push(GroupId(group), Record::Compact(Base::default()));
+    }
+    log.write(creations).unwrap();
+    log.write(batch(1)).unwrap();
+    drop(log);
+    fs.crash(CrashKind::Process);
+    fill_up(&fs);
+    let log = (1..).find_map(|pages| {
+        // An attempt releases the unused space of the last segment.
+        fs.set_capacity(Some(1 << 40));
+        let used = (1 << 40) - fs.available("/".as_ref()).unwrap();
+        fs.set_capacity(Some(used + pages * 4_096));
+        match Log::open(fs.shared(), options.clone()) {
+            Err(error) if error.kind() == ErrorKind::Full => None,
+            opened => Some(opened.unwrap().0),
+        }
+    });
+    let log = log.unwrap();
+    assert_eq!(log.group(GROUP).unwrap().durable_index, Index(1));
+    assert!(log.group(GroupId(GROUPS)).is_some());
+    let names = fs.list("/log".as_ref()).unwrap();
+    assert_eq!(format!("{names:?}").matches(".seg").count(), 1, "{names:?}");
+}
+
 /// What a segment keeps for truncations and compactions is enough for the next start.
 #[test]
 fn starts_on_a_full_disk_take_compactions_from_the_space_that_nobody_needs() {

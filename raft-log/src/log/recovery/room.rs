@@ -39,7 +39,7 @@ pub(in super::super) fn recover(
         other => return other,
     }
     for take_over in [true, false] {
-        // Nothing has changed that counts, but judged is what is there now.
+        // The failed attempt may have removed files, so the plan is made again.
         let plan = judge_with(vfs, options, take_over)?;
         give_back(vfs, options, plan.idle);
         let mut sizes = plan.next.smaller_sizes(options, &plan);
@@ -56,9 +56,15 @@ pub(in super::super) fn recover(
     if plan.may_wait() {
         return wait_for_space(vfs, options, plan);
     }
-    let needed = plan.next.least_size(&plan) + MANIFEST_BYTES;
-    let text = full(vfs, options, &plan, needed);
-    Err(LogError::of(ErrorKind::Full, &options.dir, text))
+    // A copy of the last segment can be smaller than a new checkpoint of many groups.
+    let copy = judge_with(vfs, options, true)?;
+    let plan = std::cmp::min_by_key(plan, copy, |plan| plan.next.least_size(plan));
+    let least = plan.next.least_size(&plan);
+    let text = full(vfs, options, &plan, least + MANIFEST_BYTES);
+    make(vfs, options, plan, &[least]).map_err(|error| match error.kind() {
+        ErrorKind::Full => LogError::of(ErrorKind::Full, &options.dir, text),
+        _ => error,
+    })
 }
 
 /// What to do about a disk without room for what must be copied.

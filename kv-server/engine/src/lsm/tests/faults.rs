@@ -294,7 +294,7 @@ pub(super) fn reserve_holds_both_memtables_when_the_disk_fills_during_a_burst() 
     for index in 1..=78 {
         let row = put(&format!("k{index:02}"), &mebibyte);
         engine.write(batch(index, [row])).unwrap();
-        // The clock stands still, so the burst goes on. The last 30 MiB stay in the memtables.
+        // No time passes, so the burst continues. The last 30 MiB stay in the memtables.
         if index <= 48 {
             settle(&engine, Duration::ZERO);
         }

@@ -80,13 +80,12 @@ struct Chunks<R> {
 
 impl<R: Read> Chunks<R> {
     fn next(&mut self) -> io::Result<Option<Bytes>> {
-        if !self.has_begun {
+        if !std::mem::replace(&mut self.has_begun, true) {
             let mut header = [0; HEADER.len()];
             self.from.read_exact(&mut header)?;
             if header != *HEADER {
                 return Err(wrong("the state in the archive has an unknown version"));
             }
-            self.has_begun = true;
         }
         let mut chunk = Vec::new();
         while !self.is_over && chunk.len() < CHUNK_BYTES {
@@ -188,7 +187,8 @@ mod tests {
     fn stream_that_is_cut_or_of_another_form_is_refused() {
         let whole = stream(&[(1, b"name", b"record")]);
         for end in 0..whole.len() {
-            assert!(chunks(&whole[..end]).any(|chunk| chunk.is_err()), "{end}");
+            let errors = chunks(&whole[..end]).take(9).filter(Result::is_err);
+            assert_eq!(errors.count(), 1, "{end}");
         }
         assert!(chunks(&b"FLOTCNS\x02\0"[..]).next().unwrap().is_err());
         let huge = [HEADER, &[1][..], &[0xff; 8]].concat();

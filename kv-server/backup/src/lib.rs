@@ -10,6 +10,9 @@ mod bases;
 mod dates;
 mod directory;
 mod error;
+#[cfg(any(test, feature = "fuzzing"))]
+#[doc(hidden)]
+pub mod fuzzing;
 mod inventory;
 mod objects;
 mod plan;

@@ -16,6 +16,8 @@ const HEADER: &[u8; 8] = b"FLOTARC\x01";
 const OBJECT_BYTES: usize = 16 << 20;
 /// The longest record: a log entry of the greatest size, with its framing.
 const RECORD_BYTES_MAX: usize = 80 << 20;
+/// LZ4 cannot expand its input more than this.
+const LZ4_RATIO_MAX: usize = 255;
 /// No object is longer.
 pub(crate) const OBJECT_BYTES_MAX: u64 = 128 << 20;
 /// A reader fetches this many objects at a time, within this many bytes.
@@ -79,12 +81,12 @@ impl Packer {
 }
 
 /// Takes the next record from the frames of an object.
-fn unpack(frames: &mut Bytes) -> Option<Record> {
+pub(crate) fn unpack(frames: &mut Bytes) -> Option<Record> {
     let (stored, plain) = (
         frames.try_get_u32_le().ok()? as usize,
         frames.try_get_u32_le().ok()? as usize,
     );
-    if stored > frames.len() || plain > RECORD_BYTES_MAX {
+    if stored > frames.len() || plain > RECORD_BYTES_MAX.min(stored * LZ4_RATIO_MAX) {
         return None;
     }
     let plain = lz4_flex::decompress(&frames.split_to(stored), plain).ok()?;

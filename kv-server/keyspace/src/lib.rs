@@ -10,6 +10,9 @@ mod cluster;
 pub mod consul;
 pub mod durations;
 mod error;
+#[cfg(any(test, feature = "fuzzing"))]
+#[doc(hidden)]
+pub mod fuzzing;
 pub mod ids;
 #[doc(hidden)]
 pub mod import;

@@ -15,6 +15,8 @@ mod entry;
 mod expiring;
 mod extents;
 mod feed;
+#[cfg(any(test, feature = "fuzzing"))]
+pub(crate) mod fuzzing;
 mod gaps;
 mod hash;
 mod home;

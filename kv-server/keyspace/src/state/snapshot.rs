@@ -205,7 +205,7 @@ pub(crate) struct Content<R> {
     pairs: u64,
     is_over: bool,
     /// A longer revision record is returned in parts.
-    pub(super) record_bytes_max: usize,
+    pub(crate) record_bytes_max: usize,
     splitter: Splitter,
     /// Compaction has passed the revisions below this one, and would never remove their parts.
     compacted: i64,

@@ -10,28 +10,42 @@ use bytes::Bytes;
 use prost::Message;
 
 use crate::objects::{Fetcher, Packer, unpack};
-use crate::pb::{Moment, Record};
+use crate::pb::{Moment, Object, Record};
 use crate::{Archive, Directory, Keep, Plan, Result, Storage, When};
 
-/// Each moment, with the records of each of its objects.
-static GOLDEN: LazyLock<[(Moment, Vec<Vec<Record>>); 2]> = LazyLock::new(|| {
+struct Golden {
+    moments: [Moment; 2],
+    objects: BTreeMap<String, Bytes>,
+    /// All records, with the names of their objects.
+    records: Vec<(String, Record)>,
+}
+
+static GOLDEN: LazyLock<Golden> = LazyLock::new(|| {
     let dir = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden");
     let archive = Archive::new(Arc::new(Directory::new(dir)));
-    [1, 2].map(|number| {
-        let moment = archive.moment(number).expect("a golden moment").moment;
-        let objects = Fetcher::new(&archive, moment.objects.clone());
-        let objects = objects.map(|(_, frames)| records(frames.expect("a golden object")));
-        (moment, objects.collect())
-    })
+    let moments = [1, 2].map(|number| archive.moment(number).expect("a golden moment").moment);
+    let (mut objects, mut records) = (BTreeMap::new(), Vec::new());
+    let listed = moments.iter().flat_map(|moment| moment.objects.clone());
+    for (Object { name, .. }, frames) in Fetcher::new(&archive, listed) {
+        let inside = unpack_all(frames.expect("a golden object"));
+        records.extend(inside.map(|record| (name.clone(), record)));
+        let content = archive.get(&name).ok().flatten();
+        objects.insert(name, content.expect("it was just read"));
+    }
+    Golden {
+        moments,
+        objects,
+        records,
+    }
 });
 
 /// Changes a moment, and then lists, selects, plans and prunes.
 pub fn moments(data: &[u8]) {
-    records(Bytes::copy_from_slice(data));
+    unpack_all(Bytes::copy_from_slice(data)).for_each(drop);
     let Some((place, change)) = data.split_first() else {
         return;
     };
-    let Ok(archive) = changed(usize::from(*place) % GOLDEN.len(), change) else {
+    let Ok(archive) = changed(usize::from(*place) % GOLDEN.moments.len(), change) else {
         return;
     };
     let _ = crate::list(&archive);
@@ -50,53 +64,50 @@ pub fn replay(data: &[u8]) -> bool {
     let Some((place, change)) = data.split_first() else {
         return false;
     };
-    let objects = GOLDEN.iter().flat_map(|(_, objects)| objects);
-    let places = GOLDEN.len() + objects.flatten().count();
+    let places = GOLDEN.moments.len() + GOLDEN.records.len();
     let verified = changed(usize::from(*place) % places, change)
         .and_then(|archive| crate::verify(&archive, &std::env::temp_dir(), &|_| ()));
     verified.is_ok_and(|verified| verified.bases > 0 && verified.damage.is_empty())
 }
 
-fn records(mut frames: Bytes) -> Vec<Record> {
-    std::iter::from_fn(|| unpack(&mut frames)).collect()
+fn unpack_all(mut frames: Bytes) -> impl Iterator<Item = Record> {
+    std::iter::from_fn(move || unpack(&mut frames))
 }
 
-/// The golden archive with a change to the message at this place. The moments come first, and then all records.
+/// The golden archive with a change to the message at this place. The moments come first, and then all records. A malformed change still
+/// sets the fields before its fault.
 fn changed(place: usize, change: &[u8]) -> Result<Archive> {
-    let storage = Arc::new(Memory::default());
-    let archive = Archive::new(storage.clone());
-    let (mut previous, mut record_place) = (Bytes::new(), GOLDEN.len());
-    for (moment_place, (mut moment, objects)) in GOLDEN.iter().cloned().enumerate() {
-        for (object, records) in moment.objects.iter_mut().zip(objects) {
-            let mut packer = Packer::default();
-            for mut record in records {
-                if record_place == place {
-                    // A malformed change still sets the fields before its fault.
-                    let _ = record.merge(change);
-                }
-                record_place += 1;
-                packer.push(&record);
-            }
-            let packed = packer.take().expect("the object is small");
-            (object.bytes, object.checksum) = (packed.object.bytes, packed.object.checksum);
-            storage
-                .objects()
-                .insert(object.name.clone(), packed.content);
+    let (mut moments, mut objects) = (GOLDEN.moments.clone(), GOLDEN.objects.clone());
+    if let Some(place) = place.checked_sub(moments.len()) {
+        let (mut records, mut packer) = (GOLDEN.records.clone(), Packer::default());
+        let _ = records[place].1.merge(change);
+        let name = &records[place].0;
+        for (_, record) in records.iter().filter(|(object, _)| object == name) {
+            packer.push(record);
         }
-        moment.previous = previous;
-        if moment_place == place {
-            let _ = moment.merge(change);
-        }
-        moment.number = moment_place as u64 + 1;
-        previous = archive
-            .put_moment(moment)?
-            .expect("the name is free")
-            .sha256;
+        let packed = packer.take().expect("the object is small");
+        let mut listed = moments.iter_mut().flat_map(|moment| &mut moment.objects);
+        let object = listed
+            .find(|object| object.name == *name)
+            .expect("it is listed");
+        (object.bytes, object.checksum) = (packed.object.bytes, packed.object.checksum);
+        objects.insert(name.clone(), packed.content);
+    } else {
+        let _ = moments[place].merge(change);
+    }
+    let archive = Archive::new(Arc::new(Memory(Mutex::new(objects))));
+    let mut previous = Bytes::new();
+    for (number, moment) in (1..).zip(moments) {
+        let stored = archive.put_moment(Moment {
+            number,
+            previous,
+            ..moment
+        })?;
+        previous = stored.expect("the name is free").sha256;
     }
     Ok(archive)
 }
 
-#[derive(Default)]
 struct Memory(Mutex<BTreeMap<String, Bytes>>);
 
 impl Memory {

@@ -154,6 +154,10 @@ pub(crate) fn concurrently<T: Sync, R: Send>(
     items: &[T],
     work: &(dyn Fn(&T) -> R + Sync),
 ) -> Vec<R> {
+    // Under the sanitizer a thread takes a millisecond to start.
+    if cfg!(feature = "fuzzing") {
+        return items.iter().map(work).collect();
+    }
     std::thread::scope(|scope| {
         let start = |item| {
             let builder = std::thread::Builder::new().name("backup-fetch".to_owned());

@@ -79,8 +79,15 @@ export async function follow(page, url, link) {
 
 /** Fails if axe-core finds something that people with other eyes or hands stumble over. @param {Page} page @param {string} where */
 export async function isForAll(page, where) {
+  // Messages fade in and out as they move. Their contrast counts at full opacity, wherever axe happens to catch them.
+  await page.evaluate(() => {
+    const opaque = new CSSStyleSheet();
+    opaque.replaceSync(".msg { opacity: 1 !important }");
+    document.adoptedStyleSheets = [opaque];
+  });
   /** @type {{ id: string, nodes: { html: string, failureSummary: string }[] }[]} */
   const findings = await page.evaluate(`${AXE}; axe.run().then((found) => found.violations)`);
+  await page.evaluate("document.adoptedStyleSheets = []");
   const told = findings.map(({ id, nodes }) => `${id}: ${nodes.map((node) => `${node.html} ${node.failureSummary}`).join("\n")}`);
   assert.deepEqual(told, [], where);
 }

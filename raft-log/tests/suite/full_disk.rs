@@ -525,22 +525,22 @@ fn start_with_little_space_copies_the_last_segment_if_a_checkpoint_of_its_groups
     log.write(batch(1)).unwrap();
     drop(log);
     fs.crash(CrashKind::Process);
-    fill_up(&fs);
-    let log = (1..).find_map(|pages| {
-        // An attempt releases the unused space of the last segment.
-        fs.set_capacity(Some(1 << 40));
-        let used = (1 << 40) - fs.available("/".as_ref()).unwrap();
-        fs.set_capacity(Some(used + pages * 4_096));
-        match Log::open(fs.shared(), options.clone()) {
-            Err(error) if error.kind() == ErrorKind::Full => None,
-            opened => Some(opened.unwrap().0),
-        }
-    });
-    let log = log.unwrap();
+    // This attempt releases the unused space of the last segment.
+    fs.set_capacity(Some(0));
+    let text = Log::open(fs.shared(), options.clone())
+        .unwrap_err()
+        .to_string();
+    let (_, needed) = text.split_once(" takes ").unwrap();
+    let needed: u64 = needed.split(' ').next().unwrap().parse().unwrap();
+    fs.set_capacity(Some(1 << 40));
+    let used = (1 << 40) - fs.available("/".as_ref()).unwrap();
+    fs.set_capacity(Some(used + needed));
+    let (log, _) = Log::open(fs.shared(), options).unwrap();
     assert_eq!(log.group(GROUP).unwrap().durable_index, Index(1));
     assert!(log.group(GroupId(GROUPS)).is_some());
     let names = fs.list("/log".as_ref()).unwrap();
-    assert_eq!(format!("{names:?}").matches(".seg").count(), 1, "{names:?}");
+    let segments = names.iter().filter(|name| name.ends_with(".seg"));
+    assert_eq!(segments.count(), 1, "{names:?}");
 }
 
 /// What a segment keeps for truncations and compactions is enough for the next start.

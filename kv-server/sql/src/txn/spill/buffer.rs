@@ -27,6 +27,8 @@ const MERGED_RUNS: usize = 8;
 const MERGED_UNREAD_RUNS: usize = 32;
 /// Temporary tables keep this many deletions in any case.
 const DELETIONS_MIN: usize = 1024;
+/// Spills look for dead pins once they have written one entry for this many pins.
+const PINS_PER_ENTRY_MAX: usize = 16;
 
 /// The writes up to some point. It is valid until the buffer is cleared, or rolled back to an earlier one.
 #[derive(Clone, Default)]
@@ -65,6 +67,8 @@ pub(in crate::txn) struct Buffer {
     tail: Tail,
     /// The versions of snapshots, ascending. Those without another owner are dead.
     pins: Vec<Arc<u64>>,
+    /// The entries that were spilled since the dead pins were last removed.
+    unswept: usize,
     /// The last version that was started, and the highest ones that the buffer and its runs may have.
     started: u64,
     newest: u64,
@@ -129,6 +133,7 @@ impl Buffer {
 
     fn drop_dead_pins(&mut self) {
         self.pins.retain(|pin| Arc::strong_count(pin) > 1);
+        self.unswept = 0;
     }
 
     /// Undoes the writes that a snapshot does not have.
@@ -282,7 +287,11 @@ impl Buffer {
         let purges = std::mem::take(&mut self.wants_purge);
         let mut result = Ok(());
         if std::mem::take(&mut self.is_full) || purges {
-            self.drop_dead_pins();
+            // A dead pin only keeps needless versions, so small spills need not visit many savepoints.
+            self.unswept += self.memtable.len();
+            if purges || PINS_PER_ENTRY_MAX * self.unswept >= self.pins.len() {
+                self.drop_dead_pins();
+            }
             result = self.flush(spill).and_then(|()| self.merge(purges, spill));
             self.count_runs();
         }

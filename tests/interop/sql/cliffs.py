@@ -14,6 +14,9 @@ CASES_PER_ROUND = 250
 FACTOR = 10
 # Flotilla reads in batches, so it may read this many rows that a query turns out not to need.
 ROWS_IGNORED = 2_048
+# Of PostgreSQL's indexes on these tables. Both err towards fewer rows.
+PAGES_PER_DESCENT = 3
+ENTRIES_PER_PAGE = 250
 # A query is skipped if PostgreSQL expects it to cost more, or needs longer.
 COST_MAX = 20_000
 TIMEOUTS = ("1s", "20s")
@@ -51,12 +54,18 @@ def rows_read(plan: dict[str, Any]) -> int:
     """A lookup that finds nothing counts as one row."""
     rows = plan["Actual Rows"] + plan.get("Rows Removed by Filter", 0)
     own = max(rows, 1) * plan["Actual Loops"] if "Relation Name" in plan else 0
-    # PostgreSQL reads a whole index for a condition on its second column, and does not show the entries that it rejects.
-    if (index := re.fullmatch(r"t(\d)_(\w)_\w+_idx", plan.get("Index Name", ""))) and "Index Cond" in plan:
-        own += 0 if f"({index[2]} " in plan["Index Cond"] else ROWS[int(index[1])] * plan["Actual Loops"]
-        # For `min` and `max` it stops at the first entry that passes, so a run without a row has read them all.
-        if f"(({index[2]} IS NOT NULL) AND" in plan["Index Cond"] and plan["Index Cond"].count(f"({index[2]} ") == 1 and not rows:
-            own += ROWS[int(index[1])] * min(plan["Actual Loops"], 1)
+    # PostgreSQL does not show the entries of an index that a condition on its second column rejects.
+    index, condition = re.fullmatch(r"t(\d)_(\w)_(\w+)_idx", plan.get("Index Name", "")), plan.get("Index Cond", "")
+    if index and f"({index[3]} " in condition and f"({index[2]} = " not in condition:
+        size = ROWS[int(index[1])]
+        if f"({index[2]} " not in condition:
+            own += size * plan["Actual Loops"]
+        elif f"(({index[2]} IS NOT NULL) AND" in condition and condition.count(f"({index[2]} ") == 1 and not rows:
+            # For `min` and `max` it stops at the first entry that passes, so a run without a row has read them all.
+            own += size * min(plan["Actual Loops"], 1)
+        else:
+            pages = plan.get("Shared Hit Blocks", 0) + plan.get("Shared Read Blocks", 0)
+            own += max(pages - (rows + PAGES_PER_DESCENT) * plan["Actual Loops"], 0) * ENTRIES_PER_PAGE
     return int(own) + sum(map(rows_read, plan.get("Plans", [])))
 
 
@@ -83,7 +92,7 @@ def check(reference: Server, subject: Server, cases: int, seed: int) -> str:
                 query = generator.selective_query()
                 theirs.run(f"SET statement_timeout = '{TIMEOUTS[0]}'")
                 expected = explain(theirs, "COSTS", query)
-                if not expected or expected["Total Cost"] > COST_MAX or not (wanted := explain(theirs, "ANALYZE, TIMING OFF", query)):
+                if not expected or expected["Total Cost"] > COST_MAX or not (wanted := explain(theirs, "ANALYZE, BUFFERS, TIMING OFF", query)):
                     continue
                 theirs.run("RESET statement_timeout")
                 compared += 1

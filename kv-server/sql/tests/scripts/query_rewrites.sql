@@ -98,6 +98,26 @@ SELECT min(at), count(*) FROM b WHERE at >= timestamptz '2024-10-27 00:30 UTC';
 SELECT max(at), count(*) FROM b WHERE at < timestamptz '2024-10-27 01:30 UTC';
 RESET ALL;
 
+-- The greatest or the least value decides an ordering comparison. The subqueries have an index, none, nulls, and no rows.
+SELECT (SELECT string_agg(id::text, '' ORDER BY id) FROM a WHERE k < ANY (SELECT k FROM b WHERE k > 0)) AS lt, (SELECT string_agg(id::text, '' ORDER BY id) FROM a WHERE k >= ANY (SELECT k FROM b WHERE k > 0)) AS ge;
+SELECT k, k <= ANY (SELECT k FROM b WHERE k > 0) AS le, k > ANY (SELECT k FROM b WHERE k > 0) AS gt, k < ALL (SELECT k FROM b WHERE k > 0) AS lt, k >= ALL (SELECT k FROM b WHERE k > 0) AS ge FROM a ORDER BY id;
+SELECT (SELECT string_agg(id::text, '' ORDER BY id) FROM a WHERE k < ANY (SELECT k FROM b)) AS lt, (SELECT string_agg(id::text, '' ORDER BY id) FROM a WHERE k >= ANY (SELECT k FROM b)) AS ge;
+SELECT k, k <= ANY (SELECT k FROM b) AS le, k > ANY (SELECT k FROM b) AS gt, k < ALL (SELECT k FROM b) AS lt, k >= ALL (SELECT k FROM b) AS ge FROM a ORDER BY id;
+SELECT (SELECT string_agg(id::text, '' ORDER BY id) FROM a WHERE k < ANY (SELECT v FROM b WHERE v BETWEEN 2 AND 30)) AS lt, (SELECT string_agg(id::text, '' ORDER BY id) FROM a WHERE k >= ANY (SELECT v FROM b WHERE v BETWEEN 2 AND 30)) AS ge;
+SELECT k, k <= ANY (SELECT v FROM b WHERE v BETWEEN 2 AND 30) AS le, k > ANY (SELECT v FROM b WHERE v BETWEEN 2 AND 30) AS gt, k < ALL (SELECT v FROM b WHERE v BETWEEN 2 AND 30) AS lt, k >= ALL (SELECT v FROM b WHERE v BETWEEN 2 AND 30) AS ge FROM a ORDER BY id;
+SELECT (SELECT string_agg(id::text, '' ORDER BY id) FROM a WHERE k < ANY (SELECT nullif(v, 7) FROM b)) AS lt, (SELECT string_agg(id::text, '' ORDER BY id) FROM a WHERE k >= ANY (SELECT nullif(v, 7) FROM b)) AS ge;
+SELECT k, k <= ANY (SELECT nullif(v, 7) FROM b) AS le, k > ANY (SELECT nullif(v, 7) FROM b) AS gt, k < ALL (SELECT nullif(v, 7) FROM b) AS lt, k >= ALL (SELECT nullif(v, 7) FROM b) AS ge FROM a ORDER BY id;
+SELECT (SELECT string_agg(id::text, '' ORDER BY id) FROM a WHERE k < ANY (SELECT k FROM b WHERE v < 0)) AS lt, (SELECT string_agg(id::text, '' ORDER BY id) FROM a WHERE k >= ANY (SELECT k FROM b WHERE v < 0)) AS ge;
+SELECT k, k <= ANY (SELECT k FROM b WHERE v < 0) AS le, k > ANY (SELECT k FROM b WHERE v < 0) AS gt, k < ALL (SELECT k FROM b WHERE v < 0) AS lt, k >= ALL (SELECT k FROM b WHERE v < 0) AS ge FROM a ORDER BY id;
+SELECT id FROM a WHERE NOT id + 597 <= ANY (SELECT id FROM b) ORDER BY 1;
+
+-- A null passes a correlated NOT IN only if the subquery has no rows
+SELECT id FROM a WHERE k NOT IN (SELECT k FROM b WHERE k > 1 AND v > a.id) ORDER BY 1;
+SELECT id FROM a WHERE k NOT IN (SELECT v FROM b WHERE b.id < a.id - 2) ORDER BY 1;
+SELECT id FROM a WHERE k NOT IN (SELECT k FROM b WHERE b.id <= a.id) ORDER BY 1;
+SELECT id FROM a WHERE NOT (k NOT IN (1, NULL)) OR k NOT IN (2, NULL) ORDER BY 1;
+SELECT a.id, b.id FROM a LEFT JOIN b ON b.k = b.v AND b.v <> b.k ORDER BY 1;
+
 -- More tables than one search takes
 SELECT t0.n, t63.n FROM t t0
     JOIN t t1 USING (n) JOIN t t2 USING (n) LEFT JOIN t t3 USING (n) JOIN t t4 USING (n) JOIN t t5 USING (n) LEFT JOIN t t6 USING (n)

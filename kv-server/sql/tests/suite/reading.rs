@@ -89,6 +89,17 @@ fn statements_read_few_keys_in_few_calls() {
         ("select lead(id, 2) over w, sum(id) over w from posts window w as (order by id) order by id limit 2", "3 | 1, 4 | 3", 30),
         ("select count(*) from posts p, users u where score % 99 = 98 and editor + 0 = 0 and name = 'nobody'", "0", 1),
         ("select count(*) from (select g % 2 x from generate_series(1, 9000) g offset 0) s, lateral (select id from users where team = x order by -id limit 1) u", "9000", 800),
+        ("select count(*) from posts where author = score and score = 6", "0", 20),
+        ("select count(*) from posts join users u on u.id = author where author < u.id", "0", 0),
+        ("select count(*) from posts where state = 'done' and state like 'o%'", "0", 0),
+        ("select count(*) from posts where score not in (4, null)", "0", 0),
+        ("select count(*) from posts p join users u on u.id = score where score = 7 and team = 8", "0", 1),
+        ("select id from posts order by 5 + 0, id desc limit 1", "3000", 30),
+        ("select count(*) from users where id + 2800 <= any (select id from posts where score > 0)", "200", 480),
+        ("select count(*) from users where id <= any (select p.score from posts p join users u on u.id = author)", "96", 3800),
+        ("select count(*) from users where id > all (select score from posts where id < 2000)", "304", 2400),
+        ("select count(*) from users u where id < 4 and team not in (select editor from posts where editor > 0 and score >= u.id)", "0", 200),
+        ("select count(*) from (select distinct (select name from users where id = author) n, slug from posts join users u on u.id = editor) s where n = 'x'", "0", 4500),
         ("execute by_slug('p299%')", "11", 22),
         ("execute by_slug('%999')", "3", 3000),
         ("execute by_slug('p%')", "3000", 3000),
@@ -127,6 +138,62 @@ fn statements_read_few_keys_in_few_calls() {
         }
     }
     assert!(failures.is_empty(), "{failures}");
+}
+
+#[test]
+fn common_values_cause_no_needless_reads() {
+    let member = Member::new();
+    let session = &mut member.connect();
+    member.run(
+        session,
+        "create table few (id int primary key, k int); create table many (id int primary key, k int, at int, pad text);
+        insert into few select i, case when i % 3 = 0 then i else 1 end from generate_series(1, 150) i;
+        insert into many select i, case when i % 2 = 0 then i else 1 end, i / 4, '' from generate_series(1, 4000) i;
+        create index on many (k, at); analyze",
+    );
+    #[rustfmt::skip]
+    let cases = [
+        // The condition excludes the common value.
+        ("select count(pad) from few f join many m using (k) where f.k % 3 = 0", "25", 250),
+        ("select count(pad) from few f left join many m using (k) where f.k % 3 = 0", "25", 250),
+        // The index has only the first key of the order.
+        ("select sum((select id from many where k = f.k order by at desc, pad, id limit 1)) from few f where id < 7", "15994", 100),
+    ];
+    for (text, expected, keys_max) in cases {
+        // The first run loads the samples.
+        member.run(session, text);
+        let (result, keys, _) = measure(&member, session, text);
+        assert_eq!(result, expected, "{text}");
+        assert!(keys <= keys_max, "{text}: {keys}");
+    }
+}
+
+#[test]
+fn incremental_sorts_of_many_runs_read_whole_groups_and_stop_early() {
+    let member = Member::new();
+    let session = &mut member.connect();
+    // The key `k` has 200 rows, in groups of `k`.
+    member.run(
+        session,
+        "create table t (id int primary key, k int, at int, tie int);
+        insert into t select k * 200 + i, k, i / k, i * 37 % 101 from generate_series(1, 30) k, generate_series(0, 199) i;
+        create index on t (k, at); analyze",
+    );
+    for (order, keys_max) in [
+        ("at, tie, id limit 1", 2000),
+        ("at desc, tie desc, id limit 1 offset 9", 2000),
+        ("at, tie, id limit 1 offset 199", 6100),
+    ] {
+        let text = |test| {
+            format!(
+                "select (select id from t where k = n {test} order by {order}) from generate_series(0, 30) n"
+            )
+        };
+        let expected = member.query(session, &text("and random() < 2"));
+        let (result, keys, calls) = measure(&member, session, &text(""));
+        assert_eq!(result, expected, "{order}");
+        assert!(keys <= keys_max && calls < 16, "{order}: {keys} {calls}");
+    }
 }
 
 #[test]

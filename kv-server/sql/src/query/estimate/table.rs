@@ -15,6 +15,7 @@ use super::{Estimator, NULL_SHARE, stored_distinct, table_rows};
 use crate::query::logical::TableItem;
 use crate::query::plan::{Comparison, Expr, Op, key_family};
 use crate::schema::{Distribution, Sample};
+use crate::txn::Context;
 
 /// A trial ends after this many passing rows, and is trusted from this many on.
 const HITS_MAX: usize = 24;
@@ -26,6 +27,9 @@ const TRIALS: (usize, usize) = (32, 1000);
 const STRIDE: usize = 104_729;
 /// The further branches of `OR` are assumed to be like the first ones.
 const BRANCHES_MAX: usize = 8;
+/// If common values enlarge a join by this factor, a trial on this many rows shows whether they pass their table's conditions.
+const SKEW_MIN: f64 = 4.0;
+const SKEW_TRIALS: usize = 256;
 
 /// Copies the given slots from a sampled row.
 pub(super) fn fill(
@@ -39,6 +43,12 @@ pub(super) fn fill(
         row[*slot] = item.table.read_column(stored, slot - item.base)?;
     }
     Ok(())
+}
+
+fn passes(tests: &[(&Expr, &Context)], row: &[Value]) -> bool {
+    tests
+        .iter()
+        .all(|(test, cx)| matches!(test.eval_now(row, cx), Ok(Value::Bool(true))))
 }
 
 impl Estimator<'_> {
@@ -173,13 +183,55 @@ impl Estimator<'_> {
             if selections.iter().all(|selection| selection.contains(at)) {
                 budget::spend(budget::STEP * tests.len()).ok()?;
                 fill(item, &sample.row(at).ok()?, &slots, &mut row).ok()?;
-                hits +=
-                    usize::from(tests.iter().all(|(test, cx)| {
-                        matches!(test.eval_now(&row, cx), Ok(Value::Bool(true)))
-                    }));
+                hits += usize::from(passes(&tests, &row));
             }
         }
         Some((hits, tried))
+    }
+
+    /// The share of pairs that satisfies a join's condition, among the rows that pass the conditions on single tables.
+    pub(crate) fn join_share(&self, condition: &Expr, locals: &[&Expr]) -> f64 {
+        let share = self.share(condition);
+        if let Expr::Apply(Op::Compare(Comparison::Equal, _), sides) = condition
+            && let [a, b] = &sides[..]
+            && let uniform = 1.0 / self.distinct(a).max(self.distinct(b))
+            && share > SKEW_MIN * uniform
+        {
+            let found = [(a, b), (b, a)].map(|(a, b)| self.partners_of_passing(a, b, locals));
+            let least = found.into_iter().flatten().reduce(f64::min);
+            return least.map_or(share, |least| least.max(uniform));
+        }
+        share
+    }
+
+    /// For the sampled rows of `ours` that pass their conditions, the mean share of the other table in which `theirs` has the same value.
+    fn partners_of_passing(&self, ours: &Expr, theirs: &Expr, locals: &[&Expr]) -> Option<f64> {
+        let item = self.table_of(ours)?;
+        let (mut slots, mut tests, mut row) = (ours.columns(), Vec::new(), Vec::new());
+        for condition in locals {
+            if condition.reads_only(&|slot| item.column(&Expr::column(slot)).is_some())
+                && is_computable(condition)
+            {
+                tests.push((*condition, self.facts.session_for(condition)?));
+                slots.extend(condition.columns());
+            }
+        }
+        let sample = self.facts.sample(&item.table);
+        let sample = sample.filter(|_| !tests.is_empty())?;
+        let column = self.distribution(self.table_of(theirs)?, theirs)?;
+        let (mut hits, mut partners) = (0, 0.0);
+        for at in 0..sample.len().min(SKEW_TRIALS) {
+            budget::spend(budget::STEP * tests.len()).ok()?;
+            fill(item, &sample.row(at).ok()?, &slots, &mut row).ok()?;
+            if passes(&tests, &row) {
+                hits += 1;
+                let value = &row[ours.as_column()?];
+                if !value.is_null() {
+                    partners += column.share_of_value(column.ranks_of(value).len());
+                }
+            }
+        }
+        (hits >= HITS_MAX).then(|| partners / hits as f64)
     }
 
     /// A selection for each subject on which the sample has something to say, and the share that passes the other restrictions.

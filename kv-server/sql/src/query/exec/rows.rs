@@ -154,6 +154,12 @@ impl Operator for Sort {
                 return Ok(Some(batch.without(KEY_SLOT)));
             }
             let (keys, presorted) = (&self.plan.keys, self.plan.presorted);
+            if self.sorted.is_none()
+                && let Some(cutoff) = self.setup.runs.as_ref().and_then(|it| it.cutoff.as_ref())
+            {
+                let whole = cutoff.whole_groups(&mut self.input, &keys[..presorted], cx);
+                self.input = Box::pin(whole).await?;
+            }
             let sorter = self.sorted.insert(Sorter::new(cx));
             sorter.rows_max = self.rows_max;
             sorter.shuffles_ties = self.plan.feeds_window && presorted == 0;

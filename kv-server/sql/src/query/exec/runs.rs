@@ -5,16 +5,16 @@
 //!
 //! This is only an attempt. After an error in a value, or if the result grows large, the caller runs the plan row by row instead.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use flotilla_sql_types::{Error, Result, Type, budget, code};
 
 use super::columns::{
-    BATCH_ROWS, Batch, Column, RUN_SLOT, Slots, Unit, all_rows, capture_slot, is_carried, pick,
-    write_value,
+    BATCH_ROWS, Batch, Column, Keys, RUN_SLOT, Slots, Unit, all_rows, capture_slot, is_carried,
+    pick, write_value,
 };
-use super::input::{Input, Next, Operator, Setup};
+use super::input::{Input, Next, Operator, Setup, key_columns};
 use super::project::{Item, project};
 use super::{loops, rows, sources};
 use crate::query::plan::{self, Expr, JoinKind, Key, Step};
@@ -24,6 +24,8 @@ use crate::txn::{Context, Reservation};
 const BATCHES_MAX: usize = 2;
 /// A run that has not found enough rows tries again with this many times the keys.
 const GROWTH: usize = 4;
+/// An incremental sort reads twice the keys of each run and this many more, to find the end of its last group.
+const TIED_KEYS: usize = 8;
 
 #[derive(Clone)]
 pub(super) struct Runs {
@@ -35,12 +37,43 @@ pub(super) struct Runs {
 /// Stops the first scan of each run early. The run then returns only the first of its rows.
 pub(super) struct Cutoff {
     pub(super) keys: usize,
-    stopped: Mutex<Vec<u32>>,
+    stopped: Arc<Mutex<Vec<u32>>>,
 }
 
 impl Cutoff {
     pub(super) fn stopped(&self) -> MutexGuard<'_, Vec<u32>> {
         self.stopped.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Reads the input of an incremental sort, and leaves out the last group of each run that was stopped, since it may lack rows.
+    pub(super) async fn whole_groups(
+        &self,
+        input: &mut Input,
+        presorted: &[Key],
+        cx: &mut Context,
+    ) -> Result<Input> {
+        let (mut all, mut memory) = (Batch::default(), cx.reservation());
+        while let Some(batch) = input.next(cx, BATCH_ROWS).await? {
+            all.append(&batch);
+            if all.size() > BATCHES_MAX * cx.batch_bytes() {
+                return Err(too_large());
+            }
+            memory.grow_to(all.size())?;
+        }
+        if all.len == 0 {
+            return Ok(Input::default());
+        }
+        let keys = key_columns(presorted, 0, &all);
+        let (starts, run_of) = (Keys::new(&keys, all.len)?.changes(None), &keys[0].column);
+        let stopped: HashSet<i64> = self.stopped().iter().copied().map(i64::from).collect();
+        let mut kept = Vec::with_capacity(all.len);
+        for (at, &start) in starts.iter().enumerate() {
+            let (run, end) = (run_of.int(start as usize), starts.get(at + 1).copied());
+            if !stopped.contains(&run) || end.is_some_and(|end| run_of.int(end as usize) == run) {
+                kept.extend(start..end.unwrap_or(all.len as u32));
+            }
+        }
+        Ok(Input::of(Box::new(sources::Seed(Some(all.gather(&kept))))))
     }
 }
 
@@ -70,8 +103,13 @@ fn too_large() -> Error {
 pub(super) fn start(setup: &mut Setup) -> Option<Box<dyn Operator>> {
     let runs = setup.runs.as_mut()?;
     let by_run = |keys: &[Key]| [&[Key::new(Expr::column(RUN_SLOT), Type::INT8)], keys].concat();
-    if matches!(setup.node.step, Step::Sort(_) | Step::Aggregate(_)) {
-        Arc::make_mut(runs).cutoff = None;
+    match (&setup.node.step, &runs.cutoff) {
+        (Step::Sort(plan), Some(cutoff)) if plan.presorted > 0 => {
+            let (keys, stopped) = (2 * cutoff.keys + TIED_KEYS, cutoff.stopped.clone());
+            Arc::make_mut(runs).cutoff = Some(Arc::new(Cutoff { keys, stopped }));
+        }
+        (Step::Sort(_) | Step::Aggregate(_), _) => Arc::make_mut(runs).cutoff = None,
+        _ => {}
     }
     setup.node.step = match &setup.node.step {
         Step::Seed => return Some(Box::new(sources::Seed(Some(runs.rows.clone())))),
@@ -107,7 +145,7 @@ pub(super) fn start(setup: &mut Setup) -> Option<Box<dyn Operator>> {
         Step::Sort(plan) => Step::Sort(Arc::new(plan::Sort {
             input: plan.input.clone(),
             keys: by_run(&plan.keys),
-            presorted: 1,
+            presorted: 1 + plan.presorted,
             ..**plan
         })),
         Step::Unique(plan) => Step::Unique(Arc::new((plan.0.clone(), by_run(&plan.1)))),
@@ -166,7 +204,7 @@ async fn collect(setup: &Setup, starts: &Batch, count: usize, cx: &mut Context) 
         let cutoff = (keys < BATCH_ROWS * BATCH_ROWS).then(|| {
             Arc::new(Cutoff {
                 keys,
-                stopped: Mutex::default(),
+                stopped: Arc::default(),
             })
         });
         let runs = Runs {

@@ -41,6 +41,7 @@ pub(super) enum Outcome {
 }
 
 pub(super) struct Rows {
+    /// For an ordering comparison that is asked many times, only the rows that can decide it.
     all: Spool,
     /// The further rows, which no comparison has needed yet.
     rest: Option<Input>,
@@ -92,6 +93,26 @@ impl Rows {
             values.extend((0..batch.len).map(|row| batch.value(0, row)));
         }
         Ok(Value::Array(values.into()))
+    }
+
+    /// Adds a batch, but keeps only the greatest or the least value of all, and one null.
+    fn keep_extreme(&mut self, mut batch: Batch, beats: &Op, cx: &Context) -> Result<()> {
+        let mut position = 0;
+        while let Some(earlier) = self.all.read(&mut position)? {
+            batch.append(&earlier);
+        }
+        let (mut best, mut null) = (None::<(u32, Value)>, None);
+        for row in 0..batch.len as u32 {
+            let value = batch.value(0, row as usize);
+            match &best {
+                _ if value.is_null() => null = Some(row),
+                Some(best) if test(beats, &value, &best.1, &cx.types)? != Value::Bool(true) => {}
+                _ => best = Some((row, value)),
+            }
+        }
+        let kept: Vec<u32> = best.map(|it| it.0).into_iter().chain(null).collect();
+        self.all = Spool::new(cx);
+        self.all.push(batch.gather(&kept), cx)
     }
 
     /// Compares with one row after the other. Values without nulls that `keys` lacks can match only a row with a null.
@@ -489,7 +510,10 @@ async fn collect_rows(
             is_decided = compare(tests, is_all, left, &batch, &mut (0..batch.len as u32), cx)?
                 == Value::Bool(!is_all);
         }
-        rows.all.push(batch, cx)?;
+        match query.deciding_extreme().filter(|_| is_reused) {
+            Some((beats, ty)) => rows.keep_extreme(batch, &Op::Compare(beats, ty), cx)?,
+            None => rows.all.push(batch, cx)?,
+        }
     }
     if let Some(keys) = &mut rows.keys {
         keys.finish(cx)?;

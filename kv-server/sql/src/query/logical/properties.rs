@@ -3,7 +3,7 @@
 use flotilla_sql_types::{Type, Value, budget};
 
 use super::{Computed, Group, Item, Select, TableItem};
-use crate::query::plan::{Comparison, Expr, Key, Op, SubqueryKind, key_family};
+use crate::query::plan::{Comparison, Expr, Key, Op, Subquery, SubqueryKind, key_family};
 use crate::schema::Column;
 
 /// A set of slots.
@@ -152,6 +152,23 @@ impl Expr {
             Self::Apply(Op::And, _) => Self::all(parts.flatten().collect()),
             Self::Apply(Op::Or, _) => Some(Self::Apply(Op::Or, parts.collect::<Option<_>>()?)),
             _ => (self.reads_only(slots) && self.is_movable()).then(|| self.copy()),
+        }
+    }
+}
+
+impl Subquery {
+    /// For an ordering comparison with `ANY` or `ALL`: whether the greatest or the least value decides it, and their type.
+    pub(crate) fn deciding_extreme(&self) -> Option<(Comparison, Type)> {
+        use Comparison::{Greater, GreaterOrEqual, Less, LessOrEqual};
+        let SubqueryKind::Quantified { tests, is_all } = &self.kind else {
+            return None;
+        };
+        match (&tests[..], is_all) {
+            ([Op::Compare(Less | LessOrEqual, ty)], false)
+            | ([Op::Compare(Greater | GreaterOrEqual, ty)], true) => Some((Greater, *ty)),
+            ([Op::Compare(Greater | GreaterOrEqual, ty)], false)
+            | ([Op::Compare(Less | LessOrEqual, ty)], true) => Some((Less, *ty)),
+            _ => None,
         }
     }
 }

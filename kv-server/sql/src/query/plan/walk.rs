@@ -11,7 +11,7 @@ const BATCHED_COST_MAX: f64 = 500.0;
 /// Below a limit, a run reads all matches of each outer row of its joins.
 const LIMITED_MATCHES_MAX: f64 = 64.0;
 
-/// An incremental sort reads the whole input of each run.
+/// Without a limit, an incremental sort reads the whole input of each run.
 const SORTED_COST_MAX: f64 = 10.0;
 
 impl Access {
@@ -212,8 +212,8 @@ impl Node {
                     && plan.outer.can_batch(is_limited)
             }
             Step::Sort(plan) => {
-                (plan.presorted == 0 || plan.input.estimate.total <= SORTED_COST_MAX)
-                    && plan.input.can_batch(false)
+                let must_stop = plan.presorted > 0 && plan.input.estimate.total > SORTED_COST_MAX;
+                (is_limited || !must_stop) && plan.input.can_batch(must_stop)
             }
             Step::Aggregate(plan) => match &plan.input.step {
                 Step::Append(parts) if plan.keys.is_empty() => {

@@ -142,6 +142,15 @@ pub(super) fn hash_table(input: Estimate) -> f64 {
     HASH_TABLE + input.total + input.rows * (HASH_INSERT + holding(input.rows, input.width))
 }
 
+/// An estimate of one row can stand for none, which spares a join its inner side. So of two such sides the cheaper one goes first.
+fn chance_of_rows(outer: Estimate) -> f64 {
+    if outer.rows > 1.0 {
+        1.0
+    } else {
+        ONLY_ROW_CHANCE
+    }
+}
+
 /// `tests` is the cost of the conditions for all pairs of rows that the join compares.
 pub(super) fn hash_join(outer: Estimate, inner: Estimate, tests: f64, rows: f64) -> Estimate {
     let spills = inner.rows * inner.width > SPILL_BYTES;
@@ -154,7 +163,7 @@ pub(super) fn hash_join(outer: Estimate, inner: Estimate, tests: f64, rows: f64)
     let joined = outer.streamed(probe + (tests + rows * ROW) / outer.rows, rows);
     Estimate {
         width: outer.width + inner.width,
-        ..joined.delayed(hash_table(inner))
+        ..joined.delayed(chance_of_rows(outer) * hash_table(inner))
     }
 }
 
@@ -172,16 +181,11 @@ pub(super) fn lookup(inner: &Node, kind: JoinKind) -> f64 {
 }
 
 pub(super) fn nested_loop(outer: Estimate, inner: &Node, kind: JoinKind, rows: f64) -> Estimate {
-    // An estimate of one row can stand for none. So of two such sides the cheaper one goes first.
-    let chance = if outer.rows > 1.0 {
-        1.0
-    } else {
-        ONLY_ROW_CHANCE
-    };
-    let joined = outer.streamed(chance * lookup(inner, kind) + ROW * rows / outer.rows, rows);
+    let per_row = chance_of_rows(outer) * lookup(inner, kind) + ROW * rows / outer.rows;
+    let joined = outer.streamed(per_row, rows);
     Estimate {
         width: outer.width + inner.estimate.width,
-        startup: outer.startup + inner.estimate.startup,
+        startup: outer.cost_of(1.0 / outer.rows) + inner.estimate.startup,
         ..joined
     }
 }

@@ -119,7 +119,8 @@ impl<'q> Relation<'q> {
         }
     }
 
-    fn plan(&mut self, block: &mut Block<'_, '_>) -> Result<()> {
+    /// `locals` has the `local` conditions of all relations.
+    fn plan(&mut self, block: &mut Block<'_, '_>, locals: &[&Expr]) -> Result<()> {
         let Some(item) = self.item else {
             self.factor = block.share(&self.on).max(UNMATCHED_SHARE_MIN);
             return Ok(());
@@ -131,7 +132,8 @@ impl<'q> Relation<'q> {
         // `covered` is the share of outer rows whose keys occur in the relation at all.
         let (mut keyed, mut others, mut covered, mut least) = (1.0, 1.0, 1.0_f64, 1.0_f64);
         for condition in self.on.iter().filter(|_| !self.is_lateral) {
-            let (estimator, share) = (&block.estimator, block.estimator.share(condition));
+            let estimator = &block.estimator;
+            let share = estimator.join_share(condition, locals);
             match condition.equates(&|slot| item.fills(slot)) {
                 Some((own, other, _)) => {
                     let rows = estimator
@@ -199,13 +201,16 @@ impl<'q> Graph<'q> {
                 between.push((condition, set));
             }
         }
+        let locals = graph.relations.iter().flat_map(|it| &it.local);
+        let locals: Vec<&Expr> = locals.copied().collect();
         graph
             .relations
             .iter_mut()
-            .try_for_each(|relation| relation.plan(block))?;
+            .try_for_each(|relation| relation.plan(block, &locals))?;
         for (condition, set) in between {
             budget::spend(budget::STEP * graph.edges.len())?;
-            graph.add_edge(block, condition, set);
+            let share = block.estimator.join_share(condition, &locals);
+            graph.add_edge(condition, set, share);
         }
         graph.find_correlations();
         Ok(graph)
@@ -248,18 +253,14 @@ impl<'q> Graph<'q> {
         self.relations.push(relation);
     }
 
-    fn add_edge(&mut self, block: &Block<'_, '_>, condition: &'q Expr, relations: Set) {
-        let (share, cost) = (
-            block.estimator.share(condition),
-            cost::evaluation(condition),
-        );
+    fn add_edge(&mut self, condition: &'q Expr, relations: Set, share: f64) {
         let mut edge = Edge {
             condition,
             relations,
             sides: None,
             columns: None,
             share,
-            cost,
+            cost: cost::evaluation(condition),
         };
         match condition {
             Expr::Apply(Op::Compare(Comparison::Equal, _), sides) => {

@@ -27,7 +27,7 @@ const NARROW_SETS: usize = 2;
 const WIDE_SETS: usize = 512;
 /// A hash table without keys cannot continue on disk.
 const KEYLESS_BYTES_MAX: f64 = 4e6;
-/// A lookup must cost less than this, or than half of reading the whole relation.
+/// A lookup must cost less than this, or than reading the whole relation. If the outer row selects no interval, than half of that.
 const CHEAP_LOOKUP: f64 = 4.0;
 /// A nested loop never switches to hashing before this many lookups and rows.
 const FALLBACK_MIN: f64 = 500.0;
@@ -557,7 +557,8 @@ impl Search<'_, '_, '_> {
             cost::lookup(&node, relation.kind)
         };
         let is_forced = block.estimator.facts.settings().avoids_hashing;
-        Ok((is_forced || cost < CHEAP_LOOKUP.max(whole.estimate.total / 2.0)).then_some(node))
+        let share = if probes_by_outer_row(&node) { 1.0 } else { 0.5 };
+        Ok((is_forced || cost < CHEAP_LOOKUP.max(share * whole.estimate.total)).then_some(node))
     }
 
     /// A loop that switches to hashing once its lookups have cost as much as that, in case the outer side has far more rows than estimated.
@@ -578,7 +579,8 @@ impl Search<'_, '_, '_> {
             );
             let lookups = cost::hash_table(whole.estimate) / cost::lookup(&inner, kind);
             let work = lookups * (1.0 + inner.estimate.rows.min(relation.wanted()));
-            let repeats_scan = matches!(&inner.step, Step::Scan(scan) if scan.can_look_up() && !scan.access.probed().any(Expr::has_columns))
+            let repeats_scan = matches!(&inner.step, Step::Scan(scan) if scan.can_look_up())
+                && !probes_by_outer_row(&inner)
                 && whole.estimate.rows * whole.estimate.width <= KEYLESS_BYTES_MAX;
             // The statistics of one table know its common values, but not those that a join selects.
             let is_guessed = matches!(kind, JoinKind::Semi | JoinKind::Anti)
@@ -649,6 +651,10 @@ impl Search<'_, '_, '_> {
             estimate.rows,
         )
     }
+}
+
+fn probes_by_outer_row(lookup: &Node) -> bool {
+    matches!(&lookup.step, Step::Scan(scan) if scan.access.probed().any(Expr::has_columns))
 }
 
 /// Whether it matters how often an item runs.

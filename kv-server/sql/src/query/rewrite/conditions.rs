@@ -1,5 +1,7 @@
 //! Rewrites that bring conditions into the forms that indexes and joins can use.
 
+use std::cmp::Ordering;
+
 use flotilla_sql_types::calendar::{DAY_US, timestamp_to_date};
 use flotilla_sql_types::{Type, Value, budget};
 
@@ -78,7 +80,17 @@ fn choose_branches(expr: &mut Expr, facts: &Facts<'_>) {
 }
 
 fn is_impossible(condition: &Expr, group: &Group) -> bool {
-    matches!(condition, Expr::Apply(Op::IsNull, value) if group.is_never_null(&value[0]))
+    let Expr::Apply(op, operands) = condition else {
+        return false;
+    };
+    match (op, &operands[..]) {
+        (Op::IsNull, [value]) => group.is_never_null(value),
+        // `a NOT IN (1, NULL)`.
+        (Op::Quantified(test, true), [Expr::Column(..), Expr::Constant(Value::Array(all))]) => {
+            matches!(**test, Op::Compare(..)) && all.iter().any(Value::is_null)
+        }
+        _ => false,
+    }
 }
 
 /// A condition that is true exactly if this one is, or with `is_negated` if this one is false. `decide` evaluates branches of `OR`.
@@ -225,12 +237,9 @@ pub(super) fn project_or(select: &mut Select, _: &mut Rewriter<'_>) {
     });
 }
 
-/// `a = b AND b = c` also gives `a = c`, where `c` is a column or a value.
-pub(super) fn derive_equalities(select: &mut Select, _: &mut Rewriter<'_>) {
+/// `a = b AND b = c` also gives `a = c`, where `c` is a column or a value. `a = b AND a < b` gives `false`, as does `a = 1 AND a > 1`.
+pub(super) fn derive_equalities(select: &mut Select, rewriter: &mut Rewriter<'_>) {
     select.group.for_each_group(&mut |group| {
-        if group.items.len() < 2 {
-            return;
-        }
         let owner = |slot| {
             group
                 .items
@@ -244,6 +253,14 @@ pub(super) fn derive_equalities(select: &mut Select, _: &mut Rewriter<'_>) {
                 let is_value = !value.has_columns() && value.is_movable();
                 (compared == ty && column.as_column().is_some() && is_value).then_some(value)
             });
+            let is_member = |side: &Expr| side.as_column().is_some_and(|it| slots.contains(&it));
+            let contradicts = |condition: &Expr| {
+                matches!(condition, Expr::Apply(Op::Compare(test, compared), sides)
+                    if *compared == ty && !test.holds(Ordering::Equal) && sides.iter().all(is_member))
+            };
+            if group.conditions.iter().any(contradicts) {
+                derived.push(Expr::bool(false));
+            }
             for (at, slot) in slots.iter().enumerate() {
                 let earlier = if at < EQUAL_COLUMNS_MAX {
                     &slots[..at]
@@ -268,8 +285,33 @@ pub(super) fn derive_equalities(select: &mut Select, _: &mut Rewriter<'_>) {
             }
         }
         group.conditions.append(&mut derived);
+        if contradicts_value(&group.conditions, rewriter.facts) {
+            group.conditions.push(Expr::bool(false));
+        }
         pass_values_into_joins(group);
     });
+}
+
+/// Whether one condition equates a column with a constant that fails another. Equal values of other types can differ, as 1.0 and 1.00 do.
+fn contradicts_value(conditions: &[Expr], facts: &Facts<'_>) -> bool {
+    conditions.iter().any(|known| {
+        let Some((column @ Expr::Column(slot, _), value @ Expr::Constant(_), ty)) =
+            known.equates(&|_| true)
+        else {
+            return false;
+        };
+        let rejects = |other: &Expr| {
+            if other == known || other.has_parameters() || !other.reads_only(&|it| it == *slot) {
+                return false;
+            }
+            let mut test = other.copy();
+            test.replace(&mut |part| (part == column).then(|| value.copy()));
+            facts.pin(&test).is_some_and(|it| it != Value::Bool(true))
+        };
+        (ty.is_integer() || ty == Type::TEXT)
+            && budget::spend(budget::STEP * conditions.len()).is_ok()
+            && conditions.iter().any(rejects)
+    })
 }
 
 /// With `a = 1` outside of a left join, its condition `a = b` gains `b = 1`.

@@ -61,7 +61,8 @@ pub(super) fn keys(select: &mut Select, _: &mut Rewriter<'_>) {
                 .conditions
                 .iter()
                 .filter_map(|it| it.equates(&|_| true));
-            !equalities.any(|(fixed, _, ty)| *fixed == key.expr && ty == key_family(key.ty))
+            !matches!(key.expr, Expr::Constant(_))
+                && !equalities.any(|(fixed, _, ty)| *fixed == key.expr && ty == key_family(key.ty))
         });
     }
 }

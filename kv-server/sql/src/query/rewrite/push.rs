@@ -79,6 +79,14 @@ pub(crate) fn push_condition(
     is_accepted
 }
 
+/// The expression of an output, even if it is a key of `DISTINCT` or `ORDER BY` that is computed into a slot.
+fn definition(select: &Select, at: usize) -> &Expr {
+    let (output, mut stored) = (&select.outputs[at], select.before_sorting.values.iter());
+    stored
+        .find(|(slot, _)| output.as_column() == Some(*slot))
+        .map_or(output, |(_, value)| value)
+}
+
 /// Whether a condition on the outputs gives the same result in `WHERE` or `HAVING`.
 fn accepts(select: &Select, condition: &Expr) -> bool {
     // A condition on an aggregate saves no work, and with captured values it would keep runs from sharing the groups.
@@ -88,8 +96,8 @@ fn accepts(select: &Select, condition: &Expr) -> bool {
     };
     let (mut is_safe, mut added) = (!select.is_limited(), 0);
     condition.visit_columns(&mut |at| {
-        let output = &select.outputs[at];
-        let is_key = |keys: &[Key]| keys.iter().any(|key| key.expr == *output);
+        let output = definition(select, at);
+        let is_key = |keys: &[Key]| keys.iter().any(|key| key.expr == select.outputs[at]);
         is_safe = is_safe
             && !output.is_volatile()
             && !output.reads(&|slot| !is_known(slot))
@@ -118,7 +126,7 @@ fn filter(query: &mut Query, condition: &Expr, columns: usize) {
         _ => {
             let select = query.as_select(columns, &|select| accepts(select, condition));
             let mut condition = condition.copy();
-            condition.replace(&mut |part| Some(select.outputs[part.as_column()?].copy()));
+            condition.replace(&mut |part| Some(definition(select, part.as_column()?).copy()));
             if let Some(recheck) = &mut select.recheck {
                 recheck.push(condition.copy());
             }

@@ -1,11 +1,11 @@
 //! Rewrites that turn subqueries in expressions into joins. The executor caches the results of the others by their captured values.
 
-use flotilla_sql_types::Value;
+use flotilla_sql_types::{Type, Value};
 
 use super::{ITEMS_MAX, Rewriter};
 use crate::query::estimate::{Estimator, Facts, restrictions, table_rows};
 use crate::query::logical::{Derived, Group, Item, Query, Select, TableItem};
-use crate::query::plan::{Expr, JoinKind, Key, Op, SubqueryKind};
+use crate::query::plan::{Comparison, Expr, JoinKind, Key, Op, SubqueryKind};
 
 /// Starting a subquery costs about as much as reading and grouping this many rows.
 pub(crate) const ROWS_PER_RUN: f64 = 30.0;
@@ -14,7 +14,7 @@ const ROWS_PER_FETCH: f64 = 8.0;
 /// Each join is a copy of its subquery, so nested subqueries with several references would grow exponentially.
 const JOINS_PER_SUBQUERY_MAX: usize = 16;
 
-/// `EXISTS` and `IN` become semi joins. `NOT EXISTS`, and `NOT IN` between columns without nulls, become anti joins.
+/// `EXISTS` and `IN` become semi joins. `NOT EXISTS` becomes an anti join, and so does `NOT IN` where nulls allow it.
 pub(super) fn unnest(select: &mut Select, rewriter: &mut Rewriter<'_>) {
     if rewriter.statement.subqueries.is_empty() {
         return;
@@ -24,9 +24,10 @@ pub(super) fn unnest(select: &mut Select, rewriter: &mut Rewriter<'_>) {
         lift_from_semi_joins(group);
         for condition in std::mem::take(&mut group.conditions) {
             if items < ITEMS_MAX
-                && let Some(join) = as_join(&condition, group, &mut select.width, rewriter)
+                && let Some((join, rest)) = as_join(&condition, group, &mut select.width, rewriter)
             {
                 group.items.push(join);
+                group.conditions.extend(rest);
                 items += 1;
                 rewriter.has_progressed = true;
             } else {
@@ -50,12 +51,13 @@ fn lift_from_semi_joins(group: &mut Group) {
     }
 }
 
+/// The join that replaces a condition, and what the join leaves to test.
 fn as_join(
     condition: &Expr,
     group: &Group,
     width: &mut usize,
     rewriter: &mut Rewriter<'_>,
-) -> Option<Item> {
+) -> Option<(Item, Option<Expr>)> {
     let (kind, test) = match condition {
         Expr::Apply(Op::Not, negated) => (JoinKind::Anti, &negated[0]),
         _ => (JoinKind::Semi, condition),
@@ -79,21 +81,33 @@ fn as_join(
     }
     let (values, captured) = operands.split_at(tests.len());
     let mut query = rewriter.statement.subqueries[&subquery.id].copy();
-    let (mut is_simple, mut is_two_valued) = (false, tests.is_empty());
+    let (mut is_simple, mut has_nulls) = (false, !tests.is_empty());
     if let Query::Select(inner) = &mut query {
         reduce_to_set(inner, rewriter.facts);
         is_simple = inner.is_simple() && !inner.group.items.is_empty();
-        is_two_valued = tests.iter().all(|test| matches!(test, Op::Compare(..)))
-            && values.iter().all(|value| group.is_never_null(value))
-            && inner
-                .outputs
-                .iter()
-                .all(|output| inner.group.is_never_null(output));
+        let is_present = |output: &Expr| {
+            let rejects = |it: &Expr| it.rejects_nulls(&|slot| output.as_column() == Some(slot));
+            inner.group.is_never_null(output)
+                || (is_simple && output.has_columns() && inner.group.conditions.iter().any(rejects))
+        };
+        has_nulls = !tests.iter().all(|test| matches!(test, Op::Compare(..)))
+            || !inner.outputs.iter().all(is_present);
     }
-    if (kind == JoinKind::Anti && !is_two_valued)
-        || (!is_simple && captured.iter().any(Expr::has_columns))
-    {
+    let is_correlated = captured.iter().any(Expr::has_columns);
+    if (kind == JoinKind::Anti && has_nulls) || (!is_simple && is_correlated) {
         return None;
+    }
+    let rest = match values {
+        _ if kind == JoinKind::Semi || values.iter().all(|it| group.is_never_null(it)) => None,
+        // A null finds no match, but passes only if the subquery has no rows. Without correlation one hash table answers for all rows.
+        [value] if is_correlated => Some(Expr::Apply(
+            Op::Or,
+            vec![value.copy().not_null(), condition.copy()],
+        )),
+        _ => return None,
+    };
+    if let (Some(extreme), false) = (subquery.deciding_extreme(), subquery.is_correlated) {
+        keep_extreme(&mut query, extreme)?;
     }
     let joins = rewriter.statement.unnested.entry(subquery.id).or_default();
     if *joins == JOINS_PER_SUBQUERY_MAX {
@@ -115,7 +129,32 @@ fn as_join(
     };
     let conditions = (0..tests.len()).map(compare).collect();
     *width = derived.slots.end;
-    Some(Item::Join(kind, Group::of(derived, conditions)))
+    Some((Item::Join(kind, Group::of(derived, conditions)), rest))
+}
+
+/// Makes a query return only its greatest or least value, if an index has that. Otherwise the executor finds it, and may stop earlier.
+fn keep_extreme(query: &mut Query, (extreme, ty): (Comparison, Type)) -> Option<()> {
+    let Query::Select(inner) = query else {
+        return None;
+    };
+    // A join with no rows spares its other side.
+    if inner.group.conditions.iter().any(Expr::is_never_true) {
+        return Some(());
+    }
+    let ([Item::Table(table)], [output]) = (&inner.group.items[..], &inner.outputs[..]) else {
+        return None;
+    };
+    if !inner.is_simple()
+        || !table.is_indexed(output)
+        || inner.group.conditions.iter().any(Expr::can_fail)
+    {
+        return None;
+    }
+    let mut key = Key::new(output.copy(), ty);
+    key.order.is_descending = extreme == Comparison::Greater;
+    inner.group.conditions.push(output.copy().not_null());
+    (inner.order, inner.count) = (vec![key], Some(Expr::Constant(Value::Int(1))));
+    Some(())
 }
 
 /// Removes the clauses that affect only the order and the repetitions of rows.

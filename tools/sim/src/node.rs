@@ -22,7 +22,7 @@ use super::engine::SimEngine;
 use super::oracle::{Answer, Oracle, ReadAnswer, Shared};
 use super::settings::Settings;
 use super::sinks::{Heard, Hub, Lessor, Observed};
-use super::tasks::TaskQueue;
+use super::tasks::ProcessTasks;
 
 /// The group of all simulations.
 pub const GROUP: GroupId = GroupId(1);
@@ -89,7 +89,7 @@ pub struct Up {
     pub store: Arc<Store>,
     /// The lessor.
     pub lessor: Lessor,
-    tasks: TaskQueue,
+    tasks: ProcessTasks,
     core: HostCore<Observed>,
     hub: Arc<Hub>,
     started: u64,
@@ -172,12 +172,12 @@ impl Node {
     /// True when long work waits to be done.
     #[must_use]
     pub fn has_task(&self) -> bool {
-        self.up.as_ref().is_some_and(|up| !up.tasks.is_empty())
+        self.up.as_ref().is_some_and(|up| !up.tasks.0.is_empty())
     }
 
     /// Does the oldest piece of long work.
     pub fn run_task(&self) {
-        let task = self.up().tasks.take();
+        let task = self.up().tasks.0.take();
         if let Some(task) = task {
             task();
         }

@@ -28,6 +28,15 @@ impl TaskQueue {
     }
 }
 
+/// Drops the waiting tasks with their process. A task can own the store that owns the queue, so nothing else would free either.
+pub(crate) struct ProcessTasks(pub(crate) TaskQueue);
+
+impl Drop for ProcessTasks {
+    fn drop(&mut self) {
+        while self.0.take().is_some() {}
+    }
+}
+
 impl Tasks for TaskQueue {
     fn run(&self, task: Task) -> Result<(), Task> {
         let mut waiting = self.0.get();
@@ -42,5 +51,22 @@ impl Tasks for TaskQueue {
 impl fmt::Debug for TaskQueue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("TaskQueue").finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+
+    #[test]
+    fn task_that_owns_its_queue_ends_with_the_process() {
+        let process = ProcessTasks(TaskQueue::default());
+        let store = Arc::new(process.0.clone());
+        let weak = Arc::downgrade(&store);
+        assert!(process.0.run(Box::new(move || drop(store))).is_ok());
+        drop(process);
+        assert!(weak.upgrade().is_none());
     }
 }

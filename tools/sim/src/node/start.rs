@@ -23,7 +23,7 @@ use super::{GROUP, LOG_DIR, Node, SNAP_DIR, Stopped, Up};
 use crate::forwarding::{self, Replica};
 use crate::oracle::Shared;
 use crate::sinks::{Heard, Hub, Lessor, Observed};
-use crate::tasks::TaskQueue;
+use crate::tasks::{ProcessTasks, TaskQueue};
 
 impl Node {
     /// Starts the process on what the disk and the engine hold, at tick `now` of the world.
@@ -157,7 +157,7 @@ impl Node {
         let up = Up {
             log,
             snapshots,
-            tasks,
+            tasks: ProcessTasks(tasks),
             handle,
             store,
             lessor,

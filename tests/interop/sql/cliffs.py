@@ -57,15 +57,17 @@ def rows_read(plan: dict[str, Any]) -> int:
     # PostgreSQL does not show the entries of an index that a condition on its second column rejects.
     index, condition = re.fullmatch(r"t(\d)_(\w)_(\w+)_idx", plan.get("Index Name", "")), plan.get("Index Cond", "")
     if index and f"({index[3]} " in condition and f"({index[2]} = " not in condition:
-        size = ROWS[int(index[1])]
+        size, loops = ROWS[int(index[1])], plan["Actual Loops"]
+        is_extreme = f"(({index[2]} IS NOT NULL) AND" in condition and condition.count(f"({index[2]} ") == 1
         if f"({index[2]} " not in condition:
-            own += size * plan["Actual Loops"]
-        elif f"(({index[2]} IS NOT NULL) AND" in condition and condition.count(f"({index[2]} ") == 1 and not rows:
+            own += size * loops
+        elif is_extreme and not rows:
             # For `min` and `max` it stops at the first entry that passes, so a run without a row has read them all.
-            own += size * min(plan["Actual Loops"], 1)
+            own += size * min(loops, 1)
         else:
+            # The first entry that passes is, on average, in the middle of its page.
             pages = plan.get("Shared Hit Blocks", 0) + plan.get("Shared Read Blocks", 0)
-            own += max(pages - (rows + PAGES_PER_DESCENT) * plan["Actual Loops"], 0) * ENTRIES_PER_PAGE
+            own += (max(pages - (rows + PAGES_PER_DESCENT) * loops, 0) + is_extreme * loops / 2) * ENTRIES_PER_PAGE
     return int(own) + sum(map(rows_read, plan.get("Plans", [])))
 
 

@@ -109,11 +109,15 @@ SELECT (SELECT string_agg(id::text, '' ORDER BY id) FROM a WHERE k < ANY (SELECT
 SELECT k, k <= ANY (SELECT nullif(v, 7) FROM b) AS le, k > ANY (SELECT nullif(v, 7) FROM b) AS gt, k < ALL (SELECT nullif(v, 7) FROM b) AS lt, k >= ALL (SELECT nullif(v, 7) FROM b) AS ge FROM a ORDER BY id;
 SELECT (SELECT string_agg(id::text, '' ORDER BY id) FROM a WHERE k < ANY (SELECT k FROM b WHERE v < 0)) AS lt, (SELECT string_agg(id::text, '' ORDER BY id) FROM a WHERE k >= ANY (SELECT k FROM b WHERE v < 0)) AS ge;
 SELECT k, k <= ANY (SELECT k FROM b WHERE v < 0) AS le, k > ANY (SELECT k FROM b WHERE v < 0) AS gt, k < ALL (SELECT k FROM b WHERE v < 0) AS lt, k >= ALL (SELECT k FROM b WHERE v < 0) AS ge FROM a ORDER BY id;
+SELECT id FROM a WHERE k < ANY (SELECT b.k FROM b JOIN t ON v = n) ORDER BY 1;
+SELECT n FROM t WHERE 10 / n < ANY (SELECT b.id FROM b JOIN a ON v = a.id WHERE b.id < 0);
 SELECT id FROM a WHERE NOT id + 597 <= ANY (SELECT id FROM b) ORDER BY 1;
 
 -- A null passes a correlated NOT IN only if the subquery has no rows
 SELECT id FROM a WHERE k NOT IN (SELECT k FROM b WHERE k > 1 AND v > a.id) ORDER BY 1;
 SELECT id FROM a WHERE k NOT IN (SELECT v FROM b WHERE b.id < a.id - 2) ORDER BY 1;
+SELECT id FROM a WHERE k NOT IN (SELECT id FROM b WHERE v < a.id - 2 AND id < 9) ORDER BY 1;
+SELECT id FROM a WHERE k NOT IN (SELECT id FROM b WHERE v < a.id - 1 AND id < 9) ORDER BY 1;
 SELECT id FROM a WHERE k NOT IN (SELECT k FROM b WHERE b.id <= a.id) ORDER BY 1;
 SELECT id FROM a WHERE NOT (k NOT IN (1, NULL)) OR k NOT IN (2, NULL) ORDER BY 1;
 SELECT a.id, b.id FROM a LEFT JOIN b ON b.k = b.v AND b.v <> b.k ORDER BY 1;

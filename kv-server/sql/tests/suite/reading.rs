@@ -95,7 +95,8 @@ fn statements_read_few_keys_in_few_calls() {
         ("select count(*) from posts where score not in (4, null)", "0", 0),
         ("select count(*) from posts p join users u on u.id = score where score = 7 and team = 8", "0", 1),
         ("select id from posts order by 5 + 0, id desc limit 1", "3000", 30),
-        ("select count(*) from users where id + 2800 <= any (select id from posts where score > 0)", "200", 480),
+        ("select count(*) from users where id = 1 and id < any (select author from posts where score < 50)", "1", 60),
+        ("select count(*) from users where id * 7 <= any (select id + 0 from posts where score > 0)", "400", 12000),
         ("select count(*) from users where id <= any (select p.score from posts p join users u on u.id = author)", "96", 3800),
         ("select count(*) from users where id > all (select score from posts where id < 2000)", "304", 2400),
         ("select count(*) from users u where id < 4 and team not in (select editor from posts where editor > 0 and score >= u.id)", "0", 200),
@@ -180,9 +181,9 @@ fn incremental_sorts_of_many_runs_read_whole_groups_and_stop_early() {
         create index on t (k, at); analyze",
     );
     for (order, keys_max) in [
-        ("at, tie, id limit 1", 2000),
-        ("at desc, tie desc, id limit 1 offset 9", 2000),
-        ("at, tie, id limit 1 offset 199", 6100),
+        ("at, tie, id limit 1", 3000),
+        ("at desc, tie desc, id limit 1 offset 9", 3000),
+        ("at, tie, id limit 1 offset 199", 12000),
     ] {
         let text = |test| {
             format!(

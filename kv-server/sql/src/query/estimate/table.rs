@@ -211,6 +211,8 @@ impl Estimator<'_> {
         for condition in locals {
             if condition.reads_only(&|slot| item.column(&Expr::column(slot)).is_some())
                 && is_computable(condition)
+                // The plan would not suit another value.
+                && !condition.has_parameters()
             {
                 tests.push((*condition, self.facts.session_for(condition)?));
                 slots.extend(condition.columns());

@@ -278,7 +278,7 @@ impl NestedLoop {
                 .as_ref()
                 .is_some_and(|it| it.join.inner_keys.is_empty())
             {
-                ahead = ahead.min(TRIAL_ROWS + 4 * self.work);
+                ahead = ahead.min(TRIAL_ROWS + 2 * self.lookups);
             }
             // `EXPLAIN ANALYZE` counts the rows of each inner node.
             self.lateral.take_if(|_| is_measured(cx));

@@ -7,6 +7,7 @@ use flotilla_sql_types::{Error, Result, code};
 use super::columns::{BATCH_ROWS, Batch, FirstRows, KEY_SLOT, Keys, Sorter, TEMPORARY_SLOTS};
 use super::input::{Adjacent, Input, Next, Operator, Setup, key_columns};
 use super::project::{conjuncts, filter, project, scalar};
+use super::runs::WholeGroups;
 use super::{actual, count_removed, reads};
 use crate::query::plan::{self, Expr, Key, Node, Step};
 use crate::txn::Context;
@@ -133,7 +134,7 @@ impl Sort {
         let input = setup
             .input(&plan.input)
             .for_unordered_window(plan.feeds_window && plan.presorted == 0);
-        let input = setup.computing(input, false);
+        let input = WholeGroups::of(setup.computing(input, false), plan, &setup);
         Box::new(Self {
             plan: plan.clone(),
             input,
@@ -154,12 +155,6 @@ impl Operator for Sort {
                 return Ok(Some(batch.without(KEY_SLOT)));
             }
             let (keys, presorted) = (&self.plan.keys, self.plan.presorted);
-            if self.sorted.is_none()
-                && let Some(cutoff) = self.setup.runs.as_ref().and_then(|it| it.cutoff.as_ref())
-            {
-                let whole = cutoff.whole_groups(&mut self.input, &keys[..presorted], cx);
-                self.input = Box::pin(whole).await?;
-            }
             let sorter = self.sorted.insert(Sorter::new(cx));
             sorter.rows_max = self.rows_max;
             sorter.shuffles_ties = self.plan.feeds_window && presorted == 0;

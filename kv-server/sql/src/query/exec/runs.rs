@@ -18,7 +18,7 @@ use super::input::{Input, Next, Operator, Setup, key_columns};
 use super::project::{Item, project};
 use super::{loops, rows, sources};
 use crate::query::plan::{self, Expr, JoinKind, Key, Step};
-use crate::txn::{Context, Reservation};
+use crate::txn::{Charge, Context, Reservation};
 
 /// The result of all runs may have the bytes of this many batches.
 const BATCHES_MAX: usize = 2;
@@ -44,36 +44,62 @@ impl Cutoff {
     pub(super) fn stopped(&self) -> MutexGuard<'_, Vec<u32>> {
         self.stopped.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
 
-    /// Reads the input of an incremental sort, and leaves out the last group of each run that was stopped, since it may lack rows.
-    pub(super) async fn whole_groups(
-        &self,
-        input: &mut Input,
-        presorted: &[Key],
-        cx: &mut Context,
-    ) -> Result<Input> {
-        let (mut all, mut memory) = (Batch::default(), cx.reservation());
-        while let Some(batch) = input.next(cx, BATCH_ROWS).await? {
-            all.append(&batch);
-            if all.size() > BATCHES_MAX * cx.batch_bytes() {
+/// The input of an incremental sort, without the last group of each run that was stopped, since that may lack rows.
+pub(super) struct WholeGroups {
+    plan: Arc<plan::Sort>,
+    cutoff: Arc<Cutoff>,
+    input: Input,
+    /// The last group so far.
+    open: Batch,
+    memory: Option<Charge>,
+}
+
+impl WholeGroups {
+    /// `input` has computed the keys.
+    pub(super) fn of(input: Input, plan: &Arc<plan::Sort>, setup: &Setup) -> Input {
+        let Some(cutoff) = setup.runs.as_ref().and_then(|runs| runs.cutoff.clone()) else {
+            return input;
+        };
+        Input::of(Box::new(Self {
+            plan: plan.clone(),
+            cutoff,
+            input,
+            open: Batch::default(),
+            memory: None,
+        }))
+    }
+}
+
+impl Operator for WholeGroups {
+    fn next<'a>(&'a mut self, cx: &'a mut Context, _: usize) -> Next<'a> {
+        Box::pin(async move {
+            let batch = self.input.next(cx, BATCH_ROWS).await?;
+            let mut rows = std::mem::take(&mut self.open);
+            batch.iter().for_each(|batch| rows.append(batch));
+            if rows.len == 0 {
+                return Ok(None);
+            }
+            let keys = key_columns(&self.plan.keys[..self.plan.presorted], 0, &rows);
+            let starts = Keys::new(&keys, rows.len)?.changes(None);
+            let run_at = |row: u32| keys[0].column.int(row as usize) as u32;
+            let stopped: HashSet<u32> = self.cutoff.stopped().iter().copied().collect();
+            let mut kept = Vec::with_capacity(rows.len);
+            for (at, &start) in starts.iter().enumerate() {
+                let (run, end) = (run_at(start), starts.get(at + 1).copied());
+                if end.is_none() && batch.is_some() {
+                    self.open = rows.slice(start as usize..rows.len);
+                } else if !stopped.contains(&run) || end.is_some_and(|end| run_at(end) == run) {
+                    kept.extend(start..end.unwrap_or(rows.len as u32));
+                }
+            }
+            if self.open.size() > BATCHES_MAX * cx.batch_bytes() {
                 return Err(too_large());
             }
-            memory.grow_to(all.size())?;
-        }
-        if all.len == 0 {
-            return Ok(Input::default());
-        }
-        let keys = key_columns(presorted, 0, &all);
-        let (starts, run_of) = (Keys::new(&keys, all.len)?.changes(None), &keys[0].column);
-        let stopped: HashSet<i64> = self.stopped().iter().copied().map(i64::from).collect();
-        let mut kept = Vec::with_capacity(all.len);
-        for (at, &start) in starts.iter().enumerate() {
-            let (run, end) = (run_of.int(start as usize), starts.get(at + 1).copied());
-            if !stopped.contains(&run) || end.is_some_and(|end| run_of.int(end as usize) == run) {
-                kept.extend(start..end.unwrap_or(all.len as u32));
-            }
-        }
-        Ok(Input::of(Box::new(sources::Seed(Some(all.gather(&kept))))))
+            self.memory = cx.hold(self.open.size())?;
+            Ok(Some(rows.gather(&kept)))
+        })
     }
 }
 

@@ -301,11 +301,16 @@ fn contradicts_value(conditions: &[Expr], facts: &Facts<'_>) -> bool {
             return false;
         };
         let rejects = |other: &Expr| {
-            if other == known || other.has_parameters() || !other.reads_only(&|it| it == *slot) {
+            // The functions that cannot fail are also cheap.
+            if other == known
+                || !other.reads_only(&|it| it == *slot)
+                || other.has_parameters()
+                || other.can_fail()
+            {
                 return false;
             }
-            let mut test = other.copy();
-            test.replace(&mut |part| (part == column).then(|| value.copy()));
+            let mut test = other.clone();
+            test.replace(&mut |part| (part == column).then(|| value.clone()));
             facts.pin(&test).is_some_and(|it| it != Value::Bool(true))
         };
         (ty.is_integer() || ty == Type::TEXT)

@@ -1,6 +1,6 @@
 //! Rewrites that turn subqueries in expressions into joins. The executor caches the results of the others by their captured values.
 
-use flotilla_sql_types::{Type, Value};
+use flotilla_sql_types::Value;
 
 use super::{ITEMS_MAX, Rewriter};
 use crate::query::estimate::{Estimator, Facts, restrictions, table_rows};
@@ -81,33 +81,42 @@ fn as_join(
     }
     let (values, captured) = operands.split_at(tests.len());
     let mut query = rewriter.statement.subqueries[&subquery.id].copy();
-    let (mut is_simple, mut has_nulls) = (false, !tests.is_empty());
+    let is_correlated = captured.iter().any(Expr::has_columns);
+    let (mut is_simple, mut is_two_valued, mut rest) = (false, tests.is_empty(), None);
     if let Query::Select(inner) = &mut query {
         reduce_to_set(inner, rewriter.facts);
         is_simple = inner.is_simple() && !inner.group.items.is_empty();
-        let is_present = |output: &Expr| {
-            let rejects = |it: &Expr| it.rejects_nulls(&|slot| output.as_column() == Some(slot));
-            inner.group.is_never_null(output)
-                || (is_simple && output.has_columns() && inner.group.conditions.iter().any(rejects))
-        };
-        has_nulls = !tests.iter().all(|test| matches!(test, Op::Compare(..)))
-            || !inner.outputs.iter().all(is_present);
+        // A loop would repeat the subquery's joins for each row. The executor reads them once, and only as far as it must.
+        if is_simple
+            && inner.group.items.len() > 1
+            && !subquery.is_correlated
+            && subquery.deciding_extreme().is_some()
+            && !values[0].can_fail()
+            && !inner.group.conditions.iter().any(Expr::is_never_true)
+        {
+            return None;
+        }
+        is_two_valued = tests.iter().all(|test| matches!(test, Op::Compare(..)))
+            && values.iter().all(|value| group.is_never_null(value))
+            && inner
+                .outputs
+                .iter()
+                .all(|output| inner.group.is_never_null(output));
+        if let ([Op::Compare(Comparison::Equal, _)], [value]) = (tests, values)
+            && kind == JoinKind::Anti
+            && !is_two_valued
+            && is_correlated
+            && value.has_columns()
+            && returns_selective_key(inner, rewriter.facts)
+        {
+            // A null finds no match, but passes only if the subquery has no rows.
+            let branches = vec![value.copy().not_null(), condition.copy()];
+            rest = Some(Expr::Apply(Op::Or, branches));
+        }
     }
-    let is_correlated = captured.iter().any(Expr::has_columns);
-    if (kind == JoinKind::Anti && has_nulls) || (!is_simple && is_correlated) {
+    if (kind == JoinKind::Anti && !is_two_valued && rest.is_none()) || (!is_simple && is_correlated)
+    {
         return None;
-    }
-    let rest = match values {
-        _ if kind == JoinKind::Semi || values.iter().all(|it| group.is_never_null(it)) => None,
-        // A null finds no match, but passes only if the subquery has no rows. Without correlation one hash table answers for all rows.
-        [value] if is_correlated => Some(Expr::Apply(
-            Op::Or,
-            vec![value.copy().not_null(), condition.copy()],
-        )),
-        _ => return None,
-    };
-    if let (Some(extreme), false) = (subquery.deciding_extreme(), subquery.is_correlated) {
-        keep_extreme(&mut query, extreme)?;
     }
     let joins = rewriter.statement.unnested.entry(subquery.id).or_default();
     if *joins == JOINS_PER_SUBQUERY_MAX {
@@ -132,29 +141,18 @@ fn as_join(
     Some((Item::Join(kind, Group::of(derived, conditions)), rest))
 }
 
-/// Makes a query return only its greatest or least value, if an index has that. Otherwise the executor finds it, and may stop earlier.
-fn keep_extreme(query: &mut Query, (extreme, ty): (Comparison, Type)) -> Option<()> {
-    let Query::Select(inner) = query else {
-        return None;
+/// Whether the only output is never null, and an index finds the few rows with one value of it.
+fn returns_selective_key(select: &Select, facts: &Facts<'_>) -> bool {
+    let (group, [output @ Expr::Column(slot, _)]) = (&select.group, &select.outputs[..]) else {
+        return false;
     };
-    // A join with no rows spares its other side.
-    if inner.group.conditions.iter().any(Expr::is_never_true) {
-        return Some(());
-    }
-    let ([Item::Table(table)], [output]) = (&inner.group.items[..], &inner.outputs[..]) else {
-        return None;
-    };
-    if !inner.is_simple()
-        || !table.is_indexed(output)
-        || inner.group.conditions.iter().any(Expr::can_fail)
-    {
-        return None;
-    }
-    let mut key = Key::new(output.copy(), ty);
-    key.order.is_descending = extreme == Comparison::Greater;
-    inner.group.conditions.push(output.copy().not_null());
-    (inner.order, inner.count) = (vec![key], Some(Expr::Constant(Value::Int(1))));
-    Some(())
+    let estimator = Estimator::new(facts, group);
+    let rejects_null = |condition: &Expr| condition.rejects_nulls(&|it| it == *slot);
+    (group.is_never_null(output) || group.conditions.iter().any(rejects_null))
+        && estimator.table_of(output).is_some_and(|item| {
+            item.is_indexed(output)
+                && table_rows(&item.table) <= ROWS_PER_RUN * estimator.distinct(output)
+        })
 }
 
 /// Removes the clauses that affect only the order and the repetitions of rows.

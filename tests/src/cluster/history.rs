@@ -111,9 +111,9 @@ impl Load {
     /// # Panics
     /// When it is not linearizable, an acknowledged write is not there, a watcher was not sent all of it, or a member does
     /// not serve.
-    pub fn check(self, urls: &[String]) {
+    pub fn check(mut self, urls: &[String]) {
         self.shared.stop.store(true, Ordering::SeqCst);
-        for thread in self.threads {
+        for thread in self.threads.drain(..) {
             thread.join().expect("a client does not panic");
         }
         let keys: Vec<u64> = lock(&self.shared.operations).keys().copied().collect();
@@ -158,6 +158,16 @@ impl Load {
                 "{key} = {value} was acknowledged at revision {revision}, where there is {found:?}"
             );
         }
+    }
+}
+
+/// The clients of a failed test would otherwise keep connecting, and starve all later tests.
+impl Drop for Load {
+    fn drop(&mut self) {
+        self.shared.stop.store(true, Ordering::SeqCst);
+        self.threads
+            .drain(..)
+            .for_each(|thread| drop(thread.join()));
     }
 }
 
@@ -233,4 +243,21 @@ fn operate(shared: &Shared, client: &Client, number: u64, action: Action) -> Res
 
 fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use super::*;
+
+    #[test]
+    fn load_that_is_dropped_unchecked_ends_its_threads() {
+        let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+        let load = Load::start(&[format!("http://{}", silent.local_addr().unwrap())], 2);
+        let (clients, watchers) = (Arc::clone(&load.shared), Arc::clone(&load.watchers.until));
+        drop(load);
+        assert_eq!(Arc::strong_count(&clients), 1);
+        assert_eq!(Arc::strong_count(&watchers), 1);
+    }
 }

@@ -27,7 +27,7 @@ pub(super) type Events = BTreeMap<i64, (String, String)>;
 /// Watchers that run.
 pub(super) struct Watchers {
     /// The revision up to which they watch, once that is known.
-    until: Arc<AtomicI64>,
+    pub(super) until: Arc<AtomicI64>,
     threads: Vec<JoinHandle<Result<Events, String>>>,
 }
 
@@ -50,13 +50,22 @@ impl Watchers {
     ///
     /// # Panics
     /// When one of them was not sent what it must be, or not in time.
-    pub(super) fn finish(self, until: i64) -> Vec<Events> {
+    pub(super) fn finish(&mut self, until: i64) -> Vec<Events> {
         self.until.store(until, Ordering::SeqCst);
-        let joined = self.threads.into_iter().enumerate().map(|(at, thread)| {
+        let joined = self.threads.drain(..).enumerate().map(|(at, thread)| {
             let events = thread.join().expect("a watcher does not panic");
             events.unwrap_or_else(|error| panic!("the watcher that began at member {at}: {error}"))
         });
         joined.collect()
+    }
+}
+
+impl Drop for Watchers {
+    fn drop(&mut self) {
+        self.until.store(0, Ordering::SeqCst);
+        self.threads
+            .drain(..)
+            .for_each(|thread| drop(thread.join()));
     }
 }
 

@@ -23,8 +23,10 @@ mod status;
 mod systemd;
 mod words;
 
+use std::env;
+use std::os::unix::process::CommandExt as _;
 use std::path::Path;
-use std::process::ExitCode;
+use std::process::{self, ExitCode};
 
 #[cfg(not(feature = "sim"))]
 use clap::Arg;
@@ -33,7 +35,7 @@ use clap::{ArgMatches, Args, Command};
 use flotilla_cli_common::{failure, files, logging, output, text, user, version};
 use flotilla_cli_data::{backup, engine, keys, log, ranges, recover, snapshot, sql};
 use rustix::fs::Mode;
-use rustix::process::umask;
+use rustix::process::{Resource, getrlimit, umask};
 
 use crate::failure::{Failure, print};
 use crate::version::VERSION;
@@ -231,9 +233,32 @@ fn refuse_huge_pages() {
     let _ = rustix::thread::disable_transparent_huge_pages(true);
 }
 
+/// glibc's `malloc` reserves 64 MiB of address space for each thread, although Rust's allocations go to mimalloc. That would use up a
+/// `ulimit -v`. glibc reads its setting only when a program starts, so this executes the program again.
+fn share_one_malloc_arena() {
+    const ARENAS: &str = "MALLOC_ARENA_MAX";
+    let is_limited = getrlimit(Resource::As).current.is_some();
+    if !cfg!(target_env = "gnu") || !is_limited || env::var_os(ARENAS).is_some() {
+        return;
+    }
+    let mut args = env::args_os();
+    let error = match env::current_exe() {
+        Ok(program) => process::Command::new(program)
+            .arg0(args.next().unwrap_or_default())
+            .args(args)
+            .env(ARENAS, "1")
+            .exec(),
+        Err(error) => error,
+    };
+    failure::warn(&format!(
+        "cannot execute this program again ({error}), so it may exceed `ulimit -v`; set {ARENAS}=1"
+    ));
+}
+
 fn main() -> ExitCode {
+    share_one_malloc_arena();
     refuse_huge_pages();
-    let args = config::with_two_dashes(consul::named(std::env::args_os()));
+    let args = config::with_two_dashes(consul::named(env::args_os()));
     let matches = match command().try_get_matches_from(args) {
         Ok(matches) => matches,
         // It ends the process: with 2 on wrong usage, and with 0 after help.

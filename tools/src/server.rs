@@ -22,6 +22,7 @@ use kv_server::server::{BrowserRules, Metrics, PageOptions, ServerOptions};
 use kv_server::urls::host_of;
 use multiraft::sockets::FILES_MIN;
 use multiraft::tls::{ClientTls, Listener};
+use rustix::process::{Resource, getrlimit};
 use tokio::sync::mpsc;
 use tracing::{info, warn};
 
@@ -148,6 +149,7 @@ fn start_and_serve(
     }
     configuration.log();
     raise_file_limit()?;
+    warn_of_small_address_space();
     purge_in_background().map_err(|error| Failure::failed("starting a thread", error))?;
     info!(version = crate::version::VERSION, data_dir = %config.data_dir.display(), "starting");
 
@@ -454,6 +456,18 @@ pub(crate) fn browser_rules(config: &ServerConfig) -> BrowserRules {
         config.hosts.iter().map(String::as_str),
         own.filter_map(|url| host_of(url)),
     )
+}
+
+fn warn_of_small_address_space() {
+    const ADDRESS_SPACE_MIN: u64 = 384 << 20;
+    let limit = getrlimit(Resource::As).current;
+    if limit.is_some_and(|bytes| bytes < ADDRESS_SPACE_MIN) {
+        warn!(
+            "the address space is limited to less than {} MiB, so the server may fail to start its threads, or abort under load: raise \
+             `ulimit -v` or LimitAS=, or limit the memory with a control group instead",
+            ADDRESS_SPACE_MIN >> 20
+        );
+    }
 }
 
 /// Refuses a limit of open files that leaves none to clients.

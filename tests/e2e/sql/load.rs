@@ -161,14 +161,32 @@ fn disconnect_and_sigterm_end_heavy_statements() {
 
 /// A server whose data may take 1 GB.
 fn limited() -> Alone {
+    under_ulimit("-d 1000000")
+}
+
+fn under_ulimit(limit: &str) -> Alone {
     let dir = tempfile::tempdir().unwrap();
     let mut setup = Setup::new(crate::binary(), &dir.path().join("data"));
-    let shell = ["sh", "-c", "ulimit -d 1000000 && exec \"$0\" \"$@\""];
+    let script = format!("ulimit {limit} && exec \"$0\" \"$@\"");
+    let shell = ["sh", "-c", &script];
     setup.program.splice(..0, shell.map(str::to_owned));
     Alone {
         server: setup.start(),
         setup,
         _dir: dir,
+    }
+}
+
+#[test]
+fn limit_of_the_address_space_is_left_for_statements() {
+    for limit in ["-v 600000", "-v 1048576"] {
+        let member = under_ulimit(limit);
+        let mut client = Client::connect(member.setup.port);
+        client.run("create table t (k int primary key, s text)");
+        client.run("insert into t select g, repeat('x', 10000) from generate_series(1, 4000) g");
+        let large = "select array_agg(repeat('x', 1000000) || g) from generate_series(1, 2000) g";
+        assert_eq!(client.ask(&query(large)).code(), Some("53200"), "{limit}");
+        assert_eq!(client.value("select count(*) from t"), "4000");
     }
 }
 

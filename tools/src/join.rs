@@ -15,6 +15,7 @@ use clap::{Args, Command, FromArgMatches};
 use flotilla_cli_common::connect::{Connection, Connector, explain, runtime};
 use flotilla_cli_common::endpoints::{CHECK_THE_ADDRESS, START_A_SERVER};
 use flotilla_cli_common::failure::Failure;
+use flotilla_cli_common::text::shell_word;
 use flotilla_cli_common::user::{User, UserArgs};
 use kv_server::node::{
     Identity, InitialCluster, InitialState, NodeConfig, NodeOptions, known_members,
@@ -378,8 +379,8 @@ impl Joiner<'_> {
         if !members.iter().any(|one| same_urls(&one.peer_urls, mine)) {
             return Err(Obstacle::Temporary(format!(
                 "{url} is a peer URL, which cannot add members; give --join a client URL, or run `flotilla member add {} --peer-urls {}`",
-                self.node.name,
-                mine.join(",")
+                shell_word(&self.node.name),
+                shell_word(&mine.join(","))
             )));
         }
         Ok(Admission {

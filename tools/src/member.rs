@@ -12,7 +12,7 @@ use flotilla_cli_common::connect::{Connection, Connector, explain};
 use flotilla_cli_common::endpoints::with_scheme;
 use flotilla_cli_common::failure::{Failure, warn};
 use flotilla_cli_common::members::{self, name_of, resolve};
-use flotilla_cli_common::text::one_line;
+use flotilla_cli_common::text::{one_line, shell_word};
 use kv_server::pb::etcdserverpb::maintenance_client::MaintenanceClient;
 use kv_server::pb::etcdserverpb::{Member, StatusRequest};
 use kv_server::urls::{host_of, is_url};
@@ -419,15 +419,6 @@ fn url_flags(listen: &str, advertise: &str, urls: &[String]) -> String {
     match urls.iter().all(|url| ip_of(url).is_some()) {
         true => format!("{listen} {list}"),
         false => format!("{listen} URLS {advertise} {list}"),
-    }
-}
-
-/// Quotes text for a POSIX shell, if it needs quotes.
-fn shell_word(text: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.,:/".contains(c);
-    match text.chars().all(is_plain) {
-        true => text.to_owned(),
-        false => format!("'{}'", text.replace('\'', r"'\''")),
     }
 }
 

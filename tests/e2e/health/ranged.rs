@@ -37,7 +37,7 @@ fn run(cluster: &Cluster, line: &str, last: &str) -> String {
 fn restored_cluster_raises_an_alert_until_its_ranged_keyspaces_are_filled() {
     let (saved, archive) = (
         Cluster::start(crate::binary(), 1, &QUICK),
-        tempfile::tempdir().unwrap(),
+        tempfile::TempDir::with_prefix("my backups").unwrap(),
     );
     let archive = archive.path().to_str().unwrap();
     run(&saved, "ranges create", "bank");
@@ -50,10 +50,12 @@ fn restored_cluster_raises_an_alert_until_its_ranged_keyspaces_are_filled() {
                 .find_map(|member| member.strip_prefix(&format!("{name}=")))
                 .unwrap();
             let line = format!(
-                "backup restore {archive} --name {name} --initial-cluster {members} --initial-advertise-peer-urls {own} --data-dir"
+                "backup restore --name {name} --initial-cluster {members} --initial-advertise-peer-urls {own} --data-dir {}",
+                setup.data_dir.display()
             );
-            let Ended(code, text) = flotilla(&line, &setup.data_dir);
-            assert!(code == 0 && text.contains("--finish"), "{text}");
+            let Ended(code, text) = flotilla(&line, archive);
+            let hint = format!("flotilla backup restore '{archive}' --finish");
+            assert!(code == 0 && text.contains(&hint), "{text}");
         }
     });
     watched.begins("restore-incomplete", when("restore-incomplete", true));

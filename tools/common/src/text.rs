@@ -35,6 +35,16 @@ pub fn one_line(text: &str) -> Cow<'_, str> {
     replace(text, is_unsafe)
 }
 
+/// Quotes text for a POSIX shell, if it needs quotes.
+#[must_use]
+pub fn shell_word(text: &str) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.,:/".contains(c);
+    match text.chars().all(is_plain) {
+        true => text.to_owned(),
+        false => format!("'{}'", text.replace('\'', r"'\''")),
+    }
+}
+
 /// As [`one_line`], but keeps line ends and tabs. JSON and TOML have the same escape, so their meaning does not change.
 pub(crate) fn harmless(text: &str) -> Cow<'_, str> {
     replace(text, |character| {

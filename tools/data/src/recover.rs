@@ -22,6 +22,7 @@ use crate::failure::{Failure, print};
 use crate::log::walk::{Groups, Walk};
 use crate::log::{Dir, INTO_STRING};
 use flotilla_cli_common::table::columns;
+use flotilla_cli_common::text::shell_word;
 
 /// Flags of `flotilla recover`.
 #[derive(Args, Debug)]
@@ -194,7 +195,7 @@ fn standing(dir: &Path) -> Result<Standing, Failure> {
         failure.map(|text| {
             format!(
                 "{text}; run `flotilla log verify {}` for details",
-                dir.display()
+                shell_word(&dir.to_string_lossy())
             )
         })
     })?;
@@ -311,7 +312,7 @@ fn standing_text(found: &[Standing]) -> String {
          makes that member the only one of a new cluster, with all entries above; the others are refused from then on.",
         names.join(", "),
         voters.div_ceil(2),
-        names[0]
+        shell_word(&names[0])
     )
     .expect(INTO_STRING);
     out

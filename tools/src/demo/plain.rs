@@ -11,6 +11,7 @@ use super::home::Home;
 use super::picture::{Member, Picture};
 use super::running::{Demo, name_of};
 use crate::failure::print;
+use crate::text::shell_word;
 
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// When the keys are named.
@@ -113,7 +114,7 @@ pub(super) fn farewell(demo: &Demo, checked: Option<(usize, usize)>, home: &Home
         writeln!(
             text,
             "to inspect the data: flotilla log show {}",
-            first.display()
+            shell_word(&first.to_string_lossy())
         )
         .expect("writing to a string does not fail");
     }

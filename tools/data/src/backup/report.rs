@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use flotilla_backup::pb::{Keyspace, Kind, Moment, Span};
 use flotilla_backup::{Listing, News, Restored, Verified, label};
-use flotilla_cli_common::text::one_line;
+use flotilla_cli_common::text::{one_line, shell_word};
 use serde_json::{Value, json};
 
 use super::times::{At, show};
@@ -294,7 +294,7 @@ pub(super) fn restored(
         out += &format!("restore the other members with --moment {number}, and start all\n");
     }
     if !pending.is_empty() {
-        let archive = args.archive.archive.display();
+        let archive = shell_word(&args.archive.archive.to_string_lossy());
         out += &format!(
             "then restore {} with: flotilla backup restore {archive} --finish\n",
             pending.join(", ")

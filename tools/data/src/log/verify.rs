@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 use super::{Dir, INTO_STRING, failure_of, segments};
 use crate::failure::{Failure, print};
 use flotilla_cli_common::table::columns;
+use flotilla_cli_common::text::shell_word;
 
 /// Longer than a write takes on a disk that works.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -182,7 +183,7 @@ fn outcome(
             Some(advice) => format!("damaged locations: {count}; the first is {first}; {advice}"),
             None => format!(
                 "damaged locations: {count}; the first is {first}; to copy the intact data, run: flotilla log salvage {} --to NEW",
-                args.dir.data_dir.display()
+                shell_word(&args.dir.data_dir.to_string_lossy())
             ),
         })),
         Verdict::Unknown => Err(Failure::Failed(format!(

@@ -23,10 +23,13 @@ mod status;
 mod systemd;
 mod words;
 
-use std::env;
+use std::convert::Infallible;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{self, ExitCode};
+use std::{env, fs, io};
 
 #[cfg(not(feature = "sim"))]
 use clap::Arg;
@@ -241,15 +244,18 @@ fn share_one_malloc_arena() {
     if !cfg!(target_env = "gnu") || !is_limited || env::var_os(ARENAS).is_some() {
         return;
     }
-    let mut args = env::args_os();
-    let error = match env::current_exe() {
-        Ok(program) => process::Command::new(program)
+    let execute = || -> io::Result<Infallible> {
+        // Unlike `env::args`, this includes the dynamic loader's arguments if the user started the program through it.
+        let line = fs::read("/proc/self/cmdline")?;
+        let line = line.strip_suffix(&[0]).unwrap_or(&line);
+        let mut args = line.split(|byte| *byte == 0).map(OsStr::from_bytes);
+        Err(process::Command::new(env::current_exe()?)
             .arg0(args.next().unwrap_or_default())
             .args(args)
             .env(ARENAS, "1")
-            .exec(),
-        Err(error) => error,
+            .exec())
     };
+    let Err(error) = execute();
     failure::warn(&format!(
         "cannot execute this program again ({error}), so it may exceed `ulimit -v`; set {ARENAS}=1"
     ));

@@ -114,7 +114,8 @@ pub(super) fn name(group: GroupId) -> String {
         .checked_sub(flotilla_keyspace::mvcc::range::FIRST_RANGE.0)
     {
         Some(number) => format!("r{number}"),
-        None => "map".to_owned(),
+        None if group.0 == 0 => "map".to_owned(),
+        None => format!("g{}", group.0),
     }
 }
 

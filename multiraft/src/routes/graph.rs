@@ -12,6 +12,8 @@ type Adverts = BTreeMap<NodeId, Advert>;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Path {
+    /// The number of its unsteady links.
+    unsteady: usize,
     /// The number of its lossy links.
     pub(super) lossy: usize,
     /// The members after the first one.
@@ -19,8 +21,8 @@ pub(super) struct Path {
 }
 
 impl Path {
-    fn cost(&self) -> (usize, usize) {
-        (self.lossy, self.hops.len())
+    fn cost(&self) -> (usize, usize, usize) {
+        (self.unsteady, self.lossy, self.hops.len())
     }
 }
 
@@ -91,6 +93,7 @@ fn link(adverts: &Adverts, a: NodeId, b: NodeId) -> Option<Grade> {
     grades(adverts, a, b).reduce(|one, other| Grade {
         is_up: one.is_up && other.is_up,
         is_lossy: one.is_lossy || other.is_lossy,
+        is_unsteady: one.is_unsteady || other.is_unsteady,
     })
 }
 
@@ -110,6 +113,7 @@ fn paths_from(start: NodeId, members: &[NodeId], adverts: &Adverts) -> BTreeMap<
                 continue;
             };
             let mut longer = path.clone();
+            longer.unsteady += usize::from(link.is_unsteady);
             longer.lossy += usize::from(link.is_lossy);
             longer.hops.push(*next);
             if open

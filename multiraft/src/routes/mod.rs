@@ -37,6 +37,8 @@ pub struct Grade {
     pub is_up: bool,
     /// It has recently stalled or failed while the peer was running.
     pub is_lossy: bool,
+    /// It is lossy, and the last incident was only moments ago. A lossy link without this may have recovered.
+    pub is_unsteady: bool,
 }
 
 /// The grades of one member's links. The greater of two adverts replaces the other.

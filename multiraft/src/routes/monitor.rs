@@ -27,6 +27,9 @@ const PENALTY_MAX: u32 = 150;
 const STALL_WINDOW: u32 = 300;
 /// After an outage a link stays lossy for twice its length, up to this many rounds.
 const PROBATION_MAX: u32 = 50;
+/// A lossy link is unsteady for this many rounds after an incident. Without a sound path, a link that has recovered must win over one
+/// that still stalls, long before its penalty ends.
+const UNSTEADY_ROUNDS: u32 = 20;
 
 #[derive(Debug)]
 pub(super) struct Monitor {
@@ -39,6 +42,8 @@ pub(super) struct Monitor {
     relayed_quiet: u32,
     /// The rounds since the last two stalls, the newer one first.
     stall_ages: [u32; 2],
+    /// The rounds since the last stall, outage or broken connection.
+    steady: u32,
     penalty: u32,
     is_lossy: bool,
 }
@@ -51,6 +56,7 @@ impl Default for Monitor {
             quiet: u32::MAX,
             relayed_quiet: u32::MAX,
             stall_ages: [u32::MAX; 2],
+            steady: 0,
             penalty: 0,
             is_lossy: false,
         }
@@ -87,6 +93,7 @@ impl Monitor {
     }
 
     pub(super) fn penalize(&mut self) {
+        self.steady = 0;
         self.penalty = (self.penalty + PENALTY).min(PENALTY_MAX);
         self.is_lossy |= self.penalty > LOSSY_ABOVE;
     }
@@ -105,6 +112,10 @@ impl Monitor {
         } else {
             self.quiet = self.quiet.saturating_add(1);
         }
+        self.steady = match self.quiet {
+            DOWN_ROUNDS.. => 0,
+            _ => self.steady.saturating_add(1),
+        };
         // A relayed frame proves that the peer runs while its link is silent.
         if self.quiet >= DOWN_ROUNDS && self.relayed_quiet == 0 && self.penalty < PROBATION_MAX {
             self.penalty += 2;
@@ -120,6 +131,7 @@ impl Monitor {
         Grade {
             is_up: self.quiet < DOWN_ROUNDS,
             is_lossy: self.is_lossy,
+            is_unsteady: self.is_lossy && self.steady < UNSTEADY_ROUNDS,
         }
     }
 }

@@ -162,6 +162,23 @@ fn link_that_keeps_stalling_is_avoided_until_it_recovers() {
 }
 
 #[test]
+fn without_a_sound_path_a_recovered_link_wins_over_one_that_still_stalls() {
+    for (recovered, stalling, detour) in [
+        ((0, 2), (0, 1), Some(&[id(2), id(1)][..])),
+        ((1, 2), (1, 0), Some(&[id(2), id(1)][..])),
+        ((0, 1), (0, 2), None),
+    ] {
+        let mut mesh = Mesh::new(3);
+        mesh.run(5);
+        mesh.stall(&[recovered, stalling], 4);
+        assert_eq!(mesh.routers[0].detour(id(1)), None);
+        mesh.stall(&[stalling], 2);
+        assert_eq!(mesh.routers[0].confirmed_detour(id(1)), detour);
+        assert_eq!(mesh.reported(0).len(), 2);
+    }
+}
+
+#[test]
 fn rare_stalls_are_reported_only_within_their_window() {
     for (pause, reported) in [(100, 1), (200, 0)] {
         let mut mesh = Mesh::new(3);

@@ -124,6 +124,7 @@ fn encode_advert(advert: &Advert) -> pb::Advert {
         peer: peer.0,
         is_up: grade.is_up,
         is_lossy: grade.is_lossy,
+        is_unsteady: grade.is_unsteady,
     });
     pb::Advert {
         member: advert.member.0,
@@ -134,8 +135,12 @@ fn encode_advert(advert: &Advert) -> pb::Advert {
 
 fn decode_advert(advert: &pb::Advert) -> Advert {
     let links = advert.links.iter().map(|link| {
-        let (is_up, is_lossy) = (link.is_up, link.is_lossy);
-        (NodeId(link.peer), Grade { is_up, is_lossy })
+        let grade = Grade {
+            is_up: link.is_up,
+            is_lossy: link.is_lossy,
+            is_unsteady: link.is_unsteady,
+        };
+        (NodeId(link.peer), grade)
     });
     Advert::new(NodeId(advert.member), advert.version, links)
 }
@@ -620,6 +625,7 @@ pub(super) mod tests {
         let grade = Grade {
             is_up: false,
             is_lossy: true,
+            is_unsteady: true,
         };
         let beside = Beside {
             adverts: vec![Advert::new(NodeId(7), 8, [(NodeId(9), grade)])],

@@ -23,7 +23,7 @@ use super::sql::run_script;
 use super::workload::{BANK, LETTERS, key};
 use super::world::World;
 use crate::oracle::Shared;
-use crate::run::{each_seed, is_narrowed};
+use crate::run::{each_seed, is_complete, is_narrowed};
 
 /// The longest time between two successes of one kind of request at one store.
 const GAP_MS_MAX: u64 = 10 * SECOND;
@@ -242,19 +242,27 @@ fn started(seed: u64, stores: usize, relays: bool) -> (World, Successes) {
     (world, successes)
 }
 
+fn two_partitions(seed: u64) -> Result<(), String> {
+    let stores = if seed.is_multiple_of(2) { 3 } else { 5 };
+    let (mut world, successes) = started(seed, stores, true);
+    let outcome = (0..2).try_for_each(|_| {
+        let partition = draw_partition(&mut world.rng, stores);
+        check(&mut world, &successes, partition)
+    });
+    world.end();
+    outcome
+}
+
 #[test]
 fn majority_serves_under_partial_partitions() {
     let first = flotilla_effort::number("FLOTILLA_SIM_FIRST").unwrap_or(0);
     each_seed(first, flotilla_effort::pick(1, 2, 200), |seed| {
-        let stores = if seed.is_multiple_of(2) { 3 } else { 5 };
-        let (mut world, successes) = started(seed, stores, true);
-        let outcome = (0..2).try_for_each(|_| {
-            let partition = draw_partition(&mut world.rng, stores);
-            check(&mut world, &successes, partition)
-        });
-        world.end();
-        assert_eq!(outcome, Ok(()));
+        assert_eq!(two_partitions(seed), Ok(()));
     });
+    // Its only sound path crosses a link that was lossy in the first partition. That needs the times of the long tier.
+    if is_complete() {
+        assert_eq!(two_partitions(20_270_251), Ok(()));
+    }
 }
 
 #[test]

@@ -251,6 +251,8 @@ pub struct LinkGrade {
     pub is_up: bool,
     #[prost(bool, tag = "3")]
     pub is_lossy: bool,
+    #[prost(bool, tag = "4")]
+    pub is_unsteady: bool,
 }
 /// A batch that other members relay.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

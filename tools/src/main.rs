@@ -240,9 +240,16 @@ fn refuse_huge_pages() {
 /// `ulimit -v`. glibc reads its setting only when a program starts, so this executes the program again.
 fn share_one_malloc_arena() {
     const ARENAS: &str = "MALLOC_ARENA_MAX";
+    /// Prevents an endless loop: glibc 2.39 removes its own variables for a program with file capabilities or a setuid bit.
+    const EXECUTED_AGAIN: &str = "_FLOTILLA_EXECUTED_AGAIN";
     let is_limited = getrlimit(Resource::As).current.is_some();
     if !cfg!(target_env = "gnu") || !is_limited || env::var_os(ARENAS).is_some() {
         return;
+    }
+    if env::var_os(EXECUTED_AGAIN).is_some() {
+        return failure::warn(&format!(
+            "the system removed {ARENAS}, so this program may exceed `ulimit -v`; remove the file's capabilities or the limit"
+        ));
     }
     let execute = || -> io::Result<Infallible> {
         // Unlike `env::args`, this includes the dynamic loader's arguments if the user started the program through it.
@@ -252,7 +259,7 @@ fn share_one_malloc_arena() {
         Err(process::Command::new(env::current_exe()?)
             .arg0(args.next().unwrap_or_default())
             .args(args)
-            .env(ARENAS, "1")
+            .envs([(ARENAS, "1"), (EXECUTED_AGAIN, "1")])
             .exec())
     };
     let Err(error) = execute();

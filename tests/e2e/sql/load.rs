@@ -190,6 +190,22 @@ fn limit_of_the_address_space_is_left_for_statements() {
     }
 }
 
+/// The environment is the one that glibc 2.39 leaves for a program with file capabilities.
+#[test]
+#[cfg(target_env = "gnu")]
+fn program_under_a_ulimit_executes_itself_at_most_once() {
+    let script = "ulimit -v 1048576 && exec \"$0\" --version";
+    let output = std::process::Command::new("sh")
+        .args(["-c", script, crate::binary()])
+        .env("_FLOTILLA_EXECUTED_AGAIN", "1")
+        .env_remove("MALLOC_ARENA_MAX")
+        .output()
+        .unwrap();
+    let warning = String::from_utf8_lossy(&output.stderr);
+    assert!(warning.contains("removed MALLOC_ARENA_MAX"), "{warning}");
+    assert!(output.status.success() && output.stdout.starts_with(b"flotilla "));
+}
+
 #[test]
 fn commits_of_long_rows_succeed_or_change_nothing_under_a_ulimit() {
     let member = limited();

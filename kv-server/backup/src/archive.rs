@@ -215,6 +215,14 @@ pub(crate) fn number_in(name: &str) -> Option<u64> {
     digits?.parse().ok()
 }
 
+/// Whether a moment refers only to moments from 1 up to itself, in ascending spans. Searches and pruning rely on that.
+fn has_ordered_numbers(moment: &Moment) -> bool {
+    let last = moment.spans.iter().try_fold(0, |previous, span| {
+        (previous < span.first && span.first <= span.last).then_some(span.last)
+    });
+    last.is_some_and(|last| last <= moment.number) && (1..=moment.number).contains(&moment.first)
+}
+
 impl Archive {
     /// Reads and writes nothing yet.
     #[must_use]
@@ -393,13 +401,15 @@ impl Archive {
                 self.path(&name)
             )));
         };
-        match Moment::decode(body) {
-            Ok(moment) if moment.number == number => Ok(Stored {
-                moment,
-                sha256: Bytes::copy_from_slice(hash),
-            }),
-            _ => Err(damaged("has the content of another moment")),
+        let moment = Moment::decode(body)
+            .ok()
+            .filter(|moment| moment.number == number)
+            .ok_or_else(|| damaged("has the content of another moment"))?;
+        if !has_ordered_numbers(&moment) {
+            return Err(damaged("refers to moments that cannot exist"));
         }
+        let sha256 = Bytes::copy_from_slice(hash);
+        Ok(Stored { moment, sha256 })
     }
 
     /// A moment after a damaged one has no link.

@@ -151,6 +151,38 @@ impl Storage for Memory {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Error;
+    use crate::pb::Span;
+
+    #[test]
+    fn moment_that_refers_to_impossible_moments_is_damaged() {
+        let numbers = [0, 1, 2, 3, u64::MAX];
+        for (oldest, first, last) in (numbers.into_iter())
+            .flat_map(|a| numbers.map(|b| (a, b)))
+            .flat_map(|(a, b)| numbers.map(|c| (a, b, c)))
+        {
+            let spans = [(1, 1), (first, last)].map(|(first, last)| Span {
+                first,
+                last,
+                ..Span::default()
+            });
+            let archive = changed(0, &[]).unwrap();
+            archive.delete(&[crate::archive::moment_name(2)]).unwrap();
+            let moment = Moment {
+                first: oldest,
+                spans: spans.to_vec(),
+                ..GOLDEN.moments[1].clone()
+            };
+            archive.put_moment(moment).unwrap().unwrap();
+            let is_possible = matches!((oldest, first, last), (1 | 2, 2, 2));
+            match archive.moment(2) {
+                Ok(_) if is_possible => {}
+                Err(Error::Damaged(_)) if !is_possible => {}
+                read => panic!("{oldest}, {first}..={last}: {read:?}"),
+            }
+            let _ = archive.select(When::Time(u64::MAX / 2), true);
+        }
+    }
 
     #[test]
     fn archive_is_intact_unless_the_input_changes_it() {

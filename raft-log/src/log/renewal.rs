@@ -124,7 +124,11 @@ pub fn open_or_renew(
     let is_damage =
         |error: &LogError| matches!(error.kind(), ErrorKind::Corruption | ErrorKind::SuspectTail);
     let opened = open().and_then(|(log, report)| {
-        read_all(&log)?;
+        if let Err(unread) = read_all(&log) {
+            // An open log prepares its next segment. If that failed, the start reports it, and the next start rebuilds the log.
+            log.0.stop();
+            return Err(log.0.core().error.clone().unwrap_or(unread));
+        }
         Ok((log, report))
     });
     let cause = match opened {

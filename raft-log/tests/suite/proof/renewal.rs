@@ -4,11 +4,11 @@
 use std::path::Path;
 
 use flotilla_effort::pick;
-use raft_log::log::renewal::{Renewal, renew};
+use raft_log::log::renewal::{Renewal, open_or_renew, renew};
 use raft_log::log::salvage::Covered;
 use raft_log::testing::{Bug, with_bug};
 use raft_log::vfs::Vfs;
-use raft_log::vfs::sim::{CrashKind, SimFs};
+use raft_log::vfs::sim::{CrashKind, Fault, SimFs};
 use raft_log::{
     Base, ErrorKind, GroupId, Incarnation, Index, Log, LogError, Record, StoreId, Term, WriteBatch,
 };
@@ -257,6 +257,45 @@ fn renewal_cut_short_anywhere_and_again_is_done_by_the_next_start() {
     let crashes = crash_everywhere().unwrap();
     eprintln!("{crashes} crashes");
     assert!(crashes > at_least(1_000), "{crashes}");
+}
+
+/// A log that opens, because the footer of a sealed segment hides a damaged entry.
+fn with_damaged_entry() -> (SimFs, History) {
+    let (fs, history) = store(true).unwrap();
+    let mut world = World::open(&fs, None, &history, 200).unwrap();
+    for _ in 0..3 {
+        world.fill().unwrap();
+    }
+    world.log.close().unwrap();
+    let sealed = segments(&fs).into_iter().nth_back(1).unwrap();
+    flip(&fs, &sealed, 8 << 10);
+    let (log, _) = Log::open(fs.fork(0).shared(), options()).unwrap();
+    assert!(observe(&log).is_err());
+    (fs, world.history.clone())
+}
+
+#[test]
+fn renewal_reports_every_failed_write_and_sync() {
+    let cases = DAMAGE.map(|damage| damaged(true, damage));
+    for (damaged, history) in cases.into_iter().chain([with_damaged_entry()]) {
+        for fault in [Fault::Write, Fault::Sync, Fault::SyncDir] {
+            for pass in 0.. {
+                let fs = damaged.fork(pass);
+                let open = || open_or_renew(&fs.shared(), &options(), &|_, _| true, &nothing);
+                fs.fail_nth(fault, pass);
+                // A log that failed while it opened reports that on its first use.
+                let outcome = open().and_then(|opened| opened.log.drive());
+                if fs.take_struck().is_empty() {
+                    assert!(pass > 0 && outcome.is_ok());
+                    break;
+                }
+                let error = outcome.expect_err(&format!("{fault:?} {pass} is not reported"));
+                assert!(error.to_string().contains("os error 5"), "{error}");
+                fs.crash(CrashKind::Power);
+                judge(&observe(&open().unwrap().log).unwrap(), &history, 1).unwrap();
+            }
+        }
+    }
 }
 
 #[test]

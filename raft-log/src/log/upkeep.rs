@@ -39,6 +39,17 @@ impl Core {
         let after = *self.emptied.entry(oldest).or_insert(submitted);
         (self.durable >= after || bug(Bug::PurgeBeforeSync)).then_some(oldest)
     }
+
+    /// Whether a segment is planned that the writer has not reported yet. It may still take the prepared file, or have taken an earlier one.
+    fn is_rotating(&self) -> bool {
+        !self.files.contains_key(&self.segment)
+    }
+
+    /// Offers the prepared file to the next segment that is planned. The log's thread repeats this after a rotation.
+    fn offer(&mut self, prepared: &Prepared) {
+        self.ready = (!self.is_rotating()).then_some(prepared.size);
+        self.disk.has_next();
+    }
 }
 
 impl Shared {
@@ -194,7 +205,7 @@ impl Shared {
             .unwrap_or_else(PoisonError::into_inner);
         if let Some(prepared) = &mut *ready {
             let mut core = self.core();
-            core.disk.has_next();
+            core.offer(prepared);
             if core.is_fill_due() {
                 drop(core);
                 let filled = prepared.fill_step();
@@ -219,12 +230,9 @@ impl Shared {
         let mut core = self.core();
         match made {
             Ok(prepared) => {
-                // A segment that is planned already takes this file.
-                let free = core.files.contains_key(&core.segment);
-                core.ready = free.then_some(prepared.size);
+                core.offer(&prepared);
                 core.ready_filled = prepared.filled;
                 *ready = Some(prepared);
-                core.disk.has_next();
             }
             Err(error) => match error.or_waits() {
                 error if error.kind() == ErrorKind::Full => core.disk.has_no_next(error),
@@ -294,11 +302,12 @@ impl Shared {
             if core.own == Thread::Closed || core.error.is_some() {
                 return;
             }
+            let is_offer_due = core.ready.is_none() && !core.is_rotating();
             let rotated = self
                 .next
                 .ready
                 .try_lock()
-                .is_ok_and(|ready| ready.is_none() || core.is_fill_due());
+                .is_ok_and(|ready| ready.is_none() || is_offer_due || core.is_fill_due());
             let idle = core.busy || core.queue.is_empty();
             let is_short = core.disk.shortage().is_some();
             let (mut prepare, mut mark) = (!is_short, false);
@@ -428,6 +437,36 @@ mod tests {
             assert_eq!(writing.join().unwrap().unwrap_err().kind(), ErrorKind::Io);
             assert_eq!(fs.op_count(), before);
         });
+    }
+
+    /// The log's thread may run between any two steps of a rotation. Each bit of `moments` is one such place.
+    #[test]
+    fn shrink_starts_a_segment_whenever_the_next_file_was_prepared() {
+        for moments in 0..16 {
+            let fs = SimFs::new(1);
+            let log = open(&fs);
+            let shared = &log.0.0;
+            let prepare_at = |moment: u8| {
+                if moments >> moment & 1 == 1 {
+                    shared.prepare_next();
+                }
+            };
+            log.write(batch()).unwrap();
+            prepare_at(0);
+            shared.plan_segment(&mut shared.core(), 0);
+            prepare_at(1);
+            let mut writer = shared.writer.lock().unwrap();
+            writer.backlog.extend(shared.core().queue.drain(..));
+            assert!(writer.step(&shared.next, &mut None).unwrap());
+            drop(writer);
+            prepare_at(2);
+            log.write(batch()).unwrap();
+            prepare_at(3);
+            let before = shared.core().segment;
+            log.shrink().unwrap();
+            let segments: Vec<u64> = shared.core().files.keys().copied().collect();
+            assert_eq!(segments, [before + 1], "moments {moments:04b}");
+        }
     }
 
     #[test]

@@ -49,6 +49,9 @@ impl Log {
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
         self.0.core().healthy()?;
+        // A planned segment takes the prepared file at its full size, and old segments may hold the space for another.
+        self.0.drain()?;
+        self.0.purge()?.clear();
         self.0.prepare_next();
         let mut ready = self
             .0
@@ -67,6 +70,8 @@ impl Log {
                 .set_len(size)
                 .map_err(|error| LogError::io("cannot shorten a segment", &prepared.path, error))?;
             (prepared.size, prepared.filled) = (size, prepared.filled.min(size));
+        } else if let Some(why) = core.disk.shortage().filter(|why| why.is_out_of_files()) {
+            return Err(why.clone());
         } else {
             drop(core);
         }

@@ -470,6 +470,18 @@ mod tests {
     }
 
     #[test]
+    fn shrink_ends_in_a_small_segment_behind_a_planned_one() {
+        let log = open(&SimFs::new(1));
+        let shared = &log.0.0;
+        shared.plan_segment(&mut shared.core(), 0);
+        log.enqueue(batch()).unwrap();
+        let planned = shared.core().size;
+        log.shrink().unwrap();
+        assert!(shared.core().size < planned);
+        assert_eq!(log.stats().segments, 1);
+    }
+
+    #[test]
     fn old_segment_that_somebody_has_removed_counts_as_removed() {
         let fs = SimFs::new(1);
         let log = open(&fs);

@@ -47,6 +47,14 @@ fn write(log: &Log, total: usize, len: usize) {
     }
 }
 
+fn bytes(fs: &SimFs) -> u64 {
+    let names = fs.list(Path::new("/log")).unwrap();
+    names
+        .iter()
+        .map(|name| fs.file_len(format!("/log/{name}")).unwrap())
+        .sum()
+}
+
 #[test]
 fn zeros_are_written_only_for_small_syncs_or_without_allocation() {
     let zeros = |allocates, total, len| {
@@ -76,15 +84,36 @@ fn allocated_segment_takes_entries_on_a_full_disk() {
 }
 
 #[test]
+fn shrink_on_a_full_disk_starts_a_small_segment_in_the_space_that_it_frees() {
+    let (fs, log) = create(true);
+    write(&log, 600_000, 100_000);
+    fs.0.set_capacity(Some(bytes(&fs.0)));
+    write(&log, 300_000, 100_000);
+    assert_eq!((log.space(), log.stats().segments), (Space::Full, 3));
+    log.enqueue(compaction(&log, GROUP)).unwrap();
+    log.shrink().unwrap();
+    assert!(bytes(&fs.0) < 4 * SEGMENT, "{}", bytes(&fs.0));
+}
+
+#[test]
+fn shrink_fails_without_a_descriptor_for_its_segment() {
+    let (fs, log) = create(true);
+    while log.stats().segments < 3 {
+        log.drive().unwrap();
+        append(&log, GROUP, 100_000);
+    }
+    log.write(compaction(&log, GROUP)).unwrap();
+    fs.0.set_out_of_files(true);
+    assert!(log.shrink().unwrap_err().is_out_of_files());
+    fs.0.set_out_of_files(false);
+    log.shrink().unwrap();
+    assert!(bytes(&fs.0) < 4 * SEGMENT, "{}", bytes(&fs.0));
+}
+
+#[test]
 fn shrunk_log_stays_within_its_segment_limit() {
     let (fs, log) = create(true);
-    let bytes = || -> u64 {
-        let names = fs.0.list(Path::new("/log")).unwrap();
-        names
-            .iter()
-            .map(|name| fs.0.file_len(format!("/log/{name}")).unwrap())
-            .sum()
-    };
+    let bytes = || bytes(&fs.0);
     write(&log, 900_000, 100_000);
     log.write(compaction(&log, GROUP)).unwrap();
     assert!(bytes() > 12 * SEGMENT);

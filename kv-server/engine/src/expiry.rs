@@ -4,9 +4,11 @@
 //! engine may remove the row at any moment, or never. Readers therefore have to ignore such rows themselves. The engine uses only marks that
 //! are durable or that it commits with the removal, so no crash returns to a mark whose rows are gone.
 
+use std::collections::BTreeMap;
 use std::panic::{RefUnwindSafe, UnwindSafe};
 
 use bytes::{Bytes, BytesMut};
+use raft_log::GroupId;
 use raft_log::sort::ColdSort;
 
 use crate::Mark;
@@ -127,30 +129,38 @@ impl From<Floor> for Interval {
     }
 }
 
-/// Sorted by key.
 #[derive(Default)]
-pub(crate) struct Floors(Vec<Interval>);
+pub(crate) struct Floors {
+    /// Sorted by key.
+    intervals: Vec<Interval>,
+    /// The group of each interval.
+    groups: Vec<GroupId>,
+}
 
 impl Floors {
-    pub(crate) fn of<'a>(
-        marks: impl Iterator<Item = &'a Mark>,
-        floor_of: Option<&IntervalsOf>,
-    ) -> Self {
-        let mut floors: Vec<_> = marks
-            .filter_map(|mark| Some(floor_of?(mark)))
-            .flatten()
-            .collect();
-        floors.cold_sort_by_key(|floor| floor.from.clone());
-        Self(floors)
+    /// The floors after some marks have changed. It decodes only those, since a store can have tens of thousands.
+    pub(crate) fn with(&self, changed: &BTreeMap<GroupId, Mark>, floor_of: &IntervalsOf) -> Self {
+        let old = self
+            .intervals
+            .iter()
+            .cloned()
+            .zip(self.groups.iter().copied());
+        let kept = old.filter(|(_, group)| !changed.contains_key(group));
+        let new = (changed.values())
+            .flat_map(|mark| floor_of(mark).into_iter().map(|floor| (floor, mark.group)));
+        let mut floors: Vec<_> = kept.chain(new).collect();
+        floors.cold_sort_by(|a, b| (&a.0.from, a.1).cmp(&(&b.0.from, b.1)));
+        let (intervals, groups) = floors.into_iter().unzip();
+        Self { intervals, groups }
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Interval> {
-        self.0.iter()
+        self.intervals.iter()
     }
 
     /// Those that end after a key.
     fn from(&self, key: &[u8]) -> &[Interval] {
-        &self.0[self.0.partition_point(|floor| floor.to <= key)..]
+        &self.intervals[self.intervals.partition_point(|floor| floor.to <= key)..]
     }
 
     /// The floor whose interval has the key.
@@ -161,10 +171,10 @@ impl Floors {
     /// As [`Floors::find`], for ascending keys. `passed` counts the floors that end at or before the key.
     #[inline]
     pub(crate) fn advance(&self, passed: &mut usize, key: &[u8]) -> Option<&Interval> {
-        while self.0.get(*passed)?.to <= key {
+        while self.intervals.get(*passed)?.to <= key {
             *passed += 1;
         }
-        Some(&self.0[*passed]).filter(|floor| floor.from <= key)
+        Some(&self.intervals[*passed]).filter(|floor| floor.from <= key)
     }
 
     pub(crate) fn has_expired(&self, key: &[u8], until: u64) -> bool {

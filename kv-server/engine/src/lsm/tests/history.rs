@@ -1,6 +1,7 @@
 //! History in runs of its own: against a map, and what it costs.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::BytesMut;
 use raft_log::vfs::sim::{CrashKind, Rng};
@@ -320,5 +321,58 @@ fn fill_and_overwrites_in_a_burst_write_each_live_row_a_few_times() {
         }
         let copies = (written.values().sum::<u64>() - before) as f64 / (122 * KEYS) as f64;
         assert!(copies < copies_max, "{copies} copies");
+    }
+}
+
+#[test]
+fn flush_decodes_only_the_changed_marks_and_keeps_the_other_floors() {
+    static DECODED: AtomicUsize = AtomicUsize::new(0);
+    let (mut rng, mut model, mut index) = (Rng::new(1), BTreeMap::new(), 0);
+    let fs = SimFs::new(1);
+    // The second start finds marks, and flushes once before the floors are registered.
+    for _ in 0..2 {
+        let engine = open(&fs, small()).unwrap();
+        for round in 0..50 {
+            if round == 1 {
+                engine.expire_intervals_by(Box::new(|mark| {
+                    DECODED.fetch_add(1, Ordering::Relaxed);
+                    let mut floors = floors_of(mark);
+                    for floor in &mut floors {
+                        floor.from = vec![floor.from[0], mark.group.0 as u8].into();
+                        floor.to = vec![floor.from[0], floor.from[1] + 1].into();
+                    }
+                    floors
+                }));
+            }
+            let before = DECODED.load(Ordering::Relaxed);
+            for _ in 0..3 {
+                index += 1;
+                let group = GroupId(1 + rng.below(100));
+                let floors = vec![index; rng.below(4) as usize];
+                let changed = Mark {
+                    group,
+                    ..mark(index, &floors)
+                };
+                write(&engine, changed, BTreeMap::new());
+                model.insert(group.0 as u8, floors);
+            }
+            engine.persist().unwrap();
+            settle(&engine, Duration::ZERO);
+            if round == 0 {
+                continue;
+            }
+            assert!(round == 1 || DECODED.load(Ordering::Relaxed) - before <= 6);
+            let floors = engine.shared.files.floors.load();
+            let found = floors.iter().map(|one| (one.from.to_vec(), one.floor));
+            let expected = model.iter().flat_map(|(group, floors)| {
+                let spaces = SPACES.iter().zip(floors);
+                spaces.map(|((first, _), floor)| (vec![*first, *group], *floor))
+            });
+            assert_eq!(
+                Vec::from_iter(found),
+                Vec::from_iter(BTreeMap::from_iter(expected))
+            );
+        }
+        engine.close().unwrap();
     }
 }

@@ -90,8 +90,8 @@ pub(super) struct Worker {
     reserve_retry: Retry,
     /// The last flush or commit failed for lack of space, or has kept failing.
     is_blocked: bool,
-    /// [`Files::floors`] are those of the committed marks.
-    has_floors: bool,
+    /// The committed marks that [`Files::floors`] lack.
+    new_marks: Option<Marks>,
     /// A merge has met a damaged table, and has been retried with correction.
     has_met_damage: bool,
     steps: u64,
@@ -113,6 +113,7 @@ impl Worker {
             files: Arc::clone(&shared.files),
             runs: manifest.contents.runs.clone(),
             named: NamedTables::of(&manifest.contents.runs),
+            new_marks: Some(manifest.contents.marks.clone()),
             manifest,
             burst: Burst::default(),
             dirty_since: None,
@@ -133,7 +134,6 @@ impl Worker {
             merge_retry: Retry::default(),
             reserve_retry: Retry::default(),
             is_blocked: false,
-            has_floors: false,
             has_met_damage: false,
             steps: 0,
             copied: 0,
@@ -203,9 +203,9 @@ impl Worker {
             }
             return Ok(Stepped::Idle(earliest([save_at, space_at])));
         }
-        if !self.has_floors && self.files.floor_of.get().is_some() {
-            self.has_floors = true;
-            (self.files.floors).store(self.floors_with(&Marks::new()));
+        let is_registered = self.files.floor_of.get().is_some();
+        if let Some(marks) = self.new_marks.take_if(|_| is_registered) {
+            self.files.floors.store(self.floors_with(&marks));
             self.runs_changed();
         }
         if self.save.is_none() && save_at.is_none() {
@@ -389,7 +389,10 @@ impl Worker {
         if !commit.replaced.is_empty() {
             self.hurry();
         }
-        self.has_floors &= commit.saved.is_none();
+        if let Some((sealed, _)) = &commit.saved {
+            let marks = self.new_marks.get_or_insert_default();
+            marks.extend(sealed.marks.clone());
+        }
         self.reaper.tables.extend(commit.replaced);
         self.runs_changed();
         // The commit of a merge step says nothing about a flush that has found no room.
@@ -409,10 +412,12 @@ impl Worker {
 
     /// The floors of the committed marks, after some have changed.
     fn floors_with(&self, changed: &Marks) -> Arc<Floors> {
-        let floor_of = self.files.floor_of.get();
-        let committed = self.manifest.contents.marks.values();
-        let kept = committed.filter(|mark| !changed.contains_key(&mark.group));
-        Arc::new(Floors::of(kept.chain(changed.values()), floor_of))
+        let floors = self.files.floors.load_full();
+        // Floors that were registered during this step count from the next one.
+        match (self.files.floor_of.get(), &self.new_marks) {
+            (Some(floor_of), None) => Arc::new(floors.with(changed, floor_of)),
+            _ => floors,
+        }
     }
 
     /// Removes the tables of a copier that the staged state does not name.

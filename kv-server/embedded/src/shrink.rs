@@ -33,8 +33,8 @@ impl Db {
     /// ```
     ///
     /// # Errors
-    /// As for [`Db::put`], and if the disk has no room to rewrite a table, or a table is damaged. [`ErrorKind::Busy`] if the compaction
-    /// makes no progress for a minute.
+    /// As for [`Db::put`], and if the disk has no room to rewrite a table, or a table is damaged. [`ErrorKind::NoSpace`] also if the
+    /// process has no file descriptor left. [`ErrorKind::Busy`] if the compaction makes no progress for a minute.
     #[doc(alias = "vacuum", alias = "defragment")]
     pub fn shrink(&self) -> Result<()> {
         let (shared, keyspace, store) = (self.shared(), self.keyspace_parts(), self.store());

@@ -2,8 +2,11 @@
 
 use std::sync::PoisonError;
 
-use super::{Core, Log};
-use crate::{LogError, WriteBatch};
+use super::footer::{FOOTER, FOOTER_GAP};
+use super::segment::Prepared;
+use super::size::segment_size;
+use super::{Core, Log, Shared};
+use crate::{ErrorKind, LogError, WriteBatch};
 
 /// Above this many bytes per sync, writing zeros ahead costs more than it saves.
 const SMALL_SYNC_BYTES: u64 = 32 << 10;
@@ -32,6 +35,26 @@ impl Core {
     }
 }
 
+impl Shared {
+    /// Extends the prepared file to the size that the checkpoint needs. Returns false if the disk lacks the space: a rotation would
+    /// then block all later batches.
+    fn fit_checkpoint(&self, prepared: &mut Prepared) -> Result<bool, LogError> {
+        let checkpoint = self.core().checkpoint().bytes.len() as u64;
+        let size = segment_size(&self.options, 0, checkpoint, FOOTER_GAP + FOOTER as u64);
+        if size <= prepared.size {
+            return Ok(true);
+        }
+        match prepared.extend(size) {
+            // The failed call may have taken some of the space.
+            Err(error) if error.kind() == ErrorKind::Full => {
+                prepared.shorten(prepared.size).map(|()| false)
+            }
+            extended => extended.map(|()| true),
+        }
+        .inspect_err(|error| self.fail(error.clone()))
+    }
+}
+
 impl Log {
     /// Limits the size to which new segments grow, within the bounds of the options.
     #[doc(hidden)]
@@ -40,6 +63,7 @@ impl Log {
     }
 
     /// Continues in a segment of the smallest size, unless the disk is full, and removes the segments without live entries.
+    /// Fails if the process has no file descriptor for that segment.
     #[doc(hidden)]
     pub fn shrink(&self) -> Result<(), LogError> {
         // The directory may belong to another process after a close.
@@ -59,17 +83,17 @@ impl Log {
             .ready
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
+        let fits = match ready.as_mut() {
+            Some(prepared) => self.0.fit_checkpoint(prepared)?,
+            None => false,
+        };
         let mut core = self.0.core();
-        if let Some(prepared) = ready.as_mut().filter(|_| core.ready.is_some()) {
+        if let Some(prepared) = ready.as_mut().filter(|_| fits && core.ready.is_some()) {
             core.ready = Some(0);
             self.0.plan_segment(&mut core, 0);
             let size = core.size.min(prepared.size);
             drop(core);
-            prepared
-                .file
-                .set_len(size)
-                .map_err(|error| LogError::io("cannot shorten a segment", &prepared.path, error))?;
-            (prepared.size, prepared.filled) = (size, prepared.filled.min(size));
+            prepared.shorten(size)?;
         } else if let Some(why) = core.disk.shortage().filter(|why| why.is_out_of_files()) {
             return Err(why.clone());
         } else {

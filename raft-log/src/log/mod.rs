@@ -139,6 +139,17 @@ impl Core {
         }
     }
 
+    /// The state of all groups, with which a segment begins.
+    fn checkpoint(&self) -> BodyEncoder {
+        let mut body = BodyEncoder::default();
+        for (group, state) in self.groups.checkpoint() {
+            if !bug(Bug::ForgetCheckpoint) {
+                body.push_checkpoint(group, &state);
+            }
+        }
+        body
+    }
+
     /// What the footer says if the segment at hand ends now.
     fn end(&self) -> Seal {
         Seal {
@@ -307,12 +318,7 @@ impl Shared {
 
     /// Ends the segment at hand; the next one has the length that the checkpoint's asks for.
     fn plan(&self, core: &mut Core, seal: Option<Seal>, size: impl FnOnce(u64) -> u64) {
-        let mut body = BodyEncoder::default();
-        for (group, state) in core.groups.checkpoint() {
-            if !bug(Bug::ForgetCheckpoint) {
-                body.push_checkpoint(group, &state);
-            }
-        }
+        let body = core.checkpoint();
         let size = size(body.bytes.len() as u64);
         assert!(core.segment < SEGMENT_ID_MAX, "no store lives that long");
         let zeros = core.wants_zeros();

@@ -1,13 +1,14 @@
 //! The size of segments, and when the log writes zeros into them.
 #![expect(clippy::unwrap_used, reason = "a failed expectation is a failed test")]
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use raft_log::vfs::{Hooks, SimFs, Vfs, VfsFile};
-use raft_log::{IoMode, Log, LogOptions, Space, StoreId};
+use raft_log::{GroupId, IoMode, Log, LogOptions, Space, StoreId};
 
 use super::deferred::{GROUP, append, compaction};
 
@@ -33,11 +34,15 @@ impl Hooks for Counting {
 fn create(allocates: bool) -> (Counting, Log) {
     let fs = Counting(SimFs::new(1), Arc::default());
     fs.0.set_allocates(allocates);
-    let mut options = LogOptions::new("/log", StoreId(1));
-    (options.io, options.segment_bytes_min) = (IoMode::Inline, SEGMENT);
-    let (log, _) = Log::open(Arc::new(fs.clone()), options).unwrap();
+    let log = open(&fs);
     log.write(compaction(&log, GROUP)).unwrap();
     (fs, log)
+}
+
+fn open(fs: &Counting) -> Log {
+    let mut options = LogOptions::new("/log", StoreId(1));
+    (options.io, options.segment_bytes_min) = (IoMode::Inline, SEGMENT);
+    Log::open(Arc::new(fs.clone()), options).unwrap().0
 }
 
 fn write(log: &Log, total: usize, len: usize) {
@@ -93,6 +98,33 @@ fn shrink_on_a_full_disk_starts_a_small_segment_in_the_space_that_it_frees() {
     log.enqueue(compaction(&log, GROUP)).unwrap();
     log.shrink().unwrap();
     assert!(bytes(&fs.0) < 4 * SEGMENT, "{}", bytes(&fs.0));
+}
+
+/// The checkpoint of many groups needs a longer segment than the log prepares on a nearly full disk.
+#[test]
+fn shrink_leaves_the_log_writable_with_any_free_space() {
+    let mut outcomes = BTreeSet::new();
+    for allocates in [true, false] {
+        for free in (0..12).map(|halves| halves * SEGMENT / 2) {
+            let (fs, log) = create(allocates);
+            for group in 100..1_600 {
+                log.enqueue(compaction(&log, GroupId(group))).unwrap();
+            }
+            log.write(compaction(&log, GROUP)).unwrap();
+            drop(log);
+            let log = open(&fs);
+            fs.0.set_capacity(Some(bytes(&fs.0) + free));
+            let before = fs.0.list(Path::new("/log")).unwrap();
+            log.shrink().unwrap();
+            let after = fs.0.list(Path::new("/log")).unwrap();
+            outcomes.insert(before.iter().all(|name| after.contains(name)));
+            log.write(compaction(&log, GROUP)).unwrap();
+            log.close().unwrap();
+            fs.0.set_capacity(None);
+            assert_eq!(open(&fs).groups().len(), 1_501);
+        }
+    }
+    assert_eq!(outcomes.len(), 2, "only some disks have room for a segment");
 }
 
 #[test]

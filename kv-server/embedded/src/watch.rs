@@ -5,11 +5,11 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_keyspace::mvcc::{Excerpt, RevisionEvents, Store};
+use flotilla_keyspace::mvcc::Store;
 use flotilla_keyspace::watch::{Signal, Subscription, Tail, WatchHub};
 use flotilla_node::testing::{Bug, is_on};
 
-use crate::entry::Changes;
+use crate::entry::{Change, Changes};
 use crate::keys::{KeyRange, Keys};
 use crate::shared::Shared;
 use crate::sync::SyncBarrier;
@@ -21,6 +21,10 @@ const CHUNK_BYTES: usize = 256 << 10;
 const CHUNK_REVISIONS: usize = 1_000;
 /// The memory for the deletions in one [`Changes`].
 const DELETED_BYTES: usize = 8 << 20;
+/// They are read in this many steps, which bounds the temporary copies.
+const DELETED_STEPS: usize = 8;
+/// glibc maps an allocation of this size instead of growing its heap, and unmaps it when it is freed. Only written pages take memory.
+const MAPPED_BYTES: usize = 33 << 20;
 
 /// Changes of keys as they happen, each once and in order: an iterator that waits for the next one, and ends when the database is
 /// closed, or has failed.
@@ -182,18 +186,14 @@ impl Watch {
     fn read_history(&mut self) -> Result<()> {
         // Revisions that the hub has not published yet come from there.
         let newest = self.hub.newest();
-        let read = excerpt(&self.store, &self.keys, (self.next, self.skip));
-        let read = read.inspect_err(|_| self.is_over = true)?;
-        self.skip = read.rest;
-        let read = read.history;
-        for events in &read.revisions {
-            if events.revision > newest {
-                break;
-            }
-            self.pending.extend(of(&self.keys, events));
-        }
+        let read = read(&self.store, &self.keys, (self.next, self.skip));
+        let (found, (next, skip)) = read.inspect_err(|_| self.is_over = true)?;
+        self.skip = skip;
+        let found = found.into_iter();
+        self.pending
+            .extend(found.take_while(|changes| changes.revision <= newest));
         // Revisions without a change have no record: the first one, and those that a restore has left out.
-        self.next = read.next.min(newest + 1).max(self.next);
+        self.next = next.min(newest + 1).max(self.next);
         Ok(())
     }
 
@@ -264,19 +264,13 @@ impl Iterator for History {
             return Some(Err(error));
         }
         while self.pending.is_empty() && self.next <= self.last {
-            let read = || excerpt(&self.store, &self.keys, (self.next, self.skip));
+            let read = || read(&self.store, &self.keys, (self.next, self.skip));
             match self.shared.check().and_then(|()| read()) {
-                Ok(Excerpt {
-                    history: read,
-                    rest,
-                    ..
-                }) => {
-                    self.skip = rest;
-                    let wanted = read.revisions.iter();
-                    let wanted = wanted.take_while(|events| events.revision <= self.last);
-                    let found = wanted.filter_map(|events| of(&self.keys, events));
-                    self.pending.extend(found);
-                    self.next = read.next;
+                Ok((found, next)) => {
+                    (self.next, self.skip) = next;
+                    let found = found.into_iter();
+                    self.pending
+                        .extend(found.take_while(|changes| changes.revision <= self.last));
                 }
                 Err(error) => {
                     self.last = 0;
@@ -288,16 +282,35 @@ impl Iterator for History {
     }
 }
 
-fn excerpt(store: &Store, keys: &Keys, from: (i64, u32)) -> Result<Excerpt> {
-    Ok(
-        store.excerpt(from, (CHUNK_BYTES, DELETED_BYTES), &mut |key| {
-            keys.contains(key)
-        })?,
-    )
+/// A revision, and the number of its changes that were read already.
+type Position = (i64, u32);
+
+/// Reads some revisions, or a piece of a large deletion. Returns their changes, and the position behind them.
+fn read(store: &Store, keys: &Keys, from: Position) -> Result<(Vec<Changes>, Position)> {
+    let (mut found, mut next) = read_step(store, keys, from)?;
+    if next.1 == 0 {
+        return Ok((found, next));
+    }
+    // On the heap, the vectors of successive pieces leave holes that add up to several times their size.
+    let mut changes = Vec::with_capacity(MAPPED_BYTES / size_of::<Change>());
+    for step in 1..=DELETED_STEPS {
+        changes.extend(found.drain(..).flat_map(|part| part.changes));
+        if next.1 == 0 || step == DELETED_STEPS {
+            break;
+        }
+        (found, next) = read_step(store, keys, next)?;
+    }
+    changes.shrink_to_fit();
+    let revision = from.0;
+    Ok((vec![Changes { revision, changes }], next))
 }
 
-fn of(keys: &Keys, events: &RevisionEvents) -> Option<Changes> {
-    Changes::among(keys, events.revision, &events.events)
+fn read_step(store: &Store, keys: &Keys, from: Position) -> Result<(Vec<Changes>, Position)> {
+    let limits = (CHUNK_BYTES, DELETED_BYTES / DELETED_STEPS);
+    let read = store.excerpt(from, limits, &mut |key| keys.contains(key))?;
+    let revisions = read.history.revisions.iter();
+    let found = revisions.filter_map(|one| Changes::among(keys, one.revision, &one.events));
+    Ok((found.collect(), (read.history.next, read.rest)))
 }
 
 #[cfg(feature = "stream")]

@@ -75,11 +75,13 @@ fn deleting_many_keys_stays_within_twice_the_budget_and_others_continue() {
     assert_eq!(db.count(..).unwrap(), 0);
     assert!(db.at(revision - 1).unwrap().get(&last).unwrap().is_some());
     check("deletion");
-    let mut seen = 0;
+    let (mut seen, mut pieces) = (0, 0);
     while seen < keys {
+        pieces += 1;
         seen += watch.next().unwrap().unwrap().changes.len() as u64;
     }
     assert_eq!(seen, keys);
+    assert!(pieces <= keys / 50_000 + 2, "{pieces} pieces");
     check("watch");
     db.compact(db.put("end", "1").unwrap()).unwrap();
     let deadline = Instant::now() + Duration::from_secs(600);

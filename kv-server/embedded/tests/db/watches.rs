@@ -114,3 +114,31 @@ fn watch_of_a_new_database_from_its_beginning_waits() {
     let revision = db.put("a", "1").unwrap();
     assert_eq!(watch.next().unwrap().unwrap().revision, revision);
 }
+
+/// The library reads such a deletion in several steps.
+#[test]
+fn deletion_of_20_000_keys_arrives_whole_and_in_order() {
+    let db = Db::temporary().unwrap();
+    let keys: Vec<_> = (0..20_000).map(|n| format!("n/{n:06}")).collect();
+    let mut batch = Batch::new();
+    for key in &keys {
+        batch.put(key, "");
+    }
+    batch.put("other", "");
+    db.write(batch).unwrap();
+    let mut watch = db.watch(prefix("n/")).unwrap();
+    let mut batch = Batch::new();
+    batch.delete_range(..);
+    let deleted = db.write(batch).unwrap();
+    let last = db.put("n/last", "").unwrap();
+    let expected: Vec<_> = (keys.into_iter())
+        .map(|key| Change::Delete(key.into()))
+        .collect();
+    let history: Vec<_> = db.history(prefix("n/"), deleted).collect();
+    for found in [history, watch.by_ref().take(2).collect()] {
+        let found: Vec<_> = found.into_iter().map(Result::unwrap).collect();
+        let revisions: Vec<_> = found.iter().map(|one| one.revision).collect();
+        assert_eq!(revisions, [deleted, last]);
+        assert!(found[0].changes == expected);
+    }
+}

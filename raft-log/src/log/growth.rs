@@ -2,11 +2,8 @@
 
 use std::sync::PoisonError;
 
-use super::footer::{FOOTER, FOOTER_GAP};
-use super::segment::Prepared;
-use super::size::segment_size;
-use super::{Core, Log, Shared};
-use crate::{ErrorKind, LogError, WriteBatch};
+use super::{Core, Log};
+use crate::{LogError, WriteBatch};
 
 /// Above this many bytes per sync, writing zeros ahead costs more than it saves.
 const SMALL_SYNC_BYTES: u64 = 32 << 10;
@@ -32,26 +29,6 @@ impl Core {
     /// Applies [`Log::limit_segments`]. Each segment takes a file descriptor, so a long log may exceed the limit.
     pub(super) fn limited(&self, size: u64) -> u64 {
         size.min(self.segment_limit.max(self.groups.entry_bytes() / 4))
-    }
-}
-
-impl Shared {
-    /// Extends the prepared file to the size that the checkpoint needs. Returns false if the disk lacks the space: a rotation would
-    /// then block all later batches.
-    fn fit_checkpoint(&self, prepared: &mut Prepared) -> Result<bool, LogError> {
-        let checkpoint = self.core().checkpoint().bytes.len() as u64;
-        let size = segment_size(&self.options, 0, checkpoint, FOOTER_GAP + FOOTER as u64);
-        if size <= prepared.size {
-            return Ok(true);
-        }
-        match prepared.extend(size) {
-            // The failed call may have taken some of the space.
-            Err(error) if error.kind() == ErrorKind::Full => {
-                prepared.shorten(prepared.size).map(|()| false)
-            }
-            extended => extended.map(|()| true),
-        }
-        .inspect_err(|error| self.fail(error.clone()))
     }
 }
 
@@ -83,17 +60,16 @@ impl Log {
             .ready
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        let fits = match ready.as_mut() {
-            Some(prepared) => self.0.fit_checkpoint(prepared)?,
-            None => false,
-        };
         let mut core = self.0.core();
-        if let Some(prepared) = ready.as_mut().filter(|_| fits && core.ready.is_some()) {
-            core.ready = Some(0);
-            self.0.plan_segment(&mut core, 0);
+        if let Some(prepared) = ready.as_mut().filter(|_| core.ready.is_some()) {
+            self.0.plan_segment_of(&mut core, 0, 0);
             let size = core.size.min(prepared.size);
             drop(core);
-            prepared.shorten(size)?;
+            prepared
+                .file
+                .set_len(size)
+                .map_err(|error| LogError::io("cannot shorten a segment", &prepared.path, error))?;
+            (prepared.size, prepared.filled) = (size, prepared.filled.min(size));
         } else if let Some(why) = core.disk.shortage().filter(|why| why.is_out_of_files()) {
             return Err(why.clone());
         } else {

@@ -501,6 +501,11 @@ impl Groups {
         records.iter().map(|(_, record)| growth(record)).sum()
     }
 
+    /// Bytes that a checkpoint takes at most.
+    pub(super) fn weight(&self) -> u64 {
+        self.weight as u64
+    }
+
     /// Bytes that a checkpoint takes at most when these records are in force.
     pub(super) fn checkpoint_bytes(&self, records: &[(GroupId, Record)]) -> usize {
         let growth = |(id, record): &(GroupId, Record)| {

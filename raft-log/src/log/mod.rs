@@ -53,7 +53,7 @@ use deferral::Deferral;
 use footer::{FOOTER, FOOTER_GAP};
 use format::{BATCH_HEADER, BodyEncoder, CHECKPOINT_MAX, SEGMENT_DATA, SEGMENT_ID_MAX};
 use index::{Groups, Position};
-use size::{segment_size, unready_size};
+use size::{segment_size, smallest_size, unready_size};
 use state::{Disk, Thread};
 use syncs::Syncs;
 use votes::Slot;
@@ -137,17 +137,6 @@ impl Core {
             self.own = Thread::Awake;
             work.notify_one();
         }
-    }
-
-    /// The state of all groups, with which a segment begins.
-    fn checkpoint(&self) -> BodyEncoder {
-        let mut body = BodyEncoder::default();
-        for (group, state) in self.groups.checkpoint() {
-            if !bug(Bug::ForgetCheckpoint) {
-                body.push_checkpoint(group, &state);
-            }
-        }
-        body
     }
 
     /// What the footer says if the segment at hand ends now.
@@ -308,17 +297,31 @@ impl Shared {
     /// Lets the next batch begin a segment, whose checkpoint is the state as of now.
     fn plan_segment(&self, core: &mut Core, needed: u64) {
         let unready = unready_size(core.size, core.files.len() as u64);
-        let wanted = core.ready.take().unwrap_or_else(|| core.limited(unready));
+        let wanted = core.ready.unwrap_or_else(|| core.limited(unready));
+        self.plan_segment_of(core, wanted, needed);
+    }
+
+    /// Takes the prepared file as it is if the checkpoint and `needed` bytes fit: the disk may lack the space to extend it, and all
+    /// later batches would wait for that.
+    fn plan_segment_of(&self, core: &mut Core, wanted: u64, needed: u64) {
+        let ready = core.ready.take();
         let needed = needed + FOOTER_GAP + FOOTER as u64;
         let seal = Some(core.end());
         self.plan(core, seal, |checkpoint| {
-            segment_size(&self.options, wanted, checkpoint, needed)
+            let size = segment_size(&self.options, wanted, checkpoint, needed);
+            let ready = ready.filter(|ready| *ready >= smallest_size(checkpoint, needed));
+            ready.map_or(size, |ready| size.min(ready))
         });
     }
 
     /// Ends the segment at hand; the next one has the length that the checkpoint's asks for.
     fn plan(&self, core: &mut Core, seal: Option<Seal>, size: impl FnOnce(u64) -> u64) {
-        let body = core.checkpoint();
+        let mut body = BodyEncoder::default();
+        for (group, state) in core.groups.checkpoint() {
+            if !bug(Bug::ForgetCheckpoint) {
+                body.push_checkpoint(group, &state);
+            }
+        }
         let size = size(body.bytes.len() as u64);
         assert!(core.segment < SEGMENT_ID_MAX, "no store lives that long");
         let zeros = core.wants_zeros();

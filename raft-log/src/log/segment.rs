@@ -46,15 +46,6 @@ impl Prepared {
         Ok(())
     }
 
-    /// Cuts the file at `size`.
-    pub(super) fn shorten(&mut self, size: u64) -> Result<(), LogError> {
-        self.file
-            .set_len(size)
-            .map_err(|error| LogError::io("cannot shorten a segment", &self.path, error))?;
-        (self.size, self.filled) = (size, self.filled.min(size));
-        Ok(())
-    }
-
     /// Writes zeros over the next part of the allocated space. The file can become a segment after any step.
     pub(super) fn fill_step(&mut self) -> Result<(), LogError> {
         let to = self.size.min(self.filled + FILL_STEP);

@@ -196,15 +196,22 @@ impl Shared {
     }
 
     /// Allocates the next segment ahead of its use: twice as long as the one at hand, but no more than a quarter of
-    /// what the disk has left, which others need as well. A full disk shows in `space`. Later calls write zeros into it, if syncs are small.
+    /// what the disk has left, which others need as well. It holds the checkpoint eight times, or three times on a nearly full disk.
+    /// A full disk shows in `space`. Later calls write zeros into it, if syncs are small.
     pub(super) fn prepare_next(&self) {
         let mut ready = self
             .next
             .ready
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
+        let mut core = self.core();
+        let checkpoint = core.groups.weight();
+        // New groups have outgrown the file.
+        let outgrown = ready.take_if(|file| !core.is_rotating() && file.size < 2 * checkpoint);
+        if outgrown.is_some() {
+            core.ready = None;
+        }
         if let Some(prepared) = &mut *ready {
-            let mut core = self.core();
             core.offer(prepared);
             if core.is_fill_due() {
                 drop(core);
@@ -219,13 +226,15 @@ impl Shared {
             }
             return;
         }
+        drop((core, outgrown));
         let dir = &self.options.dir;
         // Where the disk does not say, the attempt does.
         let available = self.vfs.available(dir).unwrap_or(u64::MAX);
         let core = self.core();
         let wanted = core.limited(core.size * 2).min(available / 4);
         drop(core);
-        let size = segment_size(&self.options, wanted, 0, 0);
+        let least = (available / 4).clamp(3 * checkpoint, 8 * checkpoint);
+        let size = segment_size(&self.options, wanted, 0, 0).max(least.next_multiple_of(4096));
         let made = segment::prepare_with(&*self.vfs, &dir.join("next.tmp"), size, false);
         let mut core = self.core();
         match made {

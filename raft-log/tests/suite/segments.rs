@@ -100,31 +100,62 @@ fn shrink_on_a_full_disk_starts_a_small_segment_in_the_space_that_it_frees() {
     assert!(bytes(&fs.0) < 4 * SEGMENT, "{}", bytes(&fs.0));
 }
 
-/// The checkpoint of many groups needs a longer segment than the log prepares on a nearly full disk.
-#[test]
-fn shrink_leaves_the_log_writable_with_any_free_space() {
-    let mut outcomes = BTreeSet::new();
-    for allocates in [true, false] {
-        for free in (0..12).map(|halves| halves * SEGMENT / 2) {
-            let (fs, log) = create(allocates);
-            for group in 100..1_600 {
+/// Calls `check` with a log whose checkpoint is about as large as its first segment, on disks with little space. The file that the
+/// log prepared at its start is long enough for 2,000 groups, unless the disk was small then. 3,000 groups have used it already.
+fn with_many_groups(mut check: impl FnMut(&Counting, &Log)) {
+    let small = Some(3 * SEGMENT);
+    for (allocates, capacity, groups) in [
+        (true, None, 2_000),
+        (true, small, 2_000),
+        (true, None, 3_000),
+        (false, None, 3_000),
+    ] {
+        for free in [0, 1, 2, 3, 5, 9].map(|segments| segments * SEGMENT) {
+            let fs = Counting(SimFs::new(1), Arc::default());
+            fs.0.set_allocates(allocates);
+            fs.0.set_capacity(capacity);
+            let log = open(&fs);
+            for group in 100..100 + groups {
                 log.enqueue(compaction(&log, GroupId(group))).unwrap();
             }
             log.write(compaction(&log, GROUP)).unwrap();
-            drop(log);
-            let log = open(&fs);
             fs.0.set_capacity(Some(bytes(&fs.0) + free));
-            let before = fs.0.list(Path::new("/log")).unwrap();
-            log.shrink().unwrap();
-            let after = fs.0.list(Path::new("/log")).unwrap();
-            outcomes.insert(before.iter().all(|name| after.contains(name)));
+            check(&fs, &log);
             log.write(compaction(&log, GROUP)).unwrap();
             log.close().unwrap();
             fs.0.set_capacity(None);
-            assert_eq!(open(&fs).groups().len(), 1_501);
+            assert_eq!(open(&fs).groups().len() as u64, groups + 1);
         }
     }
+}
+
+#[test]
+fn shrink_of_many_groups_leaves_the_log_writable_with_any_free_space() {
+    let mut outcomes = BTreeSet::new();
+    with_many_groups(|fs, log| {
+        let newest = || {
+            let names = fs.0.list(Path::new("/log")).unwrap();
+            names
+                .into_iter()
+                .filter(|name| name.ends_with(".seg"))
+                .max()
+        };
+        let before = newest();
+        log.shrink().unwrap();
+        outcomes.insert(newest() > before);
+    });
     assert_eq!(outcomes.len(), 2, "only some disks have room for a segment");
+}
+
+#[test]
+fn log_of_many_groups_refuses_entries_before_a_rotation_would_block_compactions() {
+    with_many_groups(|_, log| {
+        log.drive().unwrap();
+        while log.claim(21_000) {
+            append(log, GROUP, 20_000);
+            log.drive().unwrap();
+        }
+    });
 }
 
 #[test]

@@ -302,15 +302,20 @@ impl Shared {
     }
 
     /// Takes the prepared file as it is if the checkpoint and `needed` bytes fit: the disk may lack the space to extend it, and all
-    /// later batches would wait for that.
+    /// later batches would wait for that. For the same reason, a full disk cuts the eight checkpoints of a segment to two.
     fn plan_segment_of(&self, core: &mut Core, wanted: u64, needed: u64) {
         let ready = core.ready.take();
         let needed = needed + FOOTER_GAP + FOOTER as u64;
         let seal = Some(core.end());
+        let shortage = core.disk.shortage();
+        let lacks_space = shortage.is_some_and(|why| !why.is_out_of_files());
         self.plan(core, seal, |checkpoint| {
             let size = segment_size(&self.options, wanted, checkpoint, needed);
+            let tight = || segment_size(&self.options, 0, 0, checkpoint + needed.max(checkpoint));
             let ready = ready.filter(|ready| *ready >= smallest_size(checkpoint, needed));
-            ready.map_or(size, |ready| size.min(ready))
+            ready
+                .or_else(|| (lacks_space && wanted < 8 * checkpoint).then(tight))
+                .map_or(size, |limit| size.min(limit))
         });
     }
 

@@ -5,10 +5,11 @@ use std::io;
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use super::footer::{FOOTER, FOOTER_GAP};
 use super::format::{BATCH_HEADER, BodyEncoder};
 use super::manifest::Manifest;
 use super::segment::Prepared;
-use super::size::{segment_bytes_min, segment_size};
+use super::size::{segment_bytes_min, segment_size, smallest_size};
 use super::state::Thread;
 use super::writer::Item;
 use super::{Core, Shared, segment};
@@ -195,8 +196,8 @@ impl Shared {
         }
     }
 
-    /// Allocates the next segment ahead of its use: twice as long as the one at hand, but no more than a quarter of
-    /// what the disk has left, which others need as well. It holds the checkpoint eight times, or three times on a nearly full disk.
+    /// Allocates the next segment ahead of its use: twice as long as the one at hand, within a quarter of what the disk has left,
+    /// which others need as well. A large checkpoint overrides both: the file holds it three to eight times, as space allows.
     /// A full disk shows in `space`. Later calls write zeros into it, if syncs are small.
     pub(super) fn prepare_next(&self) {
         let mut ready = self
@@ -206,12 +207,9 @@ impl Shared {
             .unwrap_or_else(PoisonError::into_inner);
         let mut core = self.core();
         let checkpoint = core.groups.weight();
-        // New groups have outgrown the file.
-        let outgrown = ready.take_if(|file| !core.is_rotating() && file.size < 2 * checkpoint);
-        if outgrown.is_some() {
-            core.ready = None;
-        }
-        if let Some(prepared) = &mut *ready {
+        // New groups can outgrow the file.
+        let serves = |file: &&mut Prepared| core.is_rotating() || file.size >= 2 * checkpoint;
+        if let Some(prepared) = ready.as_mut().filter(serves) {
             core.offer(prepared);
             if core.is_fill_due() {
                 drop(core);
@@ -226,14 +224,36 @@ impl Shared {
             }
             return;
         }
-        drop((core, outgrown));
+        drop(core);
         let dir = &self.options.dir;
         // Where the disk does not say, the attempt does.
         let available = self.vfs.available(dir).unwrap_or(u64::MAX);
-        let core = self.core();
+        let least = (available / 4).clamp(3 * checkpoint, 8 * checkpoint);
+        let held = ready.as_ref().map_or(0, |file| file.size);
+        // An attempt would only take the space of others for a moment. Some file systems report zero for every figure.
+        let floor = segment_bytes_min(&self.options);
+        let is_hopeless = least > floor.max(available.saturating_add(held))
+            && self.vfs.capacity(dir).is_ok_and(|bytes| bytes > 0);
+        let mut core = self.core();
+        core.ready = None;
+        if is_hopeless {
+            // An outgrown file has little room, so it only serves a rotation that frees all other segments.
+            let smallest = smallest_size(checkpoint, FOOTER_GAP + FOOTER as u64);
+            let is_empty = core.groups.live.values().all(|live| live.entries == 0);
+            if let Some(file) = ready
+                .as_ref()
+                .filter(|file| is_empty && file.size >= smallest)
+            {
+                core.offer(file);
+                core.ready_filled = u64::MAX;
+            }
+            let what = format!("cannot fill a segment of {least} bytes");
+            let error = LogError::io(&what, dir, io::ErrorKind::StorageFull.into());
+            return core.disk.has_no_next(error);
+        }
         let wanted = core.limited(core.size * 2).min(available / 4);
         drop(core);
-        let least = (available / 4).clamp(3 * checkpoint, 8 * checkpoint);
+        *ready = None;
         let size = segment_size(&self.options, wanted, 0, 0).max(least.next_multiple_of(4096));
         let made = segment::prepare_with(&*self.vfs, &dir.join("next.tmp"), size, false);
         let mut core = self.core();

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use raft_log::vfs::{Hooks, SimFs, Vfs, VfsFile};
-use raft_log::{GroupId, IoMode, Log, LogOptions, Space, StoreId};
+use raft_log::{Base, GroupId, IoMode, Log, LogOptions, Record, Space, StoreId, WriteBatch};
 
 use super::deferred::{GROUP, append, compaction};
 
@@ -156,6 +156,62 @@ fn log_of_many_groups_refuses_entries_before_a_rotation_would_block_compactions(
             log.drive().unwrap();
         }
     });
+}
+
+/// A log that prepared a short file and then got `groups` more groups, on a disk with `free` bytes left.
+fn nearly_full(allocates: bool, groups: u64, free: u64) -> (Counting, Log) {
+    let fs = Counting(SimFs::new(1), Arc::default());
+    fs.0.set_allocates(allocates);
+    fs.0.set_capacity(Some(3 * SEGMENT));
+    let log = open(&fs);
+    fs.0.set_capacity(None);
+    for group in 100..100 + groups {
+        log.enqueue(compaction(&log, GroupId(group))).unwrap();
+    }
+    log.write(compaction(&log, GROUP)).unwrap();
+    fs.0.set_capacity(Some(bytes(&fs.0) + free));
+    (fs, log)
+}
+
+#[test]
+fn outgrown_file_on_a_full_disk_serves_a_shrink_that_frees_the_segments() {
+    let (fs, log) = nearly_full(true, 1_500, 4096);
+    append(&log, GROUP, 100);
+    log.drive().unwrap();
+    assert_eq!(log.space(), Space::Full);
+    let before = fs.0.list(Path::new("/log")).unwrap();
+    log.shrink().unwrap();
+    assert_eq!(fs.0.list(Path::new("/log")).unwrap(), before);
+    log.write(compaction(&log, GROUP)).unwrap();
+    log.shrink().unwrap();
+    let after = fs.0.list(Path::new("/log")).unwrap();
+    let mut segments = before.iter().filter(|name| name.ends_with(".seg"));
+    assert!(segments.all(|name| !after.contains(name)), "{after:?}");
+}
+
+#[test]
+fn compaction_of_all_groups_needs_room_for_only_two_checkpoints() {
+    let (fs, log) = nearly_full(true, 3_000, 0);
+    log.drive().unwrap();
+    while log.claim(21_000) {
+        append(&log, GROUP, 20_000);
+        log.drive().unwrap();
+    }
+    fs.0.set_capacity(Some(bytes(&fs.0) + 3 * SEGMENT));
+    let mut batch = WriteBatch::new();
+    for group in 100..3_100 {
+        batch.push(GroupId(group), Record::Compact(Base::default()));
+    }
+    log.write(batch).unwrap();
+}
+
+#[test]
+fn log_of_many_groups_writes_no_zeros_into_a_file_that_cannot_fit() {
+    let (fs, log) = nearly_full(false, 3_000, SEGMENT);
+    let before = fs.1.load(Ordering::Relaxed);
+    log.drive().unwrap();
+    assert_eq!(log.space(), Space::Full);
+    assert_eq!(fs.1.load(Ordering::Relaxed), before);
 }
 
 #[test]

@@ -14,7 +14,7 @@ use super::super::inspect::segment_ids;
 use super::super::manifest::{self, Found};
 use super::super::segment::segment_path;
 use super::RecoveryReport;
-use super::scan::{Scan, load};
+use super::scan::{Scan, load_any_length};
 use super::survey::{read_header, replaced};
 use crate::vfs::{OpenMode, SharedVfs, VfsFile};
 use crate::{ErrorKind, LogError};
@@ -57,13 +57,13 @@ pub(in super::super) fn runs(
         let next = headers
             .get(at + 1)
             .filter(|next| next.predecessor == top.id && next.first_seq >= top.first_seq);
-        let mut taken = run.take(vfs, options, top, next, proven);
+        let mut taken = run.take(vfs, options, top, next, proven, &mut damage);
         if let Taken::Not(error) = taken {
             damage.push(error);
             if std::mem::take(&mut run).finish(&mut runs) {
                 continue;
             }
-            taken = run.take(vfs, options, top, next, proven);
+            taken = run.take(vfs, options, top, next, proven, &mut damage);
         }
         match taken {
             Taken::Whole => {}
@@ -82,7 +82,7 @@ pub(in super::super) fn runs(
 }
 
 impl Run {
-    /// Goes on with a segment, or begins with it.
+    /// Goes on with a segment, or begins with it. A wrong length of its file goes into `damage`, and does not end the run by itself.
     fn take(
         &mut self,
         vfs: &SharedVfs,
@@ -90,6 +90,7 @@ impl Run {
         top: &SegmentHeader,
         next: Option<&SegmentHeader>,
         proven: u64,
+        damage: &mut Vec<LogError>,
     ) -> Taken {
         let mut report = RecoveryReport::default();
         let first = self.files.is_empty();
@@ -112,8 +113,11 @@ impl Run {
         let sealed = next.and_then(|next| scan.sealed(top, next, first));
         let outcome = match sealed {
             Some(file) => Ok(file),
-            None => load(vfs, options, *top)
-                .and_then(|segment| scan.segment(&segment, next, first).map(|()| segment.file)),
+            None => load_any_length(vfs, options, *top).and_then(|(segment, wrong_length)| {
+                scan.segment(&segment, next, first)?;
+                damage.extend(wrong_length);
+                Ok(segment.file)
+            }),
         };
         (self.last_seq, self.chain) = (scan.seq, scan.chain);
         let broken = scan.broken.take();

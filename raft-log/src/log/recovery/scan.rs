@@ -1,6 +1,7 @@
 //! Reads segments: by their footers where those verify and fit, else batch by batch, and judges what does not verify.
 
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 
 use super::super::LogOptions;
@@ -82,60 +83,75 @@ pub(super) struct Scan<'a> {
     pub(super) report: &'a mut RecoveryReport,
 }
 
+/// The damage that a length of `len` bytes shows in a segment's file, if any.
+fn wrong_length(path: &Path, header: &SegmentHeader, len: u64) -> Option<LogError> {
+    let differs = |at, wanted, found, advice| {
+        LogError::differs(ErrorKind::Corruption, path, at, wanted, found, advice)
+    };
+    if len > SEGMENT_BYTES_MAX {
+        let wanted = format!("at most {SEGMENT_BYTES_MAX} bytes");
+        return Some(differs(0, wanted, len.to_string(), "restore the file"));
+    }
+    if !header.contradicts_len(len) {
+        return None;
+    }
+    let wanted = match header.len {
+        0 => format!("a multiple of {SEGMENT_DATA} bytes"),
+        whole => format!("{whole} bytes"),
+    };
+    let what = if len > header.len && header.len > 0 {
+        "something was appended to the file"
+    } else {
+        "the file was truncated"
+    };
+    Some(differs(len, wanted, format!("{len}: {what}"), "restore it"))
+}
+
 /// Reads a whole segment; what cannot be read is zero, and said.
 pub(in super::super) fn load(
     vfs: &SharedVfs,
     options: &LogOptions,
     header: SegmentHeader,
 ) -> Result<Segment, LogError> {
+    let (segment, damage) = load_any_length(vfs, options, header)?;
+    damage.map_or(Ok(segment), Err)
+}
+
+/// As [`load`], but returns a wrong length beside the segment. It ignores appended bytes, and reads missing ones as zeros.
+pub(super) fn load_any_length(
+    vfs: &SharedVfs,
+    options: &LogOptions,
+    header: SegmentHeader,
+) -> Result<(Segment, Option<LogError>), LogError> {
     let path = segment_path(&options.dir, header.id);
     let failed = |error| LogError::io("cannot read a segment", &path, error);
     let file: Arc<dyn VfsFile> = Arc::from(vfs.open(&path, OpenMode::Read).map_err(failed)?);
     let len = file.len().map_err(failed)?;
-    if len > SEGMENT_BYTES_MAX {
-        return Err(LogError::differs(
-            ErrorKind::Corruption,
-            &path,
-            0,
-            format!("at most {SEGMENT_BYTES_MAX} bytes"),
-            len.to_string(),
-            "restore the file",
-        ));
-    }
-    if header.contradicts_len(len) {
-        let wanted = match header.len {
-            0 => format!("a multiple of {SEGMENT_DATA} bytes"),
-            whole => format!("{whole} bytes"),
-        };
-        let what = if len > header.len && header.len > 0 {
-            "something was appended to the file"
-        } else {
-            "the file was truncated"
-        };
-        return Err(LogError::differs(
-            ErrorKind::Corruption,
-            &path,
-            len,
-            wanted,
-            format!("{len}: {what}"),
-            "restore it",
-        ));
-    }
-    let mut data = vec![0; len as usize];
+    let whole = match header.len {
+        0 => len.next_multiple_of(SEGMENT_DATA),
+        whole => whole,
+    };
+    let damage = match wrong_length(&path, &header, len) {
+        Some(error) if whole > SEGMENT_BYTES_MAX => return Err(error),
+        damage => damage,
+    };
+    let mut data = vec![0; whole as usize];
+    let present = &mut data[..len.min(whole) as usize];
     // Sector by sector after a failure, so that what is readable is judged by itself.
     let mut io_error = None;
-    if file.read_exact_at(&mut data, 0).is_err() {
-        for (at, chunk) in data.chunks_mut(4096).enumerate() {
+    if file.read_exact_at(present, 0).is_err() {
+        for (at, chunk) in present.chunks_mut(4096).enumerate() {
             let read = file.read_exact_at(chunk, at as u64 * 4096);
             io_error = io_error.or(read.err());
         }
     }
-    Ok(Segment {
+    let segment = Segment {
         header,
         file,
         data,
         io_error,
-    })
+    };
+    Ok((segment, damage))
 }
 
 /// The groups in a segment's checkpoint; `None` when it cannot be read or does not verify.

@@ -104,6 +104,31 @@ fn salvage_of_any_flipped_bit_opens_and_holds_what_was_there() {
 }
 
 #[test]
+fn salvage_of_a_segment_of_another_length_keeps_what_the_file_holds() {
+    for close in [true, false] {
+        let (fs, history) = store(close).unwrap();
+        for path in files(&fs).iter().filter(|path| path.ends_with(".seg")) {
+            let content = fs.read_file(path).unwrap();
+            let used = content.iter().rposition(|byte| *byte != 0).unwrap() + 1;
+            let longer = [1, 4_096].map(|more| content.len() + more);
+            for len in (0..content.len()).step_by(397).chain(longer) {
+                let fork = fs.fork(1);
+                let mut content = content.clone();
+                content.resize(len, 7);
+                fork.write_file(path, &content).unwrap();
+                let (report, found) = copy(&fork).unwrap();
+                judge(&report, &found, &history)
+                    .unwrap_or_else(|text| panic!("{path}: {len} bytes: {text}"));
+                assert!(report.is_loss(), "{path}: {len} bytes: {report:?}");
+                if len >= used + 64 {
+                    assert_eq!(&found, history.newest(), "{path}: {len} bytes");
+                }
+            }
+        }
+    }
+}
+
+#[test]
 fn salvage_without_a_segment_keeps_each_group_before_or_after_it() {
     let (fs, history) = store(true).unwrap();
     let segments: Vec<String> = files(&fs)

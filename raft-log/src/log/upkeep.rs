@@ -23,6 +23,8 @@ const FULL_RETRY: Duration = Duration::from_secs(1);
 const IDLE: Duration = Duration::from_millis(50);
 /// The space that a closed log keeps, so that the next start can make a segment on a full disk. A log of shorter segments keeps none.
 const KEPT_BYTES: u64 = 256 << 10;
+/// The same in checkpoints, if that is more. A start writes one, and about as much again when every group holds an election.
+const KEPT_CHECKPOINTS: u64 = 16;
 
 impl Core {
     /// The oldest segment, if it holds no live entry and that fact is synced.
@@ -114,7 +116,7 @@ impl Shared {
     }
 
     /// Gives back at the end what the next run does not need: old segments, the file that waits to become a segment, and the zeros
-    /// behind the last batch. It keeps [`KEPT_BYTES`] of those zeros or, if there are fewer, of that file. The next start removes what is left.
+    /// behind the last batch. It keeps [`KEPT_BYTES`] or more of those zeros or, if there are fewer, of that file. The next start removes what is left.
     pub(super) fn leave(&self) {
         let _ = self.purge().map(|mut files| files.clear());
         let ready = self
@@ -123,11 +125,11 @@ impl Shared {
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .take();
+        let core = self.core();
         let kept = match segment_bytes_min(&self.options) > KEPT_BYTES {
-            true => KEPT_BYTES,
+            true => KEPT_BYTES.max(KEPT_CHECKPOINTS * core.groups.weight()),
             false => 0,
         };
-        let core = self.core();
         let footer = core.groups.footer_room(core.segment);
         let (from, to) = (core.offset + kept, core.size.saturating_sub(footer));
         let file = core.files.get(&core.segment).cloned();

@@ -483,6 +483,47 @@ fn closed_log_keeps_the_space_to_write_after_a_start_on_a_full_disk() {
 }
 
 #[test]
+fn closed_log_keeps_the_space_for_an_election_in_every_group() {
+    let open = |fs: &SimFs| {
+        let mut options = LogOptions::new("/log", StoreId(1));
+        options.io = IoMode::Inline;
+        Log::open(fs.shared(), options).unwrap().0
+    };
+    for groups in [100, 300, 600, 1_000, 2_500] {
+        let fs = SimFs::new(groups);
+        let log = open(&fs);
+        let elect = |log: &Log, term| {
+            let mut batch = WriteBatch::new();
+            for group in (1..=groups).map(GroupId) {
+                if term == 1 {
+                    batch.push(group, Record::Compact(Base::default()));
+                }
+                let entry = Entry {
+                    index: Index(term),
+                    term: Term(term),
+                    kind: EntryKind::Normal,
+                    payload: Vec::new().into(),
+                };
+                let vote = HardState {
+                    term: Term(term),
+                    vote: Some(raft_log::NodeId(1)),
+                    ..HardState::default()
+                };
+                batch.push(group, Record::HardState(vote));
+                batch.push(group, Record::Entries(vec![entry]));
+            }
+            log.write(batch)
+        };
+        elect(&log, 1).unwrap();
+        log.drive().unwrap();
+        log.close().unwrap();
+        drop(log);
+        fill_up(&fs);
+        elect(&open(&fs), 2).unwrap_or_else(|error| panic!("{groups} groups: {error}"));
+    }
+}
+
+#[test]
 fn start_that_must_copy_on_a_full_disk_says_how_much_is_missing_and_works_with_that() {
     let fs = SimFs::new(1);
     let (log, last) = filled(&fs, u64::MAX);

@@ -23,6 +23,7 @@ FRONT_ENDS = ("etcd", "consul", "ranged", "sql")
 KEYS = 5_000
 VALUE_BYTES = 2_000
 # Seconds between the starts of one client's writes. A fixed rate keeps the size of the history constant.
+# On a busy machine the clients fall short of it, so the table at the end shows their rate.
 PERIOD = 0.02
 FAULT_PERIOD = 60
 # Latencies do not count for so many seconds after a fault has ended.
@@ -130,10 +131,12 @@ def check(work: Path, seed: int, seconds: int) -> None:
                 time.sleep(RECOVERY)
                 for client in clients:
                     client.latencies = []
-                time.sleep(max(end - time.monotonic(), RECOVERY))
+                window = max(end - time.monotonic(), RECOVERY)
+                time.sleep(window)
                 for client in clients:
                     expect(f"the client of {client.front_end} is served in minute {minute}", client.is_alive() and bool(client.latencies), True)
                     expect(f"failed requests of {client.front_end} in minute {minute}", client.latencies.count(float("inf")), 0)
+                    samples[f"{client.front_end}: writes/s"][third].append(len(client.latencies) / window)
                     samples[f"{client.front_end}: p99, ms"][third].append(1000 * statistics.quantiles(client.latencies, n=100)[98])
                 for name, process, directory in [("backup", follower, archive), *((m.name, m.process, m.directory / "data") for m in members)]:
                     assert process

@@ -88,7 +88,7 @@ fn as_join(
         is_simple = inner.is_simple() && !inner.group.items.is_empty();
         // A loop would repeat the subquery's joins for each row. The executor reads them once, and only as far as it must.
         if is_simple
-            && inner.group.items.len() > 1
+            && inner.group.leaves().len() > 1
             && !subquery.is_correlated
             && subquery.deciding_extreme().is_some()
             && !values[0].can_fail()
@@ -190,21 +190,28 @@ pub(super) fn decorrelate(select: &mut Select, rewriter: &mut Rewriter<'_>) {
         std::mem::take(&mut select.group.conditions),
         select.is_limited(),
     );
+    // A merged subquery leaves a copy of its output at each reference. All copies share one join.
+    let mut joined: Vec<(Expr, Expr)> = Vec::new();
     let mut replace = |expr: &mut Expr, runs_for_all_rows: bool| {
         expr.replace(&mut |part| {
             let Expr::Apply(Op::Subquery(_), _) = part else {
                 return None;
             };
+            if let Some((_, result)) = joined.iter().find(|it| it.0 == *part) {
+                return Some(result.copy());
+            }
             let runs = runs_for_all_rows
                 .then(|| estimate_runs(part, &select.group, &plain, rewriter.facts))
                 .flatten();
-            join_groups(
+            let result = join_groups(
                 part,
                 &mut select.group,
                 &mut select.width,
                 runs.unwrap_or(0.0),
                 rewriter,
-            )
+            )?;
+            joined.push((part.copy(), result.copy()));
+            Some(result)
         });
     };
     for expr in conditions.iter_mut().chain(
@@ -219,6 +226,12 @@ pub(super) fn decorrelate(select: &mut Select, rewriter: &mut Rewriter<'_>) {
     if !select.is_grouped && select.locks.is_empty() {
         for (_, key) in &mut select.before_sorting.values {
             replace(key, true);
+        }
+        for key in &mut select.distinct {
+            replace(&mut key.expr, !is_limited);
+        }
+        for (at, key) in select.order.iter_mut().enumerate() {
+            replace(&mut key.expr, at == 0 || !is_limited);
         }
         for output in &mut select.outputs {
             replace(output, !is_limited);

@@ -248,6 +248,11 @@ pub(super) fn derive_equalities(select: &mut Select, rewriter: &mut Rewriter<'_>
         };
         let mut derived = Vec::new();
         for (ty, slots) in equal_columns(&group.conditions, &|slot| owner(slot).is_some()) {
+            if budget::spend(group.conditions.len()).is_ok() {
+                for condition in &mut group.conditions {
+                    confine_to_one_item(condition, ty, &slots, &group.items);
+                }
+            }
             let value = group.conditions.iter().find_map(|condition| {
                 let (column, value, compared) = condition.equates(&|slot| slots.contains(&slot))?;
                 let is_value = !value.has_columns() && value.is_movable();
@@ -290,6 +295,25 @@ pub(super) fn derive_equalities(select: &mut Select, rewriter: &mut Rewriter<'_>
         }
         pass_values_into_joins(group);
     });
+}
+
+/// If `x.a` and `y.a` are among the `equal` slots, `x.b < y.a` becomes `x.b < x.a`, which applies before the join.
+fn confine_to_one_item(condition: &mut Expr, ty: Type, equal: &[usize], items: &[Item]) {
+    let equal = &equal[..equal.len().min(EQUAL_COLUMNS_MAX)];
+    if let Expr::Apply(Op::Compare(test, compared), sides) = condition
+        && *test != Comparison::Equal
+        && *compared == ty
+        && let [Expr::Column(a, _), Expr::Column(b, _)] = sides[..]
+        && let Some(at) = [a, b].iter().position(|slot| equal.contains(slot))
+        && let Some(item) = items.iter().find(|it| it.own_slots().contains(&[b, a][at]))
+        && !item.fills([a, b][at])
+        && let Some(own) = equal.iter().find(|it| item.fills(**it))
+        && let own = Expr::column(*own)
+        // The condition may be the only way to look the table's rows up.
+        && !matches!(item, Item::Table(it) if it.is_indexed(&sides[1 - at]) && !it.is_indexed(&own))
+    {
+        sides[at] = own;
+    }
 }
 
 /// Whether one condition equates a column with a constant that fails another. Equal values of other types can differ, as 1.0 and 1.00 do.

@@ -22,6 +22,8 @@ pub(super) struct Intervals<'r> {
     /// A value or a list for each of the first `equal` parts, then the bounds of the next one.
     pub(super) used: Vec<&'r Restriction<'r>>,
     equal: usize,
+    /// For a bound that depends on an outer row, a second one on the same side. Each lookup takes the tighter of them.
+    second_bounds: [Option<&'r Restriction<'r>>; 2],
 }
 
 /// 0 for a lower bound and 1 for an upper one, with its value and whether it is inclusive.
@@ -33,6 +35,19 @@ fn as_bound(test: &Test) -> Option<(usize, &Expr, bool)> {
         Test::Compare(Comparison::LessOrEqual, value) => Some((1, value, true)),
         _ => None,
     }
+}
+
+fn can_combine(first: &Restriction<'_>, second: &Restriction<'_>) -> bool {
+    let (Some(a), Some(b)) = (first.test.operand(), second.test.operand()) else {
+        return false;
+    };
+    (a.has_columns() || a.has_captures())
+        && a != b
+        && first.is_exact
+        && second.is_exact
+        && !a.may_wait()
+        // The filter might never evaluate it, so it must not fail.
+        && b.operands().is_empty()
 }
 
 /// The greatest length that a list can have in any run.
@@ -86,6 +101,7 @@ impl<'r> Intervals<'r> {
             position,
             used: Vec::new(),
             equal: 0,
+            second_bounds: [None; 2],
         };
         let mut spans = 1_usize;
         for (at, part) in found.parts().iter().enumerate() {
@@ -115,9 +131,13 @@ impl<'r> Intervals<'r> {
                         (Some(_), None) => b,
                         _ => a,
                     };
-                let bounds =
+                let mut bounds =
                     own().filter(|it| as_bound(&it.test).is_some_and(|bound| bound.0 == side));
-                found.used.extend(bounds.reduce(tighter));
+                let Some(first) = bounds.clone().reduce(tighter) else {
+                    continue;
+                };
+                found.used.push(first);
+                found.second_bounds[side] = bounds.find(|second| can_combine(first, second));
             }
             found.used.extend(own().find(|it| it.test == Test::NotNull));
             break;
@@ -173,9 +193,12 @@ impl<'r> Intervals<'r> {
                 .iter()
                 .all(|part| has_fixed_size(part.ty))
         };
+        let has_own_bounds = self.second_bounds.iter().all(Option::is_none);
         let mut used = self.used.iter().enumerate();
         used.any(|(at, it)| {
-            it.is_exact && std::ptr::eq(it.condition, condition) && (at < self.equal || is_short())
+            it.is_exact
+                && std::ptr::eq(it.condition, condition)
+                && (at < self.equal || (has_own_bounds && is_short()))
         })
     }
 
@@ -188,7 +211,19 @@ impl<'r> Intervals<'r> {
         let (equal, bounds) = self.used.split_at(self.equal);
         let mut range = [None, None];
         for (side, value, is_inclusive) in bounds.iter().filter_map(|it| as_bound(&it.test)) {
-            range[side] = Some((value.copy(), is_inclusive));
+            range[side] = Some(
+                match self.second_bounds[side].and_then(|it| as_bound(&it.test)) {
+                    None => (value.copy(), is_inclusive),
+                    Some((_, second, includes_second)) => {
+                        let beats = [Comparison::Greater, Comparison::Less][side];
+                        let op = Op::Compare(beats, key_family(self.parts()[self.equal].ty));
+                        let test = Expr::Apply(op, vec![second.copy(), value.copy()]);
+                        let tighter =
+                            Expr::Apply(Op::Case, vec![test, second.copy(), value.copy()]);
+                        (tighter, is_inclusive || includes_second)
+                    }
+                },
+            );
         }
         Access {
             index: self.position,

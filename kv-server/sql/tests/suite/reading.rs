@@ -102,6 +102,7 @@ fn statements_read_few_keys_in_few_calls() {
         ("select count(*) from users u where id < 4 and team not in (select editor from posts where editor > 0 and score >= u.id)", "0", 200),
         ("select count(*) from (select distinct (select name from users where id = author) n, slug from posts join users u on u.id = editor) s where n = 'x'", "0", 4500),
         ("select count(*) from users where id <= any (select p.score from posts p full join users u on u.id = author where u.id = author)", "96", 3800),
+        ("select count(*) from users u where id between 301 and 304 and id > all (select author from posts where author <> u.team)", "0", 80),
         ("select count(p.id) from users u left join posts p on p.id < u.id + 2000 and p.id <= u.team where u.id < 4", "6", 12),
         ("select count(*) from users u join posts on author = u.id and author <= team", "71", 500),
         ("select n from (select id, (select count(*) from posts where score = u.id) n from users u) s order by n desc, id limit 1", "31", 3400),

@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
+use flotilla_sql_types::key::Order;
 use flotilla_sql_types::{Result, budget};
 
 use super::{ALL, Planner};
 use crate::query::estimate::table_rows;
 use crate::query::logical::{Item, Query};
-use crate::query::plan::{Comparison, Expr, Op, Subquery, SubqueryKind};
+use crate::query::plan::{Comparison, Expr, Key, Node, Op, Subquery, SubqueryKind};
 use crate::query::rewrite::{ROWS_PER_RUN, reduce_to_set};
 
 /// `ANY` and `ALL` over more rows gain more by stopping at the deciding row than by sharing their calls.
@@ -50,6 +51,7 @@ impl Planner<'_> {
         let node = self
             .query(query, if is_exists { 1.0 } else { ALL }, false)?
             .node;
+        let node = self.extreme_first(subquery, node)?;
         budget::take_failure()?;
         self.memo.is_repeated = outer;
         let may_hash = is_exists && subquery.is_correlated && !subquery.is_volatile;
@@ -69,6 +71,44 @@ impl Planner<'_> {
             hashed: hashed.map(Arc::new),
             ..subquery.clone()
         }))
+    }
+
+    /// For `<` or `>` with `ANY` or `ALL`, prefers a plan that starts at the deciding end of an index, unless it costs more.
+    #[inline(never)]
+    fn extreme_first(&mut self, subquery: &Subquery, node: Node) -> Result<Node> {
+        let query = &self.statement.subqueries[&subquery.id];
+        let (Some((beats, ty)), Query::Select(select)) = (subquery.deciding_extreme(), query)
+        else {
+            return Ok(node);
+        };
+        let ([Item::Table(table)], [output]) = (&select.group.items[..], &select.outputs[..])
+        else {
+            return Ok(node);
+        };
+        if !select.is_simple()
+            || !table.is_indexed(output)
+            || select.group.conditions.iter().any(Expr::can_fail)
+        {
+            return Ok(node);
+        }
+        let is_descending = beats == Comparison::Greater;
+        let order = Order {
+            is_descending,
+            nulls_first: is_descending,
+            ..Order::ASCENDING
+        };
+        let mut sorted = select.clone();
+        sorted.order = vec![Key {
+            expr: output.copy(),
+            ty,
+            order,
+        }];
+        let other = self.select(sorted, ALL, false)?.node;
+        Ok(if other.estimate.total <= node.estimate.total {
+            other
+        } else {
+            node
+        })
     }
 
     /// [`Subquery::hashed`], if only equalities correlate the query, and no index serves them.

@@ -229,6 +229,19 @@ impl Distribution {
         }
     }
 
+    /// An upper estimate of the share of all pairs of a row here and one of `other` in which this value is not the greater one.
+    pub(crate) fn ordered_pairs(&self, other: &Self) -> Option<f64> {
+        let (mut pairs, mut start) = (1, 0);
+        // The least values have the most partners, so the steps start small.
+        while start < self.present && self.ty == other.ty {
+            let end = self.present.min(start + 1 + start / 2);
+            let at = self.values.partition_point(|it| usize::from(it.1) <= start) - 1;
+            pairs += (end - start) * (other.present - other.ranks_of(&self.values[at].0).start);
+            start = end;
+        }
+        (start > 0).then(|| pairs as f64 / (self.len() * other.len()) as f64)
+    }
+
     /// The share of the table that has a value which the sample has `count` times.
     pub(crate) fn share_of_value(&self, count: usize) -> f64 {
         match count {

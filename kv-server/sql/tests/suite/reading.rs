@@ -105,6 +105,7 @@ fn statements_read_few_keys_in_few_calls() {
         ("select count(*) from users u where id between 301 and 304 and id > all (select author from posts where author <> u.team)", "0", 80),
         ("select count(p.id) from users u left join posts p on p.id < u.id + 2000 and p.id <= u.team where u.id < 4", "6", 12),
         ("select count(*) from users u join posts on author = u.id and author <= team", "71", 500),
+        ("select sum(score) from users u join posts on editor < team where u.id in (2, 3)", "997", 60),
         ("select n from (select id, (select count(*) from posts where score = u.id) n from users u) s order by n desc, id limit 1", "31", 3400),
         ("execute by_slug('p299%')", "11", 22),
         ("execute by_slug('%999')", "3", 3000),

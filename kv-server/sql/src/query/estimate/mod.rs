@@ -29,6 +29,10 @@ const INDEXED_DISTINCT: f64 = 1_000.0;
 /// A query tends to ask for the rare value of a flag.
 const FLAG_DISTINCT: f64 = 10.0;
 const NULL_SHARE: f64 = 0.05;
+/// For `<` or `>`. Samples can only lower it, because two such conditions often form a narrow band.
+const ORDERED_SHARE: f64 = 1.0 / 3.0;
+/// New rows often lie beyond all sampled values.
+const ORDERED_SHARE_MIN: f64 = 0.01;
 /// For a pattern, or another function that returns a boolean.
 const MATCH_SHARE: f64 = 0.05;
 
@@ -169,6 +173,27 @@ impl<'a> Estimator<'a> {
         })?
     }
 
+    /// For `<` or `>` between columns of different tables, the share of the pairs of sampled rows that satisfies it.
+    fn ordered_pairs(&self, condition: &Expr) -> Option<f64> {
+        use Comparison::{Greater, GreaterOrEqual, Less, LessOrEqual};
+        let (Expr::Apply(Op::Compare(test, _), _), [a @ Expr::Column(..), b @ Expr::Column(..)]) =
+            (condition, condition.operands())
+        else {
+            return None;
+        };
+        let (low, high) = match test {
+            Less | LessOrEqual => (a, b),
+            Greater | GreaterOrEqual => (b, a),
+            _ => return None,
+        };
+        let ours = self.table_of(low)?;
+        let theirs = self.table_of(high).filter(|it| it.base != ours.base)?;
+        let share = self
+            .distribution(ours, low)?
+            .ordered_pairs(&*self.distribution(theirs, high)?)?;
+        Some(share.max(ORDERED_SHARE_MIN))
+    }
+
     /// The share of rows, or of pairs of rows, that satisfies a condition, estimated from its form.
     pub(super) fn share(&self, condition: &Expr) -> f64 {
         let Expr::Apply(op, operands) = condition else {
@@ -190,7 +215,9 @@ impl<'a> Estimator<'a> {
             (Op::Compare(Comparison::NotEqual, _) | Op::Distinct(_), [a, b]) => {
                 (1.0 - equal(a, b)).max(0.5)
             }
-            (Op::Compare(..), _) => 1.0 / 3.0,
+            (Op::Compare(..), _) => self
+                .ordered_pairs(condition)
+                .map_or(ORDERED_SHARE, |it| it.min(ORDERED_SHARE)),
             (Op::Quantified(_, false), [value, array]) => {
                 (self.length(array) / self.distinct(value)).min(0.9)
             }

@@ -85,6 +85,7 @@ impl Reader<'_> {
         let is_other = |other: &&Way<'_>| {
             let Intervals { position, used, .. } = &other.intervals;
             position.is_some()
+                && *position != way.intervals.position
                 && !used.is_empty()
                 && used.iter().all(|it| {
                     way.intervals

@@ -106,6 +106,8 @@ fn statements_read_few_keys_in_few_calls() {
         ("select count(p.id) from users u left join posts p on p.id < u.id + 2000 and p.id <= u.team where u.id < 4", "6", 12),
         ("select count(*) from users u join posts on author = u.id and author <= team", "71", 500),
         ("select sum(score) from users u join posts on editor < team where u.id in (2, 3)", "997", 60),
+        ("select count(*) from users u where id < 3 and not exists (select from posts where score + 0 = u.id)", "0", 1100),
+        ("select count(*) from (select id + 0 score from posts group by 1) s join users u on u.id <> score where u.id in (select author from posts where slug = 'none')", "0", 0),
         ("select n from (select id, (select count(*) from posts where score = u.id) n from users u) s order by n desc, id limit 1", "31", 3400),
         ("execute by_slug('p299%')", "11", 22),
         ("execute by_slug('%999')", "3", 3000),

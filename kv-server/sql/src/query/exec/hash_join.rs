@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use flotilla_sql_types::Result;
+use flotilla_sql_types::{Result, Value};
 
 use super::columns::{
     BATCH_ROWS, Batch, Column, Columns, KEY_SLOT, KeyColumn, KeyTable, Keys, NO_ROW, POSITION_SLOT,
@@ -14,7 +14,7 @@ use super::input::{Input, Next, Operator, Setup, key_columns};
 use super::loops::{Outer, needs_one_match};
 use super::project::{conjuncts, filter};
 use crate::query::plan::JoinKind::{Anti, Full, Left, Right, RightAnti, RightSemi};
-use crate::query::plan::{self, Expr, JoinKind};
+use crate::query::plan::{self, Expr, JoinKind, Node, Step};
 use crate::txn::{Context, Reservation};
 
 /// A semi join first tests this many candidates of an outer row, and twice as many each time after that.
@@ -26,6 +26,24 @@ fn keeps_inner(kind: JoinKind) -> bool {
 
 fn null_keys(keys: &[KeyColumn]) -> Vec<bool> {
     Column::nulls_of(&keys.iter().map(|key| &*key.column).collect::<Vec<_>>())
+}
+
+/// A join without keys compares all pairs. This takes out the rows of one side whose nulls make its condition fail.
+fn exclude_nulls(plan: &plan::HashJoin, batch: &Batch, numbers: &mut [u32]) {
+    let (Some(condition), []) = (&plan.condition, &plan.inner_keys[..]) else {
+        return;
+    };
+    for (slot, column) in &batch.columns {
+        let nulls = Column::nulls_of(&[column]);
+        if nulls.contains(&true) && condition.rejects_nulls(&|it| it == *slot) {
+            exclude(numbers, nulls);
+        }
+    }
+}
+
+fn exclude(numbers: &mut [u32], nulls: Vec<bool>) {
+    let excluded = numbers.iter_mut().zip(nulls).filter(|it| it.1);
+    excluded.for_each(|it| *it.0 = NO_ROW);
 }
 
 fn without_nulls(batch: &Batch, nulls: &[bool]) -> Batch {
@@ -44,6 +62,8 @@ struct Table {
     next: Vec<u32>,
     /// Empty unless the kind of join asks.
     is_matched: Vec<bool>,
+    /// All rows before this one have a match.
+    matched_prefix: usize,
     /// The rows that [`Self::sweep`] has passed.
     swept: usize,
     memory: Reservation,
@@ -57,6 +77,7 @@ impl Table {
             first: Vec::new(),
             next: Vec::new(),
             is_matched: Vec::new(),
+            matched_prefix: 0,
             swept: 0,
             memory: cx.reservation(),
         }
@@ -65,11 +86,8 @@ impl Table {
     fn add(&mut self, plan: &plan::HashJoin, mut batch: Batch) -> Result<()> {
         let keys = key_columns(&plan.inner_keys, 0, &batch);
         let (mut numbers, new) = self.keys.insert(&Keys::new(&keys, batch.len)?);
-        numbers
-            .iter_mut()
-            .zip(null_keys(&keys))
-            .filter(|it| it.1)
-            .for_each(|it| *it.0 = NO_ROW);
+        exclude(&mut numbers, null_keys(&keys));
+        exclude_nulls(plan, &batch, &mut numbers);
         if needs_one_match(plan.kind) && plan.condition.is_none() {
             (batch, numbers) = (batch.gather(&new), pick(&numbers, &new));
         }
@@ -92,6 +110,17 @@ impl Table {
         if keeps_inner(kind) || kind == RightSemi {
             self.is_matched = vec![false; self.rows.len];
         }
+    }
+
+    /// Whether no further outer row can change the result.
+    fn is_decided(&mut self, kind: JoinKind) -> bool {
+        if !matches!(kind, RightSemi | RightAnti) {
+            return false;
+        }
+        while self.is_matched.get(self.matched_prefix) == Some(&true) {
+            self.matched_prefix += 1;
+        }
+        self.matched_prefix == self.rows.len
     }
 
     /// The next inner rows that the join returns after the last outer row.
@@ -148,10 +177,11 @@ struct Probe {
 
 impl Probe {
     fn new(plan: &plan::HashJoin, setup: &Setup, table: &Table, batch: Batch) -> Result<Self> {
-        let numbers = table.keys.find(&Keys::new(
+        let mut numbers = table.keys.find(&Keys::new(
             &key_columns(&plan.outer_keys, 0, &batch),
             batch.len,
         )?);
+        exclude_nulls(plan, &batch, &mut numbers);
         let mut rows = batch.clone();
         rows.columns
             .retain(|column| column.0 == POSITION_SLOT || setup.needed.contains(column.0));
@@ -254,10 +284,7 @@ impl Probe {
         if self.partners.is_empty()
             && plan.inner_keys.is_empty()
             && needs_one_match(plan.kind)
-            && let Some(condition) = plan
-                .condition
-                .as_ref()
-                .filter(|it| !it.can_fail() && !it.may_wait())
+            && let Some(condition) = plan.condition.as_ref().filter(|it| is_safe(it))
         {
             Box::pin(self.guess_partners(condition, setup, table, cx)).await?;
         }
@@ -302,20 +329,32 @@ impl Probe {
 /// Either side may be empty, which spares the other. The inner one goes first if it is far cheaper and cannot fail.
 fn starts_with_inner(plan: &plan::HashJoin) -> bool {
     const CHEAPER: f64 = 100.0;
-    let plan::Step::Scan(scan) = &plan.inner.step else {
-        return false;
-    };
-    let mut computed = scan
-        .filter
-        .iter()
-        .chain(plan.inner_keys.iter().map(|key| &key.expr));
     CHEAPER * plan.inner.estimate.total < plan.outer.estimate.total
         && plan.inner.estimate.rows < 2.0
-        && scan
-            .access
-            .probed()
-            .all(|value| value.operands().is_empty())
-        && !computed.any(|expr| expr.can_fail() || expr.may_wait())
+        && plan.inner_keys.iter().all(|key| is_safe(&key.expr))
+        && cannot_fail(&plan.inner)
+}
+
+fn is_safe(expr: &Expr) -> bool {
+    !expr.can_fail() && !expr.may_wait()
+}
+
+fn cannot_fail(node: &Node) -> bool {
+    let mut holds = match &node.step {
+        Step::Scan(scan) => scan.access.probed().all(|it| it.operands().is_empty()),
+        Step::Limit(limit) => {
+            limit.offset.is_none() && matches!(limit.count, Some(Expr::Constant(Value::Int(0..))))
+        }
+        step => matches!(
+            step,
+            Step::Filter(_) | Step::NestedLoop(_) | Step::Sort(_) | Step::Unique(_)
+        ),
+    };
+    node.step
+        .visit_exprs(&mut |expr| holds = holds && is_safe(expr));
+    node.step
+        .visit_inputs(&mut |input| holds = holds && cannot_fail(input));
+    holds
 }
 
 pub(super) struct HashJoin {
@@ -448,7 +487,11 @@ impl Operator for HashJoin {
             if let Some(rows) = &mut self.spilled {
                 return rows.next(cx, want).await;
             }
-            let batch = match self.table.is_some() && self.probe.is_done() {
+            let is_open = self
+                .table
+                .as_mut()
+                .is_some_and(|it| !it.is_decided(self.plan.kind));
+            let batch = match is_open && self.probe.is_done() {
                 true => {
                     let rows = self.outer.sparing(want, cx);
                     let ahead = self.outer.ahead(rows, cx);

@@ -104,6 +104,7 @@ fn statements_read_few_keys_in_few_calls() {
         ("select count(*) from users where id <= any (select p.score from posts p full join users u on u.id = author where u.id = author)", "96", 3800),
         ("select count(*) from users u where id between 301 and 304 and id > all (select author from posts where author <> u.team)", "0", 80),
         ("select count(p.id) from users u left join posts p on p.id < u.id + 2000 and p.id <= u.team where u.id < 4", "6", 12),
+        ("select (select count(*) from posts where score <> x) from (values (null::int), (null)) v (x)", "0, 0", 0),
         ("select count(*) from users u join posts on author = u.id and author <= team", "71", 500),
         ("select sum(score) from users u join posts on editor < team where u.id in (2, 3)", "997", 60),
         ("select count(*) from users u where id < 3 and not exists (select from posts where score + 0 = u.id)", "0", 1100),

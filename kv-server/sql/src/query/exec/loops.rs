@@ -157,6 +157,12 @@ impl NestedLoop {
             .then(|| fallback.join.clone())
     }
 
+    /// Whether its fallback has no key, so that each outer row may read the whole inner side.
+    fn is_keyless(&self) -> bool {
+        let fallback = self.plan.fallback.as_ref();
+        fallback.is_some_and(|it| it.join.inner_keys.is_empty())
+    }
+
     /// Runs the inner side for all these rows, and returns whether that has worked.
     async fn run_all(
         &mut self,
@@ -164,7 +170,7 @@ impl NestedLoop {
         earlier: Option<Results>,
         cx: &mut Context,
     ) -> Result<bool> {
-        let (mut read, before) = (Slots::default(), scratch_mut(cx).looked_up);
+        let (mut read, before) = (Slots::default(), scratch_mut(cx).keys_read);
         reads::add_seeded(&self.plan.inner, &mut read);
         let setup = Setup {
             node: self.plan.inner.clone(),
@@ -184,9 +190,9 @@ impl NestedLoop {
         )
         .await?
         .map(Box::new);
-        self.work += match (&self.plan.inner.step, &self.results) {
-            (Step::Scan(_), _) => scratch_mut(cx).looked_up - before,
-            (_, results) => results.as_ref().map_or(0, |it| it.0.new_rows),
+        self.work += match matches!(self.plan.inner.step, Step::Scan(_)) || self.is_keyless() {
+            true => scratch_mut(cx).keys_read - before,
+            false => self.results.as_ref().map_or(0, |it| it.0.new_rows),
         };
         Ok(self.results.is_some())
     }
@@ -223,6 +229,7 @@ impl NestedLoop {
         let needs_one = needs_one_match(self.plan.kind);
         // The join may return these outer rows too.
         let mut unmatched = 0;
+        let before = self.is_keyless().then(|| scratch_mut(cx).keys_read);
         while (self.position as usize) < self.batch.len
             && found.len + unmatched < want
             && found.size() < cx.batch_bytes()
@@ -256,7 +263,7 @@ impl NestedLoop {
                 (self.run, self.position) = (None, self.position + 1);
             }
         }
-        self.work += found.len;
+        self.work += before.map_or(found.len, |before| scratch_mut(cx).keys_read - before);
         Ok((found, owners))
     }
 
@@ -272,12 +279,7 @@ impl NestedLoop {
             if self.runs_max > 0 {
                 ahead = ahead.min(self.runs_max);
             }
-            if self
-                .plan
-                .fallback
-                .as_ref()
-                .is_some_and(|it| it.join.inner_keys.is_empty())
-            {
+            if self.is_keyless() {
                 ahead = ahead.min(TRIAL_ROWS + 2 * self.lookups);
             }
             // `EXPLAIN ANALYZE` counts the rows of each inner node.
@@ -312,11 +314,7 @@ impl NestedLoop {
         let (found, owners) = if let Some(lookup) = &mut self.lookup {
             let start_us = is_measured(cx).then(|| cx.shared.store.clock_us());
             let mut found = Box::pin(lookup.matches(want, cx)).await?;
-            let keys = std::mem::take(&mut lookup.rows_read);
-            self.work += keys;
-            if lookup.cutoff.is_some() {
-                scratch_mut(cx).looked_up += keys;
-            }
+            self.work += std::mem::take(&mut lookup.rows_read);
             found.1.truncate(
                 found
                     .1

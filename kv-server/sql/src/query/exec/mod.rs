@@ -186,8 +186,8 @@ struct Scratch {
     unhashed_runs: BTreeMap<usize, usize>,
     /// For a correlated `IN` whose last run read all rows: the captured values, and from their second use the hashed rows.
     repeated: BTreeMap<usize, (Vec<u8>, Option<subquery::Outcome>)>,
-    /// The keys that runs with a cutoff have read.
-    looked_up: usize,
+    /// The keys that scans have read since the scratch was created.
+    keys_read: usize,
 }
 
 fn scratch(cx: &Context) -> Option<&Scratch> {
@@ -219,6 +219,12 @@ fn is_measured(cx: &Context) -> bool {
 fn actual(cx: &mut Context, id: usize) -> Option<&mut Actual> {
     let scratch: &mut Scratch = cx.scratch.as_mut()?.downcast_mut()?;
     Some(scratch.actuals.as_mut()?.entry(id).or_default())
+}
+
+fn count_keys(cx: &mut Context, keys: usize) {
+    if cx.scratch.is_some() {
+        scratch_mut(cx).keys_read += keys;
+    }
 }
 
 fn count_removed(cx: &mut Context, node: &Node, rows: usize) {

@@ -9,7 +9,7 @@ use super::input::{Next, Operator, Setup};
 use super::project::{Item, conjuncts, filter, project};
 use super::runs::Cutoff;
 use super::storage::{Buckets, Intervals, Page, Reader, Stored};
-use super::{count_removed, pushdown, vector};
+use super::{count_keys, count_removed, pushdown, vector};
 use crate::query::plan::{self, is_covered};
 use crate::txn::Context;
 
@@ -80,7 +80,8 @@ impl Scan {
         outer: &Batch,
         cx: &mut Context,
     ) -> Result<(Intervals, usize)> {
-        let items: Vec<Item<'_>> = access.probed().map(Item::from).collect();
+        let compared = self.plan.compared_values().filter(|_| !access.is_unique);
+        let items: Vec<Item<'_>> = access.probed().chain(compared).map(Item::from).collect();
         let values = project(&items, outer, &self.setup.seed, cx).await?;
         cx.cancel
             .compute(|| Intervals::new(&self.plan.table, access, &values, cx))
@@ -265,6 +266,7 @@ impl Scan {
             self.page.clear();
         }
         self.rows_read += self.page.pairs.len();
+        count_keys(cx, self.page.pairs.len());
         if fetches {
             self.named_rows(cx).await.map(Some)
         } else {

@@ -26,6 +26,18 @@ impl Access {
 }
 
 impl Scan {
+    /// The outer values and parameters with which the filter compares each row. If one of them is null, no row passes.
+    pub(crate) fn compared_values(&self) -> impl Iterator<Item = &Expr> {
+        let conditions = self.filter.iter().flat_map(Expr::conjuncts);
+        conditions
+            .filter(|it| matches!(it, Expr::Apply(Op::Compare(..), _)))
+            .flat_map(Expr::operands)
+            .filter(|side| match side {
+                Expr::Column(slot, _) => !(self.base..=self.key_slot()).contains(slot),
+                _ => matches!(side, Expr::Outer(_) | Expr::Parameter(_)),
+            })
+    }
+
     /// Whether one operator can serve many outer rows. Unions and buckets need a merge for each.
     pub(crate) fn can_look_up(&self) -> bool {
         self.union.is_empty()

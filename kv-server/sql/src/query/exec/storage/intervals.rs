@@ -46,7 +46,7 @@ impl Intervals {
     }
 
     /// The intervals of the first outer rows, and the number of those rows.
-    /// `values` has the columns of the first parts and then those of the bounds.
+    /// `values` has the columns of the first parts and then those of the bounds. A row with a null in a later column gets no interval.
     pub(crate) fn new(
         table: &Table,
         access: &Access,
@@ -96,7 +96,8 @@ impl Intervals {
         );
         let buckets = buckets(table, access);
         while builder.row < values.len && builder.intervals.starts.size() < cx.batch_bytes() {
-            for bucket in 0..buckets.unwrap_or(1) {
+            let has_null = columns.clone().any(|it| it.is_null(builder.row));
+            for bucket in (0..buckets.unwrap_or(1)).filter(|_| !has_null) {
                 key.clear();
                 key.extend(storage.to_be_bytes());
                 key.extend(buckets.map(|_| bucket));

@@ -10,6 +10,7 @@ mod copy;
 mod databases;
 mod ddl;
 mod harness;
+mod inequalities;
 mod large;
 mod legacy;
 mod manual;

@@ -223,3 +223,53 @@ fn repeated_lookup_reuses_its_plan_only_for_another_key() {
         }
     }
 }
+
+#[test]
+fn early_sort_needs_few_bytes_and_joins_with_keys() {
+    let member = Member::new();
+    let session = &mut member.connect();
+    member.run(session, TABLES);
+    member.run(session, "create table wide as select id, repeat(md5(name), 600) name from small;
+        create table bands as select id * 10 low, id * 10 + 2 high from small where id < 100; analyze");
+    let lateral = "t, lateral (select sum(kind) from big where small = t.id) s order by name";
+    for (from, is_early) in [
+        (format!("small {lateral}"), true),
+        (format!("wide {lateral}"), false),
+        (
+            "small join bands on id between low and high order by name".to_owned(),
+            false,
+        ),
+    ] {
+        let plan = member.query(session, &format!("explain select * from {from} limit 1"));
+        assert_eq!(
+            plan.find("Nested Loop").unwrap() < plan.find("Sort").unwrap(),
+            is_early,
+            "{plan}"
+        );
+    }
+}
+
+#[test]
+fn rejected_row_raises_no_error_in_a_shorter_plan() {
+    let member = Member::new();
+    let session = &mut member.connect();
+    member.run(session, TABLES);
+    member.run(session, "alter table big add day date; update big set day = '5000000-01-01' where id = 4000; analyze");
+    for (query, expected) in [
+        (
+            "select count(*) from small s where exists (select from big where id > s.id + 4000 and 1 / (4000 - id) = 0)",
+            "0",
+        ),
+        (
+            "select kind from big b where exists (select from small where id + 0 = b.id offset 0)
+            and (select 1 / (4000 - b.id) from small where id = 1) = 0 order by day, kind limit 1",
+            "0",
+        ),
+        (
+            "select day is null from big b, lateral (select from small where id = b.id limit 1) s order by day::timestamp limit 1",
+            "t",
+        ),
+    ] {
+        assert_eq!(member.query(session, query), expected, "{query}");
+    }
+}

@@ -32,7 +32,9 @@ const COMPARISON: f64 = 0.015;
 const HELD_BYTE: f64 = 0.0005;
 const SPILLED_BYTE: f64 = 0.005;
 const SPILL_BYTES: f64 = 64e6;
-const ONLY_ROW_CHANCE: f64 = 0.98;
+/// An estimate of up to this many rows stands for at least one with this probability.
+const FEW_ROWS: f64 = 3.0;
+const FEW_ROWS_CHANCE: f64 = 0.98;
 /// The penalty for a method that a setting has turned off.
 pub(super) const DISABLED: f64 = 1e10;
 /// Keeps products of row counts finite.
@@ -142,12 +144,12 @@ pub(super) fn hash_table(input: Estimate) -> f64 {
     HASH_TABLE + input.total + input.rows * (HASH_INSERT + holding(input.rows, input.width))
 }
 
-/// An estimate of one row can stand for none, which spares a join its inner side. So of two such sides the cheaper one goes first.
+/// An estimate of few rows can stand for none, which spares a join its inner side. So of two such sides the cheaper one goes first.
 fn chance_of_rows(outer: Estimate) -> f64 {
-    if outer.rows > 1.0 {
+    if outer.rows > FEW_ROWS {
         1.0
     } else {
-        ONLY_ROW_CHANCE
+        FEW_ROWS_CHANCE
     }
 }
 
@@ -160,11 +162,25 @@ pub(super) fn hash_join(outer: Estimate, inner: Estimate, tests: f64, rows: f64)
         } else {
             0.0
         };
-    let joined = outer.streamed(probe + (tests + rows * ROW) / outer.rows, rows);
+    // The first result needs a whole outer row, however many matches that row has.
+    let joined = outer
+        .blocked((1.0 / outer.rows - 1.0 / rows).max(0.0))
+        .streamed(probe + (tests + rows * ROW) / outer.rows, rows);
     Estimate {
         width: outer.width + inner.width,
         ..joined.delayed(chance_of_rows(outer) * hash_table(inner))
     }
+}
+
+/// Corrects a [`hash_join`] that hashes its left side. Only a semi join can spare that side if it has no outer row.
+pub(super) fn right_join(
+    join: Estimate,
+    [outer, inner]: [Estimate; 2],
+    kind: JoinKind,
+) -> Estimate {
+    let discount = (1.0 - chance_of_rows(outer)) * hash_table(inner);
+    join.delayed(f64::from(kind != JoinKind::Semi) * discount)
+        .blocked(1.0)
 }
 
 /// One run of the inner side of a nested loop. The lookups of a scan share their calls.

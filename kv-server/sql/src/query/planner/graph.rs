@@ -60,6 +60,8 @@ pub(super) struct Relation<'q> {
     /// Its plan under `local`. If it is lateral, the plan needs an outer row, and includes `on`.
     pub(super) node: Option<Node>,
     pub(super) is_lateral: bool,
+    /// Whether that plan returns only the [deciding rows](Block::deciding_rows).
+    pub(super) is_reduced: bool,
     /// The rows that match an outer row, and the factor by which the join changes the number of rows.
     pub(super) matches: f64,
     pub(super) factor: f64,
@@ -100,6 +102,7 @@ impl<'q> Relation<'q> {
             has_key: false,
             node: None,
             is_lateral: false,
+            is_reduced: false,
             matches: 1.0,
             factor: 1.0,
         }
@@ -153,7 +156,12 @@ impl<'q> Relation<'q> {
             JoinKind::Anti => (1.0 - covered.min(self.matches)).max(UNMATCHED_SHARE_MIN),
             _ => self.matches,
         };
-        self.node = Some(node);
+        let reduced = match self.is_lateral {
+            true => None,
+            false => block.deciding_rows(item, &self.local, &self.on)?,
+        };
+        self.is_reduced = reduced.is_some();
+        self.node = reduced.or(Some(node));
         Ok(())
     }
 

@@ -96,6 +96,11 @@ pub(super) struct Block<'b, 'a> {
     pub(super) uses: Vec<usize>,
 }
 
+pub(super) fn runs_last(condition: &Expr) -> bool {
+    let calls_plpgsql = condition.any(&mut |it| matches!(it, Expr::Apply(Op::Routine(call), _) if call.routine.language == Language::Plpgsql));
+    calls_plpgsql || condition.has_correlated_subquery()
+}
+
 /// Plain comparisons come first, and PL/pgSQL and subqueries last. The others keep their order, because one may guard the next against an error.
 pub(super) fn conjunction(conditions: &[&Expr]) -> Option<Expr> {
     if conditions.len() < 2 {
@@ -103,8 +108,7 @@ pub(super) fn conjunction(conditions: &[&Expr]) -> Option<Expr> {
     }
     let mut ranks = [const { Vec::new() }; 3];
     for condition in conditions {
-        let calls_plpgsql = condition.any(&mut |it| matches!(it, Expr::Apply(Op::Routine(call), _) if call.routine.language == Language::Plpgsql));
-        let rank = if calls_plpgsql || condition.has_correlated_subquery() {
+        let rank = if runs_last(condition) {
             2
         } else {
             let has_call = condition
@@ -231,6 +235,9 @@ impl Block<'_, '_> {
                 }
             }
         };
+        if let [item] = items {
+            plan = self.sort_before_subqueries(plan, item, &conditions, goal)?;
+        }
         if !gate.is_empty() {
             let outer = filter(seed(), &gate, 1.0);
             let estimate = if gate.iter().any(|it| it.is_never_true()) {

@@ -174,6 +174,16 @@ impl Search<'_, '_, '_> {
             .iter()
             .map_while(|key| self.key_for(at, key))
             .collect();
+        let goal = Goal {
+            keys: &keys,
+            ..self.goal
+        };
+        // If the matches came late, a join without keys would compare all pairs.
+        if self.graph.edges.iter().all(|edge| edge.sides.is_some())
+            && let Some(plan) = self.block.sorted_relation(node, goal)
+        {
+            self.offer_node(1 << at, plan.node, plan.sorted);
+        }
         if let Some(Item::Table(table)) = relation.item {
             if self.goal.accepts(keys.len()) {
                 let reader = Reader::new(
@@ -183,25 +193,16 @@ impl Search<'_, '_, '_> {
                     &relation.local,
                     Some(node.estimate.rows),
                 );
-                let (cheapest, best) = reader.plan(Goal {
-                    keys: &keys,
-                    ..self.goal
-                });
+                let (cheapest, best) = reader.plan(goal);
                 for candidate in [cheapest].into_iter().chain(best) {
                     self.offer_node(1 << at, candidate.node, candidate.sorted);
                 }
                 return Ok(());
             }
         } else if let Some(item) = relation.item
-            && let Some(best) = self.block.sorted_derived(
-                item,
-                &relation.local,
-                Goal {
-                    keys: &keys,
-                    ..self.goal
-                },
-                node.estimate.rows,
-            )?
+            && let Some(best) =
+                self.block
+                    .sorted_derived(item, &relation.local, goal, node.estimate.rows)?
         {
             self.offer_node(1 << at, best.node, best.sorted);
         }
@@ -460,7 +461,8 @@ impl Search<'_, '_, '_> {
                     cost::hash_join(estimate, self.paths[hashed].estimate, tests, rows)
                         .delayed(penalty);
                 if hashes_left && kind != JoinKind::Inner {
-                    (estimate, sorted) = (estimate.blocked(1.0), 0);
+                    let inputs = [streamed, hashed].map(|at| self.paths[at].estimate);
+                    (estimate, sorted) = (cost::right_join(estimate, inputs, kind), 0);
                 }
                 let (left, right) = if hashes_left {
                     (hashed, streamed)
@@ -586,11 +588,14 @@ impl Search<'_, '_, '_> {
             let is_guessed = matches!(kind, JoinKind::Semi | JoinKind::Anti)
                 && !matches!(item, Item::Table(_))
                 && relation.has_key;
-            fallback = (repeats_scan || !join.inner_keys.is_empty()).then(|| Fallback {
-                join: Arc::new(join),
-                work: (2.0 * work).max(FALLBACK_MIN),
-                match_share: is_guessed.then_some(relation.matches),
-            });
+            fallback =
+                (repeats_scan || relation.is_reduced || !join.inner_keys.is_empty()).then(|| {
+                    Fallback {
+                        join: Arc::new(join),
+                        work: (2.0 * work).max(FALLBACK_MIN),
+                        match_share: is_guessed.then_some(relation.matches),
+                    }
+                });
         }
         Step::NestedLoop(Arc::new(NestedLoop {
             outer,

@@ -7,9 +7,11 @@
 mod access;
 mod addresses;
 mod cost;
+mod early_sort;
 mod graph;
 mod group;
 mod index;
+mod inequality;
 mod inverted;
 mod joins;
 mod point;

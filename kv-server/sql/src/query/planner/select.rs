@@ -171,6 +171,8 @@ impl Block<'_, '_> {
                 .blocked(1.0 / partitions);
             stream.node = Step::Window(Arc::new((stream.node, window))).costing(estimate);
         }
+        let cheap = self.cheap_keys(select, &stream.node, wanted);
+        stream = self.sort(stream, cheap, ALL);
         stream.node = compute(stream.node, take(&mut select.before_sorting));
         if !select.distinct.is_empty() {
             let keys = take(&mut select.distinct);
@@ -207,7 +209,17 @@ impl Block<'_, '_> {
         if presorted == keys.len() {
             return stream;
         }
-        let input = stream.node;
+        Stream {
+            node: self.sorted(stream.node, keys, presorted, wanted),
+            order: keys.to_vec(),
+        }
+    }
+
+    /// Sorts rows that are in the order of the first `presorted` keys, for a reader that stops after `wanted` rows.
+    pub(super) fn sorted(&self, input: Node, keys: &[Key], presorted: usize, wanted: f64) -> Node {
+        if presorted == keys.len() {
+            return input;
+        }
         let estimate = cost::sort(
             input.estimate,
             self.estimator
@@ -220,10 +232,7 @@ impl Block<'_, '_> {
             presorted,
             feeds_window: false,
         };
-        Stream {
-            node: Step::Sort(Arc::new(sort)).costing(estimate),
-            order: keys.to_vec(),
-        }
+        Step::Sort(Arc::new(sort)).costing(estimate)
     }
 
     /// The number of groups in all grouping sets.
@@ -377,17 +386,7 @@ impl Block<'_, '_> {
             if plan.sorted == 0 {
                 return Ok(None);
             }
-            let count = Some(Expr::Constant(Value::Int(1)));
-            parts.push(limit(
-                Limit {
-                    input: plan.node,
-                    count,
-                    offset: None,
-                    ties: Vec::new(),
-                },
-                0.0,
-                1.0,
-            ));
+            parts.push(first_rows(plan.node, 1));
         }
         Ok(Some(append(parts)))
     }
@@ -439,6 +438,16 @@ pub(super) fn lock(input: Node, select: &mut Select) -> Node {
         is_distinct: select.locks_once,
     };
     Step::Lock(Arc::new(lock)).costing(estimate)
+}
+
+pub(super) fn first_rows(input: Node, count: u8) -> Node {
+    let step = Limit {
+        input,
+        count: Some(Expr::Constant(Value::Int(count.into()))),
+        offset: None,
+        ties: Vec::new(),
+    };
+    limit(step, 0.0, count.into())
 }
 
 fn limit(limit: Limit, offset: f64, count: f64) -> Node {

@@ -4,7 +4,7 @@
 //! allows none.
 //!
 //! `tests/data/releases` has a folder for each released format, named after the commit whose binary wrote it.
-//! `tests/interop/released/run` checks the folders `1a9c349` and `cafe73a3`. These tests check `eb54525`, which holds data directories
+//! `tests/interop/released/run` checks the folders of the later releases. These tests check `eb54525`, which holds data directories
 //! of a member alone (two keyspaces, leases, a user, compacted history) after `kill -9` and after a stop, those of three members after
 //! `kill -9`, a backup, and lists of what clients saw. A list has a line for each key, in order: the key in
 //! base64, create and mod revision, version, length of the value in base64, lease; then the revision and the number of keys.

@@ -38,9 +38,13 @@ fn reads_format_2(program: &str) -> bool {
     has_command(program, "ranges")
 }
 
-/// The newest format that a release reads. The command `backup` came in the same release as format 7.
+/// The newest format that a release reads. The command `backup` came in the same release as format 7, and `--compression` in the
+/// same as format 10.
 fn newest_format(release: &str) -> u32 {
-    if has_command(release, "backup") {
+    let help = Command::new(release).args(["server", "--help"]).output();
+    if String::from_utf8_lossy(&help.unwrap().stdout).contains("--compression") {
+        10
+    } else if has_command(release, "backup") {
         7
     } else if reads_format_2(release) {
         2

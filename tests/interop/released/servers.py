@@ -1,4 +1,4 @@
-"""Server processes, HTTP requests and archives for kinds.py and whole.py."""
+"""Server processes, HTTP requests and archives for kinds.py, whole.py and depth.py."""
 import base64
 import json
 import os

@@ -23,12 +23,14 @@ import programs
 import search
 import suites
 import tasks
+import waits
 from servers import Failed, Member, Server, flotilla, postgresql, work_directory
 
 # For each size: its meaning, its default, and its value with `--long`.
 SIZES = {
     "cases": ("statements of `differential`", 2_000, 100_000),
     "queries": ("statements of `joins` and `rewrites`", 2_000, 200_000),
+    "waits": ("statements of `waits`", 300, 20_000),
     "large-queries": ("statements of `cliffs`", 250, 5_000),
     "rows": ("rows of `large`", 500_000, 20_000_000),
     "issues": ("issues of `gitea`", 60, 600),
@@ -45,6 +47,7 @@ def main() -> int:
     checks: dict[str, tuple[int, Callable[[list[Member]], str]]] = {
         "drivers": (1, lambda members: clients.check(reference(), members[0], work)),
         "isolation": (1, lambda members: isolation.check(reference(), members[0])),
+        "waits": (1, lambda members: waits.check(reference(), members[0], size("waits"), options.seed)),
         "differential": (1, lambda members: differential.check(reference(), members[0], size("cases"), options.seed)),
         "joins": (1, lambda members: joins.check(reference(), members[0], size("queries"), options.seed)),
         "catalogs": (1, lambda members: catalogs.check(reference(), members[0], work)),

@@ -9,7 +9,7 @@ use flotilla_sql_store::testing::{Bug, bug};
 use flotilla_sql_store::{
     DatabaseId, Direction, Grant, LockRequest, Mode, Name, Scope, StoreErrorKind, Wait,
 };
-use flotilla_sql_types::{Error, Result, code};
+use flotilla_sql_types::{Error, Result, Value, code};
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use super::context::{Context, Isolation};
@@ -64,6 +64,12 @@ pub(crate) enum Locked {
     Skipped,
     /// The request had enough locks before it reached this row.
     NotTried,
+}
+
+/// Stands for the key of a [`Locked::Changed`] row while the caller tests it again. In PostgreSQL each version has a `ctid` of its own, so a
+/// condition on the old `ctid` rejects the new version. This one equals no key, and follows all.
+pub(crate) fn address_of_new_version(key: &[u8]) -> Value {
+    Value::bytes(&[&u32::MAX.to_be_bytes(), key].concat())
 }
 
 pub(crate) fn is_restart(error: &Error) -> bool {
@@ -366,6 +372,12 @@ impl Context {
                     states[position] = Locked::Gone;
                     gone.push(locks[position]);
                 }
+            }
+        }
+        // Another part of the statement may find the same lock needless for its own purpose.
+        for (lock, state) in locks.iter().zip(&states) {
+            if matches!(state, Locked::Same | Locked::Changed(_)) {
+                self.keep_lock(lock.0, mode);
             }
         }
         if !gone.is_empty() {

@@ -52,7 +52,7 @@ pub(crate) use context::{
 pub(crate) use functions::{SessionFunction, session_function};
 pub(crate) use limits::{OpenSpill, Reservation};
 pub(crate) use listed_sessions::serve_members;
-pub(crate) use locks::{LockName, Locked, is_restart, without_restart};
+pub(crate) use locks::{LockName, Locked, address_of_new_version, is_restart, without_restart};
 pub(crate) use memory::output_size;
 pub(crate) use pins::PlanCache;
 

@@ -17,7 +17,7 @@ use super::{Assignments, Output, Row, text_of};
 use crate::query::stored::TableRules;
 use crate::query::{Binder, Expr, Plan};
 use crate::schema::{Privileges, Table};
-use crate::txn::{Context, Locked};
+use crate::txn::{Context, Locked, address_of_new_version};
 
 pub(super) struct Merge {
     /// Returns the table's columns, its row's key or null, and the source's columns.
@@ -192,18 +192,21 @@ impl Merge {
             return Ok(());
         }
         let states = cx.lock_rows(table, &keys, mode, Wait::Queue).await?;
-        for ((action, row), state) in rows.into_iter().zip(states) {
+        let key_slot = table.columns.len();
+        for (((action, row), state), key) in rows.into_iter().zip(states).zip(&keys) {
             let still_joins = match state {
                 Locked::Same => continue,
                 Locked::Changed(stored) => {
-                    row.splice(..table.columns.len(), table.read_row(&stored)?);
+                    row.splice(..key_slot, table.read_row(&stored)?);
+                    row[key_slot] = address_of_new_version(key);
                     self.on.is_true(row, cx).await?
                 }
                 Locked::Gone | Locked::Skipped | Locked::NotTried => false,
             };
-            if !still_joins {
-                row[table.columns.len()] = Value::Null;
-            }
+            row[key_slot] = match still_joins {
+                true => Value::bytes(key),
+                false => Value::Null,
+            };
             *action = self.choose(row, table, cx).await?;
         }
         Ok(())

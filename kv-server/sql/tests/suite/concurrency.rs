@@ -81,6 +81,65 @@ fn writer_after_waiting_continues_with_the_committed_row() {
 }
 
 #[test]
+fn changed_row_is_computed_and_tested_again_as_in_postgresql() {
+    let (add, renumber) = (
+        "update t set n = n + 100 where id = 1",
+        "update t set u = 3 - u + 10; update t set u = u - 10",
+    );
+    let with_new_row = format!("{add}; insert into t values (3, 3, 0)");
+    let free = "select id, n - (select count(*) from t o where o.id = t.id) as free from t order by free, id limit 1 for update";
+    let store =
+        format!("with s as ({free}) update t set n = free from s where s.id = t.id returning n");
+    let (both, first) = ("1:1:100, 2:2:0", "1:1:100");
+    #[rustfmt::skip]
+    let cases = [
+        (add, free, "1 | 99", both),
+        (add, &store, "99", "1:1:99, 2:2:0"),
+        (add, "select n + (random() * 0)::int k from t order by k, id for update", "100, 0", both),
+        // A new version has another `ctid`.
+        (add, "delete from t where ctid in (select ctid from t where n = 0 limit 9)", "DELETE 1", first),
+        (add, "delete from t where ctid = any (array(select ctid from t where n = 0))", "DELETE 1", first),
+        (add, "delete from t where id = 1 and ctid = (select ctid from t where id = 1)", "DELETE 0", both),
+        (add, "with b as (select ctid c from t) delete from t using b where t.ctid = b.c", "DELETE 1", first),
+        (add, "merge into t using (select ctid c from t) b on t.ctid = b.c when matched then delete", "MERGE 1", first),
+        ("update t set n = n", "delete from t where ctid in (select ctid from t)", "DELETE 0", "1:1:0, 2:2:0"),
+        // The row of the subquery stays the same.
+        (add, "delete from t where u in (select id from t)", "DELETE 2", ""),
+        (renumber, "delete from t where u in (select id from t)", "DELETE 0", "1:2:0, 2:1:0"),
+        (renumber, "delete from t where exists (select from t o where o.id = t.u)", "DELETE 0", "1:2:0, 2:1:0"),
+        // The statement starts again only for another row of an outer join.
+        (&with_new_row, "select t.n from t left join t o on o.id = t.u order by t.id for update of t", "100, 0", "1:1:100, 2:2:0, 3:3:0"),
+        (renumber, "select o.id from t left join t o on o.id = t.u order by t.id for update of t", "2, 1", "1:2:0, 2:1:0"),
+    ];
+    for (first, second, result, rows) in cases {
+        let found = race(first, second, "commit");
+        assert_eq!((&*found.0, &*found.1), (result, rows), "{first} / {second}");
+    }
+}
+
+#[test]
+fn lock_stays_although_another_part_of_its_statement_does_not_need_it() {
+    let locking = "select id, u from t for no key update";
+    for text in [
+        format!("insert into t select * from ({locking}) s on conflict do nothing"),
+        format!("insert into t select id, u + 9 from ({locking}) s on conflict do nothing"),
+        format!(
+            "do $$ begin perform from ({locking}) s; update t set n = 1 where id = 1 and n = 9; end $$"
+        ),
+    ] {
+        let member = Member::new();
+        let (mut a, mut b) = (member.connect(), member.connect());
+        member.run(&mut a, TABLE);
+        member.run(&mut a, &format!("begin; {text}"));
+        assert_eq!(
+            member.query(&mut b, "select id from t for update skip locked"),
+            "",
+            "{text}"
+        );
+    }
+}
+
+#[test]
 fn statement_that_changes_nothing_leaves_no_row_lock() {
     let member = Member::new();
     let (mut a, mut b) = (member.connect(), member.connect());

@@ -389,7 +389,7 @@ impl Binder<'_> {
             }
             self.locks_rows |= !locks.is_empty();
             self.volatile_calls += locks.len();
-            plan.select.lock(locks);
+            plan.select.lock(locks, &self.statement);
         }
         if !plan.sets.is_empty() || plan.having.is_some() || !level.aggregates.is_empty() {
             plan.select.is_grouped = true;

@@ -221,12 +221,13 @@ impl Binder<'_> {
             (select.outputs[table.columns.len()], select.locks_once) =
                 (Expr::Constant(Value::Null), false);
         } else {
-            select.lock(vec![LockTarget {
+            let target = LockTarget {
                 table,
                 base: 0,
                 mode,
                 wait: LockWait::Wait,
-            }]);
+            };
+            select.lock(vec![target], &self.statement);
         }
         Ok(Plan {
             root: self.plan(Query::Select(select))?,
@@ -237,7 +238,7 @@ impl Binder<'_> {
 }
 
 impl Point {
-    /// The one row that a plan can lock, if its condition names it without subqueries or other tables.
+    /// The one row that a plan can lock, if its condition names it without subqueries, other tables or `ctid`.
     pub(crate) fn of(plan: &Plan) -> Option<Self> {
         let Step::Project(project) = &plan.root.step else {
             return None;
@@ -248,7 +249,12 @@ impl Point {
         let Step::Scan(scan) = &lock.input.step else {
             return None;
         };
-        if !scan.is_point() || lock.is_distinct || lock.recheck.as_ref()?.iter().any(Expr::may_wait)
+        let is_complex = |expr: &Expr| expr.may_wait() || expr.reads(&|it| it == scan.key_slot());
+        if !scan.is_point()
+            || lock.is_distinct
+            || !lock.recheck.matched.is_empty()
+            || !lock.recheck.joined.is_empty()
+            || (lock.recheck.conditions.iter().chain(&scan.filter)).any(is_complex)
         {
             return None;
         }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use flotilla_sql_store::Wait;
 use flotilla_sql_syntax::ast::LockWait;
-use flotilla_sql_types::Result;
+use flotilla_sql_types::{Result, compare};
 
 use super::columns::{Batch, Column};
 use super::input::{Input, Next, Operator, Setup};
@@ -17,7 +17,7 @@ use super::project::scalar;
 use crate::query::plan::{self, LockTarget};
 use crate::schema::arena;
 use crate::txn::spill::SeenKeys;
-use crate::txn::{Context, Locked};
+use crate::txn::{Context, Locked, address_of_new_version};
 
 /// `SKIP LOCKED` offers at least this many rows in one request, since other workers of a queue hold
 /// the first ones.
@@ -58,7 +58,7 @@ impl Lock {
         cx: &mut Context,
     ) -> Result<Vec<Candidate>> {
         let keys = batch.column(target.key_slot());
-        let keys: Vec<Bytes> = candidates
+        let copies: Vec<Bytes> = candidates
             .iter()
             .map(|(row, _)| arena::copy(keys.bytes(*row as usize)))
             .collect();
@@ -68,7 +68,7 @@ impl Lock {
             LockWait::SkipLocked => Wait::Skip(want),
         };
         let states = cx
-            .lock_rows(&target.table, &keys, target.mode, wait)
+            .lock_rows(&target.table, &copies, target.mode, wait)
             .await?;
         let (mut locked, mut untried) = (Vec::new(), Vec::new());
         for ((row, changed), state) in candidates.into_iter().zip(states) {
@@ -84,6 +84,8 @@ impl Lock {
                     {
                         changed.set(slot, Column::constant(value, 1).into());
                     }
+                    let address = address_of_new_version(keys.bytes(row as usize));
+                    changed.set(target.key_slot(), Column::constant(address, 1).into());
                     locked.push((row, Some(changed)));
                 }
                 Locked::NotTried => untried.push(row),
@@ -97,17 +99,39 @@ impl Lock {
         Ok(locked)
     }
 
-    async fn still_qualifies(&self, row: &Batch, cx: &mut Context) -> Result<bool> {
-        let Some(conditions) = &self.plan.recheck else {
-            return Err(cx.restart());
-        };
-        let row = self.setup.seed.clone().beside(row.clone());
-        for condition in conditions {
-            if scalar(condition, &row, cx).await?.as_bool() != Some(true) {
-                return Ok(false);
+    /// Tests the new version of a row, and returns it with its keys and its computed slots.
+    async fn recheck(&self, old: Batch, new: Batch, cx: &mut Context) -> Result<Option<Batch>> {
+        let (recheck, seed) = (&self.plan.recheck, &self.setup.seed);
+        let (old, mut row) = (seed.clone().beside(old), seed.clone().beside(new.clone()));
+        for column in &recheck.joined {
+            if scalar(column, &old, cx).await? != scalar(column, &row, cx).await? {
+                return Err(cx.restart());
             }
         }
-        Ok(true)
+        for condition in &recheck.conditions {
+            if scalar(condition, &row, cx).await?.as_bool() != Some(true) {
+                return Ok(None);
+            }
+        }
+        for key in &recheck.matched {
+            let before = scalar(&key.expr, &old, cx).await?;
+            let after = scalar(&key.expr, &row, cx).await?;
+            if before.is_null() || after.is_null() || compare(key.ty, &before, &after).is_ne() {
+                return Ok(None);
+            }
+        }
+        let mut new = new;
+        for slot in self.plan.targets.iter().map(LockTarget::key_slot) {
+            new.set(slot, old.column(slot));
+            row.set(slot, old.column(slot));
+        }
+        for (slot, expr) in &self.plan.computed {
+            new.set(
+                *slot,
+                Column::constant(scalar(expr, &row, cx).await?, 1).into(),
+            );
+        }
+        Ok(Some(new))
     }
 }
 
@@ -140,7 +164,7 @@ impl Operator for Lock {
                     rows.push(row);
                     continue;
                 };
-                if self.still_qualifies(&changed, cx).await? {
+                if let Some(changed) = self.recheck(batch.gather(&[row]), changed, cx).await? {
                     rows.push(batch.len as u32);
                     batch.append(&changed);
                 }

@@ -6,6 +6,7 @@
 //! A nested query reads the query around it only through its *captures*. So a rewrite can move it without looking inside.
 
 mod properties;
+mod recheck;
 mod walk;
 
 use std::collections::BTreeMap;
@@ -15,7 +16,9 @@ use std::sync::Arc;
 use flotilla_sql_syntax::ast::SetOperator;
 use flotilla_sql_types::Type;
 
-use super::plan::{AggregateCall, Expr, GroupingSets, JoinKind, Key, LockTarget, SetCall, Window};
+use super::plan::{
+    AggregateCall, Expr, GroupingSets, JoinKind, Key, LockTarget, Recheck, SetCall, Window,
+};
 use crate::schema::Table;
 
 /// The queries to which the trees of one statement refer by id.
@@ -99,8 +102,7 @@ pub(crate) struct Select {
     pub(crate) locks: Vec<LockTarget>,
     /// Whether a row of the first locked table is returned only once.
     pub(crate) locks_once: bool,
-    /// The conditions that a row must still satisfy if it changed before it was locked. `None` restarts the statement instead.
-    pub(crate) recheck: Option<Vec<Expr>>,
+    pub(crate) recheck: Recheck,
     pub(crate) offset: Option<Expr>,
     pub(crate) count: Option<Expr>,
     pub(crate) has_ties: bool,
@@ -207,20 +209,6 @@ impl Query {
             Self::Select(select) => select,
             _ => unreachable!("the query was wrapped"),
         }
-    }
-}
-
-impl Select {
-    /// Locks the rows of tables. Rewrites move conditions, so this keeps a copy of them for changed rows.
-    pub(crate) fn lock(&mut self, targets: Vec<LockTarget>) {
-        let is_plain = |item: &Item| match item {
-            Item::Table(_) => true,
-            Item::Derived(derived) => !derived.captures.iter().any(|it| it.1.has_columns()),
-            Item::Join(..) | Item::Full(..) => false,
-        };
-        self.recheck = (!targets.is_empty() && self.group.items.iter().all(is_plain))
-            .then(|| self.group.conditions.clone());
-        self.locks = targets;
     }
 }
 

@@ -182,7 +182,9 @@ impl Select {
         visit_all(&mut self.having, visit);
         visit_keys(&mut self.order, visit);
         visit_keys(&mut self.distinct, visit);
-        visit_all(self.recheck.as_deref_mut().unwrap_or_default(), visit);
+        visit_all(&mut self.recheck.joined, visit);
+        visit_keys(&mut self.recheck.matched, visit);
+        visit_all(&mut self.recheck.conditions, visit);
         visit_all(self.offset.as_mut_slice(), visit);
         visit_all(self.count.as_mut_slice(), visit);
         visit_all(&mut self.outputs, visit);

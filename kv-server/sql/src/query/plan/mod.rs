@@ -462,10 +462,28 @@ impl AggregateCall {
 pub(crate) struct Lock {
     pub(super) input: Node,
     pub(super) targets: Vec<LockTarget>,
-    /// The conditions that a changed row must still satisfy. `None` restarts the statement instead.
-    pub(super) recheck: Option<Vec<Expr>>,
+    pub(super) recheck: Recheck,
+    /// The slots that were computed before the lock, and are computed again for a changed row.
+    pub(super) computed: Vec<(usize, Expr)>,
     /// Whether a row of the first target is returned only once.
     pub(super) is_distinct: bool,
+}
+
+/// The tests for the new version of a row, beside the same rows of the other tables. They follow PostgreSQL's EvalPlanQual.
+#[derive(Clone, Default)]
+pub(crate) struct Recheck {
+    /// The columns that outer joins and lateral items read. A change restarts the statement, because it needs other rows of those.
+    pub(super) joined: Vec<Expr>,
+    /// The values by which `IN` or `EXISTS` has matched a row of its subquery. A change rejects the row.
+    pub(super) matched: Vec<Key>,
+    pub(super) conditions: Vec<Expr>,
+}
+
+impl Recheck {
+    pub(super) fn exprs(&self) -> impl Iterator<Item = &Expr> {
+        let matched = self.matched.iter().map(|key| &key.expr);
+        self.joined.iter().chain(matched).chain(&self.conditions)
+    }
 }
 
 #[derive(Clone)]

@@ -98,7 +98,10 @@ impl Step {
             }
             Self::Sort(plan) => visit_keys(&plan.keys, visit),
             Self::Unique(plan) => visit_keys(&plan.1, visit),
-            Self::Lock(plan) => plan.recheck.iter().flatten().for_each(visit),
+            Self::Lock(plan) => {
+                let computed = plan.computed.iter().map(|it| &it.1);
+                plan.recheck.exprs().chain(computed).for_each(visit);
+            }
             Self::Limit(plan) => {
                 visit_keys(&plan.ties, visit);
                 plan.count.iter().chain(&plan.offset).for_each(visit);

@@ -49,7 +49,7 @@ pub(super) fn plan(select: &mut Select) -> Option<Node> {
         }
     }
     let mut columns = Vec::with_capacity(select.outputs.len());
-    for expr in select.outputs.iter().chain(select.recheck.iter().flatten()) {
+    for expr in select.outputs.iter().chain(select.recheck.exprs()) {
         expr.visit_columns(&mut |slot| columns.push(slot - item.base));
     }
     columns.sort_unstable();
@@ -82,7 +82,11 @@ pub(super) fn plan(select: &mut Select) -> Option<Node> {
         is_index_only: false,
         filter: None,
     };
-    let input = lock(Step::Scan(Arc::new(scan)).costing(estimate), select);
+    let input = lock(
+        Step::Scan(Arc::new(scan)).costing(estimate),
+        select,
+        Vec::new(),
+    );
     let estimate = input.estimate;
     let outputs = take(&mut select.outputs);
     Some(Step::Project(Arc::new(Project { input, outputs })).costing(estimate))

@@ -121,8 +121,12 @@ impl Block<'_, '_> {
                 self.stream(group, Goal::new(&keys, if streams { wanted } else { ALL }))?
             }
         };
+        let computed = match select.locks.is_empty() {
+            true => Vec::new(),
+            false => select.before_sorting.values.clone(),
+        };
         let mut node = self.arrange(select, stream, wanted);
-        node = lock(node, select);
+        node = lock(node, select, computed);
         if select.is_limited() {
             let ties = if select.has_ties {
                 take(&mut select.order)
@@ -426,7 +430,7 @@ impl Block<'_, '_> {
     }
 }
 
-pub(super) fn lock(input: Node, select: &mut Select) -> Node {
+pub(super) fn lock(input: Node, select: &mut Select, computed: Vec<(usize, Expr)>) -> Node {
     if select.locks.is_empty() {
         return input;
     }
@@ -434,7 +438,8 @@ pub(super) fn lock(input: Node, select: &mut Select) -> Node {
     let lock = Lock {
         input,
         targets: take(&mut select.locks),
-        recheck: select.recheck.take(),
+        recheck: take(&mut select.recheck),
+        computed,
         is_distinct: select.locks_once,
     };
     Step::Lock(Arc::new(lock)).costing(estimate)

@@ -127,8 +127,8 @@ fn filter(query: &mut Query, condition: &Expr, columns: usize) {
             let select = query.as_select(columns, &|select| accepts(select, condition));
             let mut condition = condition.copy();
             condition.replace(&mut |part| Some(definition(select, part.as_column()?).copy()));
-            if let Some(recheck) = &mut select.recheck {
-                recheck.push(condition.copy());
+            if !select.locks.is_empty() {
+                select.recheck.conditions.push(condition.copy());
             }
             return match select.is_grouped {
                 true => select.having.push(condition),

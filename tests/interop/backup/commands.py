@@ -35,6 +35,18 @@ def follow_before_the_cluster_starts(work: Path, archive: Path) -> None:
         member.post("/v3/auth/user/grant", {"user": "root", "role": "root"})
         member.post("/v3/auth/enable", {})
         expect("a wrong password", "authentication failed" in refusal(1, "follow", archive, address, "--user=root:wrong"), True)
+        root = "--user=root:right"
+        member.command("user", "add", "saver:right", root)
+        member.command("user", "grant", "saver", "root", root)
+        try:
+            moments = backup("list", archive)["restorable"]
+            follower.spawn(FLOTILLA, "backup", "follow", archive, address, "--user=saver:right", env={})
+            member.command("put", "saved", "too", root)
+            wait_for("a further moment", lambda: backup("list", archive)["restorable"] != moments)
+            member.command("user", "revoke", "saver", "root", root)
+            wait_for("the follower loses its access", lambda: "permission denied" in follower.log_tail())
+        finally:
+            follower.stop()
 
 
 def restore_into_a_volume(work: Path, archive: Path, source: str) -> None:

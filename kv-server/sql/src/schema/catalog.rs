@@ -18,6 +18,7 @@ use flotilla_sql_types::{
 };
 
 use super::extensions;
+pub(crate) use rights::Present;
 pub(crate) use routines::Found as FoundRoutine;
 
 use super::keys::TEMPORARY;
@@ -66,6 +67,8 @@ pub(crate) struct Catalog {
     pub(crate) roles: Arc<Roles>,
     /// The current role. It is a part of the catalog, so that a plan is valid only for the role whose privileges the binder has checked.
     pub(crate) actor: Actor,
+    /// The source of privileges, if `objects` are those of an older snapshot.
+    present: Option<Present>,
 }
 
 impl Deref for Catalog {
@@ -90,6 +93,7 @@ impl Catalog {
         search_path: Arc<[String]>,
         roles: Arc<Roles>,
         actor: Actor,
+        present: Option<Present>,
         database: &str,
     ) -> Self {
         let mut catalog = Self {
@@ -99,6 +103,7 @@ impl Catalog {
             path: Vec::new(),
             roles: roles.clone(),
             actor,
+            present,
             database: database.to_owned(),
         };
         let user = roles.get(catalog.actor.oid).map_or("", |role| role.name());

@@ -29,7 +29,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use catalog::{BY_OID, Catalog, FoundRoutine, Relation, wrong_kind};
+pub(crate) use catalog::{BY_OID, Catalog, FoundRoutine, Present, Relation, wrong_kind};
 pub(crate) use constraint::{Check, ForeignKey, Timing};
 pub(crate) use flotilla_sql_types::acl::Privileges;
 pub(crate) use keys::{is_temporary, storage_span};

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use flotilla_sql_store::Timestamp;
 use flotilla_sql_types::{Error, Result, code};
 
 use super::context::{Access, Context, Severity};
@@ -15,7 +16,7 @@ use crate::schema::acl::{Class, Security};
 use crate::schema::roles::{
     ALL_DATABASES, Actor, BOOTSTRAP, PUBLIC, READ_ALL_STATS, Roles, SIGNAL_BACKEND, stored_oid,
 };
-use crate::schema::{Catalog, Object, Privileges, Space, is_temporary};
+use crate::schema::{Catalog, Object, Objects, Present, Privileges, Space, is_temporary};
 
 /// The catalogs that a session keeps for other roles and search paths, so that their plans stay valid.
 const RECENT_MAX: usize = 8;
@@ -36,6 +37,8 @@ pub(super) struct Authority {
     definer: Option<u32>,
     is_restricted: bool,
     recent: Vec<Arc<Catalog>>,
+    /// The objects of the transaction's snapshot, and those of a newer schema stamp.
+    present: Option<(Arc<Objects>, Timestamp, Present)>,
     pub(super) protection: Option<Box<dyn Fn() -> bool + Send + Sync>>,
 }
 
@@ -113,6 +116,37 @@ impl Context {
         self.follow_roles()
     }
 
+    /// Gives a statement that reads an older snapshot the privileges of the present. This takes one timestamp for each statement.
+    pub(super) async fn follow_privileges(&mut self) -> Result<()> {
+        if self.txn.latest.timestamp == self.txn.before_statement
+            && self.connection.stamp_now() != Some(self.txn.latest.stamp)
+        {
+            self.now().await?;
+        }
+        let (stamp, old) = (self.txn.latest.stamp, self.catalog.objects.clone());
+        let known = self.authority.present.as_ref();
+        if known.is_some_and(|it| Arc::ptr_eq(&it.0, &old) && it.1 == stamp) {
+            return Ok(());
+        }
+        if let Some(objects) = self.newer_catalog().await? {
+            let present = Present {
+                objects,
+                is_imported: self.txn.is_imported,
+            };
+            self.authority.present = Some((old, stamp, present));
+            self.authority.recent.clear();
+            self.rebuild_catalog();
+        }
+        Ok(())
+    }
+
+    pub(super) fn forget_present(&mut self) {
+        if self.authority.present.take().is_some() {
+            self.authority.recent.clear();
+            self.rebuild_catalog();
+        }
+    }
+
     fn has_other_changes(&self) -> bool {
         self.authority.changes.as_ref().map(Arc::as_ptr)
             != self.txn.state.role_changes.as_ref().map(Arc::as_ptr)
@@ -178,11 +212,15 @@ impl Context {
             .cloned();
         self.catalog = known.unwrap_or_else(|| {
             let actor = self.actor(role, &self.database_name);
+            let present = (self.authority.present.as_ref())
+                .filter(|it| Arc::ptr_eq(&it.0, &objects))
+                .map(|it| it.2.clone());
             let catalog = Arc::new(Catalog::new(
                 objects,
                 path,
                 roles,
                 actor,
+                present,
                 &self.database_name,
             ));
             self.authority.recent.truncate(RECENT_MAX - 1);

@@ -139,7 +139,7 @@ impl Context {
         // The stamp of that time is unknown, so this one must equal no other.
         (moment.timestamp, moment.stamp) = (timestamp, !timestamp);
         self.set_snapshot(Some(moment));
-        self.txn.state.is_read_only = true;
+        (self.txn.state.is_read_only, self.txn.is_imported) = (true, true);
         Ok(())
     }
 
@@ -307,7 +307,7 @@ impl Context {
         if !txn.checks.is_empty() {
             txn.checks = Checks::default();
         }
-        txn.is_size_limited = false;
+        (txn.is_size_limited, txn.is_imported) = (false, false);
         (txn.savepoint_memory, self.pins.last) = (None, None);
         txn.held.clear();
         txn.id = None;
@@ -315,6 +315,7 @@ impl Context {
         txn.notifications = Vec::new();
         txn.notified.clear();
         self.set_snapshot(None);
+        self.forget_present();
         self.expect_execute(false);
         self.listed_sessions = None;
         self.count_schema();

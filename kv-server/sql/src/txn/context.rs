@@ -143,6 +143,9 @@ pub(super) struct Transaction {
     /// The result of `txid_current`.
     pub(super) id: Option<Timestamp>,
     pub(super) statement: u64,
+    /// The timestamp of `latest` when the statement started.
+    pub(super) before_statement: Timestamp,
+    pub(super) is_imported: bool,
     /// Whether the oracle may know of the transaction.
     pub(super) needs_finish: bool,
     pub(super) notifications: Vec<Notification>,
@@ -266,6 +269,7 @@ impl Context {
             settings.search_path.clone(),
             Arc::default(),
             Actor::bootstrap(),
+            None,
             database,
         ));
         Self {
@@ -299,6 +303,8 @@ impl Context {
             is_in_block: false,
             has_savepoints: false,
             txn: Transaction {
+                before_statement: 0,
+                is_imported: false,
                 state: state.clone(),
                 snapshot: None,
                 latest: Moment::default(),
@@ -391,6 +397,7 @@ impl Context {
         let now = self.store().clock_us();
         (self.types.statement_us, self.slice_start_us) = (now + UNIX_EPOCH_US, now);
         self.txn.statement += 1;
+        self.txn.before_statement = self.txn.latest.timestamp;
         self.end_shared_round();
         self.numbers.clear();
         self.routines.due = None;
@@ -430,6 +437,7 @@ impl Context {
     }
 
     pub(super) async fn open_view_at(&mut self, moment: Moment) -> Result<()> {
+        let is_old = self.txn.snapshot.is_some() && self.isolation() != Isolation::ReadCommitted;
         if self.txn.snapshot.is_none() {
             self.set_snapshot(Some(moment));
         }
@@ -438,7 +446,11 @@ impl Context {
         if self.buffers.iter().any(Buffer::is_due) {
             Box::pin(self.maintain_buffers()).await?;
         }
-        self.use_schema_of(moment).await
+        self.use_schema_of(moment).await?;
+        if is_old && !self.catalog.actor.is_superuser() {
+            Box::pin(self.follow_privileges()).await?;
+        }
+        Ok(())
     }
 
     /// Fails unless the user and the transaction may write. `command` is for the message.

@@ -296,3 +296,73 @@ fn a_role_is_not_dropped_while_a_transaction_gives_it_something() {
     }
     member.run(&mut dropper, "drop role al");
 }
+
+/// Each case has a query, a change after the snapshot, and the query's result in a transaction of that time and in one that imports it.
+#[test]
+fn old_snapshot_has_the_privileges_of_the_present() {
+    #[rustfmt::skip]
+    let cases = [
+        ("select a from t", "create table other (); revoke all on v from app", "1", "1"),
+        ("select a from t", "update t set a = 2; create index on t (a)", "1", "1"),
+        ("select a from t", "revoke all on t from app", "42501", "42501"),
+        ("select b from t", "revoke all on t from app; grant select (a) on t to app", "42501", "42501"),
+        ("select a from t", "revoke all on t from app; grant select (a) on t to app", "1", "1"),
+        ("select a from t", "revoke usage on schema public from public", "42P01", "42P01"),
+        ("select has_table_privilege('t', 'select')", "revoke all on t from app", "f", "f"),
+        ("copy t to stdout", "revoke all on t from app", "42501", "42501"),
+        ("select a from own", "alter table own owner to nobody", "42501", "42501"),
+        ("select a from v", "revoke all on v from app", "42501", "42501"),
+        ("select a from v", "alter view v owner to nobody", "42501", "42501"),
+        ("select f()", "revoke all on function f from public", "42501", "42501"),
+        ("select a from hidden", "grant select on hidden to app", "1", "1"),
+        ("select a from t", "drop table t cascade", "1", "42501"),
+        ("select a from v", "create or replace view v as select a from t where false", "1", "42501"),
+        ("select f()", "create or replace function f() returns int return 0", "1", "42501"),
+        // A new privilege does not reach what was removed before it was granted.
+        ("select b from hidden", "alter table hidden drop b; grant select on hidden to app", "42501", "42501"),
+    ];
+    for (text, change, own, imported) in cases {
+        let member = Member::new();
+        let mut root = member.connect();
+        member.run(&mut root, "create user app; create user nobody; create table t as select 1 a, 1 b; create table hidden as table t;
+            create table own as table t; alter table own owner to app; create view v as select a from t; grant select on t, v to app;
+            create function f() returns int security definer return (select a from hidden)");
+        let [mut early, mut late] =
+            [(); 2].map(|()| log_in(&member, "app", "postgres", Access::None).unwrap());
+        let begin = "begin isolation level repeatable read";
+        // This also caches a plan.
+        member.query(&mut early, text);
+        member.run(&mut early, begin);
+        let snapshot = member.query(&mut early, "select pg_export_snapshot()");
+        member.run(&mut root, change);
+        member.run(
+            &mut late,
+            &format!("{begin}; set transaction snapshot '{snapshot}'"),
+        );
+        let found = [&mut early, &mut late].map(|session| member.query(session, text));
+        assert_eq!(found, [own, imported], "{change}; {text}");
+    }
+}
+
+#[test]
+fn transaction_with_an_old_snapshot_uses_its_own_objects_and_sees_each_revocation() {
+    let member = Member::new();
+    let mut root = member.connect();
+    member.run(&mut root, "create user app; grant all on schema public to app; create table t as select 1 a; grant all on t to app");
+    let mut app = log_in(&member, "app", "postgres", Access::None).unwrap();
+    member.run(&mut app, "begin isolation level repeatable read; create table own as table t; create temp table tmp as table t");
+    for (change, expected) in [
+        ("create table other ()", "1"),
+        ("revoke all on t from app", "42501"),
+        ("grant select on t to app", "1"),
+    ] {
+        member.run(&mut root, change);
+        member.run(&mut app, "savepoint p");
+        assert_eq!(
+            member.query(&mut app, "select a from own natural join tmp"),
+            "1"
+        );
+        assert_eq!(member.query(&mut app, "table t"), expected, "{change}");
+        member.run(&mut app, "rollback to p");
+    }
+}

@@ -15,7 +15,7 @@ pub(super) static FUNCTIONS: &[CatalogFunction] = &[
     function("flotilla_owner", &[&[OID]], OID, |c| {
         let catalog = c.cx.catalog();
         let oid = catalog.type_descriptor(c.oid()).unwrap_or(c.oid());
-        Ok(catalog.shown_role(catalog.owner_of(oid)).cell())
+        Ok(catalog.shown_owner(oid).cell())
     }),
     function(
         "flotilla_acl",

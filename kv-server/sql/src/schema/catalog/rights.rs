@@ -1,5 +1,7 @@
 //! Decides what a role may do with the objects of a database.
 
+use std::sync::Arc;
+
 use flotilla_sql_types::acl::Privileges as P;
 use flotilla_sql_types::{Error, Result, code};
 
@@ -8,7 +10,7 @@ use crate::schema::acl::{self, Class, Held, Security};
 use crate::schema::keys::{FIRST_OID, TEMPORARY};
 use crate::schema::roles::{Access, Actor, DATABASE_OWNER, PUBLIC, READ_ALL_DATA, WRITE_ALL_DATA};
 use crate::schema::system::PG_CATALOG;
-use crate::schema::{Object, Sequence, Space};
+use crate::schema::{Object, Objects, Sequence, Space};
 
 /// The system relations that only superusers may read.
 const SECRET: [&str; 4] = [
@@ -18,7 +20,47 @@ const SECRET: [&str; 4] = [
     "pg_user_mapping",
 ];
 
+/// The newest descriptors, for a transaction that reads an older snapshot.
+#[derive(Clone)]
+pub(crate) struct Present {
+    pub(crate) objects: Arc<Objects>,
+    /// Whether the snapshot comes from `SET TRANSACTION SNAPSHOT`, so that the role may not have existed at its time.
+    pub(crate) is_imported: bool,
+}
+
+/// Whether privileges on the new definition of an object also cover everything that the old one shows.
+fn covers(new: &Object, old: &Object) -> bool {
+    match (new, old) {
+        (Object::Table(new), Object::Table(old)) => {
+            let is_live = |at: usize| new.columns.get(at).is_some_and(|it| !it.is_dropped);
+            new.view.as_ref().map(|it| &it.text) == old.view.as_ref().map(|it| &it.text)
+                && old.live_columns().all(|it| is_live(it.0))
+        }
+        (Object::Named(new), Object::Named(old)) => new.routine() == old.routine(),
+        _ => true,
+    }
+}
+
 impl Catalog {
+    /// The owner and the privileges that count: those of the present. An object that has since been dropped, or has lost a column or its
+    /// definition, is closed to everybody, except that a transaction keeps what it had at its own start.
+    fn security_now(&self, oid: u32) -> &Security {
+        static CLOSED: Security = Security::new(u32::MAX, Some(Vec::new()));
+        let then = self.security(oid);
+        let Some((present, old)) = self.present.as_ref().zip(self.object(oid)) else {
+            return then;
+        };
+        let now = present.objects.security(oid);
+        match present.objects.object(oid).filter(|it| !it.is_dropped()) {
+            Some(new) if present.objects.version(oid) == self.version(oid) || covers(new, old) => {
+                now
+            }
+            Some(_) if now != then => &CLOSED,
+            _ if present.is_imported => &CLOSED,
+            _ => then,
+        }
+    }
+
     /// The descriptor of an object, or of the table of an index.
     fn securable(&self, oid: u32) -> Option<&Object> {
         self.object(oid)
@@ -26,8 +68,14 @@ impl Catalog {
     }
 
     pub(crate) fn owner_of(&self, oid: u32) -> u32 {
-        self.security(self.securable(oid).map_or(oid, Object::oid))
+        self.security_now(self.securable(oid).map_or(oid, Object::oid))
             .owner
+    }
+
+    /// The owner in the snapshot, for the system catalogs.
+    pub(crate) fn shown_owner(&self, oid: u32) -> u32 {
+        let oid = self.securable(oid).map_or(oid, Object::oid);
+        self.shown_role(self.security(oid).owner)
     }
 
     /// Another front end can delete a user who owns objects. Tools fail on an owner without a name, so the catalog shows
@@ -60,7 +108,8 @@ impl Catalog {
         let Some(object) = self.securable(oid) else {
             return Held::default();
         };
-        let (class, Security { owner, acl, .. }) = (Class::of(object), self.security(object.oid()));
+        let (class, Security { owner, acl, .. }) =
+            (Class::of(object), self.security_now(object.oid()));
         let reading = if matches!(class, Class::Schema | Class::Type) {
             P::USAGE
         } else {
@@ -103,7 +152,7 @@ impl Catalog {
 
     /// The privileges of a role on a relation or on one of its columns; with `None`, on any column.
     pub(crate) fn held_on_column(&self, actor: &Actor, oid: u32, position: Option<usize>) -> Held {
-        let Security { owner, columns, .. } = self.security(oid);
+        let Security { owner, columns, .. } = self.security_now(oid);
         let lists = columns
             .iter()
             .filter(|it| position.is_none_or(|at| at == it.0));
@@ -167,7 +216,7 @@ impl Catalog {
 
     /// Each call of a routine makes this check.
     pub(crate) fn check_execute(&self, oid: u32) -> Result<()> {
-        if self.actor.is_superuser() || self.security(oid).acl.is_none() {
+        if self.actor.is_superuser() || self.security_now(oid).acl.is_none() {
             Ok(())
         } else {
             self.require(oid, P::EXECUTE)

@@ -50,9 +50,11 @@ pub use browsers::BrowserRules;
 pub use gathered::Gathered;
 pub use http2::ConnectionOptions;
 #[doc(hidden)]
-pub use protocol::{Incoming, Protocol};
+pub use protocol::{Incoming, Negotiated, Protocol};
 pub use service::{
     BoxError, ClientAddress, ConnectionInfo, Content, Received, Refusal, Service, Transport,
 };
 pub use threads::{Endpoint, Endpoints, Server};
+#[doc(hidden)]
+pub use traffic::Counted;
 pub use traffic::Traffic;

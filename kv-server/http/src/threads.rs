@@ -18,7 +18,7 @@ use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use multiraft::reply::Lane;
 use multiraft_net::sockets::{Acceptor, Callers, local_addr, prepare};
-use multiraft_net::tls::{Connection, Listener, Refusals, ServerTls, ShownCertificate};
+use multiraft_net::tls::{Connection, Listener, POSTGRESQL, Refusals, ServerTls, ShownCertificate};
 use tokio::net::TcpStream;
 use tokio::runtime::{Builder as RuntimeBuilder, Handle, Runtime};
 use tokio::sync::{mpsc, watch};
@@ -30,7 +30,7 @@ use super::browsers::BrowserRules;
 use super::client::Client;
 use super::http1::adapt;
 use super::http2::{self, ConnectionOptions};
-use super::protocol::{Incoming, Protocol};
+use super::protocol::{Incoming, Negotiated, Protocol};
 use super::service::{ClientAddress, ConnectionInfo, Service, Transport};
 use super::traffic::{Counted, Traffic};
 
@@ -478,6 +478,19 @@ async fn connection(shared: Arc<Shared>, accepted: Accepted, mut stopped: watch:
             _ = stopped.changed() => return,
         };
         match shaken {
+            Ok((stream, shown)) if stream.get_ref().1.alpn_protocol() == Some(POSTGRESQL) => {
+                let Some(other) = &shared.other else {
+                    return shared
+                        .log_refusal(from, "it asked for SQL, which this address does not serve");
+                };
+                let connection = Negotiated {
+                    stream,
+                    shown,
+                    from,
+                    stopped,
+                };
+                other.serve_negotiated(connection).await;
+            }
             Ok((stream, shown)) => {
                 let info = ConnectionInfo {
                     common_name: shown.and_then(|shown| user_of(shown, shared.client_cert_auth)),

@@ -27,7 +27,8 @@ impl Traffic {
 }
 
 /// A socket; see the module.
-pub(super) struct Counted<S> {
+#[doc(hidden)]
+pub struct Counted<S> {
     socket: S,
     traffic: Traffic,
 }
@@ -35,6 +36,11 @@ pub(super) struct Counted<S> {
 impl<S> Counted<S> {
     pub(super) fn new(socket: S, traffic: Traffic) -> Self {
         Self { socket, traffic }
+    }
+
+    /// The socket itself.
+    pub fn get_ref(&self) -> &S {
+        &self.socket
     }
 }
 

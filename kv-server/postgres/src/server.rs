@@ -1,16 +1,20 @@
 //! A connection from its first byte to its end: TLS, the startup message, the login, and the last error.
 
 use std::future::poll_fn;
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::{Arc, Once, Weak};
 use std::task::Poll;
 use std::time::Duration;
 
-use flotilla_http::{Incoming, Protocol};
+use flotilla_http::{Incoming, Negotiated, Protocol};
 use flotilla_keyspace::series::SeriesSource;
 use flotilla_sql::store::Pending;
 use flotilla_sql::types::{Error, Result, code};
 use flotilla_sql::{Engine, Startup};
+use multiraft_net::tls::{POSTGRESQL, ServerTls, ShownCertificate};
+use tokio::io::ReadBuf;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::decode::{self, First, STARTUP_BYTES_MAX, violation};
@@ -21,13 +25,16 @@ use crate::pool::Pool;
 use crate::queries::{Owner, Queries};
 use crate::registry::{Handle, Registry, process_id};
 use crate::slow::SlowStatement;
-use crate::socket::Socket;
+use crate::socket::{Socket, Stream};
 use crate::users::{self, Users};
 
 /// The time from the first byte to the end of the login, as PostgreSQL's `authentication_timeout`.
 const LOGIN_MAX: Duration = Duration::from_secs(60);
 /// How often sessions that send nothing are checked against changed users.
 const USERS_POLL: Duration = Duration::from_secs(1);
+
+/// The first byte of a TLS handshake, with which a client begins under `sslnegotiation=direct`.
+const HANDSHAKE: u8 = 0x16;
 
 /// The settings of a [`Server`].
 #[derive(Clone, Copy, Debug)]
@@ -49,6 +56,16 @@ struct Shared {
     client_cert_auth: bool,
     /// Starts [`follow_users`] with the first session.
     follower: Once,
+}
+
+/// The state of a new connection's encryption.
+enum Encryption {
+    /// The listener has no TLS.
+    Off,
+    /// The client must still ask for it.
+    Required(ServerTls),
+    /// The handshake is done. It holds the client's certificate.
+    On(Option<ShownCertificate>),
 }
 
 /// The content of a startup message.
@@ -93,12 +110,39 @@ impl Server {
 
 impl Protocol for Server {
     fn serve(&self, incoming: Incoming) -> Pending<'static, ()> {
+        let encryption = incoming.tls.map_or(Encryption::Off, Encryption::Required);
+        self.serve_stream(
+            Box::new(incoming.socket),
+            encryption,
+            incoming.from,
+            incoming.stopped,
+        )
+    }
+
+    fn serve_negotiated(&self, connection: Negotiated) -> Pending<'static, ()> {
+        let Negotiated {
+            stream,
+            shown,
+            from,
+            stopped,
+        } = connection;
+        self.serve_stream(Box::new(stream), Encryption::On(shown), from, stopped)
+    }
+}
+
+impl Server {
+    fn serve_stream(
+        &self,
+        stream: Box<dyn Stream>,
+        encryption: Encryption,
+        from: SocketAddr,
+        mut stopped: watch::Receiver<bool>,
+    ) -> Pending<'static, ()> {
         let shared = Arc::clone(&self.0);
         Box::pin(async move {
             let waker = poll_fn(|task| Poll::Ready(task.waker().clone())).await;
             let handle = Arc::new(Handle::new(waker));
-            let mut stopped = incoming.stopped.clone();
-            let mut served = pin!(shared.connection(incoming, Arc::clone(&handle)));
+            let mut served = pin!(shared.connection(stream, encryption, from, Arc::clone(&handle)));
             tokio::select! {
                 biased;
                 () = &mut served => return,
@@ -183,37 +227,77 @@ fn request(
 }
 
 impl Shared {
-    async fn connection(self: &Arc<Self>, incoming: Incoming, handle: Arc<Handle>) {
-        let (from, deadline) = (incoming.from, Instant::now() + LOGIN_MAX);
-        let mut socket = Socket::new(Box::new(incoming.socket), Arc::clone(&handle));
-        let mut output = Output::default();
+    /// The server's side of a TLS handshake. A client that has not asked for it in PostgreSQL's protocol must name that by ALPN.
+    async fn encrypt(
+        &self,
+        tls: &ServerTls,
+        stream: Box<dyn Stream>,
+        from: SocketAddr,
+        is_direct: bool,
+    ) -> Option<(Box<dyn Stream>, Encryption)> {
+        // In a box, because the state of a handshake takes kilobytes.
+        let reason = match Box::pin(tls.accept(stream, from)).await {
+            Ok((stream, _))
+                if is_direct && stream.get_ref().1.alpn_protocol() != Some(POSTGRESQL) =>
+            {
+                "it began with TLS, and did not name the protocol postgresql".to_owned()
+            }
+            Ok((stream, shown)) => return Some((Box::new(stream), Encryption::On(shown))),
+            Err(reason) => reason,
+        };
+        (self.registry).count_error(&Error::new(code::CONNECTION_EXCEPTION, ""));
+        tracing::debug!(%from, reason, "refused an SQL connection");
+        None
+    }
+
+    async fn connection(
+        self: &Arc<Self>,
+        mut stream: Box<dyn Stream>,
+        mut encryption: Encryption,
+        from: SocketAddr,
+        handle: Arc<Handle>,
+    ) {
+        let (mut output, deadline) = (Output::default(), Instant::now() + LOGIN_MAX);
+        let mut byte = [0];
+        if matches!(encryption, Encryption::Required(_)) {
+            let (stream, byte, handle) = (&mut stream, &mut byte, &handle);
+            let peek = poll_fn(move |task| match handle.check() {
+                Ok(()) => stream
+                    .tcp()
+                    .poll_peek(task, &mut ReadBuf::new(byte))
+                    .map(drop),
+                Err(_) => Poll::Ready(()),
+            });
+            // The next read reports a failure.
+            let _ = timeout_at(deadline, peek).await;
+        }
+        let is_direct = byte == [HANDSHAKE];
+        let mut wants_tls = is_direct;
+        let (socket, mut first) = loop {
+            if let (Encryption::Required(tls), true) = (&encryption, wants_tls) {
+                let Some(encrypted) = self.encrypt(tls, stream, from, is_direct).await else {
+                    return;
+                };
+                (stream, encryption) = encrypted;
+            }
+            let can_encrypt = matches!(encryption, Encryption::Required(_));
+            let socket = Socket::new(stream, Arc::clone(&handle));
+            match before(deadline, negotiate(&socket, &mut output, can_encrypt)).await {
+                Ok(First::Tls) => (stream, wants_tls) = (socket.into_stream(), true),
+                first => break (socket, first),
+            }
+        };
         let mut transport = Transport {
             is_private: from.ip().to_canonical().is_loopback(),
             certified: None,
         };
-        let mut first = before(
-            deadline,
-            negotiate(&socket, &mut output, incoming.tls.is_some()),
-        )
-        .await;
-        match (incoming.tls, &first) {
-            (Some(tls), Ok(First::Tls)) => {
-                // In a box, because the state of a handshake takes kilobytes.
-                let (stream, shown) = match Box::pin(tls.accept(socket.into_stream(), from)).await {
-                    Ok((stream, shown)) => (Box::new(stream), shown),
-                    Err(reason) => {
-                        self.registry
-                            .count_error(&Error::new(code::CONNECTION_EXCEPTION, ""));
-                        return tracing::debug!(%from, reason, "refused an SQL connection");
-                    }
-                };
+        match (encryption, &first) {
+            (Encryption::On(shown), _) => {
                 let name = shown.map(|shown| shown.common_name);
                 transport.certified = name.filter(|name| self.client_cert_auth && !name.is_empty());
                 transport.is_private = true;
-                socket = Socket::new(stream, handle);
-                first = before(deadline, negotiate(&socket, &mut output, false)).await;
             }
-            (Some(_), Ok(First::Startup { .. })) => {
+            (Encryption::Required(_), Ok(First::Startup { .. })) => {
                 let error = Error::new(
                     code::INVALID_AUTHORIZATION_SPECIFICATION,
                     "this address requires TLS",

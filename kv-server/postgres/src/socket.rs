@@ -9,6 +9,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use flotilla_http::Counted;
 use flotilla_sql::Charge;
 use flotilla_sql::types::{Error, Result, code};
 use multiraft_net::tls::TlsStream;
@@ -48,6 +49,12 @@ impl Stream for TcpStream {
 impl Stream for TlsStream<Box<dyn Stream>> {
     fn tcp(&self) -> &TcpStream {
         self.get_ref().0.tcp()
+    }
+}
+
+impl Stream for TlsStream<Counted<TcpStream>> {
+    fn tcp(&self) -> &TcpStream {
+        self.get_ref().0.get_ref()
     }
 }
 

@@ -185,14 +185,14 @@ class Member(Server):
 
     def __init__(self, name: str, work: Path, port: int, peer_port: int, flags: Sequence[str], is_kept: bool = False) -> None:
         super().__init__(name, work, port, is_kept)
-        self.url = f"http://127.0.0.1:{port}"
+        self.url = self.listen_urls = f"http://127.0.0.1:{port}"
         self.peer_url = self.listen_peer_url = f"http://127.0.0.1:{peer_port}"
         self.cluster = [self]
         self.flags = flags
         self.binary = FLOTILLA
 
     def start(self) -> None:
-        flags = [f"--name={self.name}", "--data-dir=data", f"--listen-client-urls={self.url}", f"--advertise-client-urls={self.url}"]
+        flags = [f"--name={self.name}", "--data-dir=data", f"--listen-client-urls={self.listen_urls}", f"--advertise-client-urls={self.url}"]
         flags += [f"--listen-peer-urls={self.listen_peer_url}", f"--initial-advertise-peer-urls={self.peer_url}"]
         flags += ["--initial-cluster=" + ",".join(f"{member.name}={member.peer_url}" for member in self.cluster)]
         self.spawn(self.binary, "server", *flags, *self.flags, env={})

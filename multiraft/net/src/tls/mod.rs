@@ -35,6 +35,8 @@ pub use client::is_protected;
 pub use client::{ClientTls, ClientTlsOptions, connect, connect_url, open};
 pub use refusals::Refusals;
 pub use self_signed::self_signed;
+#[doc(hidden)]
+pub use server::POSTGRESQL;
 pub use server::{ServerTls, ServerTlsOptions, TlsStream};
 
 /// A connection, whatever protects it.

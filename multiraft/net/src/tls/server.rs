@@ -29,6 +29,10 @@ const HANDSHAKE: Duration = Duration::from_secs(10);
 /// How long it may take to look up whether a certificate is for the address that it comes from.
 const LOOK_UP: Duration = Duration::from_secs(10);
 
+/// The ALPN name of PostgreSQL's protocol.
+#[doc(hidden)]
+pub const POSTGRESQL: &[u8] = b"postgresql";
+
 /// A connection whose handshake is done.
 pub type TlsStream<S> = tokio_rustls::server::TlsStream<S>;
 
@@ -209,7 +213,10 @@ fn config(options: &ServerTlsOptions) -> Result<ServerConfig, String> {
         }
     };
     let mut config = builder.with_cert_resolver(identity(&options.identity, &provider)?);
-    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    // The handshake fails if a client offers only other names. libpq offers its own since version 17.
+    config.alpn_protocols = [&b"h2"[..], b"http/1.1", POSTGRESQL]
+        .map(<[u8]>::to_vec)
+        .into();
     if asks {
         // A session that is taken up again is not verified again, and its certificate may have ended meanwhile.
         config.session_storage = Arc::new(NoServerSessionStorage {});

@@ -2,10 +2,10 @@
 
 use std::fmt;
 use std::io::{self, ErrorKind};
-use std::net::{SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 
-use multiraft::sockets::{listen_restricted, prepare};
+use multiraft::sockets::{bind_ipv6_wildcard, listen_restricted, prepare};
 
 use crate::failure::Failure;
 
@@ -82,12 +82,25 @@ impl SocketFiles {
         Ok(address)
     }
 
-    fn bind_port(&mut self, address: SocketAddr) -> io::Result<TcpListener> {
+    /// `0.0.0.0` also serves IPv6, unless one of the other addresses is for IPv6 at its port.
+    fn bind_port(
+        &mut self,
+        address: SocketAddr,
+        others: &[ListenAddress],
+    ) -> io::Result<TcpListener> {
         let has_address = |socket: &TcpListener| socket.local_addr().ok() == Some(address);
-        match self.reserved.iter().position(has_address) {
-            Some(at) => Ok(self.reserved.swap_remove(at)),
-            None => TcpListener::bind(address),
+        if let Some(at) = self.reserved.iter().position(has_address) {
+            return Ok(self.reserved.swap_remove(at));
         }
+        let is_ipv6 = |it: &ListenAddress| matches!(it.place, Place::Port(SocketAddr::V6(it)) if it.port() == address.port());
+        // Binding IPv4 first reports a taken port as an error, without a warning about IPv6 before it.
+        let ipv4 = TcpListener::bind(address)?;
+        if address.ip() != Ipv4Addr::UNSPECIFIED || others.iter().any(is_ipv6) {
+            return Ok(ipv4);
+        }
+        drop(ipv4);
+        bind_ipv6_wildcard(address, true, true)
+            .map_or_else(|| TcpListener::bind(address), |it| Ok(it.into()))
     }
 
     /// Listens on all addresses, or on none.
@@ -108,7 +121,7 @@ impl SocketFiles {
     ) -> Result<Vec<TcpListener>, Failure> {
         let bind = |address: &ListenAddress| {
             let bound = match &address.place {
-                Place::Port(address) => self.bind_port(*address),
+                Place::Port(address) => self.bind_port(*address, addresses),
                 Place::File(path) => {
                     let bound = listen_restricted(path, restrict);
                     if bound.is_ok() {
@@ -158,6 +171,31 @@ mod tests {
     use flotilla_tests::process::free_port;
 
     use super::*;
+
+    #[test]
+    fn ipv4_wildcard_serves_each_family_that_the_machine_has() {
+        let has_ipv6 = TcpListener::bind("[::1]:0").is_ok();
+        let at = |host: &str, port: u16| ListenAddress {
+            place: Place::Port(format!("{host}:{port}").parse().unwrap()),
+            is_protected: false,
+        };
+        for hosts in [
+            &["0.0.0.0"][..],
+            &["0.0.0.0", "[::1]"],
+            &["[::1]", "0.0.0.0"],
+        ] {
+            let port = free_port();
+            let addresses = Vec::from_iter(hosts.iter().map(|host| at(host, port)));
+            let bound = SocketFiles::default().bind(&addresses, "--listen-client-urls");
+            assert_eq!(bound.is_ok(), has_ipv6 || hosts.len() == 1, "{hosts:?}");
+            let connects = |host: &str| std::net::TcpStream::connect((host, port)).is_ok();
+            assert_eq!(
+                (connects("127.0.0.1"), connects("::1")),
+                (bound.is_ok(), has_ipv6),
+                "{hosts:?}"
+            );
+        }
+    }
 
     #[test]
     fn port_given_twice_is_not_blamed_on_another_process() {

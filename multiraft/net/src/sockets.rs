@@ -7,7 +7,9 @@
 
 use std::fs::{self, Permissions};
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener as StdListener, TcpStream as StdStream};
+use std::net::{
+    Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener as StdListener, TcpStream as StdStream,
+};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::os::unix::net::UnixListener as StdUnixListener;
@@ -61,6 +63,38 @@ pub fn prepare(socket: &StdListener) -> io::Result<()> {
         socket.set_tcp_keepalive(&keepalive.with_interval(KEEPALIVE))?;
     }
     Ok(())
+}
+
+/// If the address is `0.0.0.0`, binds a socket to `[::]` at the same port. Go does so, and etcd's and Consul's users rely on it.
+/// With `is_dual_stack` the socket also serves IPv4. `None` if the machine has no IPv6, or the port is taken.
+#[doc(hidden)]
+#[must_use]
+pub fn bind_ipv6_wildcard(
+    address: SocketAddr,
+    is_tcp: bool,
+    is_dual_stack: bool,
+) -> Option<OwnedFd> {
+    if address.ip() != Ipv4Addr::UNSPECIFIED {
+        return None;
+    }
+    let kind = if is_tcp { Type::STREAM } else { Type::DGRAM };
+    let socket = Socket2::new(Domain::IPV6, kind, None).ok()?;
+    let bind = || {
+        socket.set_only_v6(!is_dual_stack)?;
+        socket.set_reuse_address(is_tcp)?;
+        socket.bind(&SocketAddr::from((Ipv6Addr::UNSPECIFIED, address.port())).into())?;
+        if is_tcp {
+            socket.listen(i32::MAX)
+        } else {
+            Ok(())
+        }
+    };
+    bind()
+        .inspect_err(
+            |error| tracing::warn!(%address, %error, "cannot listen for IPv6 clients at this port"),
+        )
+        .ok()?;
+    Some(socket.into())
 }
 
 /// Sets the keepalive probes of a connection, unless it is a Unix socket.
@@ -232,7 +266,10 @@ impl Acceptor {
     /// The system's. Most often no descriptor is left; the next call may do better.
     pub async fn accept(&mut self) -> io::Result<(StdStream, SocketAddr)> {
         if self.held.is_none() {
-            self.held = Some(self.socket.accept().await?);
+            let (stream, mut from) = self.socket.accept().await?;
+            // A dual-stack socket reports an IPv4 client as `::ffff:a.b.c.d`.
+            from.set_ip(from.ip().to_canonical());
+            self.held = Some((stream, from));
         }
         loop {
             if let Some(accepted) = self

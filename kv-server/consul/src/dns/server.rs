@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::thread::{Builder as ThreadBuilder, JoinHandle};
 use std::time::Duration;
 
-use multiraft::sockets::{Acceptor, Callers, prepare};
+use multiraft::sockets::{Acceptor, Callers, bind_ipv6_wildcard, prepare};
 use rand::SeedableRng;
 use rand::rngs::{StdRng, SysRng};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -100,8 +100,15 @@ impl Server {
         let mut sockets = Vec::new();
         let mut bound = Vec::new();
         for (udp, tcp) in listening.0 {
-            bound.push(udp.local_addr()?);
+            let address = udp.local_addr()?;
+            bound.push(address);
             sockets.push((Bound::new(udp)?, tcp));
+            if let Some(udp) = bind_ipv6_wildcard(address, false, false)
+                && let Some(tcp) = bind_ipv6_wildcard(address, true, false).map(TcpListener::from)
+            {
+                prepare(&tcp)?;
+                sockets.push((Bound::new(udp.into())?, tcp));
+            }
         }
         let runtime = RuntimeBuilder::new_current_thread().enable_all().build()?;
         let mut random = StdRng::try_from_rng(&mut SysRng).map_err(io::Error::other)?;

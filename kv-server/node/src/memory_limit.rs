@@ -8,6 +8,8 @@ use std::time::{Duration, Instant};
 
 /// How long a measurement of the process's memory is used.
 const MEASURED_EVERY: Duration = Duration::from_millis(5);
+/// How long the limits are used. A container can be resized while it runs.
+const LIMITS_READ_EVERY: Duration = Duration::from_secs(1);
 /// The resource limits, each with the figure in `/proc/self/status` that it bounds.
 const RESOURCES: [(&str, &str); 2] = [
     ("Max address space", "VmSize:"),
@@ -34,6 +36,7 @@ pub fn is_memory_exhausted() -> bool {
 
 struct Gauge {
     limits: Limits,
+    limits_at: Instant,
     status: File,
     last: Option<(Instant, bool)>,
 }
@@ -51,13 +54,21 @@ impl Gauge {
         });
         Some(Self {
             limits: Limits::new(&read),
+            limits_at: Instant::now(),
             status: status.ok()?,
             last: None,
         })
     }
 
     fn is_exhausted(&mut self) -> bool {
-        self.last.take_if(|(at, _)| at.elapsed() > MEASURED_EVERY);
+        let is_stale = self
+            .last
+            .take_if(|(at, _)| at.elapsed() > MEASURED_EVERY)
+            .is_some();
+        if is_stale && self.limits_at.elapsed() > LIMITS_READ_EVERY {
+            self.limits_at = Instant::now();
+            self.limits.update(&read);
+        }
         let measure = || {
             let status = (self.status.rewind()).and_then(|()| io::read_to_string(&self.status));
             let is_reached = status.is_ok_and(|status| self.limits.are_reached(&status));
@@ -98,20 +109,30 @@ impl Limits {
     fn new(read: &dyn Fn(&str) -> String) -> Self {
         let mut resident = vec![number(&read("/proc/meminfo"), "MemTotal:").map(|kib| kib << 10)];
         for line in read("/proc/self/cgroup").lines() {
-            let (mount, group, file) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
-                [_, "", group] => ("", group, "memory.max"),
-                [_, "memory", group] => ("/memory", group, "memory.limit_in_bytes"),
+            let (mount, group, files) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
+                [_, "", group] => ("", group, &["memory.max", "memory.high"][..]),
+                [_, "memory", group] => ("/memory", group, &["memory.limit_in_bytes"][..]),
                 _ => continue,
             };
             // A container may see its own group at the root of the mount.
             for group in Path::new(group).ancestors() {
-                let path = format!("/sys/fs/cgroup{mount}{}", group.join(file).display());
-                resident.push(number(&read(&path), ""));
+                for file in files {
+                    let path = format!("/sys/fs/cgroup{mount}{}", group.join(file).display());
+                    resident.push(number(&read(&path), ""));
+                }
             }
         }
         Self {
             resident: resident.into_iter().flatten().min(),
             mapped: RESOURCES.map(|(label, _)| number(&read("/proc/self/limits"), label)),
+        }
+    }
+
+    /// Keeps the old limits if no file can be read, as when the process has no free descriptor.
+    fn update(&mut self, read: &dyn Fn(&str) -> String) {
+        let new = Self::new(read);
+        if new.resident.is_some() {
+            *self = new;
         }
     }
 
@@ -122,7 +143,8 @@ impl Limits {
 
     fn are_reached(&self, status: &str) -> bool {
         let bytes = |label| number(status, label).unwrap_or(0) << 10;
-        let resident = bytes("RssAnon:");
+        // gVisor reports only the sum.
+        let resident = number(status, "RssAnon:").map_or_else(|| bytes("VmRSS:"), |kib| kib << 10);
         // The allocator never unmaps its arenas, so only the resident memory shows that they have room again.
         let is_mapped = |(limit, (_, label)): (Option<u64>, _)| {
             limit.is_some_and(|limit| bytes(label) > limit / 8 * 7 && resident > usable(limit))
@@ -151,6 +173,7 @@ mod tests {
         for (file, content, expected) in [
             ("/sys/fs/cgroup/a/b/memory.max", "max\n", 8192),
             ("/sys/fs/cgroup/a/memory.max", "100\n", 100),
+            ("/sys/fs/cgroup/a/memory.high", "120\n", 120),
             ("/sys/fs/cgroup/memory/memory.limit_in_bytes", "200\n", 200),
             (
                 "/proc/self/limits",
@@ -166,7 +189,10 @@ mod tests {
                     _ => "",
                 })
             };
-            assert_eq!(Limits::new(&read).least(), Some(expected), "{file}");
+            let mut limits = Limits::new(&|_| "MemTotal: 1 kB".to_owned());
+            limits.update(&read);
+            limits.update(&|_| String::new());
+            assert_eq!(limits.least(), Some(expected), "{file}");
         }
     }
 
@@ -182,8 +208,11 @@ mod tests {
             (210, 360, true),
             (880, 0, true),
         ] {
-            let status = format!("VmSize: 9000 kB\nRssAnon: {resident} kB\nVmData: {data} kB\n");
-            assert_eq!(limits.are_reached(&status), expected, "{status}");
+            for label in ["VmRSS: 9000 kB\nRssAnon", "VmRSS"] {
+                let status =
+                    format!("VmSize: 9000 kB\n{label}: {resident} kB\nVmData: {data} kB\n");
+                assert_eq!(limits.are_reached(&status), expected, "{status}");
+            }
         }
     }
 }

@@ -179,7 +179,7 @@ impl TargetArgs {
                 Ok(Box::new(Etcd::new(runtime, connector, connection)))
             }
             (None, None) => Err(Failure::Failed(format!(
-                "{} knows no keyspace {name}{}; create one with `flotilla ranges create`, or with the server's --keyspace or --consul",
+                "{} knows no keyspace {name}{} that this user may read; check --user and its permissions, or create one with `flotilla ranges create`, or with the server's --keyspace or --consul",
                 connection.url,
                 self.kind.map_or("", |_| " of this kind"),
             ))),

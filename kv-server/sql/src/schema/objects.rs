@@ -410,6 +410,10 @@ impl Objects {
         self.entries.get(&oid).map(|entry| entry.version)
     }
 
+    pub(crate) fn oids(&self) -> impl Iterator<Item = u32> {
+        self.entries.keys().copied()
+    }
+
     pub(crate) fn security(&self, oid: u32) -> &Security {
         self.entries
             .get(&oid)

@@ -11,6 +11,7 @@ use flotilla_sql_store::{
 use flotilla_sql_types::{Error, Result, code};
 
 use super::context::{Context, Isolation};
+use super::listed_locks::Target;
 use super::locks::{LockName, concurrent_update};
 use super::shared::store_error;
 use super::writes::Writes;
@@ -35,6 +36,49 @@ impl Schema {
             stamp: None,
             read: None,
         }
+    }
+}
+
+/// The objects that others have created, changed or dropped since the snapshot of a transaction above READ COMMITTED.
+///
+/// Each statement of the transaction starts with the snapshot's catalog and the own changes, so the two must fit together.
+#[derive(Default)]
+pub(super) struct Outdated {
+    oids: BTreeSet<u32>,
+    /// What the objects used, before or after, and their schemas and names.
+    used: BTreeSet<u32>,
+    names: BTreeSet<(u32, String)>,
+}
+
+impl Outdated {
+    fn note(&mut self, old: &Objects, new: &Objects) {
+        for oid in old.oids().chain(new.oids()) {
+            if old.version(oid) != new.version(oid) && self.oids.insert(oid) {
+                for object in old.object(oid).into_iter().chain(new.object(oid)) {
+                    self.used.extend(object.uses());
+                    let name = |name: &str| (object.schema(), name.to_owned());
+                    self.names.extend(object.names().into_iter().map(name));
+                }
+            }
+        }
+    }
+
+    /// Whether the transaction has locked one of them, or one of their names.
+    fn is_locked(&self, cx: &Context) -> bool {
+        let is_outdated = |lock: &((Target, Mode), u32)| match lock.0.0 {
+            Target::Relation(oid) | Target::Descriptor(oid) => self.oids.contains(&oid),
+            _ => false,
+        };
+        let is_held = |it: &(u32, String)| cx.holds(LockName::Name(it.0, &it.1), Mode::Exclusive);
+        self.names.iter().any(is_held)
+            || cx.listed_locks.lists().transaction.iter().any(is_outdated)
+    }
+
+    /// Whether a new descriptor, or its deletion, may contradict one of them.
+    fn concerns(&self, oid: u32, object: Option<&Object>) -> bool {
+        self.oids.contains(&oid)
+            || self.used.contains(&oid)
+            || object.is_some_and(|object| !object.uses().is_disjoint(&self.oids))
     }
 }
 
@@ -186,11 +230,20 @@ impl Context {
     }
 
     /// Moves the statement's view and catalog to the newest grant or timestamp, and to all writes so far. DDL calls it after its locks and
-    /// before it looks at the schema or the rows. Above READ COMMITTED it is 40001 if another transaction has changed the schema.
+    /// before it looks at the schema or the rows. Above READ COMMITTED it is 40001 if another transaction has changed a locked object.
     pub(crate) async fn advance(&mut self) -> Result<()> {
-        let digest = self.catalog.digest;
-        self.use_schema_of(self.txn.latest).await?;
-        if digest != self.catalog.digest && self.isolation() != Isolation::ReadCommitted {
+        if self.txn.state.schema.stamp != Some(self.txn.latest.stamp) {
+            let before = self.catalog.objects.clone();
+            self.use_schema_of(self.txn.latest).await?;
+            if before.digest != self.catalog.digest && self.isolation() != Isolation::ReadCommitted
+            {
+                let outdated = self.txn.outdated.get_or_insert_default();
+                outdated.note(&before, &self.catalog);
+            }
+        } else {
+            self.follow_roles()?;
+        }
+        if (self.txn.outdated.as_ref()).is_some_and(|it| it.is_locked(self)) {
             return Err(concurrent_update());
         }
         self.view.at = self.txn.latest.timestamp;
@@ -237,6 +290,9 @@ impl Context {
 
     async fn store_descriptor(&mut self, oid: u32, bytes: Option<Bytes>) -> Result<()> {
         let objects = self.catalog.with(oid, bytes.as_deref())?;
+        if (self.txn.outdated.as_ref()).is_some_and(|it| it.concerns(oid, objects.object(oid))) {
+            return Err(concurrent_update());
+        }
         let (mut roles, known) = (
             objects.security(oid).roles(),
             self.catalog.security(oid).roles(),
@@ -348,6 +404,9 @@ impl Context {
 
     /// Restarts the statement if a table, which it has just locked, differs from the one for which it was planned.
     pub(crate) async fn check_table(&self, table: &Table) -> Result<()> {
+        if (self.txn.outdated.as_ref()).is_some_and(|it| it.oids.contains(&table.oid)) {
+            return Err(self.restart());
+        }
         match self.newer_catalog().await? {
             Some(newer) if newer.table_by_oid(table.oid).is_none_or(|t| **t != *table) => {
                 Err(self.restart())

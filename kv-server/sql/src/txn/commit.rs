@@ -310,7 +310,7 @@ impl Context {
         (txn.is_size_limited, txn.is_imported) = (false, false);
         (txn.savepoint_memory, self.pins.last) = (None, None);
         txn.held.clear();
-        txn.id = None;
+        (txn.id, txn.outdated) = (None, None);
         txn.sequence_states.clear();
         txn.notifications = Vec::new();
         txn.notified.clear();

@@ -132,6 +132,7 @@ pub(super) struct Transaction {
     pub(super) snapshot: Option<Moment>,
     /// The newest timestamp that the session has received.
     pub(super) latest: Moment,
+    pub(super) outdated: Option<Box<super::catalog::Outdated>>,
     pub(super) checks: Checks,
     pub(super) held: Held,
     /// The storages that it has created.
@@ -308,6 +309,7 @@ impl Context {
                 state: state.clone(),
                 snapshot: None,
                 latest: Moment::default(),
+                outdated: None,
                 checks: Checks::default(),
                 held: Held::default(),
                 new_storages: BTreeSet::new(),

@@ -3,7 +3,7 @@
 use flotilla_sql_store::Mode;
 use flotilla_sql_syntax::ast::{self, Constraint, Name, ReferentialAction};
 use flotilla_sql_types::cast::{self, Coercion};
-use flotilla_sql_types::{Error, Result, code};
+use flotilla_sql_types::{Error, Result, Type, code};
 
 use super::{indexes, names, storages};
 use crate::schema::{ForeignKey, Index, Privileges, Table, Timing, is_temporary};
@@ -71,7 +71,14 @@ pub(super) fn check_types(child: &Table, parent: &Table, key: &ForeignKey) -> Re
             continue;
         }
         let cast = cast::find(ours.ty, theirs.ty, Coercion::Implicit);
-        if cast.as_ref().is_some_and(|cast| !cast.is_immutable()) {
+        // PostgreSQL compares these without a cast.
+        let is_wider = matches!(
+            (ours.ty, theirs.ty),
+            (Type::FLOAT8, Type::FLOAT4)
+                | (Type::TIMESTAMP | Type::TIMESTAMPTZ, Type::DATE)
+                | (Type::TIMESTAMPTZ, Type::TIMESTAMP)
+        );
+        if is_wider || cast.as_ref().is_some_and(|cast| !cast.is_immutable()) {
             return Err(Error::unsupported(format_args!(
                 "a foreign key from {} to {}",
                 ours.ty, theirs.ty

@@ -378,10 +378,23 @@ impl Expr {
             (Self::Apply(Op::Or, any), _) => any.iter().all(|e| e.implies(predicate)),
             (Self::Apply(Op::And, all), _) => all.iter().any(|e| e.implies(predicate)),
             (_, Self::Apply(Op::Or, any)) => any.iter().any(|p| self.implies(p)),
+            _ if self.as_truth().is_some() && self.as_truth() == predicate.as_truth() => true,
             (Self::Apply(Op::Compare(..), sides), Self::Apply(Op::Not, negated)) => {
                 matches!(&negated[0], Self::Apply(Op::IsNull, value) if sides.contains(&value[0]))
             }
             _ => self.bound_implies(predicate) == Some(true),
+        }
+    }
+
+    /// The boolean column that it tests, and the value for which it holds.
+    fn as_truth(&self) -> Option<(usize, bool)> {
+        match (self, self.operands()) {
+            (Self::Apply(Op::Not, _), [column]) => Some((column.as_column()?, false)),
+            (
+                Self::Apply(Op::Compare(Comparison::Equal, _), _),
+                [column, Self::Constant(Value::Bool(value))],
+            ) => Some((column.as_column()?, *value)),
+            _ => Some((self.as_column()?, true)),
         }
     }
 

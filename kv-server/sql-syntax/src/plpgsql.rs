@@ -346,8 +346,29 @@ impl Program {
 
 /// The names of the functions that a body may call. `None` if it may read or write a table itself.
 pub fn called_functions(body: &str) -> Option<Vec<String>> {
-    const STATEMENTS: &str = "alter call create delete drop execute fetch insert merge move open refresh table truncate update";
-    let (mut names, mut previous, mut openers) = (Vec::new(), String::new(), Vec::new());
+    let summary = summarize(body);
+    (!summary.uses_tables).then_some(summary.calls)
+}
+
+/// What a body may do itself, judged by its words.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Summary {
+    pub calls: Vec<String>,
+    pub uses_tables: bool,
+    /// Whether it has `SET` or `RESET`.
+    pub changes_session: bool,
+    /// The words that may name a table.
+    pub names: std::collections::BTreeSet<String>,
+    /// Whether it may use other tables too, or change the schema.
+    pub is_opaque: bool,
+}
+
+#[doc(hidden)]
+pub fn summarize(body: &str) -> Summary {
+    let (mut summary, mut openers) = (Summary::default(), Vec::new());
+    let (mut previous, mut is_field) = (String::new(), false);
     for token in Lexer::new(body) {
         let text = &body[token.start..token.end];
         let word = if token.kind == Kind::Word {
@@ -357,20 +378,39 @@ pub fn called_functions(body: &str) -> Option<Vec<String>> {
         };
         match &*word {
             "(" => {
-                names.extend(parse_name(&previous).map(|name| name.name));
+                summary
+                    .calls
+                    .extend(parse_name(&previous).map(|name| name.name));
                 openers.push(matches!(
                     &*previous,
                     "extract" | "substring" | "trim" | "overlay"
                 ));
             }
             ")" => drop(openers.pop()),
-            "from" if previous != "distinct" && openers.last() != Some(&true) => return None,
-            _ if STATEMENTS.split(' ').any(|known| known == word) => return None,
+            "from" => {
+                summary.uses_tables |= previous != "distinct" && openers.last() != Some(&true);
+            }
+            "set" | "reset" => {
+                let starts = ["", ";", "begin", "then", "else", "loop"];
+                summary.changes_session |= starts.contains(&&*previous);
+            }
+            "notify" => summary.calls.push("pg_notify".to_owned()),
+            "call" | "delete" | "insert" | "merge" | "table" | "update" => {
+                summary.uses_tables = true;
+            }
+            "alter" | "create" | "drop" | "execute" | "fetch" | "move" | "open" | "refresh"
+            | "truncate" => (summary.uses_tables, summary.is_opaque) = (true, true),
             _ => {}
         }
+        summary.is_opaque |= word == "do" && previous != ")" && previous != "conflict";
+        if !is_field && (token.kind == Kind::Word || word.ends_with('"')) {
+            let name = parse_name(&word).map(|name| name.name);
+            summary.names.insert(name.unwrap_or_else(|_| word.clone()));
+        }
+        is_field = word == "." && matches!(&*previous, "new" | "old");
         previous = word;
     }
-    Some(names)
+    summary
 }
 
 pub fn is_sqlstate(text: &str) -> bool {

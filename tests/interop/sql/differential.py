@@ -127,8 +127,7 @@ class Table:
     def write(self) -> str:
         dice = self.dice
         returning = dice.choice(["", " RETURNING *", " RETURNING id, c2"])
-        # Only the first row may have a null key: Flotilla reports that before a duplicate in an earlier row, and PostgreSQL after it.
-        rows = ", ".join(self.row(dice.randrange(80), at > 0) for at in range(dice.randint(1, 3)))
+        rows = ", ".join(self.row(dice.randrange(80), False) for _ in range(dice.randint(1, 3)))
         name = dice.choice([*self.types])
         match dice.randrange(7):
             case 0:
@@ -149,9 +148,10 @@ class Table:
 
 
 class Pair:
-    """A session on each server."""
+    """A session on each server. If it `compares_violations`, errors of class 23 must also name the same constraint and key."""
 
-    def __init__(self, reference: Session, subject: Session) -> None:
+    def __init__(self, reference: Session, subject: Session, compares_violations: bool = False) -> None:
+        self.compares_violations = compares_violations
         self.sessions = reference, subject
         self.differences: list[str] = []
         self.history: list[str] = []
@@ -164,7 +164,8 @@ class Pair:
             for result in results:
                 result.rows.sort(key=repr)
         wanted, found = results
-        if replace(wanted, message="") == replace(found, message=""):
+        texts = {it.message.split("\nCONTEXT")[0] for it in results if self.compares_violations and it.code.startswith("23")}
+        if replace(wanted, message="") == replace(found, message="") and len(texts) <= 1:
             self.errors += bool(wanted.code)
             return wanted
         lines = [f"{statement};" + (f" with {parameters}" if parameters else "")]

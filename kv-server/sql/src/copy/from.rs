@@ -19,7 +19,7 @@ use super::{bad_format, without_restart};
 use crate::client::Client;
 use crate::ddl::Load;
 use crate::query::stored::TableRules;
-use crate::query::{Binder, Expr};
+use crate::query::{Binder, Expr, StateUse};
 use crate::schema::Table;
 use crate::txn::{Context, Savepoint};
 use crate::write::{enforce, insert_rows, triggers};
@@ -378,7 +378,20 @@ pub(super) async fn run(
         let text = "cannot perform COPY FREEZE because the table was not created or truncated in the current subtransaction";
         return Err(Error::new(code::OBJECT_NOT_IN_PREREQUISITE_STATE, text));
     }
-    let rules = TableRules::new(cx.catalog(), &table, &cx.types)?;
+    let catalog = cx.catalog();
+    let mut rules = TableRules::new(catalog, &table, &cx.types)?;
+    let checks = Binder::new(catalog, &cx.types, Vec::new()).input_checks(&table, &positions)?;
+    let omitted: Vec<_> = (0..table.columns.len())
+        .filter(|at| rules.has_default(*at) && !positions.contains(at))
+        .collect();
+    let mut state = StateUse::default();
+    state.add_stage(&mut checks.iter().map(|check| &check.1), catalog);
+    state.add_stage(
+        &mut omitted.iter().filter_map(|at| rules.default_of(*at)),
+        catalog,
+    );
+    rules.add_stages(&mut state, INSERT, true, catalog);
+    rules.is_row_by_row |= state.needs_row_order();
     // A part must contain nothing but rows of this statement, in a table as others know it.
     let is_first_write = !cx.has_writes() && table.triggers.is_empty();
     let mut writer = Writer {
@@ -389,16 +402,12 @@ pub(super) async fn run(
         committed: 0,
     };
     client.start_copy_in(options.format == Format::Binary, positions.len())?;
-    let defaults = table
-        .live_columns()
-        .filter(|(at, _)| rules.has_default(*at));
     let mut reader = Reader {
         input: Input::new(client, options, cx.reservation()),
         options,
         rules: &rules,
-        checks: Binder::new(cx.catalog(), &cx.types, Vec::new())
-            .input_checks(&table, &positions)?,
-        omitted: (defaults.map(|(p, _)| p).filter(|p| !positions.contains(p))).collect(),
+        checks,
+        omitted,
         positions,
         is_never_null,
         is_null_if_quoted,

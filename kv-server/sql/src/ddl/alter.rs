@@ -20,7 +20,7 @@ use crate::schema::keys::PREFIX_BYTES;
 use crate::schema::{
     Expression, Kind, Object, Source, Table, Timing, properties, refuse_system_column, wrong_kind,
 };
-use crate::txn::{Cause, Context, store_error};
+use crate::txn::{Context, store_error};
 
 /// PostgreSQL runs the actions of one statement in this order.
 fn phase(action: &AlterAction) -> u8 {
@@ -198,17 +198,7 @@ pub(super) async fn table(cx: &mut Context, alter: &AlterTable) -> Result<()> {
 
 /// Fails if a deferred check waits for rows that the transaction has written to a table.
 pub(super) fn check_no_pending(cx: &Context, table: &Table, command: &str) -> Result<()> {
-    let is_pending = cx.deferred_checks().any(|(constraint, cause)| {
-        cx.catalog()
-            .owner(constraint)
-            .is_some_and(|owner| match cause {
-                Cause::Written | Cause::AllRows => owner.oid == table.oid,
-                Cause::Deleted | Cause::Updated => owner
-                    .foreign_key(constraint)
-                    .is_some_and(|key| key.parent == table.oid),
-            })
-    });
-    if is_pending || cx.tables_with_deferred_triggers().contains(&table.oid) {
+    if cx.deferred_causes(table.oid).next().is_some() {
         return Err(Error::new(
             code::OBJECT_IN_USE,
             format!(

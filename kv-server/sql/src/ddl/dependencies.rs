@@ -14,7 +14,7 @@ use crate::schema::{
     CONSTRAINT, Catalog, Column, Definition, Expression, Kind, Named, Object, Space, Table,
     extensions, type_object,
 };
-use crate::txn::{Context, LockName, Severity};
+use crate::txn::{Cause, Context, LockName, Severity};
 
 /// Something that can be dropped. The first number is the oid of its descriptor.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -391,7 +391,7 @@ async fn apply(cx: &mut Context, oid: u32, all: &BTreeSet<Item>) -> Result<()> {
             return change.apply(cx).await;
         }
         Some(Object::Table(table)) => {
-            if cx.tables_with_deferred_triggers().contains(&oid) {
+            if cx.deferred_causes(oid).any(|cause| cause != Cause::Indexed) {
                 alter::check_no_pending(cx, &table, "DROP TABLE")?;
             }
             table

@@ -8,7 +8,7 @@ use flotilla_sql_types::{self as types, Error, Result, Type, Value, code, to_tex
 
 use super::bind::{Binder, Scope};
 use super::describe::{Style, show_expression};
-use super::plan::Expr;
+use super::plan::{Expr, StateUse};
 use crate::schema::{Catalog, ForeignKey, Index, Source, Table};
 use crate::txn::Context;
 
@@ -20,15 +20,21 @@ pub(crate) struct TableRules {
     pub(crate) table: Arc<Table>,
     /// The name of its schema.
     pub(crate) schema: String,
-    /// The foreign keys that refer to it.
+    /// The foreign keys that refer to it, oldest first.
     pub(crate) references: Vec<ForeignKey>,
+    /// The columns to which a foreign key could refer.
+    pub(crate) key_columns: Vec<usize>,
+    /// Whether the statement is an `UPDATE` that may change one of those.
+    pub(crate) changes_keys: bool,
+    /// Whether the statement is the action of a foreign key.
+    pub(crate) is_action: bool,
     /// In the order of `table.indexes`.
     pub(crate) indexes: Vec<IndexRules>,
     /// The `WHEN` of each of the table's triggers.
     pub(crate) trigger_conditions: Vec<Option<Expr>>,
     /// The columns that the statement's `SET` lists name, if the table has triggers.
     pub(crate) assigned: Vec<usize>,
-    /// Whether each row must be written before the next is computed. See [`Catalog::sees_writes`].
+    /// Whether each row must be written before the next is computed. See [`StateUse`].
     pub(crate) is_row_by_row: bool,
     defaults: Vec<Option<Expr>>,
     generated: Vec<(usize, Expr)>,
@@ -74,11 +80,10 @@ impl TableRules {
         let mut rules = Self {
             table: table.clone(),
             schema: binder.catalog.schema_name(table.schema).to_owned(),
-            references: binder
-                .catalog
-                .references(table.oid)
-                .map(|(_, key)| key.clone())
-                .collect(),
+            references: Vec::new(),
+            key_columns: table.key_columns().collect(),
+            changes_keys: false,
+            is_action: false,
             indexes: Vec::new(),
             defaults: vec![None; table.columns.len()],
             generated: Vec::new(),
@@ -87,6 +92,10 @@ impl TableRules {
             is_row_by_row: false,
             checks: Vec::new(),
         };
+        for (_, key) in binder.catalog.references(table.oid) {
+            let at = rules.references.partition_point(|it| it.oid < key.oid);
+            rules.references.insert(at, key.clone());
+        }
         for (position, column) in table.live_columns() {
             if let Some(default) = &column.default {
                 let typed = binder.stored(default, &empty)?;
@@ -129,11 +138,33 @@ impl TableRules {
                 .as_ref()
                 .map(|it| binder.stored_condition(it, &Scope::of_trigger(table)));
             rules.trigger_conditions.push(condition.transpose()?);
-            binder.sees_writes |= trigger.is_for(BEFORE | ROW, u8::MAX)
-                && binder.catalog.sees_writes(trigger.function);
         }
         rules.is_row_by_row = binder.sees_writes || table.view.is_some();
         Ok(rules)
+    }
+
+    /// Adds the stages that follow the computation of a batch's values: the triggers for some events, and the checks of new rows.
+    pub(crate) fn add_stages(
+        &self,
+        state: &mut StateUse,
+        events: u8,
+        has_new_rows: bool,
+        catalog: &Catalog,
+    ) {
+        let (mut before, mut after) = (StateUse::default(), StateUse::default());
+        for (trigger, condition) in self.table.triggers.iter().zip(&self.trigger_conditions) {
+            if trigger.is_for(BEFORE | ROW, events) {
+                before.add_routine(trigger.function, catalog);
+                condition.iter().for_each(|it| before.add(it, catalog));
+            } else if trigger.kind & events != 0 {
+                condition.iter().for_each(|it| after.add(it, catalog));
+            }
+        }
+        for check in self.checks.iter().filter(|_| has_new_rows) {
+            before.add(check, catalog);
+        }
+        state.then(before);
+        state.then(after);
     }
 
     /// The most rows of a batch, given the usual number.

@@ -96,8 +96,8 @@ pub(crate) struct Routine {
     pub(crate) is_leakproof: bool,
     pub(crate) cost: f32,
     pub(crate) rows: f32,
-    /// Caches [`flotilla_sql_syntax::plpgsql::called_functions`].
-    pub(crate) calls: OnceLock<Option<Vec<String>>>,
+    /// Caches the summary of the body.
+    pub(crate) calls: OnceLock<flotilla_sql_syntax::plpgsql::Summary>,
 }
 
 impl PartialEq for Routine {

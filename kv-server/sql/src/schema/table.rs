@@ -441,6 +441,14 @@ impl Table {
         self.primary_key.iter().chain(&self.indexes)
     }
 
+    /// The columns to which a foreign key could refer. As in PostgreSQL, changing one conflicts with `FOR KEY SHARE`.
+    pub(crate) fn key_columns(&self) -> impl Iterator<Item = usize> {
+        let keys = self.all_indexes().filter(|index| {
+            (index.is_unique || index.is_constraint) && index.expressions().next().is_none()
+        });
+        keys.flat_map(Index::columns)
+    }
+
     /// The storages of the rows and of each index.
     pub(crate) fn storages(&self) -> impl Iterator<Item = u32> {
         let indexes = self.indexes.iter().map(|index| index.storage);

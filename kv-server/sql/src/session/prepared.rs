@@ -539,8 +539,13 @@ impl Planned {
         let frame = budget::frame();
         let mut binder = Binder::for_session(cx, types, has_values);
         binder.defer_denial();
-        let (steps, rest) = bind_steps(kind, &mut binder, cx)?;
+        let (mut steps, rest) = bind_steps(kind, &mut binder, cx)?;
         let (action, mut columns) = bind(rest.as_ref().unwrap_or(kind), &mut binder, cx)?;
+        match &action {
+            Action::Query(plan) => Write::find_observed(&mut steps, None, Some(plan), cx.catalog()),
+            Action::Write(main) => Write::find_observed(&mut steps, Some(main), None, cx.catalog()),
+            Action::Explain(_) => {}
+        }
         // A client sees the base type of a domain.
         for column in columns.iter_mut().flat_map(Arc::make_mut) {
             column.modifier = cx.catalog().without_domain(column.ty, column.modifier);

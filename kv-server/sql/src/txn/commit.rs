@@ -146,8 +146,7 @@ impl Context {
     pub(crate) fn savepoint(&mut self) -> Savepoint {
         self.txn.mark = self.txn.mark.saturating_add(1);
         let (pinned, state) = (self.pin_catalog(), &self.txn.state);
-        let tables = (state.deferred_triggers.as_ref()).map_or(0, |all| all.tables.len());
-        let oids = tables + state.current_storages.len();
+        let oids = state.current_storages.len();
         let bytes = pinned + state.constraints.copied_bytes() + oids * size_of::<u64>();
         Savepoint {
             // Beyond the limits, the session's next charge fails.

@@ -1,43 +1,123 @@
-//! The queue of checks of foreign keys and deferrable unique constraints. They run at the end of the statement, or at the commit.
+//! The queue of *events*: the checks and actions of constraints, and the `AFTER` triggers.
+//!
+//! As in PostgreSQL they share one queue, in the order of the rows that caused them. `write::events` fires them at the end of the statement,
+//! and moves the deferred ones to a second queue for the commit.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use flotilla_sql_types::{Result, Value};
+use flotilla_sql_types::{Result, Value, budget};
 
 use super::context::Context;
-use super::spill::Records;
+use super::spill::{Records, Spill, damaged, read_values, write_value};
 use crate::schema::{Table, Timing};
 
-/// The reason for a check.
+/// The reason for an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Cause {
-    /// A row of the constraint's table got these values.
+    /// A child got these values. Its key follows them.
     Written,
-    /// Any row of the constraint's table may violate it. There are no values.
-    AllRows,
+    /// A row got these values in a deferrable unique index.
+    Indexed,
     /// The parent with these values was deleted.
     Deleted,
     /// The parent with these values got others, which follow.
     Updated,
+    /// A user's trigger fires.
+    Trigger,
 }
 
-#[derive(Clone)]
-pub(crate) struct ConstraintCheck {
-    /// The oid of the constraint.
-    pub(crate) constraint: u32,
+pub(crate) struct Event {
+    /// The oid of the constraint or the trigger, and that of the table whose change caused the event.
+    pub(crate) oid: u32,
+    pub(crate) table: u32,
     pub(crate) cause: Cause,
+    pub(crate) timing: Timing,
+    /// For [`Cause::Written`], the [version](Context::write_version) of the row.
+    pub(crate) version: u64,
     pub(crate) values: Vec<Value>,
 }
 
-/// The values of the checks with one constraint and cause.
-pub(crate) type Group = ((u32, Cause), Records);
+impl Event {
+    fn write(&self, out: &mut Vec<u8>) {
+        out.extend(self.oid.to_le_bytes());
+        out.extend(self.table.to_le_bytes());
+        out.extend([self.cause as u8, self.timing as u8]);
+        out.extend(self.version.to_le_bytes());
+        self.values.iter().for_each(|value| write_value(value, out));
+    }
 
-/// A copy shares the values, so each savepoint keeps one.
+    /// Returns the event without its values, and their bytes.
+    fn read_header(record: &[u8]) -> Option<(Self, &[u8])> {
+        use Cause::{Deleted, Indexed, Trigger, Updated, Written};
+        use Timing::{InitiallyDeferred, InitiallyImmediate, NotDeferrable};
+        let (oid, rest) = record.split_first_chunk()?;
+        let (table, rest) = rest.split_first_chunk()?;
+        let (&[cause, timing], rest) = rest.split_first_chunk()?;
+        let (version, rest) = rest.split_first_chunk()?;
+        let event = Self {
+            oid: u32::from_le_bytes(*oid),
+            table: u32::from_le_bytes(*table),
+            cause: *[Written, Indexed, Deleted, Updated, Trigger].get(usize::from(cause))?,
+            timing: *[NotDeferrable, InitiallyImmediate, InitiallyDeferred]
+                .get(usize::from(timing))?,
+            version: u64::from_le_bytes(*version),
+            values: Vec::new(),
+        };
+        Some((event, rest))
+    }
+}
+
+/// Events in the order in which they fire. A copy shares them, so each savepoint keeps one.
+#[derive(Clone, Default)]
+pub(crate) struct Events {
+    pub(crate) records: Records,
+    /// Each table and cause that occurs.
+    pub(crate) sources: Vec<(u32, Cause)>,
+    /// Whether some of them may have to wait for the commit.
+    pub(crate) has_deferrable: bool,
+    /// The constraints against which all rows must be checked first.
+    pub(crate) validations: Vec<u32>,
+}
+
+impl Events {
+    pub(crate) fn push(&mut self, event: &Event, spill: &Spill) -> Result<()> {
+        self.note(event);
+        budget::reserve(event.values.iter().map(Value::memory_size).sum())?;
+        self.records.push(&|out| event.write(out), spill)
+    }
+
+    fn note(&mut self, event: &Event) {
+        self.has_deferrable |= event.timing.is_deferrable();
+        if !self.sources.contains(&(event.table, event.cause)) {
+            self.sources.push((event.table, event.cause));
+        }
+    }
+
+    pub(crate) fn pop(&mut self) -> Result<Option<Event>> {
+        let mut popped = None;
+        self.records.pop(&mut |record| {
+            let (event, values) = Event::read_header(record).ok_or_else(damaged)?;
+            let values = read_values(values)?;
+            popped = Some(Event { values, ..event });
+            Ok(())
+        })?;
+        Ok(popped)
+    }
+
+    /// Whether a parent has lost its key.
+    pub(crate) fn has_lost_parent(&self) -> bool {
+        let is_lost = |it: &(u32, Cause)| matches!(it.1, Cause::Deleted | Cause::Updated);
+        self.sources.iter().any(is_lost)
+    }
+}
+
 #[derive(Clone, Default)]
 pub(super) struct Queue {
-    immediate: Vec<Group>,
-    deferred: Vec<Group>,
+    due: Events,
+    deferred: Events,
+    /// Whether `SET CONSTRAINTS` may have made deferred events due.
+    has_new_modes: bool,
     /// Whether `SET CONSTRAINTS` has deferred a constraint, by its oid; 0 stands for all.
     modes: Option<Arc<BTreeMap<u32, bool>>>,
 }
@@ -46,7 +126,16 @@ impl Queue {
     /// The memory that a copy does not share.
     pub(super) fn copied_bytes(&self) -> usize {
         let modes = self.modes.as_ref().map_or(0, |modes| modes.len());
-        (self.immediate.len() + self.deferred.len()) * size_of::<Group>() + modes * size_of::<u64>()
+        (self.due.sources.len() + self.deferred.sources.len() + modes) * size_of::<u64>()
+    }
+
+    fn is_deferred(&self, event: &Event) -> bool {
+        let modes = self.modes.as_ref();
+        let mode = modes.and_then(|modes| modes.get(&event.oid).or(modes.get(&0)));
+        event.timing.is_deferrable()
+            && mode
+                .copied()
+                .unwrap_or(event.timing == Timing::InitiallyDeferred)
     }
 }
 
@@ -56,78 +145,83 @@ impl Context {
         !self.settings().is_replica && !table.is_disabled(constraint)
     }
 
-    pub(crate) fn is_deferred(&self, constraint: u32, timing: Timing) -> bool {
-        let modes = self.txn.state.constraints.modes.as_ref();
-        let mode = modes.and_then(|modes| modes.get(&constraint).or(modes.get(&0)));
-        timing.is_deferrable() && mode.copied().unwrap_or(timing == Timing::InitiallyDeferred)
-    }
-
-    pub(crate) fn queue_check(&mut self, check: ConstraintCheck, timing: Timing) -> Result<()> {
-        let is_deferred = self.is_deferred(check.constraint, timing);
-        let queue = &mut self.txn.state.constraints;
-        let groups = match is_deferred {
-            true => &mut queue.deferred,
-            false => &mut queue.immediate,
-        };
-        let name = (check.constraint, check.cause);
-        let at = groups
-            .iter()
-            .rposition(|group| group.0 == name)
-            .unwrap_or_else(|| {
-                groups.push((name, Records::default()));
-                groups.len() - 1
-            });
-        groups[at].1.push_row(&check.values, &self.spill)
+    pub(crate) fn queue_event(&mut self, event: &Event) -> Result<()> {
+        if event.cause == Cause::Trigger && self.txn.state.constraints.is_deferred(event) {
+            self.check_unrestricted("fire deferred trigger")?;
+        }
+        self.txn.state.constraints.due.push(event, &self.spill)
     }
 
     /// Queues a check of all rows, for the end of the statement.
     pub(crate) fn queue_validation(&mut self, constraint: u32) {
-        let group = ((constraint, Cause::AllRows), Records::default());
-        self.txn.state.constraints.immediate.push(group);
+        self.due_events().validations.push(constraint);
+    }
+
+    /// Those that the statement has queued, and that have not begun to fire.
+    pub(crate) fn due_events(&mut self) -> &mut Events {
+        &mut self.txn.state.constraints.due
     }
 
     pub(crate) fn has_due_checks(&self) -> bool {
-        !self.txn.state.constraints.immediate.is_empty() || self.routines.due.is_some()
-    }
-
-    pub(super) fn replace_due_checks(&mut self, checks: Vec<Group>) -> Vec<Group> {
-        std::mem::replace(&mut self.txn.state.constraints.immediate, checks)
+        let queue = &self.txn.state.constraints;
+        !queue.due.records.is_empty()
+            || !queue.due.validations.is_empty()
+            || queue.has_new_modes
+            || self.routines.due.is_some()
     }
 
     pub(crate) fn has_deferred_work(&self) -> bool {
-        !self.txn.state.constraints.deferred.is_empty()
-            || self.txn.state.deferred_triggers.is_some()
+        !self.txn.state.constraints.deferred.records.is_empty()
     }
 
-    /// Makes the deferred triggers due, or if there are none the deferred checks. What they defer in turn waits for the next call.
+    /// Makes the deferred events due. What they defer in turn waits for the next call.
     pub(crate) fn end_deferral(&mut self) {
-        let state = &mut self.txn.state;
-        match state.deferred_triggers.take() {
-            Some(deferred) => {
-                let due = self.routines.due.get_or_insert_default();
-                (due.events, due.tables) = (deferred.events, deferred.tables);
-            }
-            None => state
-                .constraints
-                .immediate
-                .append(&mut state.constraints.deferred),
+        let queue = &mut self.txn.state.constraints;
+        queue.due = std::mem::take(&mut queue.deferred);
+        queue.due.has_deferrable = false;
+    }
+
+    /// Takes the events that fire now, and defers the others.
+    pub(crate) async fn take_round(&mut self) -> Result<Events> {
+        let queue = &mut self.txn.state.constraints;
+        let (due, mut earlier) = (std::mem::take(&mut queue.due), Events::default());
+        if std::mem::take(&mut queue.has_new_modes) {
+            earlier = std::mem::take(&mut queue.deferred);
+        } else if !due.has_deferrable {
+            return Ok(due);
         }
+        let (mut round, mut count) = (Events::default(), 0_usize);
+        for mut records in [earlier.records, due.records] {
+            while !records.is_empty() {
+                let (queue, spill) = (&mut self.txn.state.constraints, &self.spill);
+                records.pop(&mut |record| {
+                    let (event, _) = Event::read_header(record).ok_or_else(damaged)?;
+                    let events = match queue.is_deferred(&event) {
+                        true => &mut queue.deferred,
+                        false => &mut round,
+                    };
+                    events.note(&event);
+                    events.records.push(&|out| out.extend(record), spill)
+                })?;
+                count += 1;
+                if count.is_multiple_of(1024) {
+                    self.checkpoint().await?;
+                }
+            }
+        }
+        Ok(round)
     }
 
-    pub(crate) fn take_due_checks(&mut self) -> Vec<Group> {
-        std::mem::take(&mut self.txn.state.constraints.immediate)
-    }
-
-    pub(crate) fn deferred_checks(&self) -> impl Iterator<Item = (u32, Cause)> {
-        self.txn
-            .state
-            .constraints
-            .deferred
+    /// The causes of the deferred events that changes of a table have queued.
+    pub(crate) fn deferred_causes(&self, table: u32) -> impl Iterator<Item = Cause> {
+        let sources = &self.txn.state.constraints.deferred.sources;
+        sources
             .iter()
-            .map(|group| group.0)
+            .filter(move |it| it.0 == table)
+            .map(|it| it.1)
     }
 
-    /// `SET CONSTRAINTS`, for all if there are no oids. The checks that are no longer deferred become due.
+    /// `SET CONSTRAINTS`, for all if there are no oids. The events that are no longer deferred fire at the end of the statement.
     pub(crate) fn set_constraints(&mut self, oids: &[u32], is_deferred: bool) {
         let queue = &mut self.txn.state.constraints;
         let modes = Arc::make_mut(queue.modes.get_or_insert_default());
@@ -135,14 +229,6 @@ impl Context {
             *modes = [(0, is_deferred)].into();
         }
         modes.extend(oids.iter().map(|oid| (*oid, is_deferred)));
-        if !is_deferred {
-            if self.txn.state.deferred_triggers.is_some() {
-                self.routines.due.get_or_insert_default().includes_deferred = true;
-            }
-            let is_due = |((oid, _), _): &mut Group| oids.is_empty() || oids.contains(oid);
-            queue
-                .immediate
-                .extend(queue.deferred.extract_if(.., is_due));
-        }
+        queue.has_new_modes |= !is_deferred && !queue.deferred.records.is_empty();
     }
 }

@@ -22,7 +22,7 @@ use super::held::Held;
 use super::limits::Reservation;
 use super::pins::Pins;
 use super::role_changes::RoleChanges;
-use super::routines::{DeferredTriggers, Routines};
+use super::routines::Routines;
 use super::settings::Settings;
 use super::shared::{Shared, store_error};
 use super::spill::{Buffer, Spill};
@@ -118,7 +118,6 @@ pub(super) struct State {
     pub(super) schema: Schema,
     pub(super) current_storages: BTreeSet<u32>,
     pub(super) constraints: Queue,
-    pub(super) deferred_triggers: Option<Box<DeferredTriggers>>,
     /// The settings in effect, and those that remain after the commit.
     pub(super) settings: Arc<Settings>,
     pub(super) lasting_settings: Arc<Settings>,
@@ -260,7 +259,6 @@ impl Context {
             schema: Schema::empty(),
             current_storages: BTreeSet::new(),
             constraints: Queue::default(),
-            deferred_triggers: None,
             settings: settings.clone(),
             lasting_settings: settings.clone(),
             channels: Shareable::default(),

@@ -70,15 +70,17 @@ pub(crate) struct SessionSignature {
     pub(crate) is_stable: bool,
 }
 
-/// Resolves a call; `None` if no session function has that name.
-pub(crate) fn session_function(name: &str, arguments: &[Type]) -> Option<Result<SessionSignature>> {
+/// The function with a name, the parameters of each of its forms, and its result.
+pub(crate) fn session_forms(
+    name: &str,
+) -> Option<(SessionFunction, &'static [&'static [Type]], Type)> {
     use Mode::{Exclusive, Share};
     use SessionFunction as F;
     const NONE: &[&[Type]] = &[&[]];
     const RELATION: &[&[Type]] = &[&[Type::REGCLASS]];
     const TEXTS: &[&[Type]] = &[&[Type::TEXT, Type::TEXT]];
     const KEY: &[&[Type]] = &[&[Type::INT8], &[Type::INT4, Type::INT4]];
-    let (function, candidates, result): (_, &[&[Type]], _) = match name {
+    Some(match name {
         "nextval" => (F::NextValue, RELATION, Type::INT8),
         "currval" => (F::CurrentValue, RELATION, Type::INT8),
         "lastval" => (F::LastValue, NONE, Type::INT8),
@@ -139,7 +141,13 @@ pub(crate) fn session_function(name: &str, arguments: &[Type]) -> Option<Result<
             let kind = Securable::of_function(name)?;
             (F::Privilege(kind), kind.signatures(), Type::BOOL)
         }
-    };
+    })
+}
+
+/// Resolves a call; `None` if no session function has that name.
+pub(crate) fn session_function(name: &str, arguments: &[Type]) -> Option<Result<SessionSignature>> {
+    use SessionFunction as F;
+    let (function, candidates, result) = session_forms(name)?;
     let is_stable = matches!(
         function,
         F::CurrentSetting

@@ -439,11 +439,8 @@ impl Context {
             return Ok(false);
         };
         let (old, new) = (table.read_row(&old)?, table.read_row(&new)?);
-        let keys = table.all_indexes().filter(|index| {
-            (index.is_unique || index.is_constraint) && index.expressions().next().is_none()
-        });
-        Ok(keys
-            .flat_map(|index| index.columns())
+        Ok(table
+            .key_columns()
             .all(|at| table.columns[at].is_identical(&old[at], &new[at])))
     }
 

@@ -44,12 +44,12 @@ pub use account::Charge;
 pub(crate) use activity::Activity;
 pub use cancel::Cancel;
 pub(crate) use commit::Savepoint;
-pub(crate) use constraints::{Cause, ConstraintCheck};
+pub(crate) use constraints::{Cause, Event, Events};
 pub use context::{Access, Notice, Severity};
 pub(crate) use context::{
     Context, EMPTY_TEMPLATE, IMPLICIT_DATABASES, Isolation, UNFINISHED_PREFIX, View,
 };
-pub(crate) use functions::{SessionFunction, session_function};
+pub(crate) use functions::{SessionFunction, session_forms, session_function};
 pub(crate) use limits::{OpenSpill, Reservation};
 pub(crate) use listed_sessions::serve_members;
 pub(crate) use locks::{LockName, Locked, address_of_new_version, is_restart, without_restart};
@@ -62,7 +62,7 @@ pub(crate) use routines::{
 
 pub use limits::{Limits, SpillFile};
 pub(crate) use shared::{Shared, store_error};
-pub(crate) use spill::{Records, RowQueue};
+pub(crate) use spill::RowQueue;
 
 pub(crate) use context::error_size;
 pub(crate) use system::ListedCursor;

@@ -116,18 +116,18 @@ impl Context {
         &mut self,
         keys: &[Bytes],
     ) -> impl Future<Output = Result<Vec<Option<Bytes>>>> {
-        self.read_latest(keys, true)
+        self.read_latest(keys, usize::MAX)
     }
 
-    /// Like [`Self::get_latest`]. Unless it `needs_values`, they may be empty.
+    /// Like [`Self::get_latest`]. A value with more than `bytes_max` bytes may come back empty.
     pub(crate) async fn read_latest(
         &self,
         keys: &[Bytes],
-        needs_values: bool,
+        bytes_max: usize,
     ) -> Result<Vec<Option<Bytes>>> {
         let (mut values, mut unknown, mut memory) =
             (Vec::with_capacity(keys.len()), Vec::new(), None);
-        let mut copy = |value: &[u8]| match needs_values {
+        let mut copy = |value: &[u8]| match value.len() <= bytes_max {
             true => memory
                 .get_or_insert_with(|| self.reservation())
                 .grow(value.len())
@@ -153,7 +153,7 @@ impl Context {
             old.keys + new.keys > self.spill.count(UPLOAD_KEYS) || unknown.len() > UPLOAD_KEYS / 2;
         if unknown.len() > self.spill.count(UNSORTED_KEYS_MAX) && (is_large || keys.is_sorted()) {
             let mut spans = Spans::new(Direction::Forward);
-            spans.needs_values = needs_values;
+            spans.needs_values = bytes_max > 0;
             let mut see = |position: usize, value: &[u8]| {
                 copy(value).map(|value| values[position] = Some(value))
             };
@@ -161,11 +161,23 @@ impl Context {
         } else if !unknown.is_empty() {
             let some: Option<Vec<_>> = (unknown.len() < keys.len())
                 .then(|| unknown.iter().map(|at| keys[*at].clone()).collect());
-            let found = self.get_stored(some.as_deref().unwrap_or(keys), at).await?;
-            unknown
-                .into_iter()
-                .zip(found)
-                .for_each(|(at, found)| values[at] = found.value);
+            let (wanted, mut done) = (some.as_deref().unwrap_or(keys), 0);
+            while done < wanted.len() {
+                let least = if bytes_max == usize::MAX {
+                    wanted.len()
+                } else {
+                    1
+                };
+                let found = self.get_stored_at_least(&wanted[done..], at, least).await?;
+                let is_whole = found.len() == wanted.len();
+                for Found { value, .. } in found {
+                    values[unknown[done]] = match value {
+                        Some(value) if !is_whole => Some(copy(&value)?),
+                        value => value,
+                    };
+                    done += 1;
+                }
+            }
         }
         Ok(values)
     }

@@ -11,7 +11,7 @@ use flotilla_sql_syntax::plpgsql::{Namespace, Slot};
 use flotilla_sql_types::{Error, Modifier, Result, Shape, Value, code};
 
 use super::account::Charge;
-use super::constraints::Group;
+use super::constraints::Events;
 use super::context::{Context, View};
 use super::spill::{Records, RowQueue};
 use crate::schema::routine::{Declared, Routine};
@@ -173,30 +173,21 @@ impl Variables {
 }
 
 /// The changes of one kind that a statement has made to a table with triggers, those of cascades included.
+#[derive(Clone)]
 pub(crate) struct Changed {
     pub(crate) table: u32,
     pub(crate) event: u8,
     pub(crate) transitions: [Records; 2],
     /// How often the triggers `AFTER STATEMENT` were queued. Only the last time counts.
     pub(crate) round: i64,
+    /// Whether a trigger has seen the transition tables. Later cascades then count as another statement.
+    pub(crate) is_closed: bool,
 }
 
-/// The triggers that fire at the end of the statement.
-#[derive(Default)]
-pub(crate) struct DueTriggers {
-    pub(crate) events: Records,
-    pub(crate) changed: Vec<Changed>,
-    /// The tables of the events that were deferred.
-    pub(crate) tables: Vec<u32>,
-    /// Whether deferred events may have become due.
-    pub(crate) includes_deferred: bool,
-}
-
-/// The triggers that fire at the commit.
+/// What the triggers that fire at the end of the statement need.
 #[derive(Clone, Default)]
-pub(crate) struct DeferredTriggers {
-    pub(crate) events: Records,
-    pub(crate) tables: Vec<u32>,
+pub(crate) struct DueTriggers {
+    pub(crate) changed: Vec<Changed>,
 }
 
 /// A session's state for routines, triggers and cursors.
@@ -232,7 +223,7 @@ pub(crate) struct Suspended {
     view: View,
     parameters: Vec<Value>,
     scratch: Option<Box<dyn Any + Send + Sync>>,
-    checks: Vec<Group>,
+    events: Events,
     due: Option<Box<DueTriggers>>,
     variables: Option<Arc<Variables>>,
     firing: Option<Firing>,
@@ -269,7 +260,7 @@ impl Context {
             view: self.view.clone(),
             parameters: std::mem::take(&mut self.parameters),
             scratch: self.scratch.take(),
-            checks: self.replace_due_checks(Vec::new()),
+            events: std::mem::take(self.due_events()),
             due: self.routines.due.take(),
             variables: self.routines.variables.take(),
             firing: std::mem::replace(&mut self.routines.firing, firing),
@@ -279,7 +270,7 @@ impl Context {
     }
 
     pub(crate) fn resume(&mut self, outer: Suspended) {
-        self.replace_due_checks(outer.checks);
+        *self.due_events() = outer.events;
         (self.view, self.parameters, self.scratch, self.is_in_block) = (
             outer.view,
             outer.parameters,
@@ -298,19 +289,6 @@ impl Context {
     pub(crate) fn separate_statements(&mut self) {
         self.txn.statement += 1;
         self.end_shared_round();
-    }
-
-    pub(crate) fn deferred_triggers(&mut self) -> &mut Option<Box<DeferredTriggers>> {
-        &mut self.txn.state.deferred_triggers
-    }
-
-    /// The tables whose triggers wait for the commit.
-    pub(crate) fn tables_with_deferred_triggers(&self) -> &[u32] {
-        self.txn
-            .state
-            .deferred_triggers
-            .as_ref()
-            .map_or(&[], |it| &it.tables)
     }
 
     /// Fails if a routine is about to redefine a table under a statement that is writing to it.

@@ -148,6 +148,17 @@ impl Context {
         Ok(self.find_write(key, &self.txn.state.writes)?.is_some())
     }
 
+    /// The version of a key that was just written. Each later statement, nested ones too, writes a higher version.
+    pub(crate) fn write_version(&self, key: &[u8]) -> u64 {
+        self.txn.state.writes.snapshots[buffer_of(key)].version()
+    }
+
+    /// Whether a key still has the value that the transaction wrote with a version.
+    pub(crate) fn has_version(&self, key: &[u8], version: u64) -> Result<bool> {
+        let found = self.find_write(key, &self.txn.state.writes)?;
+        Ok(found.is_some_and(|own| own.version() == version && own.value().is_some()))
+    }
+
     /// The transaction's last write of a key, this statement's too.
     pub(crate) fn written(&self, key: &[u8]) -> Result<Option<Option<Bytes>>> {
         let found = self.find_write(key, &self.txn.state.writes)?;

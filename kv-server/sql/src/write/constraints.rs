@@ -1,26 +1,28 @@
 //! Enforces foreign keys and deferrable unique constraints.
 //!
-//! A write only queues checks. A check of a foreign key passes if the parent exists, or if no child has its values. A child locks its
+//! A write only queues events, which [`super::events`] fires. A check of a foreign key passes if the parent exists, or if no child has its values. A child locks its
 //! parent `FOR KEY SHARE` and reads it as of that grant. A parent that is deleted, or whose key changes, holds the conflicting lock when it
 //! looks for children. So one of the two transactions sees the other, at every isolation level.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use flotilla_sql_store::batch::{Rows, Spans};
 use flotilla_sql_store::{Direction, KEY_BYTES_MAX, Mode, Wait};
 use flotilla_sql_syntax::ast::{ReferentialAction, StatementKind};
+use flotilla_sql_syntax::routine::fires::ROW;
 use flotilla_sql_syntax::{parse, quote_identifier};
 use flotilla_sql_types::cast::Cast;
-use flotilla_sql_types::{Error, Result, Type, Value, code};
+use flotilla_sql_types::{Error, Result, Type, Value, code, compare};
 
-use super::{BATCH_ROWS, Row, Write};
+use super::events::Batch;
+use super::{EarlyRows, Row, Write, triggers};
 use crate::ddl::Pages;
-use crate::query::Binder;
 use crate::query::stored::{TableRules, shown};
-use crate::schema::{BY_OID, ForeignKey, Index, Table, Timing};
-use crate::txn::{Cause, ConstraintCheck, Context, LockName, Records};
+use crate::query::{Binder, Plan, StateUse};
+use crate::schema::{BY_OID, Catalog, ForeignKey, Index, Table, Timing};
+use crate::txn::{Cause, Context, Event, LockName};
 
 /// How often a parent may move to another row while a child waits for its lock.
 const LOOKUPS_MAX: usize = 100;
@@ -41,22 +43,25 @@ fn needs_check(key: &ForeignKey, values: &[Value]) -> bool {
     !has_null(values) || (key.is_match_full && !values.iter().all(Value::is_null))
 }
 
-/// The checks that the insertion, update or deletion of a row needs.
+/// The events for the insertion, update or deletion of a row, in the order of PostgreSQL's triggers.
+///
+/// An update of a row that `is_own` supersedes the waiting checks of the old version, so it queues them again.
 pub(super) fn checks_for(
     rules: &TableRules,
     old: Option<&[Value]>,
     new: Option<&[Value]>,
-) -> Vec<(ConstraintCheck, Timing)> {
+    is_own: bool,
+) -> Vec<Event> {
     let (table, mut checks) = (&rules.table, Vec::new());
-    let mut add = |constraint, cause, values, timing| {
-        checks.push((
-            ConstraintCheck {
-                constraint,
-                cause,
-                values,
-            },
+    let mut add = |oid, cause, values, timing| {
+        checks.push(Event {
+            oid,
+            table: table.oid,
+            cause,
             timing,
-        ))
+            version: 0,
+            values,
+        })
     };
     let stays = |positions: &[usize]| {
         old.zip(new).is_some_and(|(old, new)| {
@@ -95,10 +100,19 @@ pub(super) fn checks_for(
         );
     }
     let Some(new) = new else { return checks };
-    for key in table.foreign_keys.iter().filter(|key| !stays(&key.columns)) {
-        let values = pick(new, &key.columns);
-        if needs_check(key, &values) {
-            add(key.oid, Cause::Written, values, key.timing);
+    for key in &table.foreign_keys {
+        let is_equal = |old: &[Value]| {
+            key.columns.iter().all(|&at| {
+                !old[at].is_null()
+                    && !new[at].is_null()
+                    && compare(table.columns[at].ty, &old[at], &new[at]).is_eq()
+            })
+        };
+        if is_own || !old.is_some_and(is_equal) {
+            let values = pick(new, &key.columns);
+            if needs_check(key, &values) {
+                add(key.oid, Cause::Written, values, key.timing);
+            }
         }
     }
     for index in table
@@ -108,7 +122,7 @@ pub(super) fn checks_for(
     {
         let columns: Vec<_> = index.columns().collect();
         if !stays(&columns) {
-            add(index.oid, Cause::Written, pick(new, &columns), index.timing);
+            add(index.oid, Cause::Indexed, pick(new, &columns), index.timing);
         }
     }
     checks
@@ -118,78 +132,12 @@ fn action(key: &ForeignKey, cause: Cause) -> ReferentialAction {
     match cause {
         Cause::Deleted => key.on_delete,
         Cause::Updated => key.on_update,
-        Cause::Written | Cause::AllRows => ReferentialAction::NoAction,
+        Cause::Written | Cause::Indexed | Cause::Trigger => ReferentialAction::NoAction,
     }
-}
-
-/// Runs the checks that are due, after the actions, which may cause further ones.
-pub(crate) async fn enforce(cx: &mut Context) -> Result<()> {
-    let mut waiting: BTreeMap<(u32, Cause), Vec<Records>> = BTreeMap::new();
-    let acts = |cx: &Context, (oid, cause): (u32, Cause)| {
-        let key = cx
-            .catalog()
-            .owner(oid)
-            .and_then(|table| table.foreign_key(oid));
-        key.is_some_and(|key| {
-            !matches!(
-                action(key, cause),
-                ReferentialAction::NoAction | ReferentialAction::Restrict
-            )
-        })
-    };
-    loop {
-        for (group, values) in cx.take_due_checks() {
-            waiting.entry(group).or_default().push(values);
-        }
-        let next = waiting
-            .keys()
-            .find(|group| acts(cx, **group))
-            .or(waiting.keys().next())
-            .copied();
-        let Some(((oid, cause), mut lists)) = next.and_then(|group| waiting.remove_entry(&group))
-        else {
-            return Ok(());
-        };
-        if cause == Cause::AllRows {
-            Box::pin(validate(cx, oid)).await?;
-            continue;
-        }
-        while let rows @ [_, ..] = &next_batch(&mut lists, cx)?[..] {
-            cx.checkpoint().await?;
-            // The transaction may have dropped the constraint.
-            let Some(table) = cx.catalog().owner(oid).cloned() else {
-                break;
-            };
-            match (table.foreign_key(oid), table.index_by_oid(oid), cause) {
-                (Some(key), _, Cause::Written) => {
-                    check_children(cx, &table, key, rows, true).await?
-                }
-                (Some(_), ..) => Box::pin(release_children(cx, oid, cause, rows)).await?,
-                (_, Some(index), _) => {
-                    Box::pin(check_unique(cx, &table, index, rows, true)).await?
-                }
-                _ => {}
-            }
-        }
-    }
-}
-
-fn next_batch(lists: &mut [Records], cx: &Context) -> Result<Vec<Row>> {
-    let (mut rows, mut bytes) = (Vec::new(), 0);
-    for list in lists {
-        while rows.len() < BATCH_ROWS
-            && bytes < cx.batch_bytes()
-            && let Some(row) = list.pop_row()?
-        {
-            bytes += row.iter().map(Value::memory_size).sum::<usize>();
-            rows.push(row);
-        }
-    }
-    Ok(rows)
 }
 
 /// Checks all rows. Locks on the tables stand in for those on rows, which could be too many.
-async fn validate(cx: &mut Context, oid: u32) -> Result<()> {
+pub(super) async fn validate(cx: &mut Context, oid: u32) -> Result<()> {
     let Some(table) = cx.catalog().owner(oid).cloned() else {
         return Ok(());
     };
@@ -220,8 +168,10 @@ async fn validate(cx: &mut Context, oid: u32) -> Result<()> {
             .collect::<Result<Vec<_>>>()?;
         if let Some(key) = key {
             rows.retain(|values| needs_check(key, values));
+            let rows: Vec<_> = rows.iter().map(|values| (&values[..], None)).collect();
             check_children(cx, &table, key, &rows, false).await?;
         } else if let Some(index) = index {
+            let rows: Vec<_> = rows.iter().map(Vec::as_slice).collect();
             check_unique(cx, &table, index, &rows, false).await?;
         }
     }
@@ -256,11 +206,12 @@ async fn check_unique(
     cx: &mut Context,
     table: &Table,
     index: &Index,
-    rows: &[Row],
+    rows: &[&[Value]],
     locks: bool,
 ) -> Result<()> {
     let rows: Vec<_> = rows
         .iter()
+        .copied()
         .filter(|values| index.nulls_are_equal || !has_null(values))
         .collect();
     let prefixes: Vec<_> = rows.iter().map(|values| index.prefix(*values)).collect();
@@ -346,7 +297,7 @@ async fn find_parents(
     cx: &mut Context,
     key: &ForeignKey,
     types: &[Type],
-    rows: &[Row],
+    rows: &[&[Value]],
     locks: bool,
 ) -> Result<Vec<bool>> {
     let mut row_keys: Option<Vec<Option<Bytes>>> = None;
@@ -382,7 +333,9 @@ async fn find_parents(
         if cx.catalog().version(parent.oid) != Some(parent.version) {
             continue;
         }
-        let found = cx.read_latest(&keys, !is_primary).await?;
+        let found = cx
+            .read_latest(&keys, if is_primary { 0 } else { usize::MAX })
+            .await?;
         if locks && !is_primary {
             let entries = keys.iter().zip(&found).map(|(key, value)| {
                 value
@@ -407,163 +360,338 @@ pub(super) fn types_of(table: &Table, positions: &[usize]) -> Vec<Type> {
         .collect()
 }
 
-/// Checks values that were written to the child. With `locks`, the transaction may have changed their rows again since.
+/// The key of a row, and the version with which the transaction wrote it.
+type Version<'a> = (&'a [u8], u64);
+
+/// Checks values that were written to the child. A check does not count if its row has changed again since.
 async fn check_children(
     cx: &mut Context,
-    child: &Arc<Table>,
+    child: &Table,
     key: &ForeignKey,
-    rows: &[Row],
+    rows: &[(&[Value], Option<Version<'_>>)],
     locks: bool,
 ) -> Result<()> {
-    let fail = |cx: &Context, detail: String| {
-        let text = format!(
-            "insert or update on table \"{}\" violates foreign key constraint \"{}\"",
-            child.name, key.name
-        );
-        let error = violation(cx, code::FOREIGN_KEY_VIOLATION, child, &key.name, text);
-        Err(cx.catalog().with_values(error, child.oid, detail))
-    };
-    if rows.iter().any(|values| has_null(values)) {
-        return fail(
-            cx,
-            "MATCH FULL does not allow mixing of null and nonnull key values.".to_owned(),
-        );
-    }
-    let types = types_of(child, &key.columns);
-    let found = find_parents(cx, key, &types, rows, locks).await?;
-    let missing: Vec<Row> = rows
-        .iter()
-        .zip(found)
-        .filter(|(_, exists)| !exists)
-        .map(|(values, _)| values.clone())
-        .collect();
-    let orphan = match missing.first() {
-        Some(_) if locks => Box::pin(Children { child, key, types }.find(cx, &missing)).await?,
-        first => first.cloned(),
-    };
-    let Some(values) = orphan else { return Ok(()) };
-    let parent = cx
-        .catalog()
-        .table_by_oid(key.parent)
-        .map_or("", |parent| &parent.name);
-    fail(
-        cx,
-        format!(
-            "{} is not present in table \"{parent}\".",
-            key_text(cx, child, &key.columns, &values)
-        ),
-    )
-}
-
-/// Applies the action of a foreign key to the children of parents that are gone, or fails if there are any.
-async fn release_children(cx: &mut Context, oid: u32, cause: Cause, rows: &[Row]) -> Result<()> {
-    let child = cx.catalog().owner(oid).map_or(0, |child| child.oid);
-    cx.lock(&[(LockName::Relation(child), Mode::RowShare)], Wait::Queue)
-        .await?;
-    cx.advance().await?;
-    let catalog = cx.catalog().clone();
-    let found = catalog
-        .owner(oid)
-        .and_then(|child| Some((child, child.foreign_key(oid)?)));
-    let Some((child, key, parent)) =
-        found.and_then(|(child, key)| Some((child, key, catalog.table_by_oid(key.parent)?)))
-    else {
-        return Ok(());
-    };
-    let (children, action) = (
-        Children {
-            child,
-            key,
-            types: types_of(parent, &key.referenced),
-        },
-        action(key, cause),
-    );
-    let mut gone: Vec<Row> = rows
-        .iter()
-        .map(|values| values[..key.columns.len()].to_vec())
-        .collect();
-    match action {
-        ReferentialAction::Cascade if cause == Cause::Deleted => {
-            return children.run(cx, None, &gone).await;
+    let mut live = Vec::with_capacity(rows.len());
+    for (values, row) in rows {
+        if row.map_or(Ok(true), |(key, version)| cx.has_version(key, version))? {
+            live.push(*values);
         }
-        ReferentialAction::Cascade => return children.run(cx, Some(""), rows).await,
-        ReferentialAction::SetNull => return children.run(cx, Some("NULL"), &gone).await,
-        // The default may be the value that is gone.
-        ReferentialAction::SetDefault => children.run(cx, Some("DEFAULT"), &gone).await?,
-        ReferentialAction::NoAction | ReferentialAction::Restrict => {}
     }
-    if action != ReferentialAction::Restrict {
-        let mut is_back = find_parents(cx, key, &children.types, &gone, false)
-            .await?
-            .into_iter();
-        gone.retain(|_| is_back.next() != Some(true));
-    }
-    let Some(values) = children.find(cx, &gone).await? else {
-        return Ok(());
+    let whole = live.iter().take_while(|it| !has_null(it)).count();
+    let found = match &live[..whole] {
+        [] => Vec::new(),
+        rows => find_parents(cx, key, &types_of(child, &key.columns), rows, locks).await?,
+    };
+    let detail = match found.iter().position(|exists| !exists) {
+        Some(at) => {
+            let parent = cx.catalog().table_by_oid(key.parent);
+            format!(
+                "{} is not present in table \"{}\".",
+                key_text(cx, child, &key.columns, live[at]),
+                parent.map_or("", |parent| &parent.name)
+            )
+        }
+        None if whole == live.len() => return Ok(()),
+        None => "MATCH FULL does not allow mixing of null and nonnull key values.".to_owned(),
     };
     let text = format!(
-        "update or delete on table \"{}\" violates foreign key constraint \"{}\" on table \"{}\"",
-        parent.name, key.name, child.name
-    );
-    let detail = format!(
-        "{} is still referenced from table \"{}\".",
-        key_text(cx, parent, &key.referenced, &values),
-        child.name
+        "insert or update on table \"{}\" violates foreign key constraint \"{}\"",
+        child.name, key.name
     );
     let error = violation(cx, code::FOREIGN_KEY_VIOLATION, child, &key.name, text);
-    Err(cx.catalog().with_values(error, parent.oid, detail))
+    Err(cx.catalog().with_values(error, child.oid, detail))
 }
 
-/// Ordinary statements on the rows of a child that have given values.
-struct Children<'a> {
-    child: &'a Table,
-    key: &'a ForeignKey,
-    /// Those of the given values.
-    types: Vec<Type>,
+/// The rules that a statement's events have needed, for the catalog with this digest.
+#[derive(Default)]
+pub(super) struct Rules {
+    digest: u128,
+    rules: BTreeMap<(u32, Cause), Arc<Rule>>,
+    /// The results of [`Self::can_overtake`].
+    triggers: BTreeMap<u32, bool>,
 }
 
-impl Children<'_> {
-    /// `column = $n` for each column, or with a value other than the empty one `column = value`.
-    fn equations(&self, value: &str, first: usize, separator: &str) -> String {
-        let equation = |(position, number): (&usize, usize)| {
-            let value = if value.is_empty() {
-                &format!("${number}")
-            } else {
-                value
+impl Rules {
+    fn refresh(&mut self, digest: u128) {
+        if self.digest != digest {
+            *self = Self {
+                digest,
+                ..Self::default()
             };
-            format!(
-                "{} = {value}",
-                quote_identifier(&self.child.columns[*position].name)
-            )
-        };
-        self.key
-            .columns
-            .iter()
-            .zip(first..)
-            .map(equation)
-            .collect::<Vec<_>>()
-            .join(separator)
+        }
     }
 
-    /// The condition, the types of the parameters, and their values for each run. One run serves all values of a single column.
-    fn bind(&self, rows: &[Row]) -> (String, Vec<Option<Type>>, Vec<Row>) {
-        match (&rows[0][..], self.types[0].array()) {
-            ([_], Some(array)) if rows.len() > 1 => (
-                self.equations("ANY ($1)", 1, ""),
-                vec![Some(array)],
-                vec![vec![Value::Array(rows.concat().into())]],
-            ),
-            (values, _) => (
-                self.equations("", 1, " AND "),
-                self.types
-                    .iter()
-                    .copied()
-                    .cycle()
-                    .map(Some)
-                    .take(values.len())
-                    .collect(),
-                rows.to_vec(),
-            ),
+    /// Whether later events of constraints may fire before the event of a trigger, such as one that writes an audit log.
+    pub(super) fn can_overtake(&mut self, trigger: u32, catalog: &Catalog) -> bool {
+        self.refresh(catalog.digest);
+        *self.triggers.entry(trigger).or_insert_with(|| {
+            let found = catalog
+                .owner(trigger)
+                .and_then(|table| table.trigger(trigger));
+            found.is_some_and(|it| {
+                it.kind & ROW != 0
+                    && it.old_table.is_none()
+                    && it.new_table.is_none()
+                    && StateUse::ignores_constraints(it.function, catalog)
+            })
+        })
+    }
+
+    /// `None` if the constraint is gone.
+    pub(super) async fn get(
+        &mut self,
+        event: &Event,
+        cx: &mut Context,
+    ) -> Result<Option<Arc<Rule>>> {
+        let Event { oid, cause, .. } = *event;
+        let is_of_parent = matches!(cause, Cause::Deleted | Cause::Updated);
+        if is_of_parent && let Some(child) = cx.catalog().owner(oid) {
+            let lock = [(LockName::Relation(child.oid), Mode::RowShare)];
+            cx.lock(&lock, Wait::Queue).await?;
+            cx.advance().await?;
+        }
+        let catalog = cx.catalog();
+        self.refresh(catalog.digest);
+        if let Some(rule) = self.rules.get(&(oid, cause)) {
+            return Ok(Some(rule.clone()));
+        }
+        let Some(table) = catalog.owner(oid) else {
+            return Ok(None);
+        };
+        let key = table.foreign_key(oid).filter(|_| is_of_parent);
+        let children = key.and_then(|key| {
+            let parent = catalog.table_by_oid(key.parent)?;
+            Some(Box::new(Children {
+                child: table.clone(),
+                parent: parent.clone(),
+                key: key.clone(),
+                action: action(key, cause),
+                is_deleted: cause == Cause::Deleted,
+                types: [
+                    types_of(table, &key.columns),
+                    types_of(parent, &key.referenced),
+                ],
+                searches: Default::default(),
+                writes: Default::default(),
+            }))
+        });
+        let rule = Arc::new(Rule {
+            oid,
+            cause,
+            table: table.clone(),
+            children,
+        });
+        if let Some(children) = rule.children.as_ref().filter(|_| rule.is_action()) {
+            children.write(false, cx)?.lock(cx).await?;
+        }
+        if is_of_parent {
+            self.rules.insert((oid, cause), rule.clone());
+        }
+        Ok(Some(rule))
+    }
+}
+
+/// What the events with one constraint and cause do.
+pub(super) struct Rule {
+    oid: u32,
+    cause: Cause,
+    /// The table that has the constraint.
+    pub(super) table: Arc<Table>,
+    /// Present if parents have lost their keys.
+    children: Option<Box<Children>>,
+}
+
+impl Rule {
+    pub(super) fn serves(&self, event: &Event) -> bool {
+        (self.oid, self.cause) == (event.oid, event.cause)
+    }
+
+    pub(super) fn is_of_parent(&self) -> bool {
+        self.children.is_some()
+    }
+
+    /// Whether it writes to its table.
+    pub(super) fn is_action(&self) -> bool {
+        self.children.as_ref().is_some_and(|it| it.is_action())
+    }
+
+    pub(super) fn is_deletion(&self) -> bool {
+        self.children.as_ref().is_some_and(|it| it.is_deletion())
+    }
+
+    /// Whether it writes to the table in which another rule looks for a parent or a duplicate.
+    pub(super) fn changes_lookup_of(&self, other: &Self) -> bool {
+        let read = match other.cause {
+            Cause::Written => other.table.foreign_key(other.oid).map(|key| key.parent),
+            Cause::Indexed => Some(other.table.oid),
+            _ => None,
+        };
+        self.is_action() && read == Some(self.table.oid)
+    }
+
+    /// Whether it runs no function that could notice the order of events, or that they were undone.
+    pub(super) fn can_repeat(&self, cx: &Context) -> bool {
+        let write = self.children.as_ref().and_then(|it| it.writes[0].get());
+        write.is_none_or(|write| {
+            !write.rules.is_row_by_row
+                && write.state.can_repeat()
+                && !triggers::fires_before_statement(&self.table, write.events, cx)
+        })
+    }
+
+    /// The key that a parent has lost, in its index.
+    pub(super) fn lost_key(&self, event: &Event, cx: &Context) -> Result<Bytes> {
+        let key = self
+            .children
+            .as_ref()
+            .map(|it| it.encode(1, &event.values, cx));
+        Ok(key.transpose()?.flatten().unwrap_or_default())
+    }
+
+    /// The same for the parent of a row, if it needs one.
+    pub(super) fn key_of_child(&self, row: &[Value], cx: &Context) -> Result<Option<Bytes>> {
+        (self.children.as_ref())
+            .map_or(Ok(None), |it| it.encode(0, &pick(row, &it.key.columns), cx))
+    }
+
+    pub(super) async fn fire(
+        &self,
+        events: &[&Event],
+        batch: Option<&mut Batch>,
+        cx: &mut Context,
+    ) -> Result<()> {
+        let (table, values) = (&self.table, events.iter().map(|event| &event.values[..]));
+        if let Some(children) = &self.children {
+            Box::pin(children.release(&Vec::from_iter(values), batch, cx)).await
+        } else if let Some(key) = table.foreign_key(self.oid) {
+            let rows = values.zip(events).map(|(values, event)| {
+                let (values, row) = values.split_at(key.columns.len());
+                (values, row[0].as_bytes().map(|row| (row, event.version)))
+            });
+            check_children(cx, table, key, &Vec::from_iter(rows), true).await
+        } else if let Some(index) = table.index_by_oid(self.oid) {
+            Box::pin(check_unique(
+                cx,
+                table,
+                index,
+                &Vec::from_iter(values),
+                true,
+            ))
+            .await
+        } else {
+            Ok(())
+        }
+    }
+}
+
+/// Ordinary statements on the rows of a child that refer to given values of the parent.
+struct Children {
+    child: Arc<Table>,
+    parent: Arc<Table>,
+    key: ForeignKey,
+    action: ReferentialAction,
+    /// Whether the parents were deleted, or else updated.
+    is_deleted: bool,
+    /// Those of the child's columns, and of the parent's.
+    types: [Vec<Type>; 2],
+    /// The plans for the values of one parent, and for an array of single values.
+    searches: [OnceLock<Plan>; 2],
+    writes: [OnceLock<Write>; 2],
+}
+
+impl Children {
+    fn is_action(&self) -> bool {
+        !matches!(
+            self.action,
+            ReferentialAction::NoAction | ReferentialAction::Restrict
+        )
+    }
+
+    fn is_deletion(&self) -> bool {
+        self.action == ReferentialAction::Cascade && self.is_deleted
+    }
+
+    /// The key in the parent's index for values of the child, or with `side` 1 of the parent.
+    fn encode(&self, side: usize, values: &[Value], cx: &Context) -> Result<Option<Bytes>> {
+        let values = &values[..self.key.columns.len()];
+        let index = self.parent.index_by_oid(self.key.index);
+        (index.filter(|_| !has_null(values)))
+            .map(|index| parent_key(cx, &self.key, index, &self.types[side], values))
+            .transpose()
+    }
+
+    /// Applies the action to the children of parents that are gone, or fails if there are any.
+    async fn release(
+        &self,
+        rows: &[&[Value]],
+        mut batch: Option<&mut Batch>,
+        cx: &mut Context,
+    ) -> Result<()> {
+        let (
+            Self {
+                child, parent, key, ..
+            },
+            width,
+        ) = (self, self.key.columns.len());
+        let mut gone: Vec<_> = rows.iter().map(|values| &values[..width]).collect();
+        match self.action {
+            ReferentialAction::Cascade => return self.run(rows, batch, cx).await,
+            ReferentialAction::SetNull => return self.run(&gone, batch, cx).await,
+            // The default may be the value that is gone.
+            ReferentialAction::SetDefault => self.run(&gone, batch.as_deref_mut(), cx).await?,
+            ReferentialAction::NoAction | ReferentialAction::Restrict => {}
+        }
+        if self.action != ReferentialAction::Restrict
+            && !batch.is_some_and(|batch| batch.changes(parent.oid))
+        {
+            let found = find_parents(cx, key, &self.types[1], &gone, false).await?;
+            let mut is_back = found.into_iter();
+            gone.retain(|_| is_back.next() != Some(true));
+        }
+        let Some(values) = self.find(&gone, cx).await? else {
+            return Ok(());
+        };
+        let text = format!(
+            "update or delete on table \"{}\" violates foreign key constraint \"{}\" on table \"{}\"",
+            parent.name, key.name, child.name
+        );
+        let detail = format!(
+            "{} is still referenced from table \"{}\".",
+            key_text(cx, parent, &key.referenced, values),
+            child.name
+        );
+        let error = violation(cx, code::FOREIGN_KEY_VIOLATION, child, &key.name, text);
+        Err(cx.catalog().with_values(error, parent.oid, detail))
+    }
+
+    fn column(&self, at: usize) -> String {
+        quote_identifier(&self.child.columns[self.key.columns[at]].name).into_owned()
+    }
+
+    /// The condition on the children, and the types of its parameters.
+    fn condition(&self, is_array: bool) -> (String, Vec<Option<Type>>) {
+        let (mut equations, mut types) = (Vec::new(), Vec::new());
+        for (at, (&own, &ty)) in self.types[0].iter().zip(&self.types[1]).enumerate() {
+            // A child finds its parent by the parent's type. For these two, `=` would choose the other side's, or a wider one.
+            let cast = match ty {
+                Type::BPCHAR if own != ty => "::pg_catalog.bpchar",
+                Type::FLOAT4 if own != ty => "::pg_catalog.float4",
+                _ => "",
+            };
+            equations.push(match is_array {
+                true => format!("{}{cast} = ANY ($1)", self.column(at)),
+                false => format!("{}{cast} = ${}", self.column(at), at + 1),
+            });
+            types.push(if is_array { ty.array() } else { Some(ty) });
+        }
+        (equations.join(" AND "), types)
+    }
+
+    /// Whether one run serves all rows, and the parameters of each run.
+    fn runs(&self, rows: &[&[Value]]) -> (bool, Vec<Row>) {
+        match (rows, self.types[1][0].array()) {
+            ([[_], _, ..], Some(_)) => (true, vec![vec![Value::Array(rows.concat().into())]]),
+            _ => (false, rows.iter().map(|row| row.to_vec()).collect()),
         }
     }
 
@@ -571,37 +699,52 @@ impl Children<'_> {
         let statement = parse(text).ok().and_then(|mut statements| statements.pop());
         statement
             .map(|statement| statement.kind)
-            .ok_or_else(|| Error::internal("the statement of a foreign key does not parse"))
+            .ok_or_else(Self::not_parsed)
+    }
+
+    fn not_parsed() -> Error {
+        Error::internal("the statement of a foreign key does not parse")
     }
 
     /// The first of the values that a child has. It waits for transactions that are deleting children.
-    async fn find(&self, cx: &mut Context, rows: &[Row]) -> Result<Option<Row>> {
-        if rows.is_empty() || !self.exists(cx, rows).await? {
+    async fn find<'a>(
+        &self,
+        rows: &[&'a [Value]],
+        cx: &mut Context,
+    ) -> Result<Option<&'a [Value]>> {
+        if rows.is_empty() || !self.exists(rows, cx).await? {
             return Ok(None);
         }
         for row in rows {
-            if rows.len() == 1 || self.exists(cx, std::slice::from_ref(row)).await? {
-                return Ok(Some(row.clone()));
+            if rows.len() == 1 || self.exists(&[row], cx).await? {
+                return Ok(Some(row));
             }
         }
         Ok(None)
     }
 
-    async fn exists(&self, cx: &mut Context, rows: &[Row]) -> Result<bool> {
-        let (condition, types, runs) = self.bind(rows);
-        let text = format!(
-            "SELECT FROM {BY_OID}.\"{}\" WHERE {condition} LIMIT 1 FOR KEY SHARE",
-            self.child.oid
-        );
+    fn search(&self, is_array: bool, cx: &Context) -> Result<&Plan> {
+        let cached = &self.searches[usize::from(is_array)];
+        if let Some(plan) = cached.get() {
+            return Ok(plan);
+        }
+        let ((condition, types), oid) = (self.condition(is_array), self.child.oid);
+        let text =
+            format!("SELECT FROM {BY_OID}.\"{oid}\" WHERE {condition} LIMIT 1 FOR KEY SHARE");
         let StatementKind::Query(query) = Self::statement(&text)? else {
-            return Ok(false);
+            return Err(Self::not_parsed());
         };
-        cx.advance().await?;
-        let plan = Binder::new(cx.catalog(), &cx.types, types)
+        let query = Binder::new(cx.catalog(), &cx.types, types)
             .trusted()
             .query(&query, &[])
-            .map_err(Error::without_position)?
-            .plan;
+            .map_err(Error::without_position)?;
+        Ok(cached.get_or_init(|| query.plan))
+    }
+
+    async fn exists(&self, rows: &[&[Value]], cx: &mut Context) -> Result<bool> {
+        let (is_array, runs) = self.runs(rows);
+        cx.advance().await?;
+        let plan = self.search(is_array, cx)?;
         for parameters in runs {
             (cx.parameters, cx.scratch) = (parameters, None);
             if plan.start().next(cx).await?.is_some() {
@@ -611,33 +754,52 @@ impl Children<'_> {
         Ok(false)
     }
 
-    /// Deletes the children, or sets their columns to a value. The empty value takes the second half of each row.
-    async fn run(&self, cx: &mut Context, value: Option<&str>, rows: &[Row]) -> Result<()> {
-        let ((condition, types, runs), oid) = (self.bind(rows), self.child.oid);
-        let statement = Self::statement(&match value {
-            None => format!("DELETE FROM {BY_OID}.\"{oid}\" WHERE {condition}"),
-            Some(value) => format!(
+    /// The plan of the action. A cascade of an update takes the new values after the old ones.
+    fn write(&self, is_array: bool, cx: &Context) -> Result<&Write> {
+        let cached = &self.writes[usize::from(is_array)];
+        if let Some(write) = cached.get() {
+            return Ok(write);
+        }
+        let ((condition, mut types), oid) = (self.condition(is_array), self.child.oid);
+        let mut assign = |at: usize| match self.action {
+            ReferentialAction::SetNull => format!("{} = NULL", self.column(at)),
+            ReferentialAction::SetDefault => format!("{} = DEFAULT", self.column(at)),
+            _ => {
+                types.push(types[at]);
+                format!("{} = ${}", self.column(at), types.len())
+            }
+        };
+        let statement = Self::statement(&match self.is_deletion() {
+            true => format!("DELETE FROM {BY_OID}.\"{oid}\" WHERE {condition}"),
+            false => format!(
                 "UPDATE {BY_OID}.\"{oid}\" SET {} WHERE {condition}",
-                self.equations(value, self.types.len() + 1, ", ")
+                Vec::from_iter((0..self.key.columns.len()).map(&mut assign)).join(", ")
             ),
         })?;
-        let write = Write::plan(
-            &statement,
-            &mut Binder::new(cx.catalog(), &cx.types, types).trusted(),
-            cx.catalog(),
-            &cx.types,
-        );
-        let Some(write) = write.map_err(Error::without_position)? else {
-            return Ok(());
-        };
-        write.lock(cx).await?;
+        let mut binder = Binder::new(cx.catalog(), &cx.types, types).trusted();
+        let write = Write::plan(&statement, &mut binder, cx.catalog(), &cx.types);
+        let mut write = (write.map_err(Error::without_position)?).ok_or_else(Self::not_parsed)?;
+        write.rules.is_action = true;
+        Ok(cached.get_or_init(|| write))
+    }
+
+    async fn run(
+        &self,
+        rows: &[&[Value]],
+        mut batch: Option<&mut Batch>,
+        cx: &mut Context,
+    ) -> Result<()> {
+        let (is_array, runs) = self.runs(rows);
+        let write = self.write(is_array, cx)?;
         for parameters in runs {
             (cx.parameters, cx.scratch) = (parameters, None);
             cx.advance().await?;
             // As in PostgreSQL, the child's `BEFORE` triggers run as its owner.
             let caller = (!self.child.triggers.is_empty())
-                .then(|| cx.run_as(Some(cx.catalog().owner_of(oid))));
-            let written = write.run(cx).await;
+                .then(|| cx.run_as(Some(cx.catalog().owner_of(self.child.oid))));
+            let written = write
+                .run_in(EarlyRows::default(), batch.as_deref_mut(), cx)
+                .await;
             if let Some(caller) = caller {
                 cx.run_as(caller);
             }

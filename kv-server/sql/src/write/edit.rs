@@ -7,8 +7,7 @@ use flotilla_sql_types::{Error, Result, Value};
 
 use super::{BATCH_ROWS, Row, constraints, triggers};
 use crate::query::stored::TableRules;
-use crate::schema::Timing;
-use crate::txn::{Charge, ConstraintCheck, Context, Isolation, LockName};
+use crate::txn::{Cause, Charge, Context, Event, Isolation, LockName};
 
 /// The lock of a unique key that a writer adds or removes. For a primary key it is also the row's lock.
 pub(super) const KEY_MODE: Mode = Mode::Exclusive;
@@ -25,7 +24,7 @@ pub(super) struct Edit {
     /// The locks besides those of the claims.
     locks: Vec<(Bytes, Mode)>,
     writes: Vec<(Bytes, Option<Bytes>)>,
-    pub(super) checks: Vec<(ConstraintCheck, Timing)>,
+    pub(super) checks: Vec<Event>,
     /// Whether a trigger has cancelled the change.
     pub(super) is_skipped: bool,
     /// The old row and whether there is a new one, if the table has `AFTER` triggers.
@@ -37,7 +36,7 @@ pub(super) struct Claim {
     /// The position of the index; `None` for the primary key.
     pub(super) index: Option<usize>,
     pub(super) key: Bytes,
-    /// The key's value when the writer got its lock.
+    /// The key's value when the writer got its lock. It is empty if it was long.
     found: Option<Bytes>,
     /// The row to which that value refers, if an upsert has locked and read it.
     pub(super) row: Option<Bytes>,
@@ -87,14 +86,12 @@ impl Edit {
                 .push((edit.key.clone(), Some(table.write_row(&row)?)));
             edit.row = row;
         }
-        let mut changes_key = false;
         if let Some(key) = old_key.filter(|key| **key != edit.key) {
             edit.writes.push((key.clone(), None));
             if has_row {
                 // Any value that differs from the last one will do.
                 edit.writes
                     .push((table.moved_key(), Some(cx.new_row_key(table))));
-                changes_key = true;
                 // `RETURNING ctid` reads this slot.
                 if let Some(slot) = edit.row.get_mut(table.columns.len()) {
                     *slot = Value::bytes(&edit.key);
@@ -136,7 +133,6 @@ impl Edit {
             if let Some(entry) = before {
                 if entry.is_unique {
                     edit.locks.push((entry.key.clone(), KEY_MODE));
-                    changes_key |= has_row;
                 }
                 if !is_same_key {
                     edit.writes.push((entry.key, None));
@@ -149,11 +145,16 @@ impl Edit {
                 edit.writes.push((entry.key, Some(entry.value)));
             }
         }
-        if let Some(key) = old_key.filter(|_| changes_key) {
-            edit.locks.insert(0, (key.clone(), Mode::AccessExclusive));
+        let mut is_own = false;
+        if let Some((key, row)) = old.filter(|_| has_row) {
+            let differs = |at: &usize| !table.columns[*at].is_identical(&row[*at], &edit.row[*at]);
+            if rules.key_columns.iter().any(differs) {
+                edit.locks.insert(0, (key.clone(), Mode::AccessExclusive));
+            }
+            is_own = !table.foreign_keys.is_empty() && cx.is_written(key)?;
         }
-        edit.checks =
-            constraints::checks_for(rules, old.map(|(_, row)| row), has_row.then_some(&edit.row));
+        let (old, new) = (old.map(|(_, row)| row), has_row.then_some(&edit.row[..]));
+        edit.checks = constraints::checks_for(rules, old, new, is_own);
         edit._memory = cx.hold(
             edit.writes
                 .iter()
@@ -216,20 +217,27 @@ impl Edit {
         for (key, value) in self.writes.drain(..) {
             cx.write(key, value)?;
         }
-        for (check, timing) in self.checks.drain(..) {
-            if cx.fires(&rules.table, check.constraint) {
-                cx.queue_check(check, timing)?;
-            }
+        self.checks
+            .retain(|check| cx.fires(&rules.table, check.oid));
+        for check in self
+            .checks
+            .iter_mut()
+            .filter(|it| it.cause == Cause::Written)
+        {
+            check.values.push(Value::bytes(&self.key));
+            check.version = cx.write_version(&self.key);
         }
+        let mut checks = &self.checks[..];
         if let Some((old, has_row)) = &self.for_triggers {
-            Box::pin(triggers::after_row(
-                rules,
-                [old.as_deref(), has_row.then_some(&self.row)],
-                cx,
-            ))
-            .await?;
+            let rows = [old.as_deref(), has_row.then_some(&self.row)];
+            Box::pin(triggers::after_row(rules, rows, &mut checks, cx)).await?;
         }
-        Ok(())
+        checks.iter().try_for_each(|check| cx.queue_event(check))
+    }
+
+    /// Whether [`Self::write`] may queue events.
+    pub(super) fn has_events(&self) -> bool {
+        !self.checks.is_empty() || self.for_triggers.is_some()
     }
 }
 
@@ -270,6 +278,14 @@ pub(super) fn locks_of(edits: &[Edit]) -> Vec<(LockName<'_>, Mode)> {
     locks
 }
 
+/// The longest value that a batch keeps of each of some keys.
+pub(super) fn kept_bytes(keys: &[Bytes], cx: &Context) -> usize {
+    match keys.len() {
+        0 | 1 => usize::MAX,
+        count => 4 * cx.batch_bytes() / count,
+    }
+}
+
 /// Reads the locked claims of edits. In the same call it reads further keys, and returns which of them exist. With further
 /// keys, all values may be empty.
 pub(super) async fn read_claims(
@@ -286,7 +302,17 @@ pub(super) async fn read_claims(
     );
     let mut found = match bug(Bug::UniqueKeyAtSnapshot) {
         true => Box::pin(cx.get(&keys)).await?,
-        false => cx.read_latest(&keys, further == 0).await?,
+        false => {
+            cx.read_latest(
+                &keys,
+                if further == 0 {
+                    kept_bytes(&keys, cx)
+                } else {
+                    0
+                },
+            )
+            .await?
+        }
     };
     if cx.isolation() != Isolation::ReadCommitted {
         // A key that was freed after the snapshot would belong to two rows of the transaction's view.

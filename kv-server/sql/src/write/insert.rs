@@ -9,8 +9,8 @@ use super::upsert::Upsert;
 use super::{BATCH_ROWS, Output, Row, bind_value, text_of, why_generated};
 use crate::ddl::Load;
 use crate::query::stored::TableRules;
-use crate::query::{Binder, Expr, Plan, Scope, Typed, split_target};
-use crate::schema::{Privileges, Table};
+use crate::query::{Binder, Expr, Plan, Scope, StateUse, Typed, split_target};
+use crate::schema::{Catalog, Privileges, Table};
 use crate::txn::Context;
 
 /// The expression of each column of the table; `None` for its default.
@@ -19,6 +19,8 @@ pub(super) type Template = Vec<Option<Expr>>;
 pub(super) struct Insert {
     /// One for each row of `VALUES`, or one over the rows of `query`.
     templates: Vec<Template>,
+    /// For several rows of `VALUES`, their columns in the order of the statement. PostgreSQL computes those before the others.
+    listed: Vec<usize>,
     pub(super) query: Option<Plan>,
     pub(super) upsert: Option<Upsert>,
 }
@@ -302,11 +304,53 @@ impl Insert {
         let clause = insert.on_conflict.as_deref();
         let upsert =
             clause.map(|clause| Upsert::plan(clause, text_of(&insert.alias), rules, binder));
+        let mut listed = Vec::new();
+        if let Some([first, _, ..]) = insert.source.as_ref().and_then(plain_values)
+            && query.is_none()
+            && targets.paths.is_empty()
+        {
+            listed.extend(&targets.positions[..first.len()]);
+        }
         Ok(Self {
             templates,
+            listed,
             query,
             upsert: upsert.transpose()?,
         })
+    }
+
+    pub(super) fn add_stages(
+        &mut self,
+        state: &mut StateUse,
+        rules: &TableRules,
+        catalog: &Catalog,
+    ) {
+        let mut values = self.templates.iter().flat_map(|it| expressions(it, rules));
+        state.add_stage(&mut values, catalog);
+        if state.can_repeat() {
+            self.listed.clear();
+        }
+        if let Some((assignments, filter)) = self.upsert.iter().flat_map(|it| &it.update).next() {
+            state.add_stage(&mut assignments.values(rules).chain(filter), catalog);
+            rules.add_stages(state, super::UPDATE, true, catalog);
+        }
+    }
+
+    /// A row of `VALUES`.
+    async fn listed_row(
+        &self,
+        template: &Template,
+        rules: &TableRules,
+        cx: &mut Context,
+    ) -> Result<Row> {
+        let mut row = vec![Value::Null; template.len() + 1];
+        let others = (0..template.len()).filter(|at| !self.listed.contains(at));
+        for position in self.listed.iter().copied().chain(others) {
+            if let Some(expr) = template[position].as_ref().or(rules.default_of(position)) {
+                row[position] = expr.eval(&[], cx).await?;
+            }
+        }
+        Ok(row)
     }
 
     /// The sequences that its first row uses.
@@ -348,6 +392,10 @@ impl Insert {
         output: &mut Output<'_>,
         cx: &mut Context,
     ) -> Result<()> {
+        if let Some(upsert) = &self.upsert {
+            // It fails even without rows.
+            upsert.arbiters(rules, cx)?;
+        }
         if !early.is_empty() {
             return self.write_edits(early, rules, output, cx).await;
         }
@@ -358,7 +406,7 @@ impl Insert {
                 }
                 let mut rows = Vec::with_capacity(templates.len());
                 for template in templates {
-                    rows.push(new_row(template, &[], rules, cx).await?);
+                    rows.push(self.listed_row(template, rules, cx).await?);
                 }
                 self.write(rows, rules, output, cx).await?;
             }
@@ -388,11 +436,19 @@ impl Insert {
         if rows.len() > 1 || rules.is_row_by_row {
             cx.checkpoint().await?;
         }
-        let mut edits = Vec::with_capacity(rows.len());
+        let (mut edits, mut failure) = (Vec::with_capacity(rows.len()), Ok(()));
         for row in rows {
-            edits.push(Edit::new(rules, None, Some(row), cx).await?);
+            failure = Edit::new(rules, None, Some(row), cx)
+                .await
+                .map(|edit| edits.push(edit));
+            if failure.is_err() {
+                break;
+            }
         }
-        self.write_edits(edits, rules, output, cx).await
+        // An earlier row may be a duplicate, and the first error is the one to report.
+        self.write_edits(edits, rules, output, cx)
+            .await
+            .and(failure)
     }
 
     async fn write_edits(
@@ -432,7 +488,7 @@ pub(super) async fn new_row(
     Ok(row)
 }
 
-fn expressions<'a>(
+pub(super) fn expressions<'a>(
     template: &'a Template,
     rules: &'a TableRules,
 ) -> impl Iterator<Item = &'a Expr> {

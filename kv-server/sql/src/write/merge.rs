@@ -12,11 +12,11 @@ use flotilla_sql_syntax::lowered::{MergeAction, merge_clauses};
 use flotilla_sql_types::{Error, Result, Value, code};
 
 use super::edit::{self, Edit};
-use super::insert::{Targets, Template, new_row};
+use super::insert::{Targets, Template, expressions, new_row};
 use super::{Assignments, Output, Row, text_of};
 use crate::query::stored::TableRules;
-use crate::query::{Binder, Expr, Plan};
-use crate::schema::{Privileges, Table};
+use crate::query::{Binder, Expr, Plan, StateUse};
+use crate::schema::{Catalog, Privileges, Table};
 use crate::txn::{Context, Locked, address_of_new_version};
 
 pub(super) struct Merge {
@@ -140,6 +140,20 @@ impl Merge {
             }
         }
         (events, lists)
+    }
+
+    pub(super) fn add_stages(&self, state: &mut StateUse, rules: &TableRules, catalog: &Catalog) {
+        let mut conditions = self.clauses.iter().flat_map(|it| &it.condition);
+        state.add_stage(&mut conditions, catalog);
+        let mut values = Vec::new();
+        for clause in &self.clauses {
+            match &clause.action {
+                Action::Update(list) => values.extend(list.values(rules)),
+                Action::Insert(template) => values.extend(expressions(template, rules)),
+                Action::Nothing | Action::Delete => {}
+            }
+        }
+        state.add_stage(&mut values.into_iter(), catalog);
     }
 
     pub(super) async fn run(

@@ -5,6 +5,7 @@
 
 mod constraints;
 mod edit;
+mod events;
 mod insert;
 mod merge;
 mod modify;
@@ -24,12 +25,12 @@ use flotilla_sql_syntax::routine::{SELECTED, operands_of};
 use flotilla_sql_types::{Error, Result, Value, budget, code};
 
 pub(crate) use edit::insert_rows;
-pub(crate) use triggers::enforce;
+pub(crate) use events::enforce;
 
 use crate::client::Column;
 use crate::query::explain::Subject;
 use crate::query::stored::TableRules;
-use crate::query::{Binder, Expr, Scope, split_target};
+use crate::query::{Binder, Expr, Plan, Scope, StateUse, split_target};
 use crate::schema::{self, Catalog, Identity, Kind, Privileges, Relation, Table};
 use crate::txn::{Context, Isolation, LockName, RowQueue};
 
@@ -47,12 +48,51 @@ pub(crate) struct Write {
     returning: Vec<Expr>,
     /// The kinds of change for which the triggers `FOR EACH STATEMENT` fire.
     events: u8,
+    state: StateUse,
+    /// Whether it is a `WITH` query whose reader would notice that it computes all rows first.
+    is_observed: bool,
 }
 
 enum Action {
     Insert(insert::Insert),
     Modify(modify::Modify),
     Merge(merge::Merge),
+}
+
+impl Action {
+    fn plan(&mut self) -> Option<&mut Plan> {
+        match self {
+            Self::Insert(insert) => insert.query.as_mut(),
+            Self::Modify(modify) => Some(&mut modify.plan),
+            Self::Merge(merge) => Some(&mut merge.plan),
+        }
+    }
+
+    /// Adds up the stages through which a batch of rows passes.
+    fn state_use(
+        &mut self,
+        rules: &TableRules,
+        events: u8,
+        returning: &[Expr],
+        catalog: &Catalog,
+    ) -> StateUse {
+        let mut state = StateUse::default();
+        if let Some(plan) = self.plan() {
+            state.add_plan(plan, catalog);
+        }
+        match self {
+            Self::Insert(insert) => insert.add_stages(&mut state, rules, catalog),
+            Self::Modify(modify) => {
+                let lists = modify.assignments.iter();
+                state.add_stage(&mut lists.flat_map(|it| it.values(rules)), catalog);
+            }
+            Self::Merge(merge) => merge.add_stages(&mut state, rules, catalog),
+        }
+        let is_deletion = matches!(self, Self::Modify(it) if it.assignments.is_none());
+        rules.add_stages(&mut state, events, !is_deletion, catalog);
+        state.add_stage(&mut returning.iter(), catalog);
+        state
+    }
 }
 
 /// The rows of an `INSERT`, if [`Write::open_view`] has computed them.
@@ -97,7 +137,7 @@ impl Write {
             }
             Ok(())
         };
-        let action = match statement {
+        let mut action = match statement {
             StatementKind::Insert(insert) => {
                 let plan = insert::Insert::plan(insert, &rules, binder)?;
                 let mut scope = Scope::table(table, text_of(&insert.alias));
@@ -159,6 +199,14 @@ impl Write {
         rules
             .assigned
             .extend(lists.iter().flat_map(|list| &list.0).map(|it| it.0));
+        if let Action::Modify(modify) = &action {
+            let mut assigned = modify.assignments.iter().flat_map(|list| &list.0);
+            rules.changes_keys = table
+                .triggers
+                .iter()
+                .any(|it| it.is_for(BEFORE | ROW, UPDATE))
+                || assigned.any(|it| rules.key_columns.contains(&it.0));
+        }
         if table
             .triggers
             .iter()
@@ -168,11 +216,19 @@ impl Write {
             let generated = table.live_columns().filter(|it| it.1.generated.is_some());
             rules.assigned.extend(generated.map(|it| it.0));
         }
-        rules.is_row_by_row |= binder.sees_writes;
+        let state = action.state_use(&rules, events, &outputs.0, catalog);
+        rules.is_row_by_row |= binder.sees_writes || state.needs_row_order();
+        if rules.is_row_by_row
+            && let Some(plan) = action.plan()
+        {
+            plan.keep_row_order(catalog);
+        }
         binder.raise_denial()?;
         let (returning, columns) = outputs;
         Ok(Some(Self {
             events,
+            state,
+            is_observed: false,
             columns,
             rules,
             action,
@@ -189,13 +245,34 @@ impl Write {
         }
     }
 
-    pub(crate) fn explain(&self) -> Subject<'_> {
-        let plan = match &self.action {
+    fn source(&self) -> Option<&Plan> {
+        match &self.action {
             Action::Insert(insert) => insert.query.as_ref(),
             Action::Modify(modify) => Some(&modify.plan),
             Action::Merge(merge) => Some(&merge.plan),
-        };
-        Subject::Write(self.command(), &self.rules.table, plan)
+        }
+    }
+
+    pub(crate) fn explain(&self) -> Subject<'_> {
+        Subject::Write(self.command(), &self.rules.table, self.source())
+    }
+
+    /// Finds the `WITH` queries whose functions change what their readers use. `main` or `query` is the rest of the statement.
+    pub(crate) fn find_observed(
+        steps: &mut [(usize, Self)],
+        main: Option<&Self>,
+        query: Option<&Plan>,
+        catalog: &Catalog,
+    ) {
+        for at in 0..steps.len() {
+            let ((id, own), nothing) = (&steps[at], StateUse::default());
+            let later = steps[at + 1..].iter().map(|step| &step.1).chain(main);
+            let is_observed = later
+                .filter_map(|write| Some((write.source()?, &write.state)))
+                .chain(query.map(|plan| (plan, &nothing)))
+                .any(|(plan, rest)| own.state.is_observed(*id, plan, rest, catalog));
+            steps[at].1.is_observed = is_observed;
+        }
     }
 
     /// Opens the statement's view. The timestamp comes with the locks that are known in advance, if they are free.
@@ -254,12 +331,26 @@ impl Write {
         self.run_with(EarlyRows::default(), cx)
     }
 
-    pub(crate) async fn run_with(&self, early: EarlyRows, cx: &mut Context) -> Result<Written> {
+    pub(crate) fn run_with(
+        &self,
+        early: EarlyRows,
+        cx: &mut Context,
+    ) -> impl Future<Output = Result<Written>> {
+        self.run_in(early, None, cx)
+    }
+
+    async fn run_in(
+        &self,
+        early: EarlyRows,
+        batch: Option<&mut events::Batch>,
+        cx: &mut Context,
+    ) -> Result<Written> {
         let oid = self.rules.table.oid;
         cx.routines.reentries += u64::from(cx.routines.busy.contains(&oid));
         let mut output = Output {
             reentries: cx.routines.reentries,
             returning: &self.returning,
+            batch,
             written: Written {
                 count: 0,
                 rows: RowQueue::default(),
@@ -276,12 +367,19 @@ impl Write {
                 Action::Modify(modify) => modify.run(&self.rules, &mut output, cx).await?,
             }
             if cx.routines.due.is_some() {
+                if let Some(batch) = &mut output.batch {
+                    batch.after_statement(cx)?;
+                }
                 Box::pin(triggers::after_statement(&self.rules, self.events, cx)).await?;
             }
             Ok(())
         }
         .await;
         cx.routines.busy.pop();
+        if result.is_ok() && self.is_observed && output.written.rows.len() > 1 {
+            let what = "reading the session's state between the rows of a WITH query that writes";
+            return Err(Error::unsupported(what).hint("Return the value with RETURNING."));
+        }
         result.map(|()| output.written)
     }
 }
@@ -331,6 +429,8 @@ fn text_of(name: &Option<ast::Name>) -> Option<&str> {
 /// Counts the rows that a statement has written, and computes `RETURNING`.
 struct Output<'a> {
     returning: &'a [Expr],
+    /// Present if the statement is the action of a foreign key for several events.
+    batch: Option<&'a mut events::Batch>,
     written: Written,
     /// The session's count at the start of the statement.
     reentries: u64,
@@ -356,6 +456,9 @@ impl Output<'_> {
         rules: &TableRules,
         cx: &mut Context,
     ) -> Result<()> {
+        if let Some(batch) = &mut self.batch {
+            batch.before_write(old, edit, cx)?;
+        }
         if edit.is_skipped {
             return Ok(());
         }
@@ -440,6 +543,11 @@ impl Assignments {
         }
         bound.sort_by_key(|(position, _)| *position);
         Ok(Self(bound))
+    }
+
+    /// The expressions that it evaluates.
+    fn values<'a>(&'a self, rules: &'a TableRules) -> impl Iterator<Item = &'a Expr> {
+        (self.0.iter()).filter_map(|(at, value)| value.as_ref().or(rules.default_of(*at)))
     }
 
     /// The updated row, with the slots that follow the table's columns.

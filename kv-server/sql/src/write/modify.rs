@@ -136,24 +136,23 @@ impl Modify {
             }
         }
         if let Some(assignments) = self.assignments.as_ref().filter(|_| rows.len() > 1) {
-            let (values, mut oids) = (
-                assignments
-                    .0
-                    .iter()
-                    .filter_map(|(at, value)| value.as_ref().or(rules.default_of(*at))),
-                Vec::new(),
-            );
-            values.for_each(|value| value.sequences(cx, &mut oids));
+            let mut oids = Vec::new();
+            (assignments.values(rules)).for_each(|value| value.sequences(cx, &mut oids));
             cx.expect_numbers(&oids, rows.len());
         }
-        let mut edits = Vec::with_capacity(rows.len());
+        let (mut edits, mut failure) = (Vec::with_capacity(rows.len()), Ok(()));
         for &row in &rows {
             let key = arena::copy(key_of(row));
             let new = match &self.assignments {
                 Some(assignments) => Some(assignments.apply(row, rules, cx).await?),
                 None => None,
             };
-            edits.push(Edit::new(rules, Some((&key, row)), new, cx).await?);
+            let edit = Edit::new(rules, Some((&key, row)), new, cx).await;
+            failure = edit.map(|edit| edits.push(edit));
+            // An earlier row may be a duplicate, and the first error is the one to report.
+            if failure.is_err() {
+                break;
+            }
         }
         super::parents::lock(&mut edits, rules, cx).await?;
         for (edit, old) in edits.iter_mut().zip(rows) {
@@ -162,7 +161,7 @@ impl Modify {
             }
             output.write(edit, old, rules, cx).await?;
         }
-        Ok(())
+        failure
     }
 }
 

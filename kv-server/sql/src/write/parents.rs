@@ -1,7 +1,8 @@
 //! Checks the foreign keys of a batch of rows within the calls that lock and read its unique keys.
 //!
 //! Only its own transaction can remove a parent that exists and is locked, and that removal looks for children. So such a child needs no
-//! check at the end of the statement. Every other case is left to [`super::constraints`].
+//! check at the end of the statement. The exception is a removal whose own event fires after the check, as in a cascade. That and every
+//! other case is left to [`super::constraints`].
 
 use std::collections::BTreeMap;
 
@@ -16,7 +17,10 @@ use crate::txn::{Cause, Context, LockName};
 
 /// Like [`edit::lock`], for edits that will all be written.
 pub(super) async fn lock(edits: &mut [Edit], rules: &TableRules, cx: &mut Context) -> Result<()> {
-    if !rules.table.foreign_keys.is_empty() && Box::pin(lock_with_parents(edits, rules, cx)).await?
+    if !rules.table.foreign_keys.is_empty()
+        && !rules.is_action
+        && !cx.due_events().has_lost_parent()
+        && Box::pin(lock_with_parents(edits, rules, cx)).await?
     {
         return Ok(());
     }
@@ -33,7 +37,10 @@ async fn lock_with_parents(
     // For the key of each parent, the edits and the constraints that need it.
     let mut parents = BTreeMap::<_, Vec<_>>::new();
     for key in &table.foreign_keys {
-        let is_due = cx.fires(table, key.oid) && !(key.timing.is_deferrable() && cx.is_in_block);
+        let may_remove_parent = rules.changes_keys && !rules.references.is_empty();
+        let is_due = cx.fires(table, key.oid)
+            && !may_remove_parent
+            && !(key.timing.is_deferrable() && cx.is_in_block);
         let index = cx
             .catalog()
             .table_by_oid(key.parent)
@@ -46,10 +53,10 @@ async fn lock_with_parents(
             Some((LockName::Relation(key.parent), Mode::RowShare)),
         );
         for (at, edit) in edits.iter().enumerate() {
-            if let Some((check, _)) = edit
+            if let Some(check) = edit
                 .checks
                 .iter()
-                .find(|(check, _)| (check.constraint, check.cause) == (key.oid, Cause::Written))
+                .find(|check| (check.oid, check.cause) == (key.oid, Cause::Written))
                 && !has_null(&check.values)
                 && let Ok(parent) = parent_key(cx, key, index, &types, &check.values)
             {
@@ -80,7 +87,7 @@ async fn lock_with_parents(
     {
         edits[at]
             .checks
-            .retain(|(check, _)| (check.constraint, check.cause) != (oid, Cause::Written));
+            .retain(|check| (check.oid, check.cause) != (oid, Cause::Written));
     }
     Ok(true)
 }

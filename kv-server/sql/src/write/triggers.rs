@@ -1,8 +1,7 @@
 //! Fires triggers.
 //!
-//! `BEFORE` and `INSTEAD OF` triggers run at once. An `AFTER` trigger becomes an *event*, which waits for the end of the statement or of the
-//! transaction in a queue that can spill. At the end of a statement the foreign keys act first, and the events of their cascades follow
-//! the statement's own.
+//! `BEFORE` and `INSTEAD OF` triggers run at once. An `AFTER` trigger becomes an event, which waits for the end of the statement or of the
+//! transaction. [`super::events`] fires it.
 
 use std::sync::Arc;
 
@@ -13,13 +12,13 @@ use flotilla_sql_syntax::routine::fires::{
 use flotilla_sql_types::composite::record;
 use flotilla_sql_types::{Error, Result, Value, code};
 
-use super::{Row, constraints, search_trigger};
+use super::{Row, search_trigger};
 use crate::ddl;
 use crate::query::stored::TableRules;
 use crate::schema::keys::FIRST_OID;
 use crate::schema::routine::SUPPRESS_REDUNDANT_UPDATES;
 use crate::schema::{Kind, Table};
-use crate::txn::{Changed, Context, Firing, Purpose, RoutineCall};
+use crate::txn::{Cause, Changed, Context, Event, Firing, Purpose, RoutineCall};
 
 /// The old and the new version of a row, by the positions of the table's columns.
 type Versions<'a> = [Option<&'a [Value]>; 2];
@@ -110,13 +109,22 @@ fn firing(table: &Arc<Table>, trigger: usize, event: u8) -> Firing {
     }
 }
 
-fn changed(cx: &mut Context, table: u32, event: u8) -> Option<&mut Changed> {
-    cx.routines
-        .due
-        .as_mut()?
-        .changed
-        .iter_mut()
-        .find(|it| (it.table, it.event) == (table, event))
+/// The position of the [`Changed`] to which further changes of a kind are added.
+fn open_changes(cx: &Context, table: u32, event: u8) -> Option<usize> {
+    let all = &cx.routines.due.as_ref()?.changed;
+    all.iter()
+        .rposition(|it| (it.table, it.event) == (table, event))
+        .filter(|at| !all[*at].is_closed)
+}
+
+fn changed(cx: &mut Context, at: Option<usize>) -> Option<&mut Changed> {
+    cx.routines.due.as_mut()?.changed.get_mut(at?)
+}
+
+/// Whether a statement with this event would now fire triggers `BEFORE STATEMENT`.
+pub(super) fn fires_before_statement(table: &Table, event: u8, cx: &Context) -> bool {
+    table.triggers.iter().any(|it| it.is_for(BEFORE, event))
+        && open_changes(cx, table.oid, event).is_none()
 }
 
 /// Fires the triggers `BEFORE STATEMENT` for a set of events, unless an earlier part of the statement has done so.
@@ -131,7 +139,7 @@ pub(crate) async fn before_statement(
             .triggers
             .iter()
             .any(|it| it.kind & event & events != 0 && !it.is_for(BEFORE | ROW, event));
-        if !is_needed || changed(cx, table.oid, event).is_some() {
+        if !is_needed || open_changes(cx, table.oid, event).is_some() {
             continue;
         }
         cx.routines
@@ -143,6 +151,7 @@ pub(crate) async fn before_statement(
                 event,
                 transitions: Default::default(),
                 round: 0,
+                is_closed: false,
             });
         for trigger in enabled(rules, BEFORE, event, cx) {
             if applies(rules, trigger, [None, None], cx).await? {
@@ -160,20 +169,20 @@ pub(crate) async fn after_statement(
     cx: &mut Context,
 ) -> Result<()> {
     for event in [DELETE, UPDATE, INSERT, TRUNCATE] {
-        let Some(changed) = changed(cx, rules.table.oid, event & events) else {
+        let Some(changed) = changed(cx, open_changes(cx, rules.table.oid, event & events)) else {
             continue;
         };
         changed.round += 1;
         let round = Value::Int(changed.round);
         for trigger in enabled(rules, AFTER, event, cx) {
             if applies(rules, trigger, [None, None], cx).await? {
-                Event {
-                    table: rules.table.clone(),
+                queue(
+                    &rules.table,
                     trigger,
                     event,
-                    data: [round.clone(), Value::Null],
-                }
-                .queue(cx)?;
+                    [round.clone(), Value::Null],
+                    cx,
+                )?;
             }
         }
     }
@@ -248,41 +257,49 @@ pub(super) async fn before_row(
     Ok(true)
 }
 
-/// Adds a written row to the transition tables, and queues the triggers `AFTER ROW`.
+/// Adds a written row to the transition tables, and queues the triggers `AFTER ROW`. It queues and removes the checks that precede them.
 pub(super) async fn after_row(
     rules: &TableRules,
     rows: Versions<'_>,
+    checks: &mut &[Event],
     cx: &mut Context,
 ) -> Result<()> {
     let (table, event) = (&rules.table, event_of(rows));
     for (age, row) in rows.into_iter().enumerate() {
-        if let (Some(row), Some(due)) = (row, &mut cx.routines.due)
+        if let Some(row) = row
             && table
                 .triggers
                 .iter()
                 .any(|it| it.kind & event != 0 && [&it.old_table, &it.new_table][age].is_some())
-            && let Some(changed) = due
-                .changed
-                .iter_mut()
-                .find(|it| (it.table, it.event) == (table.oid, event))
+            && let Some(at) = open_changes(cx, table.oid, event)
+            && let Some(due) = &mut cx.routines.due
         {
-            changed.transitions[age].push_row(&live(table, row), &cx.spill)?;
+            due.changed[at].transitions[age].push_row(&live(table, row), &cx.spill)?;
         }
     }
     for trigger in enabled(rules, AFTER | ROW, event, cx) {
+        while let [check, rest @ ..] = *checks
+            && name_of(check) < table.triggers[trigger].name.as_str()
+        {
+            cx.queue_event(check)?;
+            *checks = rest;
+        }
         if applies(rules, trigger, rows, cx).await? {
             let data = rows
                 .map(|row| row.map_or(Value::Null, |row| Value::Array(live(table, row).into())));
-            Event {
-                table: table.clone(),
-                trigger,
-                event,
-                data,
-            }
-            .queue(cx)?;
+            queue(table, trigger, event, data, cx)?;
         }
     }
     Ok(())
+}
+
+/// The start of the name of PostgreSQL's trigger for a check. The triggers of a row fire in the order of their names.
+fn name_of(check: &Event) -> &'static str {
+    match check.cause {
+        Cause::Written => "RI_ConstraintTrigger_c_",
+        Cause::Indexed => "Unique_ConstraintTrigger_",
+        _ => "RI_ConstraintTrigger_a_",
+    }
 }
 
 pub(super) fn already_modified(is_update: bool) -> Error {
@@ -291,115 +308,66 @@ pub(super) fn already_modified(is_update: bool) -> Error {
         .hint("Consider using an AFTER trigger instead of a BEFORE trigger to propagate changes to other rows.")
 }
 
-struct Event {
-    table: Arc<Table>,
+/// The values of a trigger's event are the kind of change, the position of its [`Changed`], and `data`. That has the old and the new row as
+/// arrays. For a statement's trigger, the first is its [`Changed::round`].
+fn queue(
+    table: &Table,
     trigger: usize,
     event: u8,
-    /// The old and the new row as arrays. For a statement's trigger, the first is its [`Changed::round`].
-    data: [Value; 2],
+    [old, new]: [Value; 2],
+    cx: &mut Context,
+) -> Result<()> {
+    let trigger = &table.triggers[trigger];
+    // A constraint trigger has no transition tables, and may outlive the statement.
+    let changes = open_changes(cx, table.oid, event).filter(|_| trigger.constraint.is_none());
+    let changes = changes.map_or(Value::Null, |at| Value::Int(at as i64));
+    cx.queue_event(&Event {
+        oid: trigger.oid,
+        table: table.oid,
+        cause: Cause::Trigger,
+        timing: trigger.constraint.unwrap_or_default(),
+        version: 0,
+        values: vec![Value::Int(event.into()), changes, old, new],
+    })
 }
 
-impl Event {
-    fn queue(self, cx: &mut Context) -> Result<()> {
-        let (trigger, [old, new]) = (&self.table.triggers[self.trigger], self.data);
-        let row = [
-            Value::Int(trigger.oid.into()),
-            Value::Int(self.event.into()),
-            old,
-            new,
-        ];
-        if !cx.is_deferred(trigger.oid, trigger.constraint.unwrap_or_default()) {
-            return cx
-                .routines
-                .due
-                .get_or_insert_default()
-                .events
-                .push_row(&row, &cx.spill);
+/// Whether it is the event of a statement's trigger that a cascade has queued again.
+pub(super) fn is_cancelled(event: &Event, cx: &Context) -> bool {
+    match (event.cause, &event.values[..], &cx.routines.due) {
+        (Cause::Trigger, [_, Value::Int(at), Value::Int(round), _], Some(due)) => {
+            due.changed[*at as usize].round != *round
         }
-        cx.check_unrestricted("fire deferred trigger")?;
-        let mut deferred = cx.deferred_triggers().take().unwrap_or_default();
-        if !deferred.tables.contains(&self.table.oid) {
-            deferred.tables.push(self.table.oid);
-        }
-        let pushed = deferred.events.push_row(&row, &cx.spill);
-        *cx.deferred_triggers() = Some(deferred);
-        pushed
-    }
-
-    /// `None` if the transaction has dropped the trigger.
-    fn read(row: Row, cx: &Context) -> Option<Self> {
-        let [oid, event, old, new] = <[Value; 4]>::try_from(row).ok()?;
-        let oid = oid.as_int()? as u32;
-        let table = cx.catalog().owner(oid)?.clone();
-        Some(Self {
-            trigger: table.triggers.iter().position(|it| it.oid == oid)?,
-            table,
-            event: event.as_int()? as u8,
-            data: [old, new],
-        })
-    }
-
-    async fn fire(self, cx: &mut Context) -> Result<()> {
-        let mut firing = firing(&self.table, self.trigger, self.event);
-        if let Some(changed) = changed(cx, self.table.oid, self.event) {
-            if self.data[0]
-                .as_int()
-                .is_some_and(|round| round != changed.round)
-            {
-                return Ok(());
-            }
-            firing.transitions = changed.transitions.clone();
-        }
-        // A deferred trigger has no statement whose view it could use.
-        cx.routines.is_view_stale = self.table.triggers[self.trigger].constraint.is_some();
-        let fired = fire(
-            firing,
-            self.data.map(|row| row.as_array().map(<[Value]>::to_vec)),
-            cx,
-        )
-        .await;
-        cx.routines.is_view_stale = false;
-        fired.map(drop)
+        _ => false,
     }
 }
 
-async fn fire_due(cx: &mut Context) -> Result<()> {
-    let due = cx.routines.due.get_or_insert_default();
-    cx.routines.busy.extend(
-        due.changed
-            .iter()
-            .map(|it| it.table)
-            .chain(due.tables.drain(..)),
-    );
-    if due.includes_deferred
-        && let Some(mut deferred) = cx.deferred_triggers().take()
-    {
-        cx.routines.busy.append(&mut deferred.tables);
-        while let Some(row) = deferred.events.pop_row()? {
-            cx.checkpoint().await?;
-            Event::read(row, cx).map_or(Ok(()), |event| event.queue(cx))?;
-        }
-    }
-    while let Some(row) = cx.routines.due.get_or_insert_default().events.pop_row()? {
-        cx.checkpoint().await?;
-        if let Some(event) = Event::read(row, cx) {
-            event.fire(cx).await?;
-        }
-    }
-    Ok(())
-}
-
-/// Ends a statement: runs the checks, the actions and the triggers that are due.
-pub(crate) async fn enforce(cx: &mut Context) -> Result<()> {
-    constraints::enforce(cx).await?;
-    if cx.routines.due.is_none() {
+/// Fires an `AFTER` trigger, unless the transaction has dropped it.
+pub(super) async fn fire_event(event: Event, cx: &mut Context) -> Result<()> {
+    let table = cx
+        .catalog()
+        .owner(event.oid)
+        .filter(|_| !is_cancelled(&event, cx));
+    let found = table.and_then(|table| {
+        let at = table.triggers.iter().position(|it| it.oid == event.oid)?;
+        Some((table.clone(), at))
+    });
+    let (Some((table, at)), Ok([Value::Int(kind), changes, old, new])) =
+        (found, <[Value; 4]>::try_from(event.values))
+    else {
         return Ok(());
+    };
+    let (trigger, mut firing) = (&table.triggers[at], firing(&table, at, kind as u8));
+    if (trigger.old_table.is_some() || trigger.new_table.is_some())
+        && let Some(changed) = changed(cx, changes.as_int().map(|at| at as usize))
+    {
+        (firing.transitions, changed.is_closed) = (changed.transitions.clone(), true);
     }
-    let busy = cx.routines.busy.len();
-    let fired = Box::pin(fire_due(cx)).await;
-    cx.routines.busy.truncate(busy);
-    cx.routines.due = None;
-    fired
+    // A deferred trigger has no statement whose view it could use.
+    cx.routines.is_view_stale = trigger.constraint.is_some();
+    let rows = [old, new].map(|row| row.as_array().map(<[Value]>::to_vec));
+    let fired = fire(firing, rows, cx).await;
+    cx.routines.is_view_stale = false;
+    fired.map(drop)
 }
 
 /// `TRUNCATE`, with its triggers.

@@ -1,5 +1,7 @@
 //! `ON CONFLICT`.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
 use flotilla_sql_store::Wait;
 use flotilla_sql_syntax::ast::{self, ConflictAction, ConflictTarget};
@@ -18,6 +20,8 @@ const WAITS_MAX: usize = 100;
 pub(super) struct Upsert {
     /// The indexes whose conflicts the clause handles; `None` is the primary key.
     arbiters: Vec<Option<usize>>,
+    /// A `WHERE` with parameters, and the partial indexes that are arbiters too if it implies their predicates.
+    undecided: Option<(Expr, Vec<usize>)>,
     /// The assignments and the condition of `DO UPDATE`, over the existing row and `excluded`.
     pub(super) update: Option<(Assignments, Option<Expr>)>,
 }
@@ -26,6 +30,7 @@ fn arbiters(
     target: &ConflictTarget,
     scope: &Scope,
     rules: &TableRules,
+    undecided: &mut Option<(Expr, Vec<usize>)>,
     binder: &mut Binder<'_>,
 ) -> Result<Vec<Option<usize>>> {
     let table = &rules.table;
@@ -68,34 +73,36 @@ fn arbiters(
                 .map(|p| binder.condition(p, scope, "WHERE"))
                 .transpose()?;
             let matching = unique.filter(|(at, index)| {
-                let (parts, needed) = match at {
-                    Some(at) => (
-                        rules.indexes[*at].parts.clone(),
-                        rules.indexes[*at].predicate.as_ref(),
-                    ),
-                    None => (
-                        index
-                            .parts
-                            .iter()
-                            .filter_map(|p| p.column().map(Expr::column))
-                            .collect(),
-                        None,
-                    ),
+                let parts = match at {
+                    Some(at) => rules.indexes[*at].parts.clone(),
+                    None => index.columns().map(Expr::column).collect(),
                 };
                 parts.iter().all(|part| keys.contains(part))
                     && keys.iter().all(|key| parts.contains(key))
-                    && needed.is_none_or(|needed| {
-                        given.as_ref().is_some_and(|given| given.implies(needed))
-                    })
             });
-            let found: Vec<_> = matching.map(|(at, _)| at).collect();
-            if found.is_empty() {
-                let text = "there is no unique or exclusion constraint matching the ON CONFLICT specification";
-                return Err(Error::new(code::INVALID_COLUMN_REFERENCE, text));
+            let (found, partial): (Vec<_>, Vec<_>) = matching
+                .map(|(at, _)| at)
+                .partition(|at| at.is_none_or(|at| is_implied(rules, at, given.as_ref())));
+            *undecided = given
+                .filter(|given| given.has_parameters() && !partial.is_empty())
+                .map(|given| (given, partial.into_iter().flatten().collect()));
+            match found.is_empty() && undecided.is_none() {
+                true => Err(no_arbiter()),
+                false => Ok(found),
             }
-            Ok(found)
         }
     }
+}
+
+/// Whether an index has all rows for which a condition holds.
+fn is_implied(rules: &TableRules, index: usize, given: Option<&Expr>) -> bool {
+    let needed = rules.indexes[index].predicate.as_ref();
+    needed.is_none_or(|needed| given.is_some_and(|given| given.implies(needed)))
+}
+
+fn no_arbiter() -> Error {
+    let text = "there is no unique or exclusion constraint matching the ON CONFLICT specification";
+    Error::new(code::INVALID_COLUMN_REFERENCE, text)
 }
 
 impl Upsert {
@@ -116,7 +123,10 @@ impl Upsert {
                 &Vec::from_iter(index.columns()),
             );
         }
-        let find = |binder: &mut Binder<'_>| arbiters(&clause.target, &scope, rules, binder);
+        let mut undecided = None;
+        let mut find = |binder: &mut Binder<'_>| {
+            arbiters(&clause.target, &scope, rules, &mut undecided, binder)
+        };
         let arbiters = match find(binder) {
             // The index may have the legacy rules.
             Err(error) if error.code == code::INVALID_COLUMN_REFERENCE => {
@@ -139,7 +149,32 @@ impl Upsert {
                 Some((assignments, filter.transpose()?))
             }
         };
-        Ok(Self { arbiters, update })
+        Ok(Self {
+            arbiters,
+            undecided,
+            update,
+        })
+    }
+
+    /// The arbiters for the values of the statement's parameters.
+    pub(super) fn arbiters(
+        &self,
+        rules: &TableRules,
+        cx: &Context,
+    ) -> Result<Cow<'_, [Option<usize>]>> {
+        let Some((given, partial)) = &self.undecided else {
+            return Ok(Cow::Borrowed(&self.arbiters));
+        };
+        let given = given.with_parameters(cx);
+        let implied = partial
+            .iter()
+            .filter(|at| is_implied(rules, **at, Some(&given)));
+        let mut all = self.arbiters.clone();
+        all.extend(implied.map(|at| Some(*at)));
+        match all.is_empty() {
+            true => Err(no_arbiter()),
+            false => Ok(all.into()),
+        }
     }
 
     /// Inserts a batch of rows, and handles their conflicts.
@@ -150,17 +185,20 @@ impl Upsert {
         output: &mut Output<'_>,
         cx: &mut Context,
     ) -> Result<()> {
+        let arbiters = &self.arbiters(rules, cx)?;
         // While it waits, the statement must hold no key that it will not write: the key's next owner may be the one it waits for.
         let mut has_all = edits.len() > 1 && edit::lock_with(edits, Wait::Never, cx).await?;
         if has_all && self.update.is_some() {
-            self.lock_conflicts(edits, rules, cx).await?;
+            Self::lock_conflicts(edits, arbiters, rules, cx).await?;
         }
         for at in 0..edits.len() {
             for waits in 0.. {
                 if !has_all {
                     edit::lock(&mut edits[at..=at], cx).await?;
                 }
-                let blocked = self.write_row(&mut edits[at], rules, output, cx).await?;
+                let blocked = self
+                    .write_row(&mut edits[at], arbiters, rules, output, cx)
+                    .await?;
                 if !has_all {
                     unlock_unused(&edits[at..=at], cx);
                 } else if blocked.is_some() || at + 1 == edits.len() {
@@ -182,16 +220,16 @@ impl Upsert {
 
     /// Locks and reads the rows that conflict in a secondary index, all at once if all are free.
     async fn lock_conflicts(
-        &self,
         edits: &mut [Edit],
+        arbiters: &[Option<usize>],
         rules: &TableRules,
         cx: &mut Context,
     ) -> Result<()> {
         let (mut claims, mut keys) = (Vec::new(), Vec::new());
         for claim in edits.iter_mut().flat_map(|edit| &mut edit.claims) {
             if claim.index.is_some()
-                && self.arbiters.contains(&claim.index)
-                && let Some(value) = claim.value(cx)?
+                && arbiters.contains(&claim.index)
+                && let Some(value) = claim.value(cx)?.filter(|value| !value.is_empty())
             {
                 keys.push(rules.table.row_key_of_entry(&claim.key, &value)?);
                 claims.push(claim);
@@ -204,8 +242,8 @@ impl Upsert {
         if !cx.lock(&locks, Wait::Never).await?.contains(&false) {
             claims
                 .into_iter()
-                .zip(cx.get_latest(&keys).await?)
-                .for_each(|(claim, row)| claim.row = row);
+                .zip(cx.read_latest(&keys, edit::kept_bytes(&keys, cx)).await?)
+                .for_each(|(claim, row)| claim.row = row.filter(|row| !row.is_empty()));
         }
         Ok(())
     }
@@ -214,13 +252,14 @@ impl Upsert {
     async fn write_row(
         &self,
         edit: &mut Edit,
+        arbiters: &[Option<usize>],
         rules: &TableRules,
         output: &mut Output<'_>,
         cx: &mut Context,
     ) -> Result<Option<Bytes>> {
         let mut conflict = None;
         for claim in &edit.claims {
-            if conflict.is_none() && self.arbiters.contains(&claim.index) {
+            if conflict.is_none() && arbiters.contains(&claim.index) {
                 conflict = claim.value(cx)?.map(|value| (claim, value));
             }
         }
@@ -230,6 +269,10 @@ impl Upsert {
         check_visible(&claim.key, cx).await?;
         let Some((assignments, filter)) = &self.update else {
             return Ok(None);
+        };
+        let value = match value.is_empty() {
+            true => read_again(&claim.key, cx).await?,
+            false => value,
         };
         let (key, stored) = if claim.index.is_none() {
             (claim.key.clone(), value)
@@ -243,15 +286,10 @@ impl Upsert {
             }
             check_visible(&key, cx).await?;
             let stored = match &claim.row {
-                Some(row) if !cx.is_written(&key)? => Some(row.clone()),
-                _ => cx
-                    .get_latest(std::slice::from_ref(&key))
-                    .await?
-                    .pop()
-                    .flatten(),
+                Some(row) if !cx.is_written(&key)? => row.clone(),
+                _ => read_again(&key, cx).await?,
             };
-            let missing = || Error::new(code::INDEX_CORRUPTED, "an index entry refers to no row");
-            (key, stored.ok_or_else(missing)?)
+            (key, stored)
         };
         if cx.is_written_since_view(&key)? {
             let text = "ON CONFLICT DO UPDATE command cannot affect row a second time";
@@ -279,6 +317,13 @@ impl Upsert {
             .await
             .map(|()| None)
     }
+}
+
+/// The value of a locked key that is known to exist.
+async fn read_again(key: &Bytes, cx: &mut Context) -> Result<Bytes> {
+    let found = cx.get_latest(std::slice::from_ref(key)).await?.pop();
+    let missing = || Error::new(code::INDEX_CORRUPTED, "an index entry refers to no row");
+    found.flatten().ok_or_else(missing)
 }
 
 /// Releases the claims that the statement has not written.

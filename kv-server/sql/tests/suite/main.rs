@@ -11,6 +11,7 @@ mod databases;
 mod ddl;
 mod harness;
 mod inequalities;
+mod keys;
 mod large;
 mod legacy;
 mod manual;

@@ -351,14 +351,18 @@ impl<'a> Binder<'a> {
         let rows = self.resolve_outputs(rows, targets)?;
         self.raise_denial()?;
         let (locks_rows, has_side_effects) = (self.locks_rows, self.has_side_effects);
-        let plan = Plan {
+        let mut plan = Plan {
             root: match self.is_dry_run {
                 true => Step::Append([].into()).into(),
                 false => self.plan(rows.query)?,
             },
             locks_rows,
             has_side_effects,
+            is_row_by_row: false,
         };
+        if has_side_effects {
+            plan.order_steps(self.catalog);
+        }
         Ok(Query {
             plan,
             columns: self.result_columns(rows.columns),

@@ -191,6 +191,7 @@ impl Binder<'_> {
                 root,
                 locks_rows: true,
                 has_side_effects: self.has_side_effects,
+                is_row_by_row: false,
             },
             on,
         ))
@@ -233,6 +234,7 @@ impl Binder<'_> {
             root: self.plan(Query::Select(select))?,
             locks_rows: true,
             has_side_effects,
+            is_row_by_row: false,
         })
     }
 }

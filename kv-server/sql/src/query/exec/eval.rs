@@ -82,6 +82,19 @@ impl Expr {
         Evaluator::new(row, types, None, &mut Memo::new()).finish(self)
     }
 
+    /// A copy with the values of the parts that depend only on parameters.
+    pub(crate) fn with_parameters(&self, cx: &Context) -> Self {
+        let mut copy = self.clone();
+        copy.replace(&mut |part| {
+            let is_known = part.has_parameters()
+                && !part.reads(&|_| true)
+                && !part.may_wait()
+                && !part.is_volatile();
+            is_known.then(|| part.eval_now(&[], cx).ok().map(Self::Constant))?
+        });
+        copy
+    }
+
     /// The value of an expression without subqueries and session functions.
     pub(crate) fn eval_now(&self, row: &[Value], cx: &Context) -> Result<Value> {
         Evaluator::new(row, &cx.types, Some(cx), &mut Memo::new()).finish(self)

@@ -233,7 +233,10 @@ impl Input {
 
     /// From 1 to `want` rows, or `None` at the end and ever after.
     pub(super) async fn next(&mut self, cx: &mut Context, want: usize) -> Result<Option<Batch>> {
-        let want = want.clamp(1, BATCH_ROWS);
+        let want = match scratch(cx).is_some_and(|it| it.is_row_by_row) {
+            true => 1,
+            false => want.clamp(1, BATCH_ROWS),
+        };
         let start_us = is_measured(cx).then(|| cx.shared.store.clock_us());
         // This frame is on the stack once for each level of the plan, so the work is in other functions.
         while let Some(operator) = self.ready_operator() {

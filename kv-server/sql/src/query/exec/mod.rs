@@ -158,6 +158,9 @@ impl Cursor {
             if plan.locks_rows || plan.has_side_effects {
                 scratch_mut(cx).has_effects = true;
             }
+            if plan.is_row_by_row {
+                scratch_mut(cx).is_row_by_row = true;
+            }
             self.0 = State::Running(Box::new(Input::query(root)));
         }
         let State::Running(input) = &mut self.0 else {
@@ -180,6 +183,8 @@ struct Scratch {
     lists: BTreeMap<[usize; 2], lists::List>,
     /// Whether any step may lock rows or have side effects.
     has_effects: bool,
+    /// Whether each step passes on one row at a time.
+    is_row_by_row: bool,
     /// The subqueries that have failed to run for many rows at once.
     unbatched: Vec<usize>,
     /// The runs that remain before an `EXISTS` switches to its hashed form.

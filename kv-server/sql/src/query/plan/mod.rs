@@ -7,6 +7,7 @@ pub(super) mod ascii;
 mod catalog;
 mod expr;
 mod inverted;
+mod state;
 mod user_types;
 mod walk;
 mod window;
@@ -24,6 +25,7 @@ pub(super) use catalog::{CatalogCall, CatalogFunction};
 pub(crate) use expr::Expr;
 pub(super) use expr::{Callee, Comparison, Op, Position, Subquery, SubqueryKind, key_family};
 pub(super) use inverted::{Inverted, Lookup, TermTest};
+pub(crate) use state::StateUse;
 pub(crate) use user_types::{PathStep, TypeOp};
 pub(super) use window::{Builtin, Frame, Window, WindowCall, WindowFunction};
 
@@ -33,6 +35,8 @@ pub(crate) struct Plan {
     pub(super) root: Node,
     pub(super) locks_rows: bool,
     pub(super) has_side_effects: bool,
+    /// Whether each row must pass through all steps before the next starts. See [`StateUse`].
+    pub(super) is_row_by_row: bool,
 }
 
 impl Plan {

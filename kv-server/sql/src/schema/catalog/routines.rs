@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use flotilla_sql_syntax::plpgsql::called_functions;
+use flotilla_sql_syntax::plpgsql::{Summary, summarize};
 use flotilla_sql_syntax::quote_identifier;
 use flotilla_sql_syntax::routine::{RoutineName, TypeReference};
 use flotilla_sql_types::functions::Volatility;
@@ -191,29 +191,24 @@ impl Catalog {
         )
     }
 
+    /// The summaries of a routine and of all that it may call.
+    pub(crate) fn summaries(&self, oid: u32) -> Vec<&Summary> {
+        let (mut open, mut seen, mut all) = (vec![oid], BTreeSet::from([oid]), Vec::new());
+        while let Some((_, routine)) = open.pop().and_then(|oid| self.routine(oid)) {
+            let summary = routine.calls.get_or_init(|| summarize(&routine.body));
+            let called = summary
+                .calls
+                .iter()
+                .flat_map(|name| self.routines_named(name));
+            open.extend(called.filter(|oid| seen.insert(*oid)));
+            all.push(summary);
+        }
+        all
+    }
+
     /// Whether a function may notice the rows that its caller's statement has written so far. Then they cannot be written in batches.
     pub(crate) fn sees_writes(&self, oid: u32) -> bool {
-        let (mut open, mut seen) = (vec![oid], BTreeSet::new());
-        if self
-            .routine(oid)
-            .is_none_or(|it| it.1.volatility != Volatility::Volatile)
-        {
-            return false;
-        }
-        while let Some((_, routine)) = open.pop().and_then(|oid| self.routine(oid)) {
-            let Some(names) = routine
-                .calls
-                .get_or_init(|| called_functions(&routine.body))
-            else {
-                return true;
-            };
-            open.extend(
-                names
-                    .iter()
-                    .flat_map(|name| self.routines_named(name))
-                    .filter(|oid| seen.insert(*oid)),
-            );
-        }
-        false
+        (self.routine(oid)).is_some_and(|it| it.1.volatility == Volatility::Volatile)
+            && self.summaries(oid).iter().any(|it| it.uses_tables)
     }
 }

@@ -35,7 +35,7 @@ const PINS_PER_ENTRY_MAX: usize = 16;
 pub(in crate::txn) struct Snapshot(Option<Arc<u64>>);
 
 impl Snapshot {
-    fn version(&self) -> u64 {
+    pub(in crate::txn) fn version(&self) -> u64 {
         self.0.as_deref().map_or(0, |version| *version)
     }
 
@@ -56,6 +56,10 @@ impl Written<'_> {
     /// `None` is a deletion.
     pub(in crate::txn) fn value(&self) -> Option<&[u8]> {
         self.0.entry().value
+    }
+
+    pub(in crate::txn) fn version(&self) -> u64 {
+        self.0.entry().version
     }
 }
 

@@ -1,13 +1,13 @@
 //! Queues of any length.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use flotilla_sql_types::{Result, Value, budget};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::file::{File, Spill, damaged};
-use super::values::{read_values, write_value};
+use super::values::{frame, framed, read_values, write_value};
 use crate::txn::limits::Reservation;
 
 /// The bytes of records that wait for the next write to the file.
@@ -119,6 +119,41 @@ impl Records {
         budget::spend(HEADER_BYTES + record.len())?;
         self.start += (HEADER_BYTES + record.len()) as u64;
         read(record)
+    }
+
+    /// The offset of the next record.
+    pub(crate) fn end(&self) -> u64 {
+        self.end
+    }
+
+    /// Reorders the last records in memory. Each run has a rank, and lasts from an [offset](Self::end) to that of the next.
+    pub(crate) fn sort_runs<R: Ord>(&mut self, runs: &[(R, u64)], spill: &Spill) -> Result<()> {
+        let Some(&(_, start)) = runs.first() else {
+            return Ok(());
+        };
+        let (mut rest, mut ranked) = (
+            Self {
+                start,
+                ..self.clone()
+            },
+            BTreeMap::<_, Vec<u8>>::new(),
+        );
+        for (at, (rank, _)) in runs.iter().enumerate() {
+            let out = ranked.entry(rank).or_default();
+            while rest.start < runs.get(at + 1).map_or(self.end, |next| next.1) {
+                rest.pop(&mut |record| {
+                    framed(out, &mut |out| out.extend(record));
+                    Ok(())
+                })?;
+            }
+        }
+        self.end = start;
+        for mut records in ranked.values().map(Vec::as_slice) {
+            while let Some(record) = frame(&mut records) {
+                self.push(&|out| out.extend(record), spill)?;
+            }
+        }
+        Ok(())
     }
 
     pub(crate) fn push_row(&mut self, row: &[Value], spill: &Spill) -> Result<()> {

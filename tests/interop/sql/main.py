@@ -17,10 +17,12 @@ import histories
 import isolation
 import jobs
 import joins
+import keys
 import large
 import pgbench
 import programs
 import search
+import state
 import suites
 import tasks
 import waits
@@ -32,6 +34,8 @@ SIZES = {
     "queries": ("statements of `joins` and `rewrites`", 2_000, 200_000),
     "waits": ("statements of `waits`", 300, 20_000),
     "large-queries": ("statements of `cliffs`", 250, 5_000),
+    "graphs": ("graphs of `keys`", 60, 5_000),
+    "orders": ("cases of `state`", 200, 20_000),
     "rows": ("rows of `large`", 500_000, 20_000_000),
     "issues": ("issues of `gitea`", 60, 600),
     "tasks": ("tasks of `tasks`", 300, 3_000),
@@ -50,6 +54,8 @@ def main() -> int:
         "waits": (1, lambda members: waits.check(reference(), members[0], size("waits"), options.seed)),
         "differential": (1, lambda members: differential.check(reference(), members[0], size("cases"), options.seed)),
         "joins": (1, lambda members: joins.check(reference(), members[0], size("queries"), options.seed)),
+        "keys": (1, lambda members: keys.check(reference(), members[0], size("graphs"), options.seed)),
+        "state": (1, lambda members: state.check(reference(), members[0], size("orders"), options.seed)),
         "catalogs": (1, lambda members: catalogs.check(reference(), members[0], work)),
         "roles": (1, lambda members: catalogs.check_roles(reference(), members[0], work)),
         "queue": (1, lambda members: jobs.check(members[0], size("jobs"))),

@@ -100,6 +100,9 @@ pub enum Record {
     Truncate(Index),
     /// Create the group, or move its base up; entries at or below the base are gone. A base above the last index
     /// empties the log.
+    ///
+    /// If entries remain, the base must have the term of the entry at its index, or term 0 for none. For a snapshot from another
+    /// history, put a [`Record::Truncate`] of all entries before it.
     Compact(Base),
     /// A snapshot file became durable.
     SnapshotRef(SnapshotRef),

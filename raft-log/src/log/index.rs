@@ -200,7 +200,13 @@ pub(super) struct Groups {
 
 impl Groups {
     /// Says why a batch contradicts the groups' state, before anything of it is taken.
-    pub(super) fn check(&self, records: &[(GroupId, Record)]) -> Result<(), (bool, String)> {
+    ///
+    /// Earlier releases stored bases that contradict the entries after them, so only a batch that `is_new` is refused for that.
+    pub(super) fn check(
+        &self,
+        records: &[(GroupId, Record)],
+        is_new: bool,
+    ) -> Result<(), (bool, String)> {
         // What the batch changes so far: base, last index, last term, hard state, incarnation; `None` for a destroyed group.
         type Shadow = Option<(Base, Index, Term, HardState, Incarnation)>;
         let mut shadows: BTreeMap<GroupId, Shadow> = BTreeMap::new();
@@ -301,6 +307,17 @@ impl Groups {
                             "base {} of creation {} cannot follow {} of {}",
                             new.index, new.creation, base.index, base.creation
                         ));
+                    }
+                    if is_new && new.index < *last && new.term != Term::ZERO {
+                        let [held, next] = [new.index, new.index.next()]
+                            .map(|at| self.term_behind(&records[..number], *id, base, at.next()));
+                        if next < new.term || ![Term::ZERO, new.term].contains(&held) {
+                            return wrong(format!(
+                                "base {} of term {} contradicts the log, which has term {held} there and term {next} after it; pass the \
+                                 entry's term, or truncate the log before the base in the same batch",
+                                new.index, new.term
+                            ));
+                        }
                     }
                     *base = new.clone();
                     if new.index >= *last {
@@ -701,6 +718,20 @@ mod tests {
             apply(&mut groups, 1, group, Record::Compact(Base::default()));
         }
         groups
+    }
+
+    #[test]
+    fn stored_base_of_another_term_is_accepted() {
+        let mut groups = two_groups();
+        apply(&mut groups, 2, 1, entries(1..=5));
+        let base = Base {
+            index: Index(3),
+            term: Term(2),
+            ..Base::default()
+        };
+        let records = [(GroupId(1), Record::Compact(base))];
+        assert!(groups.check(&records, true).is_err());
+        assert_eq!(groups.check(&records, false), Ok(()));
     }
 
     #[test]

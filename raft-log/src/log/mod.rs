@@ -157,7 +157,7 @@ impl Core {
     /// Refuses records that contradict the state of their groups.
     fn check(&self, records: &[(GroupId, Record)]) -> Result<(), LogError> {
         self.groups
-            .check(records)
+            .check(records, true)
             .map_err(|(unknown, text)| match unknown {
                 true => LogError::new(ErrorKind::UnknownGroup, text),
                 false => LogError::new(ErrorKind::InvalidBatch, text),

@@ -481,3 +481,46 @@ fn append_from_many_threads_with_a_failed_sync_ends_every_wait_and_loses_nothing
         }
     }
 }
+
+#[test]
+fn base_is_refused_if_it_contradicts_entries_that_remain() {
+    const TERMS: [u64; 5] = [1, 2, 2, 4, 4];
+    let entries = (1..5).map(|index| Entry {
+        term: Term(TERMS[index as usize]),
+        ..entry(index)
+    });
+    let base = |index, term| {
+        Record::Compact(Base {
+            index: Index(index),
+            term: Term(term),
+            ..Base::default()
+        })
+    };
+    let filling = [base(0, TERMS[0]), Record::Entries(entries.collect())];
+    for (index, term) in (0..6).flat_map(|index| (0..6).map(move |term| (index, term))) {
+        for (is_one_batch, truncates) in [(false, false), (true, false), (false, true)] {
+            let mut options = LogOptions::new("/log", StoreId(7));
+            (options.io, options.segment_bytes_min) = (IoMode::Inline, 16 << 10);
+            let (log, _) = Log::open(SimFs::new(1).shared(), options).unwrap();
+            let mut batch = WriteBatch::new();
+            filling
+                .iter()
+                .for_each(|one| batch.push(GROUP, one.clone()));
+            if !is_one_batch {
+                log.write(std::mem::replace(&mut batch, WriteBatch::new()))
+                    .unwrap();
+            }
+            if truncates {
+                batch.push(GROUP, Record::Truncate(Index(1)));
+            }
+            batch.push(GROUP, base(index, term));
+            let fits = truncates || index >= 4 || [0, TERMS[index as usize]].contains(&term);
+            let refusal = log.write(batch).err().map(|error| error.kind());
+            assert_eq!(
+                refusal,
+                (!fits).then_some(ErrorKind::InvalidBatch),
+                "base {index} of term {term}"
+            );
+        }
+    }
+}

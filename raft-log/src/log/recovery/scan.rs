@@ -555,7 +555,7 @@ pub(super) fn replay(
             }
             DiskRecord::Other(record) => {
                 let records = [(raw.group, record)];
-                groups.check(&records).map_err(|(_, text)| text)?;
+                groups.check(&records, false).map_err(|(_, text)| text)?;
                 let [(id, record)] = records;
                 groups.apply(seq, id, record, || unreachable!("no entries"));
             }

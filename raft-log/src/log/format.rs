@@ -462,6 +462,11 @@ pub(crate) fn decode_records(body: &[u8]) -> Option<Vec<(GroupId, DiskRecord)>> 
 
 /// Decodes a record whose CRC verified; `None` when its content makes no sense.
 pub(crate) fn decode_record(body: &[u8], raw: RawRecord) -> Option<DiskRecord> {
+    decode_record_in(body, raw, None)
+}
+
+/// With an `owner` of `body`, a payload shares its memory.
+fn decode_record_in(body: &[u8], raw: RawRecord, owner: Option<&Bytes>) -> Option<DiskRecord> {
     let bytes = &body[raw.start..raw.start + raw.len];
     let mut input = &bytes[RECORD_HEADER..];
     let kind = u8::try_from(u32_at(bytes, 8)).ok()?;
@@ -477,7 +482,7 @@ pub(crate) fn decode_record(body: &[u8], raw: RawRecord) -> Option<DiskRecord> {
             let payload = if compressed {
                 take_block(input)?
             } else {
-                Bytes::copy_from_slice(input)
+                owner.map_or_else(|| Bytes::copy_from_slice(input), |all| all.slice_ref(input))
             };
             return Some(DiskRecord::Entry(Entry {
                 index,
@@ -654,8 +659,18 @@ pub(crate) fn u64_at(data: &[u8], at: usize) -> u64 {
 
 /// Decodes the record of one entry. `None` if the bytes do not verify, or hold another entry.
 pub(super) fn entry_in(bytes: &[u8], id: GroupId, index: Index) -> Option<Entry> {
+    entry_within(bytes, None, id, index)
+}
+
+/// The same. With an `owner` of `bytes`, the payload shares its memory.
+pub(super) fn entry_within(
+    bytes: &[u8],
+    owner: Option<&Bytes>,
+    id: GroupId,
+    index: Index,
+) -> Option<Entry> {
     let raw = raw_record(bytes, 0).filter(|raw| raw.group == id)?;
-    match decode_record(bytes, raw) {
+    match decode_record_in(bytes, raw, owner) {
         Some(DiskRecord::Entry(entry)) if entry.index == index => Some(entry),
         _ => None,
     }

@@ -7,7 +7,9 @@ use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use super::format::entry_in;
+use bytes::Bytes;
+
+use super::format::entry_within;
 use super::index::Position;
 use super::{Core, Log, Shared, segment};
 use crate::vfs::VfsFile;
@@ -70,7 +72,7 @@ impl Log {
                 len = 1;
                 found = self.0.read_span(&rest[..1]);
             }
-            let (found, (span, behind)) = (found?, rest.split_at(len));
+            let (found, (span, behind)) = (Bytes::from(found?), rest.split_at(len));
             for at in span {
                 let entry = self.0.decode(id, at, span, &found)?;
                 bytes += entry.cost();
@@ -188,11 +190,13 @@ impl Shared {
         id: GroupId,
         at: &Cold,
         span: &[Cold],
-        found: &[u8],
+        found: &Bytes,
     ) -> Result<Entry, LogError> {
         let start = (at.position.offset() - span[0].position.offset()) as usize;
         let bytes = &found[start..start + at.position.len as usize];
-        entry_in(bytes, id, at.index).ok_or_else(|| {
+        // A large entry has the buffer to itself, and a copy would double its memory.
+        let owner = (bytes.len() as u64 > SPAN_BYTES_MAX).then_some(found);
+        entry_within(bytes, owner, id, at.index).ok_or_else(|| {
             LogError::differs(
                 ErrorKind::Corruption,
                 &self.path(at),

@@ -158,7 +158,7 @@ fn write_directory(
         .concat(),
     );
     let restored = std::cell::RefCell::new(Vec::new());
-    let source = (&hash[..], &plan.moment.cluster().members[..], unfinished);
+    let source = (&hash[..], &plan.moment.cluster(), unfinished);
     restore_keyspaces(
         vfs,
         options,

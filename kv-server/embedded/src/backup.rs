@@ -57,7 +57,10 @@ impl Db {
     }
 
     /// Makes a directory from a backup. It must not hold a database. After a crash, the directory is missing, complete, or refused as an
-    /// interrupted restore. The database keeps all its history, until [`Options::history`](crate::Options::history) says otherwise.
+    /// interrupted restore.
+    ///
+    /// The database keeps as much [history](crate::Options::history) as the saved one. Backups of a server, and those of release
+    /// `c788dfb1` and earlier, have no such limit: their copy keeps all history until you set one.
     ///
     /// ```
     /// # let dir = tempfile::tempdir().unwrap();
@@ -132,7 +135,7 @@ impl Db {
     }
 
     /// Makes a directory from the newest moment of an archive, with its revisions and their history. The directory must not hold a
-    /// database. After a crash, call it again.
+    /// database. After a crash, call it again. It restores the limit on history as [`Db::restore`] does.
     ///
     /// # Errors
     /// [`ErrorKind::Damaged`] for a damaged or missing object; [`ErrorKind::Invalid`] if there is no backup, or the directory holds a

@@ -1,9 +1,10 @@
-//! How much history a data directory is to keep: the file `HISTORY`, of databases that live inside a program. A server does not look
-//! at it; its flags say what it keeps.
+//! How much history a data directory is to keep: the file `HISTORY`, of databases that live inside a program. A server's flags say
+//! what it keeps; it only passes the file's content on to its backups.
 
 use std::path::Path;
 
 use flotilla_keyspace::mvcc::Retention;
+use flotilla_proto::backup::cut::Retention as Saved;
 use raft_log::vfs::{SharedVfs, Vfs};
 
 use super::error::NodeError;
@@ -21,6 +22,39 @@ pub(super) fn of_revisions(kept: i64) -> Retention {
     match kept {
         0 => Retention::All,
         kept => Retention::Revisions(kept),
+    }
+}
+
+/// The form that an archive has.
+pub(super) fn to_archive(kept: Retention) -> Option<Saved> {
+    match kept {
+        Retention::All => None,
+        Retention::Revisions(kept) => Some(Saved::KeepRevisions(kept)),
+        Retention::Bytes(bytes) => Some(Saved::KeepBytes(bytes)),
+    }
+}
+
+pub(super) fn from_archive(saved: Option<Saved>) -> Retention {
+    match saved {
+        None => Retention::All,
+        Some(Saved::KeepRevisions(kept)) => of_revisions(kept.max(0)),
+        Some(Saved::KeepBytes(bytes)) => Retention::Bytes(bytes),
+    }
+}
+
+/// The retention for the backups of a server. The server does not need the file itself, so it starts even if that is damaged.
+pub(super) fn for_backups(vfs: &dyn Vfs, dir: &Path) -> Retention {
+    let read = read(vfs, dir).inspect_err(|error| {
+        tracing::warn!(%error, "backups will lack the library's limit on history; delete the file, and set `Options::history` again");
+    });
+    read.ok().flatten().unwrap_or(Retention::All)
+}
+
+/// Records the retention of a backup in a directory that is being restored, and has no such file.
+pub(super) fn restore(vfs: &dyn Vfs, dir: &Path, kept: Retention) -> Result<(), IdentityError> {
+    match kept {
+        Retention::All => Ok(()),
+        kept => write(vfs, dir, kept),
     }
 }
 

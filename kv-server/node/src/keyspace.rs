@@ -98,6 +98,8 @@ pub(super) struct NodeContext {
     pub(super) is_frozen: bool,
     /// The directory was restored from this moment, without its ranged keyspaces.
     pub(super) unfinished: Option<Unfinished>,
+    /// The limit on history that backups carry.
+    pub(super) saved_retention: flotilla_keyspace::mvcc::Retention,
     pub(super) vfs: SharedVfs,
     /// Keys of all keyspaces that ranges find in memory.
     pub(super) ranges: Arc<RangeCache>,
@@ -161,6 +163,7 @@ impl NodeContext {
         machine.run_tasks_on(Arc::clone(&self.tasks));
         machine.run_large_on(self.large.clone());
         store.share_space(&self.space);
+        store.save_retention(self.saved_retention);
         hub.share(&self.event_budget);
         store.changes().share(&self.event_budget);
         if let Some(snapshot) = restore(&mut machine, &self.log, &self.snapshots, group)? {

@@ -113,6 +113,7 @@ impl Running {
             events: Arc::new(Events::open(vfs, dir())),
             is_read_only: false,
             is_frozen: false,
+            saved_retention: flotilla_keyspace::mvcc::Retention::All,
             unfinished: None,
             vfs: SharedVfs::clone(vfs),
         };

@@ -22,6 +22,7 @@ use raft_node::driver::bootstrap_after;
 
 use super::config::DATA_GROUP;
 use super::error::NodeError;
+use super::history;
 use super::identity::{Identity, random_u64};
 use super::initial::{FirstConfiguration, InitialCluster, InitialMember};
 use super::keyspace::GroupBootstrap;
@@ -32,7 +33,7 @@ use super::peers::PeerBook;
 use super::unfinished;
 use super::vacancy::{self, RESTORING};
 use flotilla_keyspace::ids::restored_cluster_id;
-use flotilla_keyspace::mvcc::{BackupInfo, BackupReader, RestoreChange};
+use flotilla_keyspace::mvcc::{BackupInfo, BackupReader, RestoreChange, Retention};
 use flotilla_keyspace::replay::NewCluster;
 use flotilla_proto::backup;
 use flotilla_proto::command::{self as pb, KeyspaceKind};
@@ -75,13 +76,14 @@ pub fn restore_backup(
     options: &RestoreOptions,
 ) -> Result<(Identity, BackupInfo), NodeError> {
     let reader = || open().and_then(BackupReader::open);
-    restore_from(vfs, options, &mut || {
-        let info = reader()?.inspect(options.check_hash)?;
-        Ok((
-            info,
-            Box::new(move |change, out| reader()?.write_restored(change, out)),
-        ))
-    })
+    check_restore(vfs, options)?;
+    let first = reader().map_err(NodeError::Backup)?;
+    let retention = first.retention();
+    let info = first
+        .inspect(options.check_hash)
+        .map_err(NodeError::Backup)?;
+    let write: WriteRestored<'_> = Box::new(|change, out| reader()?.write_restored(change, out));
+    restore_default(vfs, options, (info, retention), &write)
 }
 
 /// Writes the content of the new member's snapshot.
@@ -97,13 +99,27 @@ pub fn restore_from<'a>(
 ) -> Result<(Identity, BackupInfo), NodeError> {
     check_restore(vfs, options)?;
     let (info, write) = verify().map_err(NodeError::Backup)?;
+    restore_default(vfs, options, (info, Retention::All), &write)
+}
+
+/// Makes a directory that has only the default keyspace.
+fn restore_default(
+    vfs: &SharedVfs,
+    options: &RestoreOptions,
+    (info, retention): (BackupInfo, Retention),
+    write: &WriteRestored<'_>,
+) -> Result<(Identity, BackupInfo), NodeError> {
     let default = RestoredKeyspace {
         name: String::new(),
         kind: KeyspaceKind::Etcd,
         applied: (info.index, info.term),
     };
     let write: WriteKeyspace<'_> = &|_, new, _, out| write(&new.change, out);
-    let identity = restore_keyspaces(vfs, options, (&info.hash, &[], None), &[default], write)?;
+    let former = backup::Cut {
+        retention: history::to_archive(retention),
+        ..backup::Cut::default()
+    };
+    let identity = restore_keyspaces(vfs, options, (&info.hash, &former, None), &[default], write)?;
     Ok((identity, info))
 }
 
@@ -137,12 +153,12 @@ pub type WriteKeyspace<'a> =
 
 /// Makes a directory with several keyspaces, the default one first. Call [`check_restore`] before.
 ///
-/// `hash` identifies the backup, `former` are the members of its cluster, and `unfinished` is present if it has ranged keyspaces too.
+/// `hash` identifies the backup, `former` describes its cluster, and `unfinished` is present if it has ranged keyspaces too.
 #[doc(hidden)]
 pub fn restore_keyspaces(
     vfs: &SharedVfs,
     options: &RestoreOptions,
-    (hash, former, unfinished): (&[u8], &[backup::Member], Option<&backup::Unfinished>),
+    (hash, former, unfinished): (&[u8], &backup::Cut, Option<&backup::Unfinished>),
     keyspaces: &[RestoredKeyspace],
     write: WriteKeyspace<'_>,
 ) -> Result<Identity, NodeError> {
@@ -178,7 +194,7 @@ pub fn restore_keyspaces(
             .filter(|_| place == 0)
             .cloned()
             .collect(),
-        successors: successors(former, &first.members),
+        successors: successors(&former.members, &first.members),
     };
     let fill = |dir: &Path| -> Result<(), NodeError> {
         let peers = PeerBook::create(vfs, dir, &first.members)?;
@@ -204,6 +220,7 @@ pub fn restore_keyspaces(
         if let Some(moment) = unfinished {
             unfinished::write(vfs.as_ref(), dir, moment)?;
         }
+        history::restore(vfs.as_ref(), dir, history::from_archive(former.retention))?;
         identity.write(vfs.as_ref(), dir)?;
         let level = keyspaces.iter().map(|one| Level::of(one.kind)).max();
         Ok(peers.adopt_level(level.unwrap_or_default())?)

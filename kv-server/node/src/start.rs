@@ -492,6 +492,10 @@ impl<'a> Start<'a> {
             is_read_only: options.read_only,
             is_frozen: options.read_only || options.frozen,
             unfinished: unfinished::read(vfs.as_ref(), dir)?,
+            saved_retention: match options.history {
+                Some(_) => self.retention,
+                None => super::history::for_backups(vfs.as_ref(), dir),
+            },
             vfs: SharedVfs::clone(vfs),
             ranges: Arc::new(RangeCache::new(memory.ranges as usize)),
             config: config.clone(),

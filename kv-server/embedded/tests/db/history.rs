@@ -221,3 +221,44 @@ fn health_is_known_when_it_is_asked_and_events_are_there_after_a_restart() {
     db.close().unwrap();
     assert!(again.health().is_err());
 }
+
+#[test]
+fn each_kind_of_restore_keeps_each_retention() {
+    let settings = [
+        None,
+        Some(Keep::All),
+        Some(Keep::Revisions(3)),
+        Some(Keep::Bytes(5_000)),
+        Some(Keep::None),
+    ];
+    for keep in settings {
+        let dir = tempfile::tempdir().unwrap();
+        let at = |name: &str| dir.path().join(name);
+        // The archive's first moment has another retention.
+        let db = Db::open(at("original")).unwrap();
+        db.backup_all(at("archive")).unwrap();
+        db.close().unwrap();
+        let options = keep.map_or_else(Db::options, |keep| Db::options().history(keep));
+        let db = options.open(at("original")).unwrap();
+        let (mut default, mut other) = (Vec::new(), Vec::new());
+        db.backup(&mut default).unwrap();
+        db.keyspace("other").unwrap().backup(&mut other).unwrap();
+        db.backup_all(at("archive")).unwrap();
+        Db::restore(&default[..], at("default")).unwrap();
+        std::fs::create_dir(at("other")).unwrap();
+        Db::restore(&other[..], at("other")).unwrap();
+        Db::restore_all(at("archive"), at("all")).unwrap();
+        let setting = |name| std::fs::read_to_string(at(name).join("HISTORY")).ok();
+        let wanted = setting("original").filter(|_| !matches!(keep, Some(Keep::All)));
+        for name in ["default", "other", "all"] {
+            assert_eq!(setting(name), wanted, "{keep:?} in {name}");
+        }
+        if let Some(Keep::Revisions(kept)) = keep {
+            let db = Db::open(at("all")).unwrap();
+            fill(&db, 20);
+            db.shrink().unwrap();
+            let stats = db.stats().unwrap();
+            assert!(stats.revision - stats.compacted <= kept as i64, "{stats:?}");
+        }
+    }
+}

@@ -14,11 +14,16 @@ use raft_node::core::Membership;
 
 use super::codec::{LATEST, LEASE, Meta, TableKind, VERSION};
 use super::snapshot::{Content, KvCut, Pairs};
+use super::store::Retention;
 use crate::sha256::Sha256;
 use flotilla_engine::EngineError;
 use multiraft::Cut;
 
 const MAGIC: &[u8; 8] = b"FLOTBAK\x01";
+/// The version of a header with a retention. A backup that keeps all history has version 1, which every release reads.
+const VERSION_WITH_RETENTION: u8 = 2;
+/// The place of the retention in the header: its kind, and its limit.
+const RETENTION: std::ops::Range<usize> = 39..48;
 /// The number at offset 16 of etcd's files.
 pub(crate) const BOLT_MAGIC: u32 = 0xed0c_daed;
 /// Bytes of the header.
@@ -35,6 +40,7 @@ const HASH_LEN: u64 = 32;
 pub struct Backup {
     pub(crate) cut: KvCut,
     pub(crate) revision: i64,
+    pub(crate) retention: Retention,
 }
 
 /// Whose state a backup is.
@@ -130,7 +136,7 @@ impl Backup {
             out,
             hash: Sha256::new(),
         };
-        out.write_all(&header(source, content_len))?;
+        out.write_all(&header(source, content_len, self.retention))?;
         self.cut.write(&mut out)?;
         let padding = padded(content_len) - HEADER_LEN - content_len;
         let zeros = [0; BLOCK as usize];
@@ -150,13 +156,28 @@ fn padded(content_len: u64) -> u64 {
     (HEADER_LEN + content_len).next_multiple_of(BLOCK)
 }
 
-fn header(source: BackupSource, content_len: u64) -> [u8; HEADER_LEN as usize] {
+fn header(
+    source: BackupSource,
+    content_len: u64,
+    retention: Retention,
+) -> [u8; HEADER_LEN as usize] {
     let mut header = [0; HEADER_LEN as usize];
     header[..8].copy_from_slice(MAGIC);
     header[8..16].copy_from_slice(&content_len.to_le_bytes());
     header[16..24].copy_from_slice(&source.cluster.to_le_bytes());
     header[24..32].copy_from_slice(&source.member.to_le_bytes());
-    let crc = crc32fast::hash(&header[..HEADER_CRC_AT]);
+    let limit = match retention {
+        Retention::All => None,
+        Retention::Revisions(count) => Some((1, count.to_le_bytes())),
+        Retention::Bytes(bytes) => Some((2, bytes.to_le_bytes())),
+    };
+    let mut stored = Vec::new();
+    if let Some((kind, limit)) = limit {
+        stored = [&[kind][..], &limit].concat();
+        header[7] = VERSION_WITH_RETENTION;
+        header[RETENTION].copy_from_slice(&stored);
+    }
+    let crc = crc32fast::hash(&[&header[..HEADER_CRC_AT], &stored].concat());
     header[HEADER_CRC_AT..HEADER_CRC_AT + 4].copy_from_slice(&crc.to_le_bytes());
     header
 }
@@ -235,6 +256,7 @@ pub struct BackupReader {
     file: HashedRead,
     content_len: u64,
     source: BackupSource,
+    retention: Retention,
 }
 
 impl std::fmt::Debug for BackupReader {
@@ -313,10 +335,10 @@ impl BackupReader {
             };
             return Err(damaged(text.to_owned()));
         }
-        if found[7] != MAGIC[7] {
+        if ![MAGIC[7], VERSION_WITH_RETENTION].contains(&found[7]) {
             return Err(damaged(format!(
-                "offset 7: expected version {}, found {}: use the version of flotilla that made the backup, or a newer one",
-                MAGIC[7], found[7]
+                "offset 7: expected version 1 or 2, found {}: use the version of flotilla that made the backup, or a newer one",
+                found[7]
             )));
         }
         let number = |at: usize| {
@@ -325,7 +347,13 @@ impl BackupReader {
         };
         let (content_len, cluster, member) = (number(8), number(16), number(24));
         let source = BackupSource { cluster, member };
-        if found != header(source, content_len) {
+        let limit = number(RETENTION.start + 1);
+        let retention = match (found[RETENTION.start], i64::try_from(limit)) {
+            (1, Ok(count @ 1..)) => Retention::Revisions(count),
+            (2, _) => Retention::Bytes(limit),
+            _ => Retention::All,
+        };
+        if found != header(source, content_len, retention) {
             return Err(damaged(
                 "offset 32: the header's checksum does not match".to_owned(),
             ));
@@ -334,7 +362,15 @@ impl BackupReader {
             file,
             content_len,
             source,
+            retention,
         })
+    }
+
+    /// How much history the saved database keeps.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn retention(&self) -> Retention {
+        self.retention
     }
 
     /// Bytes of the content.

@@ -76,6 +76,8 @@ pub struct Store {
     /// Counts what [`Store::publish_auth`] was called for.
     auth_changes: AtomicU64,
     retention: OnceLock<Retention>,
+    /// The retention of the data directory. Backups carry it, also where a server does not apply it.
+    saved_retention: OnceLock<Retention>,
     counters: Counters,
     pub(crate) large_writes: Arc<super::activity::Activity>,
     pub(super) claims: OnceLock<Arc<SpaceClaims>>,
@@ -134,6 +136,7 @@ impl Store {
             auth_enabled: AtomicBool::new(false),
             auth_changes: AtomicU64::new(0),
             retention: OnceLock::new(),
+            saved_retention: OnceLock::new(),
             counters: Counters::default(),
             claims: OnceLock::new(),
         }
@@ -150,6 +153,19 @@ impl Store {
     #[must_use]
     pub fn retention(&self) -> Retention {
         self.retention.get().copied().unwrap_or(Retention::All)
+    }
+
+    /// Sets the retention that backups carry. Only the first call counts.
+    #[doc(hidden)]
+    pub fn save_retention(&self, retention: Retention) {
+        self.saved_retention.get_or_init(|| retention);
+    }
+
+    /// The retention that backups carry.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn saved_retention(&self) -> Retention {
+        (self.saved_retention.get().copied()).unwrap_or(Retention::All)
     }
 
     /// Counts of operations, for reads and the writer to add to.
@@ -527,6 +543,10 @@ impl Store {
             meta,
             _generation,
         };
-        Ok(Backup { cut, revision })
+        Ok(Backup {
+            cut,
+            revision,
+            retention: self.saved_retention(),
+        })
     }
 }

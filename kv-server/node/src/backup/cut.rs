@@ -63,6 +63,7 @@ impl Backups {
             keyspaces,
             level: Level::NEWEST.0,
             unfinished: self.context.unfinished.clone().filter(|_| is_unfinished),
+            retention: crate::history::to_archive(self.context.saved_retention),
         })
     }
 

@@ -108,6 +108,20 @@ pub struct Cut {
     /// Present while the ranged keyspaces of a restore are missing.
     #[prost(message, optional, tag = "7")]
     pub unfinished: ::core::option::Option<Unfinished>,
+    /// The limit on history of a directory of the library. Absent if it keeps all.
+    #[prost(oneof = "cut::Retention", tags = "8, 9")]
+    pub retention: ::core::option::Option<cut::Retention>,
+}
+/// Nested message and enum types in `Cut`.
+pub mod cut {
+    /// The limit on history of a directory of the library. Absent if it keeps all.
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Retention {
+        #[prost(int64, tag = "8")]
+        KeepRevisions(i64),
+        #[prost(uint64, tag = "9")]
+        KeepBytes(u64),
+    }
 }
 /// The moment from which a cluster was restored.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -442,7 +442,7 @@ fn what_is_no_backup_is_refused_by_name() {
     for (file, expected) in [
         (vec![], "expected a header of 64 bytes, found 0"),
         (vec![0; 4096], "expected FLOTBAK"),
-        (b"FLOTBAK\x02".repeat(8), "expected version 1, found 2"),
+        (b"FLOTBAK\x03".repeat(8), "expected version 1 or 2, found 3"),
     ] {
         let error = reader(&file).expect_err("it is none");
         assert!(error.to_string().contains(expected), "{error}");

@@ -139,19 +139,19 @@ fn obstacle(
 }
 
 /// The file system of a read-only engine in `dir`.
-fn overlay_of(disk: &RealFs, dir: &Path, limit: u64, options: &LsmOptions) -> Overlay {
+fn overlay_of(disk: &RealFs, dir: &Path, limit: (u64, u64), options: &LsmOptions) -> Overlay {
     // With this much free space the engine accepts the log's tail, but starts no large merge.
-    let overlay = Overlay::new(limit, options.memtable_bytes).on(disk);
+    let overlay = Overlay::sharing(limit, options.memtable_bytes).on(disk);
     // An empty reserve makes the engine count as full until there is room to refill it, and here there never is. The file may not exist.
     let _ = overlay.remove(&dir.join(RESERVE));
     overlay
 }
 
-/// Opens the engine on an overlay of at most `limit` bytes, where it also migrates an older format. A damaged engine is not rebuilt.
+/// Opens the engine on an overlay with these limits, where it also migrates an older format. A damaged engine is not rebuilt.
 pub(super) fn open_read_only(
     disk: &RealFs,
     data_dir: &Path,
-    limit: u64,
+    limit: (u64, u64),
     options: LsmOptions,
 ) -> Result<Arc<dyn Engine>, NodeError> {
     let dir = data_dir.join("engine");
@@ -291,7 +291,7 @@ mod tests {
         let (dir, disk) = (tempfile::tempdir().unwrap(), RealFs::new());
         let create = raft_log::vfs::OpenMode::CreateNew;
         disk.open(&dir.path().join(RESERVE), create).unwrap();
-        let overlay = overlay_of(&disk, dir.path(), 1 << 20, &LsmOptions::default());
+        let overlay = overlay_of(&disk, dir.path(), (1 << 20, 0), &LsmOptions::default());
         assert!(overlay.list(dir.path()).unwrap().is_empty());
         assert_eq!(disk.list(dir.path()).unwrap(), [RESERVE]);
     }
@@ -304,7 +304,7 @@ mod tests {
             memtable_bytes: 1 << 20,
             ..LsmOptions::default()
         };
-        let engine = open_read_only(&RealFs::new(), data.path(), 64 << 20, options).unwrap();
+        let engine = open_read_only(&RealFs::new(), data.path(), (64 << 20, 0), options).unwrap();
         assert!(!engine.out_of_space());
         assert_eq!(engine.room_for_writes(), None);
     }

@@ -207,9 +207,11 @@ impl NodeOptions {
         self.alone || cfg!(not(feature = "net"))
     }
 
-    /// The bytes that a read-only start may write to the engine's files, and again to all others.
-    pub(super) fn overlay_bytes(&self) -> u64 {
-        self.memory.unwrap_or(0).max(OVERLAY_MIN)
+    /// The memory that a read-only start may use for changes of the engine's files, and again of all others: at most, and while it has a
+    /// temporary file.
+    pub(super) fn overlay_bytes(&self) -> (u64, u64) {
+        let share = self.shares().memtables / 2;
+        (self.memory.unwrap_or(0).max(OVERLAY_MIN), share)
     }
 
     pub(super) fn shares(&self) -> Shares {

@@ -1,21 +1,25 @@
-//! The file system of a read-only start: it reads the disk, and keeps every change in memory.
+//! The file system of a read-only start: it reads the disk, and keeps every change to itself.
 //!
 //! A start recovers the log, replays its tail and elects a leader, and each of these writes files. With this overlay the same code runs, and
-//! the disk is only ever opened for reading. The overlay stores changed pages, except pages of zeros, up to a limit.
+//! the disk is only ever opened for reading. The overlay stores changed pages, except pages of zeros, up to a limit. Beyond its share of
+//! memory it puts them into a nameless temporary file, if the system has a place for one.
 
 use std::collections::BTreeMap;
 use std::fs::{File, TryLockError};
 use std::io::{self, ErrorKind};
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{
-    Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak,
+    Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak,
 };
 
 use raft_log::sort::ColdSort;
 use raft_log::vfs::{OpenMode, RealFs, Vfs, VfsFile, VfsLock};
 
 const PAGE_BYTES: u64 = 4096;
+/// The largest size of the temporary file.
+const SCRATCH_BYTES_MAX: u64 = 2 << 30;
 static ZEROS: [u8; PAGE_BYTES as usize] = [0; PAGE_BYTES as usize];
 
 #[derive(Debug)]
@@ -28,8 +32,27 @@ pub(super) struct Overlay {
 
 #[derive(Debug)]
 struct Budget {
+    /// The bytes of the pages in memory.
     used: AtomicU64,
     limit: u64,
+    /// From this use of memory on, new pages go into `scratch`.
+    share: u64,
+    scratch: OnceLock<Option<File>>,
+    places: Mutex<Places>,
+}
+
+/// The offsets of the pages of the temporary file.
+#[derive(Debug, Default)]
+struct Places {
+    end: u64,
+    free: Vec<u64>,
+}
+
+#[derive(Debug)]
+enum Page {
+    Memory(Vec<u8>),
+    /// Its offset in the temporary file.
+    Scratch(u64),
 }
 
 #[derive(Debug, Default)]
@@ -52,21 +75,33 @@ struct Content {
     /// The bytes of `base` that no truncation has cut off. Zeros follow them.
     base_len: u64,
     len: u64,
-    pages: BTreeMap<u64, Vec<u8>>,
+    pages: BTreeMap<u64, Page>,
     budget: Arc<Budget>,
 }
 
 impl Overlay {
-    /// Stores at most `limit` bytes. It reports at most `available_max` bytes as free, and none once half of the limit is used. That keeps
-    /// optional work, such as the engine's merges, from taking the memory that a recovery needs.
-    pub(super) fn new(limit: u64, available_max: u64) -> Self {
-        let used = AtomicU64::new(0);
+    /// Stores at most `limit` bytes in memory, and only `share` while its temporary file has room. It reports at most `available_max`
+    /// bytes as free, and none once half of the limit or of that file is used. That keeps optional work, such as the engine's merges,
+    /// from taking the space that a recovery needs.
+    pub(super) fn sharing((limit, share): (u64, u64), available_max: u64) -> Self {
+        let budget = Budget {
+            used: AtomicU64::new(0),
+            limit,
+            share,
+            scratch: OnceLock::new(),
+            places: Mutex::default(),
+        };
         Self {
             disk: RealFs::new(),
-            budget: Arc::new(Budget { used, limit }),
+            budget: Arc::new(budget),
             available_max,
             names: Mutex::default(),
         }
+    }
+
+    /// The same without a temporary file.
+    pub(super) fn new(limit: u64, available_max: u64) -> Self {
+        Self::sharing((limit, u64::MAX), available_max)
     }
 
     /// Reads the files of this disk.
@@ -199,7 +234,10 @@ impl Vfs for Overlay {
     fn available(&self, _: &Path) -> io::Result<u64> {
         let used = self.budget.used.load(Ordering::Relaxed);
         let free = (self.budget.limit / 2).saturating_sub(used);
-        Ok(free.min(self.available_max))
+        let places = self.budget.places();
+        let scratch_used = places.end - places.free.len() as u64 * PAGE_BYTES;
+        let scratch_free = (SCRATCH_BYTES_MAX / 2).saturating_sub(scratch_used);
+        Ok(free.min(scratch_free).min(self.available_max))
     }
 
     fn capacity(&self, _: &Path) -> io::Result<u64> {
@@ -237,23 +275,83 @@ impl Drop for SharedLock {
     }
 }
 
+/// Creates a file that only its owner can open, and removes its name.
+#[expect(clippy::disallowed_methods, reason = "`Vfs` has no permissions")]
+fn temporary_file() -> io::Result<File> {
+    let number = super::identity::random_u64().map_err(io::Error::other)?;
+    let path = std::env::temp_dir().join(format!("flotilla-{number:016x}"));
+    let mut options = File::options();
+    options.read(true).write(true).create_new(true).mode(0o600);
+    let file = options.open(&path)?;
+    std::fs::remove_file(&path)?;
+    Ok(file)
+}
+
 impl Budget {
-    fn take_page(&self) -> io::Result<()> {
-        if self.used.fetch_add(PAGE_BYTES, Ordering::Relaxed) + PAGE_BYTES <= self.limit {
-            return Ok(());
+    fn places(&self) -> MutexGuard<'_, Places> {
+        self.places.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// None if there is no temporary file, or it has no room.
+    fn store_in_scratch(&self, bytes: &[u8]) -> Option<Page> {
+        let file = self.scratch.get_or_init(|| temporary_file().ok());
+        let mut places = self.places();
+        let at = places.free.last().copied().unwrap_or(places.end);
+        let file = file.as_ref().filter(|_| at < SCRATCH_BYTES_MAX)?;
+        file.write_all_at(bytes, at).ok()?;
+        if places.free.pop().is_none() {
+            places.end += PAGE_BYTES;
         }
-        self.release_pages(1);
+        Some(Page::Scratch(at))
+    }
+
+    fn store(&self, bytes: Vec<u8>) -> io::Result<Page> {
+        if self.used.load(Ordering::Relaxed) >= self.share
+            && let Some(page) = self.store_in_scratch(&bytes)
+        {
+            return Ok(page);
+        }
+        if self.used.fetch_add(PAGE_BYTES, Ordering::Relaxed) + PAGE_BYTES <= self.limit {
+            return Ok(Page::Memory(bytes));
+        }
+        self.used.fetch_sub(PAGE_BYTES, Ordering::Relaxed);
         // Not `StorageFull`: the engine would wait for free space that never comes.
         Err(io::Error::other(format!(
-            "a read-only open recovers or migrates the directory in memory, and this one needs more than {} MiB; open the directory, or a \
-             copy of it, for writing first",
+            "a read-only open recovers or migrates the directory in memory and in a temporary file, and this one needs more than {} \
+             MiB of memory; open the directory, or a copy of it, for writing first",
             self.limit >> 20
         )))
     }
 
-    fn release_pages(&self, count: usize) {
-        let bytes = count as u64 * PAGE_BYTES;
-        self.used.fetch_sub(bytes, Ordering::Relaxed);
+    fn release(&self, pages: BTreeMap<u64, Page>) {
+        for page in pages.into_values() {
+            match page {
+                Page::Memory(_) => {
+                    self.used.fetch_sub(PAGE_BYTES, Ordering::Relaxed);
+                }
+                Page::Scratch(at) => self.places().free.push(at),
+            }
+        }
+    }
+
+    fn scratch(&self) -> &File {
+        (self.scratch.get().and_then(Option::as_ref)).expect("it holds a page")
+    }
+
+    fn read(&self, page: &Page, within: usize, buf: &mut [u8]) -> io::Result<()> {
+        match page {
+            Page::Memory(bytes) => buf.copy_from_slice(&bytes[within..within + buf.len()]),
+            Page::Scratch(at) => self.scratch().read_exact_at(buf, at + within as u64)?,
+        }
+        Ok(())
+    }
+
+    fn write(&self, page: &mut Page, within: usize, buf: &[u8]) -> io::Result<()> {
+        match page {
+            Page::Memory(bytes) => bytes[within..within + buf.len()].copy_from_slice(buf),
+            Page::Scratch(at) => self.scratch().write_all_at(buf, *at + within as u64)?,
+        }
+        Ok(())
     }
 }
 
@@ -276,8 +374,8 @@ impl Content {
         for (number, page) in (self.pages).range(offset / PAGE_BYTES..end.div_ceil(PAGE_BYTES)) {
             let start = number * PAGE_BYTES;
             let (from, to) = (start.max(offset), (start + PAGE_BYTES).min(end));
-            buf[(from - offset) as usize..(to - offset) as usize]
-                .copy_from_slice(&page[(from - start) as usize..(to - start) as usize]);
+            let part = &mut buf[(from - offset) as usize..(to - offset) as usize];
+            self.budget.read(page, (from - start) as usize, part)?;
         }
         Ok(count as usize)
     }
@@ -286,15 +384,13 @@ impl Content {
         while !buf.is_empty() {
             let (number, within) = (offset / PAGE_BYTES, (offset % PAGE_BYTES) as usize);
             let (part, rest) = buf.split_at(buf.len().min(ZEROS.len() - within));
-            let changes_nothing = offset >= self.base_len && part == &ZEROS[..part.len()];
-            if !changes_nothing && !self.pages.contains_key(&number) {
+            if let Some(page) = self.pages.get_mut(&number) {
+                self.budget.write(page, within, part)?;
+            } else if offset < self.base_len || part != &ZEROS[..part.len()] {
                 let mut page = ZEROS.to_vec();
                 self.read_base(&mut page, number * PAGE_BYTES)?;
-                self.budget.take_page()?;
-                self.pages.insert(number, page);
-            }
-            if let Some(page) = self.pages.get_mut(&number) {
                 page[within..within + part.len()].copy_from_slice(part);
+                self.pages.insert(number, self.budget.store(page)?);
             }
             (buf, offset) = (rest, offset + part.len() as u64);
             self.len = self.len.max(offset);
@@ -302,19 +398,20 @@ impl Content {
         Ok(())
     }
 
-    fn set_len(&mut self, len: u64) {
-        let cut = self.pages.split_off(&len.div_ceil(PAGE_BYTES));
-        self.budget.release_pages(cut.len());
+    fn set_len(&mut self, len: u64) -> io::Result<()> {
+        (self.budget).release(self.pages.split_off(&len.div_ceil(PAGE_BYTES)));
         if let Some(page) = self.pages.get_mut(&(len / PAGE_BYTES)) {
-            page[(len % PAGE_BYTES) as usize..].fill(0);
+            let within = (len % PAGE_BYTES) as usize;
+            self.budget.write(page, within, &ZEROS[within..])?;
         }
         (self.base_len, self.len) = (self.base_len.min(len), len);
+        Ok(())
     }
 }
 
 impl Drop for Content {
     fn drop(&mut self) {
-        self.budget.release_pages(self.pages.len());
+        self.budget.release(std::mem::take(&mut self.pages));
     }
 }
 
@@ -351,8 +448,7 @@ impl VfsFile for Handle {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.writing()?.set_len(len);
-        Ok(())
+        self.writing()?.set_len(len)
     }
 
     fn sync_data(&self) -> io::Result<()> {
@@ -383,7 +479,8 @@ mod tests {
         let (path, original) = (dir.path().join("file"), vec![7; 10_000]);
         create(&RealFs::new(), &path, &original).unwrap();
         for seed in 0..20 {
-            let overlay = Overlay::new(1 << 20, u64::MAX);
+            // From all pages in the temporary file to none.
+            let overlay = Overlay::sharing((1 << 20, seed % 10 * PAGE_BYTES), u64::MAX);
             let reader = overlay.open(&path, OpenMode::Read).unwrap();
             let writer = overlay.open(&path, OpenMode::ReadWrite).unwrap();
             let (mut model, mut rng) = (original.clone(), Rng::new(seed));

@@ -104,7 +104,7 @@ impl<'a> Start<'a> {
             match &custom {
                 Some(custom) => Arc::clone(custom),
                 None if options.read_only => {
-                    Arc::new(Overlay::new(options.overlay_bytes(), u64::MAX).on(disk))
+                    Arc::new(Overlay::sharing(options.overlay_bytes(), u64::MAX).on(disk))
                 }
                 None => Arc::new(disk.observed(Arc::clone(&observe_sync))),
             }

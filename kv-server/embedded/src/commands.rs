@@ -52,7 +52,7 @@ impl Db {
             .store()
             .deletes_may_lack_space(proposal.deletes, proposal.deletes_many)
         {
-            true => Some(self.store().claim_space(&proposal.decode())?),
+            true => Some(self.store().claim_space_for(&proposal.command)?),
             false => None,
         };
         Ok((payload, claim))

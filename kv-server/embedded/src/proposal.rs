@@ -155,11 +155,6 @@ impl Proposal {
         self.deletes_many |= write.lease.is_none() && !write.operand.is_empty();
         Ok(field_bytes(write.bytes()))
     }
-
-    pub(crate) fn decode(&self) -> Op {
-        let command = Command::decode(self.command.clone()).ok();
-        (command.and_then(|command| command.op)).expect("this module has encoded it")
-    }
 }
 
 #[cfg(test)]

@@ -187,6 +187,9 @@ impl<R: Replica> Keyspace for LocalKeyspace<R> {
         if command.encoded_len() > self.parts.command_bytes_max {
             return Err(Error::TooLarge);
         }
+        if let Some(Op::Txn(txn)) = &command.op {
+            self.store().await_responses(txn.success.len());
+        }
         let payload = self.encode(&command);
         let claim = match command.op {
             Some(op) if self.store().may_lack_space(&op) => {

@@ -107,6 +107,7 @@ impl Replay {
         };
         let opened = LinearMachine::open_of(kind, engine, options, Nobody::sinks());
         let (mut machine, store) = opened.map_err(io::Error::other)?;
+        store.limit_responses();
         let snapshot = SnapshotRef {
             index,
             term,

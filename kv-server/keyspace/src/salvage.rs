@@ -2,6 +2,7 @@
 //!
 //! The result is no longer the state that the log describes, so it is only for a member without peers.
 
+use bytes::Bytes;
 use raft_node::Entry;
 
 use crate::consul::{self, KeyVerb};
@@ -10,7 +11,7 @@ use crate::ranged::is_range;
 use crate::state::codec::{
     ALARM, AUTH, Fields, KEYSPACE, Keys, LEASE, MEMBER, Meta, REMOVED, ROLE, USER, damaged,
 };
-use crate::state::log_entry::{Content, Decoded};
+use crate::state::log_entry::{Action, Content, Decoded};
 use crate::state::repair::Repair;
 use crate::state::size;
 use crate::state::tables::keyspaces::record_of;
@@ -24,6 +25,9 @@ pub use crate::state::repair::Loss;
 
 const UNCERTAIN: &str =
     "may be wrong, because a conditional write in the log is replayed without the lost data";
+
+/// The most writes of a transaction that are listed one by one.
+const LISTED_WRITES_MAX: usize = 128;
 
 /// Repairs the group of a mark. It registers each of `hosted` whose own registration is lost.
 ///
@@ -103,11 +107,20 @@ pub fn list_conditional_writes(entry: &Entry, lost: &mut Vec<Loss>) {
     let Ok(Content::Command(command)) = Decoded::of(entry).map(|entry| entry.content) else {
         return;
     };
-    match command.op {
+    let op = match command.action {
+        Action::Op(op) => op,
+        Action::FlatTxn(txn) => {
+            if txn.parts().any(|part| is_conditional(&part)) {
+                txn.writes().for_each(|part| list_briefly(&part, lost));
+            }
+            return;
+        }
+    };
+    match op {
         Op::Put(put) if put.ignore_value || put.ignore_lease || put.lease != 0 => {
             lost.push(Loss::of_key(&put.key, UNCERTAIN))
         }
-        Op::Txn(txn) if is_conditional(&txn) => list_writes(&txn, lost),
+        Op::Txn(txn) if is_conditional(&txn) => list_briefly(&txn, lost),
         Op::Consul(list) => {
             let keys = list.operations.iter().filter_map(|one| match &one.op {
                 Some(consul::Op::Key(key)) => Some(key),
@@ -149,6 +162,25 @@ fn is_conditional(txn: &TxnRequest) -> bool {
             Request::RequestTxn(inner) => is_conditional(inner),
             Request::RequestDeleteRange(_) => false,
         })
+}
+
+/// Lists many writes as one interval, because a loss takes far more memory than a write in the log.
+fn list_briefly(txn: &TxnRequest, lost: &mut Vec<Loss>) {
+    let mut all = Vec::new();
+    list_writes(txn, &mut all);
+    if all.len() > LISTED_WRITES_MAX {
+        let keys = all.iter().filter_map(|loss| loss.keys.clone());
+        let (from, to) = keys
+            .reduce(
+                |(from, to), (next, end)| match to.is_empty() || end.is_empty() {
+                    true => (from.min(next), Bytes::new()),
+                    false => (from.min(next), to.max(end)),
+                },
+            )
+            .unwrap_or_default();
+        all = vec![Loss::of_keys(&from, &to, UNCERTAIN)];
+    }
+    lost.extend(all);
 }
 
 fn list_writes(txn: &TxnRequest, lost: &mut Vec<Loss>) {

@@ -163,6 +163,7 @@ impl NodeContext {
         machine.run_tasks_on(Arc::clone(&self.tasks));
         machine.run_large_on(self.large.clone());
         store.share_space(&self.space);
+        store.limit_responses();
         store.save_retention(self.saved_retention);
         hub.share(&self.event_budget);
         store.changes().share(&self.event_budget);

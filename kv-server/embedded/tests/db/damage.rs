@@ -178,7 +178,7 @@ fn change_log(dir: &Path, change: impl FnOnce(&Log, &mut WriteBatch)) {
 }
 
 /// Leaves a command that the engine lacks, as a crash does.
-fn append(dir: &Path, op: Op) {
+pub(super) fn append(dir: &Path, op: Op) {
     change_log(dir, |log, batch| {
         let info = log.group(DATA_GROUP).unwrap();
         let entry = Entry {

@@ -2,8 +2,12 @@
 
 use std::time::{Duration, Instant};
 
-use flotilla::{Batch, Db, Keep, prefix};
+use flotilla::{Batch, Bytes, Db, Keep, prefix};
 use flotilla_effort::{number, pick};
+use flotilla_proto::command::command::Op;
+use flotilla_proto::etcdserverpb::{
+    Compare, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest, request_op::Request,
+};
 
 use super::{child_dir, run_limited};
 
@@ -111,4 +115,94 @@ fn large_put_is_copied_at_most_four_times() {
     let grown = (peak() - before) / MIB;
     assert!(grown < 4 * 40 + 20, "{grown} MiB");
     assert!(open().get("key").unwrap().unwrap() == value);
+}
+
+/// The shapes of the library's large commands, as every release logs them: many short keys, or many bytes.
+fn large_transactions(keys: u64) -> [TxnRequest; 2] {
+    let key = |n: u64| Bytes::from(n.to_be_bytes().to_vec());
+    let op = |request| RequestOp {
+        request: Some(request),
+    };
+    let put = |key, value| {
+        op(Request::RequestPut(PutRequest {
+            key,
+            value,
+            ..PutRequest::default()
+        }))
+    };
+    let delete = |key, range_end| {
+        op(Request::RequestDeleteRange(DeleteRangeRequest {
+            key,
+            range_end,
+            prev_kv: false,
+        }))
+    };
+    let absent = |n| Compare {
+        key: key(n),
+        ..Compare::default()
+    };
+    let puts = (0..keys).map(|n| put(key(2 * n), Bytes::new()));
+    let deletes = (0..keys / 2).map(|n| delete(key(2 * n + 1), Bytes::new()));
+    let ranges = (0..keys / 100).map(|n| delete(key(2 * n + 1), key(2 * n + 2)));
+    let value = Bytes::from(vec![7; 16_000]);
+    let long = (0..1_000).map(|n| put(format!("long/{n:03}").into(), value.clone()));
+    [
+        TxnRequest {
+            compare: (0..keys / 2).map(absent).collect(),
+            success: puts.chain(deletes).chain(ranges).collect(),
+            failure: Vec::new(),
+        },
+        TxnRequest {
+            success: long.collect(),
+            ..TxnRequest::default()
+        },
+    ]
+}
+
+/// `FLOTILLA_LARGE_KEYS` overrides the number of keys.
+#[test]
+fn logged_transactions_are_applied_within_the_budget_by_every_kind_of_open() {
+    const NAME: &str =
+        "large::logged_transactions_are_applied_within_the_budget_by_every_kind_of_open";
+    let keys = number("FLOTILLA_LARGE_KEYS").unwrap_or(pick(60_000, 100_000, 2_000_000));
+    let Some(dir) = child_dir() else {
+        let dir = tempfile::tempdir().unwrap();
+        let at = |name| dir.path().join(name);
+        let db = Db::open(at("data")).unwrap();
+        db.backup_all(at("archive")).unwrap();
+        db.close().unwrap();
+        for txn in large_transactions(keys) {
+            super::damage::append(&at("data"), Op::Txn(txn));
+        }
+        for step in ["read-only", "open", "restore"] {
+            // Otherwise glibc keeps the large buffers that each thread has freed.
+            let setting = "export MALLOC_MMAP_THRESHOLD_=131072";
+            eprint!("{}", run_limited(setting, NAME, &at(step)));
+        }
+        return;
+    };
+    let (step, at) = (dir.file_name().unwrap(), |name| dir.with_file_name(name));
+    // The budget, and two copies of the longest entry while the log recovers.
+    let allowed = 20 * MIB + 2 * (16 * MIB).max(32 * keys);
+    let check = || {
+        println!("{step:?}: {} MiB", peak() / MIB);
+        assert!(peak() < allowed, "{step:?}");
+    };
+    let options = Db::options().memory(16 * MIB).history(Keep::All);
+    let db = if step == "restore" {
+        Db::restore_all(at("archive"), &dir).unwrap();
+        check();
+        options.open(&dir)
+    } else {
+        options.read_only(step == "read-only").open(at("data"))
+    };
+    let db = db.unwrap();
+    assert_eq!(db.get("long/999").unwrap().unwrap().len(), 16_000);
+    if step != "restore" {
+        check();
+    }
+    assert_eq!(db.count(..).unwrap(), keys + 1_000);
+    if step == "open" {
+        db.backup_all(at("archive")).unwrap();
+    }
 }

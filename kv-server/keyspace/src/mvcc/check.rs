@@ -115,13 +115,18 @@ fn is_flat_and_disjoint(ops: &[RequestOp]) -> bool {
             return false;
         };
         let first = puts.get(puts.partition_point(|key| **key < delete.key[..]));
-        first.is_some_and(|key| match &delete.range_end[..] {
-            [] => **key == delete.key[..],
-            [0] => true,
-            end => *key < end,
-        })
+        first.is_some_and(|key| deletes_key(&delete.key, &delete.range_end, key))
     };
     puts.is_sorted_by(|a, b| a < b) && !ops.iter().any(deletes_a_put)
+}
+
+/// Whether the deletion of a range takes a key that is not below its start.
+pub(crate) fn deletes_key(start: &[u8], range_end: &[u8], key: &[u8]) -> bool {
+    match range_end {
+        [] => key == start,
+        [0] => true,
+        end => key < end,
+    }
 }
 
 fn check_shape(request: &TxnRequest, budget: usize, depth: usize) -> Result<(), Error> {

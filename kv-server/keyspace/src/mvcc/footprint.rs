@@ -30,7 +30,11 @@ impl Footprint {
         let Content::Command(command) = decoded.content else {
             return Ok(());
         };
-        match command.op {
+        (command.action.into_parts()).try_for_each(|op| self.add_op(op, store))
+    }
+
+    fn add_op(&mut self, op: Op, store: &Store) -> Result<(), Error> {
+        match op {
             Op::Put(put) => self.add_range(&put.key, &[]),
             Op::DeleteRange(delete) => self.add_range(&delete.key, &delete.range_end),
             Op::Txn(txn) => self.add_txn(&txn),

@@ -8,6 +8,7 @@ mod consul;
 mod counts;
 mod entries;
 mod expiry;
+mod flat;
 mod import;
 mod large;
 mod lists;

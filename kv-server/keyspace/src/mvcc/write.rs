@@ -13,14 +13,15 @@ use super::response::{self, kv_bytes};
 use crate::Error;
 use crate::auth::{Identity, check_op};
 use crate::mvcc::cache::cached::Blocks;
-use crate::mvcc::cache::counting::{Counting, Found};
+use crate::mvcc::cache::counting::Found;
 use crate::mvcc::cache::counts::{Counts, Note};
-use crate::mvcc::cache::range_cache::RangeCache;
 use crate::state::batch::Batch;
 use crate::state::buffer::RowBuffer;
 use crate::state::codec::{self, LIVE, Latest, Meta, PREFIX, REVISION, Superseded, VERSION_BYTES};
 use crate::state::expiry::put_deletion;
+use crate::state::flat_txn::FlatTxn;
 use crate::state::live::{self, INLINE_BYTES_MAX, Live};
+use crate::state::log_entry::Action;
 use crate::state::lookups::Stored;
 use crate::state::retention::history_bytes;
 use crate::state::revisions::part_key;
@@ -81,8 +82,7 @@ pub(crate) struct Writer<'a> {
     response_bytes: usize,
     compacted: Option<i64>,
     counters: Counted,
-    counting: &'a Counting,
-    ranges: &'a RangeCache,
+    store: &'a Store,
     /// The index before the batch.
     applied: Index,
     /// How many keys there were before the batch, if somebody asked and it is known.
@@ -114,8 +114,7 @@ impl<'a> Writer<'a> {
             held: 0,
             response_bytes: 0,
             counters: Counted::default(),
-            counting: store.counting(),
-            ranges: store.ranges(),
+            store,
             counts: OnceCell::new(),
         }
     }
@@ -192,8 +191,12 @@ impl Writer<'_> {
 
     /// Charges a command to the batch before it is executed. False if it does not fit.
     #[inline]
-    pub(crate) fn charge(&self, op: &Op, caller: Option<&Caller>) -> bool {
+    pub(crate) fn charge(&self, action: &Action, caller: Option<&Caller>) -> bool {
         let (batch, auth) = (&self.batch, self.tables.auth.state());
+        let op = match action {
+            Action::Op(op) => op,
+            Action::FlatTxn(_) => return batch.spend(batch.limits.batch + 1),
+        };
         let checks_leases = auth.is_enabled()
             && auth
                 .check_root(caller.and_then(Identity::of).as_ref())
@@ -238,7 +241,7 @@ impl Writer<'_> {
     fn counted_view(&self) -> View<'_> {
         let counts = self.counts.get_or_init(|| {
             let before = self.applied;
-            match self.counting.at(before) {
+            match self.store.counting().at(before) {
                 Found::These(counts) => Some(counts),
                 Found::Nothing | Found::Other => None,
             }
@@ -246,7 +249,7 @@ impl Writer<'_> {
         let blocks = counts.as_deref().map(|counts| Blocks {
             counts,
             index: self.applied,
-            cache: self.ranges,
+            cache: self.store.ranges(),
             pending: Some(&self.notes),
         });
         View {
@@ -310,18 +313,27 @@ impl Writer<'_> {
         }
     }
 
+    #[inline]
+    fn check_caller(&self, op: &Op, caller: Option<&Caller>) -> Result<(), Fail> {
+        check_op(self.tables.auth.state(), caller, op, |id, check| {
+            let mut keys = lease_keys(&self.batch, self.batch.rows.keys, id, b"");
+            keys.try_for_each(|key| Ok::<_, Fail>(check(&key?)?))
+        })
+    }
+
     /// Executes one command. An error of the client has changed nothing.
     pub(crate) fn execute(
         &mut self,
-        op: Op,
+        action: Action,
         caller: Option<&Caller>,
         index: Index,
     ) -> Result<CommandResult, Fail> {
+        let op = match action {
+            Action::Op(op) => op,
+            Action::FlatTxn(txn) => return self.flat_txn(&txn, caller, index),
+        };
         self.tables.alarms.check(&op)?;
-        check_op(self.tables.auth.state(), caller, &op, |id, check| {
-            let mut keys = lease_keys(&self.batch, self.batch.rows.keys, id, b"");
-            keys.try_for_each(|key| Ok::<_, Fail>(check(&key?)?))
-        })?;
+        self.check_caller(&op, caller)?;
         if self.tables.consul.is_kept() && !is_shared(&op) {
             return (self.tables).execute_consul(op, index, &mut self.batch);
         }
@@ -552,6 +564,52 @@ impl Writer<'_> {
         let mut response = self.run(request, &mut path.iter().copied())?;
         response.header = header(self.newest());
         Ok(response)
+    }
+
+    /// Makes the checks of [`Self::execute`] and [`Self::txn`] in the same order, and then runs one part at a time.
+    #[cold]
+    fn flat_txn(
+        &mut self,
+        txn: &FlatTxn,
+        caller: Option<&Caller>,
+        index: Index,
+    ) -> Result<CommandResult, Fail> {
+        // The alarms only ask whether it has a put.
+        let like = match txn.puts {
+            0 => Op::DeleteRange(DeleteRangeRequest::default()),
+            _ => Op::Put(PutRequest::default()),
+        };
+        self.tables.alarms.check(&like)?;
+        if self.tables.auth.state().is_enabled() {
+            (txn.parts()).try_for_each(|part| self.check_caller(&Op::Txn(part), caller))?;
+        }
+        if self.tables.consul.is_kept() {
+            return self.tables.execute_consul(like, index, &mut self.batch);
+        }
+        txn.check_duplicates()?;
+        let (view, mut responses) = (self.view(), Vec::new());
+        let mut holding = (txn.compares().flatten()).map(|compare| view.holds(&compare));
+        let failed = holding.find(|holds| !matches!(holds, Ok(true)));
+        let succeeded = failed.transpose()?.is_none();
+        drop(holding);
+        if succeeded && !txn.leases().all(|id| self.tables.leases.contains(id)) {
+            return Err(Error::LeaseNotFound.into());
+        }
+        self.counters.add(Seen::Txn, 1);
+        let is_awaited = self.store.awaits_responses(txn.puts + txn.deletes);
+        for part in txn.writes().take_while(|_| succeeded) {
+            let done = self.run(part, &mut [true].iter().copied())?;
+            if is_awaited {
+                responses.extend(done.responses);
+            }
+        }
+        let header = header(self.newest());
+        self.end_revision();
+        Ok(CommandResult::Txn(TxnResponse {
+            header,
+            succeeded,
+            responses,
+        }))
     }
 
     /// Everything that can fail is checked before anything changes.

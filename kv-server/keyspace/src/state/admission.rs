@@ -159,13 +159,16 @@ impl Store {
     /// Reads the keys that a logged command deletes, and returns about the disk space that it needs. None if that cannot be told.
     pub(crate) fn space_for(&self, payload: Bytes) -> Option<u64> {
         let (written, opened) = (3 * payload.len() as u64, self.open().ok()?);
-        let (op, mut targets) = (Proposed::decode(payload).ok()?.op, Vec::new());
-        visit_targets(&op, &mut |target| targets.push(target));
-        if let Op::LeaseExpire(expire) = &op {
-            targets.extend(expire.items.iter().map(|item| Target::Lease(item.id)));
+        let mut deleted = 0;
+        for op in Proposed::decode(payload).ok()?.action.into_parts() {
+            let mut targets = Vec::new();
+            visit_targets(&op, &mut |target| targets.push(target));
+            if let Op::LeaseExpire(expire) = &op {
+                targets.extend(expire.items.iter().map(|item| Target::Lease(item.id)));
+            }
+            let all = targets.into_iter().flat_map(|one| costs(&opened, one));
+            deleted += all.sum::<Result<u64, _>>().ok()?;
         }
-        let all = targets.into_iter().flat_map(|one| costs(&opened, one));
-        let deleted = all.sum::<Result<u64, _>>().ok()?;
         // The keys that the end of a session rewrites are no target.
         (deleted > 0 || !self.is_consul()).then_some(written + deleted / 3 * 4)
     }
@@ -198,19 +201,38 @@ impl Store {
     /// # Errors
     /// [`Error::Full`] if the disk lacks that space, and the engine's errors.
     pub fn claim_space(&self, op: &Op) -> Result<SpaceClaim, Error> {
+        self.claim_for_deletes(std::iter::once(op))
+    }
+
+    /// As [`Self::claim_space`], for an encoded command of an etcd keyspace. It decodes a large one in parts.
+    ///
+    /// # Errors
+    /// The same.
+    pub fn claim_space_for(&self, command: &Bytes) -> Result<SpaceClaim, Error> {
+        let command = Proposed::decode(command.clone()).map_err(Error::Internal)?;
+        self.claim_for_deletes(command.action.into_parts())
+    }
+
+    fn claim_for_deletes(
+        &self,
+        parts: impl Iterator<Item = impl std::borrow::Borrow<Op>>,
+    ) -> Result<SpaceClaim, Error> {
         let opened = self.open().map_err(Fail::Engine)?;
         let (room, is_of_peer) = self.room_for_deletes();
         // The log may take a quarter of the free space for its next segment meanwhile.
         let room = room / 4 * 3;
-        let mut targets = Vec::new();
-        visit_targets(op, &mut |target| targets.push(target));
-        let mut claim = self.claims().start();
-        let all = targets
-            .into_iter()
-            .flat_map(|target| costs(&opened, target));
-        for (fitting, cost) in all.enumerate() {
-            if !claim.grow(cost.map_err(Fail::Engine)?, room) {
-                return Err(Error::Full(self.refusal(op, fitting, is_of_peer)));
+        let (mut claim, mut fitting) = (self.claims().start(), 0);
+        for part in parts {
+            let (op, mut targets) = (part.borrow(), Vec::new());
+            visit_targets(op, &mut |target| targets.push(target));
+            for cost in targets
+                .into_iter()
+                .flat_map(|target| costs(&opened, target))
+            {
+                if !claim.grow(cost.map_err(Fail::Engine)?, room) {
+                    return Err(Error::Full(self.refusal(op, fitting, is_of_peer)));
+                }
+                fitting += 1;
             }
         }
         Ok(claim)

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use prost::Message;
 
+use super::log_entry::split_flat_txn;
 use crate::auth::sql::only_deletes;
 use crate::consul::{KeyVerb, Op as Remove, Operation, RestoreStep, Verb};
 use crate::mvcc::may_put;
@@ -14,6 +15,9 @@ use flotilla_proto::range;
 /// that only removes. Of ranges, the entries that reads wait for are taken as well.
 #[must_use]
 pub fn gives_space(payload: &Bytes) -> bool {
+    if split_flat_txn(payload).is_some() {
+        return false;
+    }
     // No entry of a range is one of another keyspace: it begins with a number in the place of a message.
     let Ok(command) = Command::decode(payload.clone()) else {
         let of_range = range::Command::decode(payload.clone());
@@ -35,6 +39,9 @@ pub fn gives_space(payload: &Bytes) -> bool {
 #[must_use]
 pub fn passes_full_disk(payload: &Bytes) -> bool {
     use range::command::Op::{Fail, Stage, Write};
+    if let Some((_, txn)) = split_flat_txn(payload) {
+        return txn.puts == 0;
+    }
     let passes = match Command::decode(payload.clone()).map(|command| command.op) {
         Ok(Some(Op::DeleteRange(_) | Op::LeaseRevoke(_) | Op::LeaseCheckpoint(_))) => true,
         Ok(Some(Op::Txn(txn))) => !may_put(&txn),

@@ -405,7 +405,7 @@ impl LinearMachine {
             );
             let mut duplicates = None;
             if let Content::Command(command) = &entry.content {
-                if !writer.charge(&command.op, command.caller.as_ref()) {
+                if !writer.charge(&command.action, command.caller.as_ref()) {
                     break;
                 }
                 // Consul's commands may exceed the budget while they run.
@@ -571,7 +571,11 @@ fn apply_entry(
     membership: Option<&Membership>,
 ) -> Result<(CommandOutput, Option<Origin>), ApplyError> {
     let nothing = (Ok(CommandResult::None), None);
-    let Proposed { origin, caller, op } = match entry.content {
+    let Proposed {
+        origin,
+        caller,
+        action,
+    } = match entry.content {
         Content::Nothing => {
             if bug(Bug::LeaderForgetsDelays) {
                 let ended = (writer.tables).end_delays(entry.index, &mut writer.batch);
@@ -596,9 +600,9 @@ fn apply_entry(
         }
     }
     if bug(Bug::ApplyTwice) {
-        drop(writer.execute(op.clone(), caller.as_ref(), entry.index));
+        drop(writer.execute(action.clone(), caller.as_ref(), entry.index));
     }
-    match writer.execute(op, caller.as_ref(), entry.index) {
+    match writer.execute(action, caller.as_ref(), entry.index) {
         Ok(result) => Ok((Ok(result), origin)),
         Err(Fail::Api(error)) => Ok((Err(error), origin)),
         Err(Fail::Engine(error)) => Err(ApplyError(Box::new(error))),

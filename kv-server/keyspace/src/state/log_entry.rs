@@ -10,6 +10,7 @@ use raft_log::{NodeId, Term};
 use raft_node::core::Membership;
 use raft_node::{ApplyError, Entry, EntryKind, Index};
 
+use super::flat_txn::{self, FlatTxn, split_field};
 use flotilla_proto::command::{self, Called, Caller, Forwarded, MemberChange, command::Op};
 use flotilla_proto::etcdserverpb::PutRequest;
 
@@ -83,16 +84,18 @@ pub fn without_token(payload: Bytes) -> Bytes {
 
 /// Reduces an entry to its effect on the members, users, alarms and list of keyspaces, which is all that a store holds.
 pub(crate) fn reduce_for_stores(payload: &mut Bytes) {
-    let Ok(Proposed { origin, op, .. }) = Proposed::decode(payload.clone()) else {
+    let Ok(Proposed { origin, action, .. }) = Proposed::decode(payload.clone()) else {
         return;
     };
-    *payload = match (op, origin) {
+    *payload = match (action, origin) {
         (
-            Op::PublishMember(_)
-            | Op::UpdateMember(_)
-            | Op::SetAlarm(_)
-            | Op::Auth(_)
-            | Op::RegisterKeyspace(_),
+            Action::Op(
+                Op::PublishMember(_)
+                | Op::UpdateMember(_)
+                | Op::SetAlarm(_)
+                | Op::Auth(_)
+                | Op::RegisterKeyspace(_),
+            ),
             _,
         ) => return,
         (_, None) => Bytes::new(),
@@ -111,15 +114,38 @@ pub(crate) struct Proposed {
     pub(crate) origin: Option<Origin>,
     /// The client that asked for it, if it was known by name or might have been.
     pub(crate) caller: Option<Caller>,
-    pub(crate) op: Op,
+    pub(crate) action: Action,
 }
 
-/// Splits a length-delimited field with this number off the start of a message.
+/// What a command does.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Action {
+    Op(Op),
+    FlatTxn(FlatTxn),
+}
+
+impl Action {
+    /// Commands of a bounded size that together name the same keys. They are for inspection, and not for execution.
+    pub(crate) fn into_parts(self) -> Box<dyn Iterator<Item = Op>> {
+        match self {
+            Self::Op(op) => Box::new(std::iter::once(op)),
+            Self::FlatTxn(txn) => Box::new(txn.parts().map(Op::Txn)),
+        }
+    }
+}
+
+/// Splits a payload into its origin and caller, and a transaction that stays encoded. None for any other payload.
 #[inline]
-fn split_field(message: &[u8], number: u8) -> Option<(&[u8], &[u8])> {
-    let mut rest = message.strip_prefix(&[number << 3 | 2])?;
-    let len = prost::encoding::decode_varint(&mut rest).ok()?;
-    rest.split_at_checked(len.try_into().ok()?)
+pub(super) fn split_flat_txn(payload: &Bytes) -> Option<(Bytes, FlatTxn)> {
+    if payload.len() < flat_txn::BYTES_MIN {
+        return None;
+    }
+    let command = [15, 14].into_iter().fold(&payload[..], |rest, number| {
+        split_field(rest, number).map_or(rest, |(_, after)| after)
+    });
+    let (txn, _) = split_field(command, 3).filter(|(_, after)| after.is_empty())?;
+    let txn = FlatTxn::of(&payload.slice_ref(txn))?;
+    Some((payload.slice(..payload.len() - command.len()), txn))
 }
 
 /// Decodes the most frequent command, a put with only a key and a value, without prost's general loop.
@@ -140,9 +166,17 @@ impl Proposed {
     /// Decodes the payload of an entry, or says what is wrong with it.
     pub(crate) fn decode(payload: Bytes) -> Result<Self, String> {
         if let Some(op) = plain_put(&payload) {
-            let (origin, caller) = (None, None);
-            return Ok(Self { origin, caller, op });
+            let (origin, caller, action) = (None, None, Action::Op(op));
+            return Ok(Self {
+                origin,
+                caller,
+                action,
+            });
         }
+        let (payload, flat) = match split_flat_txn(&payload) {
+            Some((before, txn)) => (before, Some(Action::FlatTxn(txn))),
+            None => (payload, None),
+        };
         let Whole { origin, caller, op } =
             Whole::decode(payload).map_err(|error| error.to_string())?;
         let origin = origin.map(|origin| Origin {
@@ -151,8 +185,13 @@ impl Proposed {
             sequence: origin.sequence,
             lowest_open: origin.lowest_open,
         });
-        let op = op.ok_or_else(|| "it has no operation".to_owned())?;
-        Ok(Self { origin, caller, op })
+        let action =
+            (op.map(Action::Op).or(flat)).ok_or_else(|| "it has no operation".to_owned())?;
+        Ok(Self {
+            origin,
+            caller,
+            action,
+        })
     }
 }
 
@@ -267,9 +306,16 @@ mod tests {
             (forwarded, Some(origin), Some(caller)),
             (nobody, None, Some(Caller::default())),
         ] {
-            let op = op.clone();
+            let action = Action::Op(op.clone());
             let read = Proposed::decode(payload);
-            assert_eq!(read, Ok(Proposed { origin, caller, op }));
+            assert_eq!(
+                read,
+                Ok(Proposed {
+                    origin,
+                    caller,
+                    action
+                })
+            );
         }
         for damaged in [&b"\x7a\x09"[..], b"\x72\x09", b"\x72\x00", b"\x0a\x07"] {
             assert!(Proposed::decode(damaged.into()).is_err(), "{damaged:?}");

@@ -15,6 +15,7 @@ pub(crate) mod claims;
 pub(crate) mod codec;
 pub(crate) mod damage;
 pub(crate) mod expiry;
+pub(crate) mod flat_txn;
 pub(crate) mod floors;
 pub(crate) mod full_disk;
 pub(crate) mod groups;

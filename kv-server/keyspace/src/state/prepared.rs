@@ -6,7 +6,7 @@ use raft_log::GroupId;
 use raft_node::Entry;
 
 use super::codec::Meta;
-use super::log_entry::{Content, Decoded, Proposed};
+use super::log_entry::{Action, Content, Decoded, Proposed};
 use super::types::CommandOutput;
 use crate::mistakes::{Mistake, is_made};
 use crate::mvcc::write::Written;
@@ -19,7 +19,7 @@ pub(super) fn is_plain(entry: &Decoded) -> bool {
         entry.content,
         Content::Command(Proposed {
             origin: None,
-            op: Op::Put(_) | Op::DeleteRange(_) | Op::Txn(_) | Op::Compact(_),
+            action: Action::Op(Op::Put(_) | Op::DeleteRange(_) | Op::Txn(_) | Op::Compact(_)),
             ..
         })
     )

@@ -78,6 +78,8 @@ pub struct Store {
     retention: OnceLock<Retention>,
     /// The retention of the data directory. Backups carry it, also where a server does not apply it.
     saved_retention: OnceLock<Retention>,
+    /// A large transaction of more operations gets no response for each of them.
+    responses_max: std::sync::atomic::AtomicUsize,
     counters: Counters,
     pub(crate) large_writes: Arc<super::activity::Activity>,
     pub(super) claims: OnceLock<Arc<SpaceClaims>>,
@@ -137,6 +139,7 @@ impl Store {
             auth_changes: AtomicU64::new(0),
             retention: OnceLock::new(),
             saved_retention: OnceLock::new(),
+            responses_max: usize::MAX.into(),
             counters: Counters::default(),
             claims: OnceLock::new(),
         }
@@ -153,6 +156,24 @@ impl Store {
     #[must_use]
     pub fn retention(&self) -> Retention {
         self.retention.get().copied().unwrap_or(Retention::All)
+    }
+
+    /// Omits the responses to the operations of large transactions, which take far more memory than their entries. A caller of
+    /// [`LocalKeyspace`](crate::LocalKeyspace) still gets them.
+    #[doc(hidden)]
+    pub fn limit_responses(&self) {
+        (self.responses_max).store(super::flat_txn::DECODED_ITEMS_MAX, Ordering::Relaxed);
+    }
+
+    /// Precedes the proposal of a transaction whose caller reads the response to each operation.
+    pub(crate) fn await_responses(&self, operations: usize) {
+        if !self.awaits_responses(operations) {
+            self.responses_max.fetch_max(operations, Ordering::Relaxed);
+        }
+    }
+
+    pub(crate) fn awaits_responses(&self, operations: usize) -> bool {
+        operations <= self.responses_max.load(Ordering::Relaxed)
     }
 
     /// Sets the retention that backups carry. Only the first call counts.

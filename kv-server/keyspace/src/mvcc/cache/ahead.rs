@@ -11,7 +11,7 @@ use bytes::Bytes;
 use crate::key_readers::KeyReaders;
 use crate::state::codec::{ConsulMeta, ENTRY, Keys};
 use crate::state::live::Live;
-use crate::state::log_entry::{Content, Decoded};
+use crate::state::log_entry::{Action, Content, Decoded};
 use flotilla_engine::Engine;
 use flotilla_proto::command::command::Op;
 use flotilla_proto::consul::{Operations, key_operation::Verb, operation};
@@ -34,7 +34,12 @@ pub(crate) fn read_ahead(
         let Content::Command(command) = &entry.content else {
             continue;
         };
-        match &command.op {
+        let op = match &command.action {
+            Action::Op(op) => op,
+            // It looks up its keys in chunks while it runs.
+            Action::FlatTxn(_) => continue,
+        };
+        match op {
             Op::Put(put) => wanted.put(put),
             Op::DeleteRange(delete) => wanted.delete(delete),
             Op::Txn(txn) => wanted.txn(txn),

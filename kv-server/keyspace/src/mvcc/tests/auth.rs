@@ -16,7 +16,7 @@ fn auth(op: auth_command::Op) -> Op {
 
 impl Rig {
     /// Applies a command on behalf of a user, as known by the newest revision; an empty name is nobody's.
-    fn by(&mut self, user: &str, op: Op) -> CommandOutput {
+    pub(super) fn by(&mut self, user: &str, op: Op) -> CommandOutput {
         let revision = match user {
             "" => 0,
             _ => self.store.auth().revision(),
@@ -30,7 +30,7 @@ impl Rig {
         self.payload(payload)
     }
 
-    fn payload(&mut self, payload: Bytes) -> CommandOutput {
+    pub(super) fn payload(&mut self, payload: Bytes) -> CommandOutput {
         let entry = Entry {
             index: self.machine.applied().index.next(),
             term: Term(1),
@@ -43,7 +43,7 @@ impl Rig {
     }
 
     /// Root, and alice who reads `a` to `d`, and writes `b` to `e`; enabled.
-    fn with_users() -> Self {
+    pub(super) fn with_users() -> Self {
         let mut rig = Self::new();
         let ops = [
             user_add("root"),

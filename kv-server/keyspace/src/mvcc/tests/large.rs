@@ -361,6 +361,13 @@ fn cases() -> Vec<Case> {
     let puts = (0..70)
         .rev()
         .map(|n| Put(put_request(&format!("k{n:02}"), "new")));
+    let flat = (0..=crate::state::flat_txn::DECODED_ITEMS_MAX).map(|n| match n % 8 {
+        0 => Put(put_request(&format!("k{n:02}"), "new")),
+        _ => Delete(DeleteRangeRequest {
+            prev_kv: false,
+            ..removal(&format!("k{n:02}"), "")
+        }),
+    });
     vec![
         case("delete", true, delete("k", "l")),
         case(
@@ -370,6 +377,7 @@ fn cases() -> Vec<Case> {
         ),
         case("transaction", true, txn(mixed)),
         case("many puts", true, txn(puts)),
+        case("encoded", true, txn(flat)),
         case(
             "revoke",
             true,

@@ -144,6 +144,10 @@ impl LinearMachine {
     pub(super) fn poll_large(&mut self) -> Option<Pause> {
         let (job, now) = (self.large.command.as_mut()?, self.last_tick);
         job.poll(now, self.engine.as_ref());
+        if job.is_done() {
+            // The host is about to read the entry again.
+            self.large.unmeasured = None;
+        }
         if let Some(payload) = self.large.unmeasured.take_if(|_| job.lacks_space) {
             let (store, needed) = (
                 Arc::clone(&self.audience.store),

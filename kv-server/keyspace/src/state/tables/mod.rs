@@ -13,7 +13,7 @@ use raft_node::core::Membership;
 
 use super::batch::{Batch, Rows};
 use super::codec::{Keys, Meta};
-use super::log_entry::{Content, Decoded};
+use super::log_entry::{Action, Content, Decoded};
 use super::store::Store;
 use super::types::CommandResult;
 use crate::Error;
@@ -88,7 +88,11 @@ impl Tables {
             if command.origin.is_some() {
                 load(&mut self.duplicates)?;
             }
-            match command.op {
+            let op = match &command.action {
+                Action::Op(op) => op,
+                Action::FlatTxn(_) => continue,
+            };
+            match op {
                 Op::SetAlarm(_) => load(&mut self.alarms)?,
                 Op::RegisterKeyspace(_) => load(&mut self.keyspaces)?,
                 Op::PublishMember(_) | Op::UpdateMember(_) => load(&mut self.members)?,

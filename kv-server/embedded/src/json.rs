@@ -1,5 +1,7 @@
 //! Tables of values that serde knows, as JSON: a database shows them to `etcdctl` as text.
 
+mod shape;
+
 use std::fmt;
 use std::marker::PhantomData;
 use std::ops::{Bound, RangeBounds};
@@ -11,6 +13,17 @@ use serde::de::DeserializeOwned;
 use crate::{Db, Entry, Error, ErrorKind, KeyRange, Keys, Result, Txn, prefix};
 
 /// The types that keys of a [`Table`] can have: `u64`, `i64`, `String`, and pairs of them. In the database they have the same order.
+///
+/// Your own implementation must keep these rules:
+///
+/// - `read` takes exactly the bytes that `write` has added, and returns the same key. Unless `is_last` is set, those bytes must show where
+///   they end: by a fixed length, or by a terminator.
+/// - The bytes sort like the keys.
+/// - **A key that follows a `String` must not start with the byte `0xFF`,** which would continue that string. So write a constant byte
+///   before a binary id such as a UUID, or write the id as hexadecimal text.
+///
+/// If an id of a fixed length breaks the last rule, `get`, `put` and `delete` still work, but iterators return an error for its row. If its
+/// length varies, two keys can have the same bytes.
 pub trait Key: Sized {
     /// Writes the key behind what is there. `is_last` says that nothing follows.
     fn write(&self, out: &mut Vec<u8>, is_last: bool);
@@ -31,8 +44,10 @@ impl Key for u64 {
     }
 
     fn read(bytes: &mut &[u8], _: bool) -> Option<Self> {
-        let digits = bytes.split_off(..DIGITS)?;
-        std::str::from_utf8(digits).ok()?.parse().ok()
+        let (digits, rest) = bytes.split_at_checked(DIGITS)?;
+        let number = std::str::from_utf8(digits).ok()?.parse().ok()?;
+        *bytes = rest;
+        Some(number)
     }
 }
 
@@ -47,11 +62,14 @@ impl Key for i64 {
     }
 
     fn read(bytes: &mut &[u8], _: bool) -> Option<Self> {
-        let text = std::str::from_utf8(bytes.split_off(..DIGITS)?).ok()?;
-        match text.strip_prefix('-') {
-            Some(above) => above.parse::<Self>().ok()?.checked_add(Self::MIN),
-            None => text.parse().ok(),
-        }
+        let (digits, rest) = bytes.split_at_checked(DIGITS)?;
+        let text = std::str::from_utf8(digits).ok()?;
+        let number = match text.strip_prefix('-') {
+            Some(above) => above.parse::<Self>().ok()?.checked_add(Self::MIN)?,
+            None => text.parse().ok()?,
+        };
+        *bytes = rest;
+        Some(number)
     }
 }
 
@@ -71,7 +89,9 @@ impl Key for String {
 
     fn read(bytes: &mut &[u8], is_last: bool) -> Option<Self> {
         if is_last {
-            return Self::from_utf8(std::mem::take(bytes).to_vec()).ok();
+            let text = Self::from_utf8(bytes.to_vec()).ok()?;
+            *bytes = &[];
+            return Some(text);
         }
         let mut text = Vec::new();
         loop {
@@ -137,7 +157,7 @@ impl Db {
     ///
     /// Any name is accepted, but the rows of `jobs/failed` lie inside the table `jobs`, so prefer a name such as `jobs.failed`.
     /// [`Table::iter`] returns an error for each row whose key is not of the table's type. [`Table::range`] and transactions skip such a row
-    /// if its key has another `/`.
+    /// if its key continues with text and another `/`.
     ///
     /// ```
     /// # let dir = tempfile::tempdir().unwrap();
@@ -177,12 +197,18 @@ impl<K: Key, V: Serialize + DeserializeOwned> Table<K, V> {
     /// The value as the database has it.
     ///
     /// # Errors
-    /// [`ErrorKind::Invalid`] for one that JSON does not have.
+    /// [`ErrorKind::Invalid`] for one that would not read back as it is, such as NaN, an infinity, `Some(None)`, or a variant of an
+    /// untagged enum that another variant also matches.
     pub fn value(&self, value: &V) -> Result<Bytes> {
         let json = serde_json::to_vec(value);
         let json = json.map_err(|error| self.wrong(&error))?;
-        // JSON has no NaN, for one: `null` takes its place, which is no number again.
-        self.read(&json)?;
+        let shape = |value: &V| shape::of(value).map_err(|error| self.wrong(&error));
+        if shape(&self.read(&json)?)? != shape(value)? {
+            return Err(self.wrong(
+                &"it would read back as another value; JSON has no NaN or infinity, stores `Some(None)` and `Some(())` as `None`, and loses \
+                  the variant of an untagged enum; store such a value as text, or in an enum with tags",
+            ));
+        }
         Ok(json.into())
     }
 
@@ -255,10 +281,22 @@ impl<K: Key, V: Serialize + DeserializeOwned> Table<K, V> {
     fn row(&self, entry: &Entry) -> Result<Option<(K, V)>> {
         let stored = &entry.key[self.prefix.len()..];
         let mut rest = stored;
-        match K::read(&mut rest, true).filter(|_| rest.is_empty()) {
-            Some(key) => Ok(Some((key, self.read(&entry.value)?))),
-            None if stored.contains(&b'/') => Ok(None),
-            None => Err(invalid_key(entry)),
+        if let Some(key) = K::read(&mut rest, true).filter(|_| rest.is_empty()) {
+            return Ok(Some((key, self.read(&entry.value)?)));
+        }
+        // A string may have taken the start of the next part for an escaped zero. The row would then belong to this table.
+        let taken = &stored[..stored.len().saturating_sub(rest.len())];
+        if taken.windows(2).any(|pair| pair == [END, ESCAPED]) {
+            let hint = "the part after a string starts with 0xFF: see `flotilla::Key`; `get` and `delete` still reach the row";
+            return Err(Error::new(
+                ErrorKind::Invalid,
+                format!("{}, perhaps because {hint}", invalid_key(entry)),
+            ));
+        }
+        let slash = stored.iter().position(|byte| *byte == b'/');
+        match slash.is_some_and(|at| std::str::from_utf8(&stored[..at]).is_ok()) {
+            true => Ok(None),
+            false => Err(invalid_key(entry)),
         }
     }
 
@@ -266,7 +304,7 @@ impl<K: Key, V: Serialize + DeserializeOwned> Table<K, V> {
         serde_json::from_slice(json).map_err(|error| self.wrong(&error))
     }
 
-    fn wrong(&self, error: &serde_json::Error) -> Error {
+    fn wrong(&self, error: &dyn fmt::Display) -> Error {
         let text = format!("invalid value for {}: {error}", self.prefix.escape_ascii());
         Error::new(ErrorKind::Invalid, text)
     }

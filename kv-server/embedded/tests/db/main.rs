@@ -29,6 +29,8 @@ mod stats;
 #[cfg(feature = "json")]
 mod tables;
 mod transactions;
+#[cfg(feature = "json")]
+mod values;
 mod watches;
 
 use std::path::Path;

@@ -55,8 +55,11 @@ impl Level {
     pub const GROWTH: Self = Self(13);
     /// The member knows SQL's roles, routines, triggers, domains, composite types and inverted indexes.
     pub const SQL_OBJECTS: Self = Self(14);
+    /// The member knows barriers in the lock service, locks SQL's descriptors apart from their tables, and obeys delete-only indexes.
+    #[doc(hidden)]
+    pub const SQL_ONLINE: Self = Self(15);
     /// That of this version.
-    pub const NEWEST: Self = Self::SQL_OBJECTS;
+    pub const NEWEST: Self = Self::SQL_ONLINE;
 
     /// The one that a keyspace of a kind needs.
     pub(super) fn of(kind: KeyspaceKind) -> Self {

@@ -3,7 +3,7 @@
 use std::ops::Deref;
 use std::sync::Arc;
 
-use crate::messages::{DatabaseId, LockRequest};
+use crate::messages::{DatabaseId, LockRequest, Mode, Name, Scope, Wait};
 
 /// A database and the first 32 bytes of a key, padded with zeros. Places sort as their keys do; longer keys can share one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -55,9 +55,35 @@ pub struct PlacedRequest {
     pub request: LockRequest,
     /// In the order of the locks. Missing ones are [`Extent::None`].
     pub extents: Vec<Extent>,
+    /// Set by [`Self::barrier`].
+    pub barrier: Option<(Name, Mode)>,
 }
 
 impl PlacedRequest {
+    /// A request that waits until the present holders of a lock no longer conflict with a mode. It takes no lock, and nobody queues
+    /// behind it.
+    pub fn barrier(name: Name, mode: Mode) -> Self {
+        let request = LockRequest {
+            locks: Vec::new(),
+            scope: Scope::Transaction(0),
+            wait: Wait::Queue,
+            is_advisory: false,
+        };
+        Self {
+            barrier: Some((name, mode)),
+            ..request.into()
+        }
+    }
+
+    /// A request for locks on keys.
+    pub fn new(request: LockRequest, extents: Vec<Extent>) -> Self {
+        Self {
+            request,
+            extents,
+            barrier: None,
+        }
+    }
+
     pub(crate) fn extent(&self, position: usize) -> &Extent {
         self.extents.get(position).unwrap_or(&Extent::None)
     }
@@ -73,7 +99,6 @@ impl Deref for PlacedRequest {
 
 impl From<LockRequest> for PlacedRequest {
     fn from(request: LockRequest) -> Self {
-        let extents = Vec::new();
-        Self { request, extents }
+        Self::new(request, Vec::new())
     }
 }

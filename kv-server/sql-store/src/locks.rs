@@ -5,6 +5,8 @@
 //! consists of holders alone, that request fails. If it leads through a queue, a waiter passes that queue instead, as in PostgreSQL.
 //!
 //! The lock of an interval also conflicts with the holders and waiters of the keys and intervals that it overlaps.
+//!
+//! A *barrier* waits for the owners that hold a lock when it starts. It is in no queue, so later requests pass it.
 
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
@@ -167,6 +169,13 @@ struct Waiter {
     passes_queue: bool,
 }
 
+struct Barrier<O> {
+    name: Name,
+    mode: Mode,
+    /// The owners for which it still waits.
+    holders: BTreeSet<O>,
+}
+
 /// All locks, by owner `O`. An owner has one request at a time.
 pub struct Table<O> {
     capacity: usize,
@@ -176,6 +185,7 @@ pub struct Table<O> {
     overlaps: Overlaps,
     grants: BTreeMap<O, Grants>,
     waiters: BTreeMap<O, Waiter>,
+    barriers: BTreeMap<O, Barrier<O>>,
     /// The queues of all locks, by name and ticket.
     queues: BTreeMap<(Name, u64), (O, Mode)>,
     next_ticket: u64,
@@ -194,6 +204,7 @@ impl<O: Ord + Copy> Table<O> {
             overlaps: Overlaps::default(),
             grants: BTreeMap::new(),
             waiters: BTreeMap::new(),
+            barriers: BTreeMap::new(),
             queues: BTreeMap::new(),
             next_ticket: 0,
             changed: Vec::new(),
@@ -207,13 +218,14 @@ impl<O: Ord + Copy> Table<O> {
     }
 
     pub(crate) fn request_placed(&mut self, owner: O, request: Arc<PlacedRequest>) -> Outcome {
-        if self.waiters.contains_key(&owner) {
+        if self.waiters.contains_key(&owner) || self.barriers.contains_key(&owner) {
             return Outcome::Failed(StoreErrorKind::Invalid);
         }
         request.extents.iter().for_each(|extent| self.cover(extent));
-        let outcome = match request.wait {
-            Wait::Skip(count) => self.take_free(owner, &request, count),
-            Wait::Queue | Wait::Never => self.advance(owner, request, 0),
+        let outcome = match (request.barrier, request.wait) {
+            (Some((name, mode)), _) => self.start_barrier(owner, name, mode),
+            (None, Wait::Skip(count)) => self.take_free(owner, &request, count),
+            (None, Wait::Queue | Wait::Never) => self.advance(owner, request, 0),
         };
         let earlier = self.resolved.len();
         self.wake();
@@ -227,7 +239,7 @@ impl<O: Ord + Copy> Table<O> {
     /// resolved already, and then it stays so.
     pub fn cancel(&mut self, owner: O) -> bool {
         let Some(waiter) = self.dequeue(owner) else {
-            return false;
+            return self.barriers.remove(&owner).is_some();
         };
         self.leave(waiter.request.locks[waiter.next].0);
         self.undo(owner, &waiter.request.locks[..waiter.next]);
@@ -277,7 +289,7 @@ impl<O: Ord + Copy> Table<O> {
     /// The owners that hold the lock for which one waits, or are ahead of it in the queue, in a conflicting mode.
     pub(crate) fn blockers(&self, owner: O) -> Vec<O> {
         let Some(waiter) = self.waiters.get(&owner) else {
-            return Vec::new();
+            return self.awaited_by_barrier(owner).collect();
         };
         let ((name, mode), mut found) = (waiter.request.locks[waiter.next], BTreeSet::new());
         let ticket = if waiter.passes_queue {
@@ -413,13 +425,64 @@ impl<O: Ord + Copy> Table<O> {
             self.undo(owner, &waiter.request.locks[..next]);
             return Outcome::Failed(StoreErrorKind::Deadlock);
         }
+        self.reorder_queues(owner);
+        Outcome::Waiting
+    }
+
+    /// Breaks the cycles that a new waiter has closed through queues.
+    fn reorder_queues(&mut self, owner: O) {
         // Each round takes one waiter out of the order of its queue, so there are no more rounds than waiters.
         while let Some(Some(queued)) = self.find_cycle(owner, true) {
             let waiter = self.waiters.get_mut(&queued).expect("it is in a cycle");
             waiter.passes_queue = true;
             self.changed.push(waiter.request.locks[waiter.next].0);
         }
+    }
+
+    #[cold]
+    fn start_barrier(&mut self, owner: O, name: Name, mode: Mode) -> Outcome {
+        let holders: BTreeSet<O> = (self.holders_of(name))
+            .filter(|holder| holder.owner != owner && conflicts(mode, holder.mode))
+            .map(|holder| holder.owner)
+            .collect();
+        if holders.is_empty() {
+            return Outcome::Granted(Vec::new());
+        }
+        let barrier = Barrier {
+            name,
+            mode,
+            holders,
+        };
+        self.barriers.insert(owner, barrier);
+        if self.find_cycle(owner, false).is_some() {
+            self.barriers.remove(&owner);
+            return Outcome::Failed(StoreErrorKind::Deadlock);
+        }
+        self.reorder_queues(owner);
         Outcome::Waiting
+    }
+
+    fn awaited_by_barrier(&self, owner: O) -> impl Iterator<Item = O> {
+        let barrier = self.barriers.get(&owner).into_iter();
+        barrier.flat_map(|barrier| barrier.holders.iter().copied())
+    }
+
+    /// Resolves the barriers that waited only for the lock that an owner has released.
+    #[cold]
+    fn pass_barriers(&mut self, owner: O, name: Name) {
+        let mut barriers = std::mem::take(&mut self.barriers);
+        barriers.retain(|waiter, barrier| {
+            let blocks = |it: &Holder<O>| it.owner == owner && conflicts(barrier.mode, it.mode);
+            if barrier.name == name && !self.holders_of(name).any(blocks) {
+                barrier.holders.remove(&owner);
+            }
+            if barrier.holders.is_empty() {
+                let granted = Outcome::Granted(Vec::new());
+                self.resolved.push_back((*waiter, granted));
+            }
+            !barrier.holders.is_empty()
+        });
+        self.barriers = barriers;
     }
 
     fn dequeue(&mut self, owner: O) -> Option<Waiter> {
@@ -437,6 +500,12 @@ impl<O: Ord + Copy> Table<O> {
         let mut stack = vec![(start, None)];
         while let Some((owner, queued)) = stack.pop() {
             let Some(waiter) = self.waiters.get(&owner) else {
+                for other in self.awaited_by_barrier(owner) {
+                    if other == start {
+                        return Some(queued);
+                    }
+                    stack.extend(visited.insert(other).then_some((other, queued)));
+                }
                 continue;
             };
             let (name, mode) = waiter.request.locks[waiter.next];
@@ -598,6 +667,9 @@ impl<O: Ord + Copy> Table<O> {
             None => drop(self.holders.remove(&name)),
         }
         self.leave(name);
+        if !self.barriers.is_empty() {
+            self.pass_barriers(owner, name);
+        }
         if self.len == 0 {
             self.holders.shrink_to(4096);
         }

@@ -257,7 +257,7 @@ impl MemoryStore {
         self.state().read_calls
     }
 
-    /// Makes it refuse or accept uploads, as a cluster does during and after a rolling upgrade.
+    /// Makes it refuse or accept uploads and online changes of schema, as a cluster does during and after a rolling upgrade.
     #[doc(hidden)]
     pub fn set_uploads(&self, has_uploads: bool) {
         self.state().has_uploads = has_uploads;
@@ -290,6 +290,10 @@ impl Store for MemoryStore {
     ) -> Reply<'_, Vec<crate::ConnectionId>> {
         let blockers = self.state().locks.blockers(waiter);
         done(Ok(blockers.into_iter().map(|id| (member, id)).collect()))
+    }
+
+    fn has_online_changes(&self) -> Pending<'_, bool> {
+        done(self.state().has_uploads)
     }
 
     fn may_have_databases(&self) -> bool {

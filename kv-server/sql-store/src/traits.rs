@@ -95,6 +95,13 @@ pub trait Store: Send + Sync {
         Box::pin(async { Ok(()) })
     }
 
+    /// Whether all members know [barriers](PlacedRequest::barrier), the locks of descriptors, and indexes from which writers only delete.
+    /// After `true` the cluster refuses older members.
+    #[doc(hidden)]
+    fn has_online_changes(&self) -> Pending<'_, bool> {
+        Box::pin(ready(false))
+    }
+
     /// The cluster's users, if the store has any.
     #[doc(hidden)]
     fn directory(&self) -> Option<&dyn crate::accounts::Directory> {

@@ -96,6 +96,44 @@ fn request_that_closes_a_cycle_fails_and_keeps_nothing() {
     assert_eq!(queue(&mut table, 3, 3, Exclusive), GRANTED);
 }
 
+fn barrier(table: &mut Table<u8>, owner: u8, name: Name) -> Outcome {
+    table.request_placed(owner, PlacedRequest::barrier(name, Share).into())
+}
+
+#[test]
+fn barrier_waits_for_present_holders_only_and_blocks_nobody() {
+    let mut table = Table::new(10);
+    queue(&mut table, 1, 7, RowShare);
+    assert_eq!(barrier(&mut table, 9, 7), GRANTED);
+    queue(&mut table, 1, 7, Mode::RowExclusive);
+    queue(&mut table, 2, 7, Mode::RowExclusive);
+    assert_eq!(barrier(&mut table, 8, 7), Waiting);
+    assert_eq!(barrier(&mut table, 9, 7), Waiting);
+    assert_eq!(queue(&mut table, 3, 7, Mode::RowExclusive), GRANTED);
+    table.unlock(1, &[(7, RowShare)], Scope::Transaction(0));
+    assert_eq!(table.blockers(9), [1, 2]);
+    table.release_since(1, 0);
+    assert_eq!(queue(&mut table, 1, 7, Mode::RowExclusive), GRANTED);
+    assert!(table.cancel(8));
+    assert_eq!(resolved(&mut table), []);
+    table.remove(2);
+    assert_eq!(resolved(&mut table), [(9, GRANTED)]);
+    assert!(!table.holds_any(9));
+}
+
+#[test]
+fn cycle_through_a_barrier_is_a_deadlock_in_either_order() {
+    let mut table = Table::new(10);
+    queue(&mut table, 1, 1, Exclusive);
+    queue(&mut table, 2, 2, Exclusive);
+    let deadlock = Failed(StoreErrorKind::Deadlock);
+    assert_eq!(barrier(&mut table, 1, 2), Waiting);
+    assert_eq!(queue(&mut table, 2, 1, Exclusive), deadlock);
+    table.cancel(1);
+    assert_eq!(queue(&mut table, 2, 1, Exclusive), Waiting);
+    assert_eq!(barrier(&mut table, 1, 2), deadlock);
+}
+
 #[test]
 fn cycle_through_a_queue_lets_a_waiter_pass() {
     let mut table = Table::new(10);

@@ -9,7 +9,7 @@ use bytes::Buf;
 
 use super::protocol::{Command, Message, NUMBERS_MAX, Request, Response};
 use crate::error::StoreErrorKind as Kind;
-use crate::extents::{Extent, Place};
+use crate::extents::{Extent, Place, PlacedRequest};
 use crate::messages::{Block, DatabaseId, LockRequest, Mode, Name, Notification, Scope, Wait};
 
 /// The failures of the lock table, by their tags.
@@ -103,6 +103,9 @@ impl Writer<'_> {
             }),
             Command::Declared => self.u8(1),
             Command::Lock { call, request } => {
+                if let Some(barrier) = &request.barrier {
+                    return self.u8(12).u64(*call).lock(barrier);
+                }
                 self.u8(2).u64(*call).list(&request.locks, Self::lock);
                 self.scope(request.scope);
                 match request.wait {
@@ -309,6 +312,11 @@ impl Reader<'_> {
             },
             10 => Command::Listen { call: self.u64()? },
             11 => Command::Unlisten,
+            12 => {
+                let (call, (name, mode)) = (self.u64()?, self.lock()?);
+                let request = Arc::new(PlacedRequest::barrier(name, mode));
+                Command::Lock { call, request }
+            }
             _ => return None,
         })
     }

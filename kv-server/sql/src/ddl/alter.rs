@@ -39,11 +39,21 @@ fn phase(action: &AlterAction) -> u8 {
     }
 }
 
-pub(super) async fn table(cx: &mut Context, alter: &AlterTable) -> Result<()> {
-    let mode = match alter.actions[..] {
-        [AlterAction::SplitAt(_)] => Mode::ShareUpdateExclusive,
+/// The weakest lock that serves all actions.
+pub(super) fn lock_mode(actions: &[AlterAction]) -> Mode {
+    let modes = actions.iter().map(|action| match action {
+        // All writers obey a constraint that is not valid yet.
+        AlterAction::SplitAt(_) | AlterAction::ValidateConstraint(_) => Mode::ShareUpdateExclusive,
+        AlterAction::AddConstraint(new) if matches!(new.kind, ConstraintKind::ForeignKey(_)) => {
+            Mode::ShareRowExclusive
+        }
         _ => Mode::AccessExclusive,
-    };
+    });
+    modes.fold(Mode::ShareUpdateExclusive, Mode::max)
+}
+
+pub(super) async fn table(cx: &mut Context, alter: &AlterTable) -> Result<()> {
+    let mode = lock_mode(&alter.actions);
     let Some(found) =
         names::lock_existing(cx, ObjectKind::Table, &alter.name, mode, alter.if_exists).await?
     else {
@@ -163,6 +173,7 @@ pub(super) async fn table(cx: &mut Context, alter: &AlterTable) -> Result<()> {
                     .filter(|key| key.oid == oid && !key.is_valid)
                 {
                     key.is_valid = true;
+                    names::lock_oid(cx, key.parent, Mode::RowShare).await?;
                     cx.queue_validation(oid);
                 }
             }
@@ -511,11 +522,11 @@ async fn set_type(
         table.columns[position].missing = Value::Null;
         change.computed.push((position, value));
     }
-    recheck_foreign_keys(cx, table, position, rewrites)
+    recheck_foreign_keys(cx, table, position, rewrites).await
 }
 
 /// After a change of a column's type, the foreign keys on it and to it must still fit. After a rewrite they must hold again.
-fn recheck_foreign_keys(
+async fn recheck_foreign_keys(
     cx: &mut Context,
     table: &Table,
     position: usize,
@@ -537,7 +548,10 @@ fn recheck_foreign_keys(
     let others = catalog
         .references(table.oid)
         .filter(|(_, key)| key.referenced.contains(&position));
-    for (child, key) in own.chain(others.map(|(child, key)| (child.oid, key))) {
+    let keys: Vec<_> = own
+        .chain(others.map(|(child, key)| (child.oid, key)))
+        .collect();
+    for (child, key) in keys {
         let (Some(child), Some(parent)) = (current(child), current(key.parent)) else {
             continue;
         };
@@ -545,6 +559,7 @@ fn recheck_foreign_keys(
         check_no_pending(cx, parent, "ALTER TABLE")?;
         foreign_keys::check_types(child, parent, key)?;
         if rewrites && key.is_valid {
+            names::lock_all(cx, &[child.oid, parent.oid], Mode::Share).await?;
             cx.queue_validation(key.oid);
         }
     }

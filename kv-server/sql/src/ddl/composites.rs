@@ -65,16 +65,21 @@ fn stored_columns(catalog: &Catalog, oid: u32) -> Columns {
         .collect()
 }
 
-/// Locks all that contains a type, and returns the columns that store it.
-pub(super) async fn lock_stored_columns(cx: &mut Context, oid: u32) -> Result<Columns> {
+/// Locks all that contains a type, and returns the columns that store it. `mode` is for tables. Only the strongest one also locks views.
+pub(super) async fn lock_stored_columns(cx: &mut Context, oid: u32, mode: Mode) -> Result<Columns> {
     let mut locked = BTreeSet::new();
     for _ in 0..LOOKUPS_MAX {
         let all = containers(cx.catalog(), oid).0;
         if all == locked {
             return Ok(stored_columns(cx.catalog(), oid));
         }
-        for container in &all {
-            names::lock_oid(cx, *container, Mode::AccessExclusive).await?;
+        for &container in &all {
+            let mode = match cx.catalog().table_by_oid(container) {
+                Some(table) if table.has_storage() => mode,
+                Some(view) if !view.is_type() && mode != Mode::AccessExclusive => continue,
+                _ => Mode::AccessExclusive,
+            };
+            names::lock_oid(cx, container, mode).await?;
         }
         locked = all;
     }
@@ -179,7 +184,7 @@ pub(super) fn after_save<'a>(
             return Ok(());
         };
         check_users(cx, new)?;
-        for (table, positions) in lock_stored_columns(cx, new.oid).await? {
+        for (table, positions) in lock_stored_columns(cx, new.oid, Mode::AccessExclusive).await? {
             let sources: Vec<_> = new
                 .live_columns()
                 .map(|(at, _)| old.live_columns().position(|it| it.0 == at))

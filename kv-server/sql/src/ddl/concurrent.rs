@@ -1,8 +1,11 @@
-//! `CREATE INDEX CONCURRENTLY`.
+//! `CREATE INDEX CONCURRENTLY` and `DROP INDEX CONCURRENTLY`.
 //!
-//! One transaction commits the index as *filling*, so that all later writers maintain it. Small transactions then add the entries of the
-//! older rows, each under a shared lock on its rows. The last one marks the index as ready. After a failure it stays invalid, as in
-//! PostgreSQL.
+//! An index passes through the [`State`]s one transaction at a time, upwards when it is created and downwards when it is dropped. After
+//! each commit the statement waits for the table's writers, so no two writers are more than one state apart. A writer therefore never
+//! leaves behind an entry that another has added, and no query uses an index that some writer neglects.
+//!
+//! While the index is *filling*, small transactions add the entries of the older rows, each under a shared lock on its rows. After a
+//! failure the index stays invalid, as in PostgreSQL.
 
 use std::sync::Arc;
 
@@ -12,7 +15,7 @@ use flotilla_sql_types::{Error, Result, code};
 
 use super::{fill, indexes, names, storages};
 use crate::query::stored::TableRules;
-use crate::schema::Table;
+use crate::schema::{Table, properties};
 use crate::txn::{Context, Isolation, LockName, Locked, is_restart};
 
 const CHUNK_ROWS: usize = 1024;
@@ -26,18 +29,100 @@ pub(super) fn begin(cx: &mut Context) -> Result<()> {
     cx.set_isolation(Isolation::ReadCommitted)
 }
 
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum State {
+    /// Writers remove entries, and add none.
+    DeleteOnly,
+    /// Writers maintain the index, and queries do not use it.
+    Filling,
+    Ready,
+}
+
+impl State {
+    fn of(table: &Table, position: usize) -> Self {
+        match &table.indexes[position] {
+            index if table.is_delete_only(index) => Self::DeleteOnly,
+            index if index.is_filling => Self::Filling,
+            _ => Self::Ready,
+        }
+    }
+
+    pub(super) fn set(self, table: &mut Table, position: usize) {
+        let index = &mut table.indexes[position];
+        index.is_filling = self != Self::Ready;
+        let name = format!("{}{}", properties::DELETE_ONLY, index.storage);
+        let value = (self == Self::DeleteOnly).then_some("true");
+        properties::set(&mut table.options, &name, value);
+    }
+}
+
+/// The lock under which a statement changes the state of an index. During a rolling upgrade it has to keep writers out.
+pub(super) async fn lock_mode(cx: &Context) -> Result<Mode> {
+    Ok(match cx.has_online_changes().await? {
+        true => Mode::ShareUpdateExclusive,
+        false => Mode::ShareRowExclusive,
+    })
+}
+
+/// Commits a table that is locked in the given mode, and waits for the transactions whose locks conflict with `awaited`. A new
+/// transaction is open afterwards.
+async fn publish(cx: &mut Context, table: &Table, mode: Mode, awaited: Mode) -> Result<()> {
+    storages::save(cx, table).await?;
+    cx.commit().await?;
+    begin(cx)?;
+    if mode == Mode::ShareUpdateExclusive {
+        cx.wait_for_holders(table.oid, awaited).await?;
+    }
+    cx.open_view().await
+}
+
+/// Locks the table of an index, and returns it with the position of the index, if that still exists.
+pub(super) async fn lock(cx: &mut Context, oid: u32, mode: Mode) -> Result<Option<(Table, usize)>> {
+    if let Some(table) = cx.catalog().owner(oid).map(|table| table.oid) {
+        names::lock_oid(cx, table, mode).await?;
+    }
+    Ok(find(cx, oid)
+        .ok()
+        .map(|(table, position)| (Table::clone(&table), position)))
+}
+
 pub(super) async fn index(cx: &mut Context, create: &CreateIndex) -> Result<()> {
-    let mut table =
-        Table::clone(&*names::lock_stored(cx, &create.table, Mode::ShareRowExclusive).await?);
+    let mode = lock_mode(cx).await?;
+    let mut table = Table::clone(&*names::lock_stored(cx, &create.table, mode).await?);
     if !indexes::add_index(cx, &mut table, create).await? {
         return Ok(());
     }
-    let (mut table, position) = fill_last(cx, table, Mode::ShareUpdateExclusive).await?;
-    table.indexes[position].is_filling = false;
+    let (mut table, position) = fill_last(cx, table, mode).await?;
+    State::Ready.set(&mut table, position);
     storages::save(cx, &table).await.map(drop)
 }
 
-/// Commits a table whose last index is new, and fills that. In a new transaction it then locks the table, and returns it with the
+/// Takes an index out of use, and drops it in a transaction that stays open. The descriptor of its table is locked in the given mode.
+pub(super) async fn remove(cx: &mut Context, oid: u32, mode: Mode) -> Result<()> {
+    let mut found = find(cx, oid)
+        .ok()
+        .map(|(table, position)| (Table::clone(&table), position));
+    // The state that all writers are known to have reached. Another statement may have changed it since.
+    let mut settled = None;
+    while let Some((mut table, position)) = found {
+        let next = match State::of(&table, position) {
+            State::Ready => State::Filling,
+            state if Some(state) != settled => state,
+            State::Filling => State::DeleteOnly,
+            State::DeleteOnly => {
+                table.indexes.remove(position);
+                return storages::save(cx, &table).await.map(drop);
+            }
+        };
+        settled.insert(next).set(&mut table, position);
+        // The check of a foreign key may read the index while it holds only `RowShare`.
+        publish(cx, &table, mode, Mode::Exclusive).await?;
+        found = lock(cx, oid, mode).await?;
+    }
+    Ok(())
+}
+
+/// Commits a table whose last index is new, and fills that. In a new transaction it then locks the table again, and returns it with the
 /// position of the index.
 pub(super) async fn fill_last(
     cx: &mut Context,
@@ -46,8 +131,13 @@ pub(super) async fn fill_last(
 ) -> Result<(Table, usize)> {
     let position = table.indexes.len() - 1;
     let oid = table.indexes[position].oid;
-    table.indexes[position].is_filling = true;
-    storages::save(cx, &table).await?;
+    State::DeleteOnly.set(&mut table, position);
+    publish(cx, &table, mode, Mode::Share).await?;
+    let (mut table, position) = lock(cx, oid, mode).await?.ok_or_else(dropped)?;
+    if State::of(&table, position) == State::DeleteOnly {
+        State::Filling.set(&mut table, position);
+    }
+    publish(cx, &table, mode, Mode::Share).await?;
     cx.commit().await?;
     let (mut rest, mut rows, mut retries) = (Some(table.span()), CHUNK_ROWS, 0);
     while let Some(span) = rest.clone() {
@@ -75,8 +165,18 @@ pub(super) async fn fill_last(
     }
     begin(cx)?;
     cx.open_view().await?;
-    names::lock_oid(cx, table.oid, mode).await?;
-    find(cx, oid).map(|(table, position)| (Table::clone(&table), position))
+    let found = lock(cx, oid, mode).await?;
+    // Another statement may have begun to drop it.
+    let is_complete =
+        |(table, position): &(Table, usize)| State::of(table, *position) != State::DeleteOnly;
+    found.filter(is_complete).ok_or_else(dropped)
+}
+
+fn dropped() -> Error {
+    Error::new(
+        code::UNDEFINED_OBJECT,
+        "the index was dropped before it was ready",
+    )
 }
 
 pub(super) fn find(cx: &Context, index: u32) -> Result<(Arc<Table>, usize)> {
@@ -86,12 +186,7 @@ pub(super) fn find(cx: &Context, index: u32) -> Result<(Arc<Table>, usize)> {
             table.indexes.iter().position(|other| other.oid == index)?,
         ))
     });
-    found.ok_or_else(|| {
-        Error::new(
-            code::UNDEFINED_OBJECT,
-            "the index was dropped before it was ready",
-        )
-    })
+    found.ok_or_else(dropped)
 }
 
 /// Commits the entries of the first rows of a span, and returns the rest of it. Only a chunk of one row waits for locks, so the statement
@@ -100,7 +195,9 @@ async fn chunk(cx: &mut Context, index: u32, span: Span, rows: usize) -> Result<
     cx.checkpoint().await?;
     cx.open_view().await?;
     let (table, position) = find(cx, index)?;
-    if span.end != table.span().end {
+    if table.is_delete_only(&table.indexes[position]) {
+        return Err(dropped());
+    } else if span.end != table.span().end {
         // The statement that gave the table new storages has filled all of its indexes.
         return cx.commit().await.map(|()| None);
     }

@@ -230,10 +230,9 @@ pub(super) async fn fill(cx: &mut Context, table: &Table, plan: &Plan) -> Result
 }
 
 pub(super) async fn index(cx: &mut Context, create: &CreateIndex) -> Result<()> {
-    // PostgreSQL's mode, SHARE, would let two statements change the one descriptor.
     let mode = match bug(Bug::FillWithoutLock) {
         true => Mode::ShareUpdateExclusive,
-        false => Mode::ShareRowExclusive,
+        false => Mode::Share,
     };
     let table = names::lock_stored(cx, &create.table, mode).await?;
     let mut change = Change::new(table);

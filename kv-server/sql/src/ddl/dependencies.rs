@@ -2,19 +2,19 @@
 
 use std::collections::BTreeSet;
 
-use flotilla_sql_store::{Mode, Wait};
+use flotilla_sql_store::Mode;
 use flotilla_sql_syntax::quote_identifier;
 use flotilla_sql_types::{Error, NO_MODIFIER, Result, code};
 
 use super::change::Change;
-use super::names::LOOKUPS_MAX;
+use super::names::{self, LOOKUPS_MAX};
 use super::{alter, storages};
 use crate::schema::system::{PLPGSQL, PUBLIC};
 use crate::schema::{
     CONSTRAINT, Catalog, Column, Definition, Expression, Kind, Named, Object, Space, Table,
     extensions, type_object,
 };
-use crate::txn::{Cause, Context, LockName, Severity};
+use crate::txn::{Cause, Context, Severity};
 
 /// Something that can be dropped. The first number is the oid of its descriptor.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -336,6 +336,12 @@ fn announce(
     Ok(())
 }
 
+/// Fails if dropping an item would need `CASCADE`.
+pub(super) fn check_unused(cx: &mut Context, item: Item) -> Result<()> {
+    let reasons = closure(cx.catalog(), &[item]).1;
+    announce(cx, &[item], &reasons, false)
+}
+
 pub(super) async fn remove(cx: &mut Context, roots: &[Item], is_cascade: bool) -> Result<()> {
     let mut locked = BTreeSet::new();
     // Each lock may reveal further dependents.
@@ -345,10 +351,8 @@ pub(super) async fn remove(cx: &mut Context, roots: &[Item], is_cascade: bool) -
             .iter()
             .map(|item| item.owner())
             .filter(|oid| locked.insert(*oid));
-        let locks: Vec<_> = owners
-            .map(|oid| (LockName::Relation(oid), Mode::AccessExclusive))
-            .collect();
-        if locks.is_empty() {
+        let unlocked: Vec<_> = owners.collect();
+        if unlocked.is_empty() {
             announce(cx, roots, &reasons, is_cascade)?;
             // Users go before the older objects that they use, so a change of a type rewrites no table that is dropped.
             let owners: BTreeSet<_> = all.iter().map(|item| item.owner()).collect();
@@ -358,8 +362,7 @@ pub(super) async fn remove(cx: &mut Context, roots: &[Item], is_cascade: bool) -
             }
             return Ok(());
         }
-        cx.lock(&locks, Wait::Queue).await?;
-        cx.advance().await?;
+        names::lock_all(cx, &unlocked, Mode::AccessExclusive).await?;
     }
     Err(cx.restart())
 }

@@ -228,7 +228,7 @@ async fn change(cx: &mut Context, statement: &AlterTable) -> Result<()> {
 /// Holds all stored values of a domain against the constraint of `tested`.
 async fn validate(cx: &mut Context, tested: &Table) -> Result<()> {
     let condition = Binder::new(cx.catalog(), &cx.types, Vec::new()).first_condition(tested)?;
-    for (table, positions) in composites::lock_stored_columns(cx, tested.oid).await? {
+    for (table, positions) in composites::lock_stored_columns(cx, tested.oid, Mode::Share).await? {
         if let Some(at) = positions
             .iter()
             .find(|at| table.columns[**at].ty != tested.columns[0].ty)

@@ -6,7 +6,7 @@ use flotilla_sql_types::{Error, Result, code};
 
 use super::dependencies::{self, Item};
 use super::names::{self, Found};
-use super::{alter, sequences, storages};
+use super::{alter, concurrent, sequences, storages};
 use crate::schema::keys::TEMPORARY;
 use crate::schema::{Object, Privileges, Space, Table};
 use crate::txn::{Context, Severity};
@@ -38,6 +38,19 @@ fn item(cx: &Context, found: &Found, name: &str) -> Result<Item> {
 }
 
 pub(super) async fn objects(cx: &mut Context, objects: &DropObjects) -> Result<()> {
+    let mode = match objects.is_concurrent {
+        false => Mode::AccessExclusive,
+        true if objects.names.len() > 1 || objects.is_cascade => {
+            let feature = if objects.names.len() > 1 {
+                "dropping multiple objects"
+            } else {
+                "CASCADE"
+            };
+            let text = format!("DROP INDEX CONCURRENTLY does not support {feature}");
+            return Err(Error::new(code::FEATURE_NOT_SUPPORTED, text));
+        }
+        true => concurrent::lock_mode(cx).await?,
+    };
     let mut roots = Vec::new();
     for name in &objects.names {
         let missing = match names::lock_for(
@@ -45,7 +58,7 @@ pub(super) async fn objects(cx: &mut Context, objects: &DropObjects) -> Result<(
             names::Need::Removal,
             Space::of(objects.kind),
             name,
-            Mode::AccessExclusive,
+            mode,
         )
         .await
         {
@@ -67,7 +80,13 @@ pub(super) async fn objects(cx: &mut Context, objects: &DropObjects) -> Result<(
         };
         names::skip_missing(cx, objects.if_exists, missing)?;
     }
-    dependencies::remove(cx, &roots, objects.is_cascade).await
+    match roots[..] {
+        [item @ Item::Part(_, index)] if objects.is_concurrent => {
+            dependencies::check_unused(cx, item)?;
+            Box::pin(concurrent::remove(cx, index, mode)).await
+        }
+        _ => dependencies::remove(cx, &roots, objects.is_cascade).await,
+    }
 }
 
 /// Locks the tables of `TRUNCATE`, with those to which it cascades.

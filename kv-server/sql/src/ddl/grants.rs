@@ -1,6 +1,5 @@
 //! `GRANT` and `REVOKE` of privileges, and `ALTER DEFAULT PRIVILEGES`.
 
-use flotilla_sql_store::Mode;
 use flotilla_sql_syntax::ast::{Name, ObjectKind, QualifiedName};
 use flotilla_sql_syntax::roles::{Class as Word, Grant, RoleName, Targets};
 
@@ -15,9 +14,6 @@ use crate::schema::roles::{Actor, PUBLIC, stored_oid};
 use crate::schema::system::PG_CATALOG;
 use crate::schema::{Object, Privileges, Relation, refuse_system_column, wrong_kind};
 use crate::txn::{Access, Context, Severity};
-
-/// It keeps other writers of the descriptor out, but no writers of rows.
-pub(super) const MODE: Mode = Mode::ShareUpdateExclusive;
 
 fn invalid<T>(text: impl Into<String>) -> Result<T> {
     Err(Error::new(INVALID_GRANT_OPERATION, text))
@@ -463,7 +459,7 @@ pub(super) async fn run(
             request.on_object(cx, oid)?;
             continue;
         }
-        names::lock_oid(cx, oid, MODE).await?;
+        names::lock_descriptor(cx, oid).await?;
         let security = request.on_object(cx, oid)?;
         cx.write_security(oid, &security).await?;
     }
@@ -516,7 +512,7 @@ pub(super) async fn alter_defaults(
         let role = stored_oid(roles::find(cx, creator.as_ref())?.oid);
         owners::check_member(cx, role)?;
         for &schema in &oids {
-            names::lock_oid(cx, schema, MODE).await?;
+            names::lock_descriptor(cx, schema).await?;
             let mut security = cx.catalog().security(schema).clone();
             let known = security
                 .defaults

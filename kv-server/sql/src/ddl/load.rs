@@ -3,10 +3,11 @@
 //! When `COPY` or `INSERT ... SELECT` outgrows a single request and the table has no committed rows, the statement locks out other writers
 //! and moves its rows to new storages. Those take any number of keys at every protocol level.
 
-use flotilla_sql_store::{Mode, Wait};
+use flotilla_sql_store::Mode;
 use flotilla_sql_types::{Result, Value};
 
 use super::fill::{Filler, Task};
+use super::names;
 use super::storages::{self, Pages};
 use crate::query::stored::TableRules;
 use crate::schema::{Table, is_temporary};
@@ -55,8 +56,12 @@ impl<'a> Load<'a> {
         }
         // The first look spares a table with rows the lock.
         if !self.has_stored_rows(cx).await? {
-            cx.lock_table(&self.planned.table, Mode::ShareRowExclusive, Wait::Queue)
-                .await?;
+            let (table, view) = (&self.planned.table, cx.view.clone());
+            names::lock_oid(cx, table.oid, Mode::ShareRowExclusive).await?;
+            cx.view = view;
+            if cx.catalog().version(table.oid) != Some(table.version) {
+                return Err(cx.restart());
+            }
             self.has_stored_rows = None;
             if !self.has_stored_rows(cx).await? {
                 // The statement may still be reading its source.

@@ -144,7 +144,17 @@ async fn maintain(
     }
     let asked = options.iter().rfind(|option| option.name.text == "analyze");
     if asked.map_or(Ok(command == "ANALYZE"), super::options::flag)? {
+        let skips_locked = super::reindex::is_set(options, "skip_locked")?;
         for table in chosen.iter().filter(|table| analyze::has_rows(table)) {
+            let lock = [(LockName::Relation(table.oid), Mode::ShareUpdateExclusive)];
+            if skips_locked && !cx.lock(&lock, Wait::Never).await?[0] {
+                let text = format!(
+                    "skipping analyze of \"{}\" --- lock not available",
+                    table.name
+                );
+                cx.notice(Severity::Warning, code::LOCK_NOT_AVAILABLE, text);
+                continue;
+            }
             Box::pin(analyze::run(cx, table)).await?;
         }
     }

@@ -7,7 +7,7 @@ use flotilla_sql_syntax::ast::{ObjectKind, QualifiedName};
 use flotilla_sql_types::{Error, Result, code};
 
 use crate::schema::keys::{FIRST_OID, TEMPORARY};
-use crate::schema::{Catalog, Object, Privileges, Space, Table, system, wrong_kind};
+use crate::schema::{Catalog, Object, Privileges, Space, Table, is_temporary, system, wrong_kind};
 use crate::txn::{Context, LockName, Severity};
 
 const NAME_BYTES_MAX: usize = 63;
@@ -58,10 +58,60 @@ pub(super) fn creation_schema(cx: &Context, name: &QualifiedName) -> Result<u32>
     cx.catalog().creation_schema(name.schema.as_deref())
 }
 
-/// Locks an object until the transaction ends, and advances the statement to the grant.
+/// Locks an object until the transaction ends, and advances the statement to the grant. From `ShareUpdateExclusive` on, the statement may
+/// write the object's descriptor.
 pub(super) async fn lock_oid(cx: &mut Context, oid: u32, mode: Mode) -> Result<()> {
-    let lock = [(LockName::Relation(oid), mode)];
-    cx.lock(&lock, Wait::Queue).await?;
+    lock_all(cx, &[oid], mode).await
+}
+
+/// Like [`lock_oid`], for several objects.
+pub(super) async fn lock_all(cx: &mut Context, oids: &[u32], mode: Mode) -> Result<()> {
+    if mode >= Mode::ShareUpdateExclusive {
+        let pairs = oids
+            .iter()
+            .map(|oid| [(LockName::Relation(*oid), mode), descriptor(*oid)]);
+        return lock_pairs(cx, &pairs.collect::<Vec<_>>()).await;
+    }
+    let locks = oids.iter().map(|oid| (LockName::Relation(*oid), mode));
+    cx.lock(&locks.collect::<Vec<_>>(), Wait::Queue).await?;
+    cx.advance().await
+}
+
+/// Locks only the descriptor of an object, for a change that does not concern the readers and writers of its rows.
+pub(super) async fn lock_descriptor(cx: &mut Context, oid: u32) -> Result<()> {
+    if !is_temporary(oid) && !cx.has_online_changes().await? {
+        // Older members know no lock of a descriptor.
+        return lock_oid(cx, oid, Mode::ShareUpdateExclusive).await;
+    }
+    cx.lock(&[descriptor(oid)], Wait::Queue).await?;
+    cx.advance().await
+}
+
+type Lock = (LockName<'static>, Mode);
+
+fn descriptor(oid: u32) -> Lock {
+    (LockName::Descriptor(oid), Mode::Exclusive)
+}
+
+/// Takes both locks of each pair, but does not hold one while it waits for the other. That would stall the writers of a table for the sake
+/// of its descriptor, or cause a deadlock that PostgreSQL does not have.
+async fn lock_pairs(cx: &mut Context, pairs: &[[Lock; 2]]) -> Result<()> {
+    let are_free = !cx
+        .lock(pairs.as_flattened(), Wait::Never)
+        .await?
+        .contains(&false);
+    for &[mut first, mut second] in pairs.iter().filter(|_| !are_free) {
+        loop {
+            let is_new = !cx.holds(first.0, first.1);
+            cx.lock(&[first], Wait::Queue).await?;
+            if cx.lock(&[second], Wait::Never).await?[0] {
+                break;
+            } else if is_new {
+                cx.unlock(&[first]);
+            }
+            (first, second) = (second, first);
+        }
+    }
     cx.advance().await
 }
 
@@ -114,7 +164,8 @@ pub(super) async fn lock_table_with(
         .cloned()
 }
 
-/// Locks the object that has a name once the lock is granted. The lock of an index is that of its table.
+/// Locks the object that has a name once the lock is granted. The lock of an index is that of its table, unless the mode is
+/// `ShareUpdateExclusive`: that takes only the table's descriptor.
 pub(super) async fn lock_for(
     cx: &mut Context,
     need: Need,
@@ -139,17 +190,24 @@ pub(super) async fn lock_for(
             return Err(system::is_read_only(&name.name));
         }
         need.check(cx.catalog(), &object)?;
-        if locked.replace(oid) == Some(oid) {
-            let index = match &object {
-                Object::Table(table) => table
-                    .all_indexes()
-                    .find(|index| index.name == name.name)
-                    .map(|index| index.oid),
-                _ => None,
-            };
+        let index = match &object {
+            Object::Table(table) => table
+                .all_indexes()
+                .find(|index| index.name == name.name)
+                .map(|index| index.oid),
+            _ => None,
+        };
+        if locked.replace((oid, index)) == Some((oid, index)) {
             return Ok(Some(Found { object, index }));
         }
-        lock_oid(cx, oid, mode).await?;
+        match index.filter(|_| mode == Mode::ShareUpdateExclusive) {
+            Some(index) => {
+                lock_descriptor(cx, oid).await?;
+                cx.lock(&[(LockName::Relation(index), mode)], Wait::Queue)
+                    .await?;
+            }
+            None => lock_oid(cx, oid, mode).await?,
+        }
     }
     Err(cx.restart())
 }
@@ -186,6 +244,25 @@ pub(super) async fn lock_existing(
         found => return found,
     };
     skip_missing(cx, if_exists, error).map(|()| None)
+}
+
+/// Like [`lock_existing`], for a comment on a part of an object.
+pub(super) async fn lock_whole(
+    cx: &mut Context,
+    kind: ObjectKind,
+    name: &QualifiedName,
+) -> Result<Option<Found>> {
+    let Some(mut found) = lock_existing(cx, kind, name, Mode::AccessShare, false).await? else {
+        return Ok(None);
+    };
+    let oid = found.object.oid();
+    lock_descriptor(cx, oid).await?;
+    found.object = cx
+        .catalog()
+        .object(oid)
+        .cloned()
+        .ok_or_else(|| cx.restart())?;
+    Ok(Some(found))
 }
 
 /// Like [`lock`], for a table that must exist.

@@ -13,7 +13,7 @@ use super::{indexes, owners, rename, storages};
 use crate::schema::acl::Class;
 use crate::schema::system::{EXTENSIONS, PG_CATALOG};
 use crate::schema::{
-    CONSTRAINT, Definition, Named, Object, Space, extensions, is_temporary, wrong_kind,
+    CONSTRAINT, Definition, Named, Object, Relation, Space, extensions, is_temporary, wrong_kind,
 };
 use crate::txn::{Context, LockName};
 
@@ -273,37 +273,16 @@ async fn set_schema(cx: &mut Context, object: &Object, schema: u32) -> Result<()
     Ok(())
 }
 
-/// Locks an index that a statement renames, and returns the mode. As in PostgreSQL, `ALTER INDEX` does not block writers.
-async fn lock_renamed_index(cx: &mut Context, alter: &AlterObject) -> Result<Option<Mode>> {
-    let (schema, name) = (alter.name.schema.as_deref(), &alter.name.name);
-    let (ObjectChange::Rename(_), Some(Object::Table(table))) = (
-        &alter.change,
-        cx.catalog().find(Space::of(alter.kind), schema, name),
-    ) else {
-        return Ok(None);
-    };
-    let Some(index) = table.all_indexes().find(|index| index.name == *name) else {
-        return Ok(None);
-    };
-    let mode = if alter.kind == ObjectKind::Index {
-        Mode::ShareUpdateExclusive
-    } else {
-        Mode::AccessExclusive
-    };
-    let locks = [
-        (LockName::Descriptor(table.oid), mode),
-        (LockName::Relation(index.oid), mode),
-    ];
-    cx.lock(&locks, Wait::Queue).await.map(|_| Some(mode))
-}
-
 pub(super) async fn alter(cx: &mut Context, alter: &AlterObject) -> Result<()> {
-    let mode = if matches!(alter.change, ObjectChange::Enum(_)) {
-        Mode::ShareRowExclusive
-    } else {
-        lock_renamed_index(cx, alter)
-            .await?
-            .unwrap_or(Mode::AccessExclusive)
+    let relation = cx
+        .catalog()
+        .relation(alter.name.schema.as_deref(), &alter.name.name);
+    let is_index =
+        Space::of(alter.kind) == Space::Relations && matches!(relation, Ok(Relation::Index(_)));
+    let mode = match alter.change {
+        ObjectChange::Enum(_) => Mode::ShareRowExclusive,
+        _ if is_index => Mode::ShareUpdateExclusive,
+        _ => Mode::AccessExclusive,
     };
     let Some(found) =
         names::lock_existing(cx, alter.kind, &alter.name, mode, alter.if_exists).await?
@@ -332,6 +311,14 @@ pub(super) async fn alter(cx: &mut Context, alter: &AlterObject) -> Result<()> {
             return set_schema(cx, object, schema).await;
         }
         (ObjectChange::Rename(new), Object::Table(table), Some(index)) => {
+            if alter.kind != ObjectKind::Index {
+                // Nothing here needs this lock, but `pg_locks` shows it in PostgreSQL.
+                cx.lock(
+                    &[(LockName::Relation(index), Mode::AccessExclusive)],
+                    Wait::Queue,
+                )
+                .await?;
+            }
             names::reserve(cx, (space, schema), None, &new.text, false).await?;
             if table.constraint(&alter.name.name).is_some() {
                 indexes::check_constraint_name(table, &new.text)?;
@@ -373,9 +360,11 @@ pub(super) async fn comment_within(
         Commented::Object(kind, name) => (*kind, name),
         Commented::Column(table, _) | Commented::Constraint(table, _) => (whole, table),
     };
-    let Some(mut found) =
-        names::lock_existing(cx, kind, name, Mode::ShareUpdateExclusive, false).await?
-    else {
+    let found = match on {
+        Commented::Constraint(..) => names::lock_whole(cx, kind, name).await?,
+        _ => names::lock_existing(cx, kind, name, Mode::ShareUpdateExclusive, false).await?,
+    };
+    let Some(mut found) = found else {
         return Ok(());
     };
     if let Commented::Object(..) = on {

@@ -102,7 +102,7 @@ pub(super) async fn set_of_routine(
 
 async fn edit(cx: &mut Context, oid: u32, change: &(dyn Fn(&mut Security) + Sync)) -> Result<()> {
     cx.checkpoint().await?;
-    names::lock_oid(cx, oid, grants::MODE).await?;
+    names::lock_descriptor(cx, oid).await?;
     let mut security = cx.catalog().security(oid).clone();
     change(&mut security);
     grants::remove_idle_defaults(&mut security, oid);

@@ -27,11 +27,13 @@ pub(super) async fn alter(
         if_exists,
         actions,
     } = statement;
-    let mode = if actions.is_empty() {
-        Mode::ShareRowExclusive
-    } else {
-        Mode::AccessExclusive
-    };
+    let modes = changes.iter().map(|change| match change {
+        PropertyChange::Options { .. } | PropertyChange::Statistics(..) | PropertyChange::None => {
+            Mode::ShareUpdateExclusive
+        }
+        _ => Mode::ShareRowExclusive,
+    });
+    let mode = modes.fold(alter::lock_mode(actions), Mode::max);
     let Some(found) = names::lock_existing(cx, *kind, name, mode, *if_exists).await? else {
         return Ok(());
     };

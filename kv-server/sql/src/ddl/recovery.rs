@@ -8,11 +8,11 @@ use std::sync::Arc;
 use flotilla_sql_store::{DatabaseId, Mode, Wait};
 use flotilla_sql_types::Result;
 
-use super::{concurrent, expressions, reindex, storages, templates};
+use super::{concurrent, expressions, reindex, templates};
 use crate::schema::Expression;
 use crate::txn::{Context, LockName, Shared, UNFINISHED_PREFIX, store_error};
 
-/// Other writers of a table queue behind the rebuild while it waits for its lock.
+/// During a rolling upgrade, the writers of a table queue behind the rebuild while it waits for its lock.
 const LOCK_TIMEOUT: &str = "2s";
 
 /// Returns whether it may have left storages for the janitor.
@@ -89,23 +89,26 @@ async fn drop_copy(cx: &mut Context, oid: u32) -> Result<()> {
     let copy = indexes
         .find(|index| index.is_filling && index.name == copy_name(oid))
         .map(|index| index.oid);
+    let mode = concurrent::lock_mode(cx).await?;
     if let Some(copy) = copy
-        && let Some((mut table, position)) = reindex::lock(cx, copy).await?
+        && concurrent::lock(cx, copy, mode).await?.is_some()
     {
-        table.indexes.remove(position);
-        storages::save(cx, &table).await?;
+        concurrent::remove(cx, copy, mode).await?;
     }
     Ok(())
 }
 
 async fn rebuild(cx: &mut Context, oid: u32) -> Result<()> {
     cx.store().require_upgrade().await.map_err(store_error)?;
-    cx.set("lock_timeout", Some(LOCK_TIMEOUT), true)?;
+    let mode = concurrent::lock_mode(cx).await?;
+    if mode != Mode::ShareUpdateExclusive {
+        cx.set("lock_timeout", Some(LOCK_TIMEOUT), false)?;
+    }
     drop_copy(cx, oid).await?;
-    if let Some((table, position)) = reindex::lock(cx, oid).await?
+    if let Some((table, position)) = concurrent::lock(cx, oid, mode).await?
         && is_outdated(cx, oid)
     {
-        reindex::concurrently(cx, table, position, copy_name(oid)).await?;
+        reindex::concurrently(cx, table, position, copy_name(oid), mode).await?;
     }
     cx.commit().await
 }

@@ -2,6 +2,8 @@
 //!
 //! A primary key is the order of the rows themselves, and the indexes of system tables are computed, so neither has entries to rebuild.
 
+use std::mem::swap;
+
 use flotilla_sql_store::Mode;
 use flotilla_sql_syntax::ast::{NamedOption, ObjectKind, QualifiedName};
 use flotilla_sql_syntax::command::Reindexed;
@@ -51,8 +53,12 @@ pub(super) async fn run(
             "cannot reindex system catalogs concurrently",
         ));
     }
+    let mode = match is_concurrent {
+        true => concurrent::lock_mode(cx).await?,
+        false => Mode::Share,
+    };
     for oid in select(cx, target, name)? {
-        let Some((table, position)) = lock(cx, oid).await? else {
+        let Some((table, position)) = concurrent::lock(cx, oid, mode).await? else {
             continue;
         };
         let (name, is_invalid) = (
@@ -68,7 +74,7 @@ pub(super) async fn run(
             cx.notice(Severity::Warning, code::FEATURE_NOT_SUPPORTED, text);
         } else {
             let label = names::generate(cx, &table, "", "ccnew").await?;
-            Box::pin(concurrently(cx, table, position, label)).await?;
+            Box::pin(concurrently(cx, table, position, label, mode)).await?;
         }
         if is_verbose {
             cx.notice(
@@ -136,16 +142,6 @@ fn select(cx: &Context, target: Reindexed, name: &QualifiedName) -> Result<Vec<u
         .collect())
 }
 
-/// Keeps writers out of the table of an index, and returns the table with the position of the index, if that still exists.
-pub(super) async fn lock(cx: &mut Context, oid: u32) -> Result<Option<(Table, usize)>> {
-    if let Some(table) = cx.catalog().owner(oid).map(|table| table.oid) {
-        names::lock_oid(cx, table, Mode::ShareRowExclusive).await?;
-    }
-    Ok(concurrent::find(cx, oid)
-        .ok()
-        .map(|(table, position)| (Table::clone(&table), position)))
-}
-
 /// An index with the current rules, as far as those accept it.
 pub(super) fn with_current_rules(cx: &Context, table: &Table, position: usize) -> Result<Index> {
     let mut index = table.indexes[position].clone();
@@ -175,12 +171,14 @@ async fn successor(cx: &mut Context, table: &Table, position: usize) -> Result<I
     })
 }
 
-/// Fills a second index of the given name while writers continue. The transaction that is open afterwards moves its entries to the first.
+/// Fills a second index of the given name while writers continue. It then swaps their entries, and drops the second in a
+/// transaction that stays open. The table is locked in the given mode.
 pub(super) async fn concurrently(
     cx: &mut Context,
     mut table: Table,
     position: usize,
     name: String,
+    mode: Mode,
 ) -> Result<()> {
     let new = successor(cx, &table, position).await?;
     let (original, oid) = (new.oid, storages::new_id(cx, table.schema).await?);
@@ -191,11 +189,16 @@ pub(super) async fn concurrently(
         timing: Timing::NotDeferrable,
         ..new
     });
-    let (mut table, position) = concurrent::fill_last(cx, table, Mode::ShareRowExclusive).await?;
-    let new = table.indexes.remove(position);
-    if let Some(old) = table.indexes.iter_mut().find(|old| old.oid == original) {
-        (old.storage, old.parts, old.predicate, old.is_filling) =
-            (new.storage, new.parts, new.predicate, false);
+    let (mut table, position) = concurrent::fill_last(cx, table, mode).await?;
+    let at = table.indexes.iter().position(|old| old.oid == original);
+    if let Some(at) = at
+        && let Ok([old, new]) = table.indexes.get_disjoint_mut([at, position])
+    {
+        swap(&mut old.storage, &mut new.storage);
+        swap(&mut old.parts, &mut new.parts);
+        swap(&mut old.predicate, &mut new.predicate);
+        (old.is_filling, new.is_filling) = (false, true);
+        storages::save(cx, &table).await?;
     }
-    storages::save(cx, &table).await.map(drop)
+    concurrent::remove(cx, oid, mode).await
 }

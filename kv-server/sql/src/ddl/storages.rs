@@ -7,7 +7,9 @@ use flotilla_sql_store::{Direction, Mode, Span, Wait};
 use flotilla_sql_types::{Error, Result, Type, code};
 
 use super::names;
-use crate::schema::{CONSTRAINT, Kind, Object, Sequence, Table, is_temporary, keys, storage_span};
+use crate::schema::{
+    CONSTRAINT, Kind, Object, Sequence, Table, is_temporary, keys, properties, storage_span,
+};
 use crate::txn::{Context, LockName, store_error};
 
 const PAGE_KEYS: usize = 2048;
@@ -108,6 +110,10 @@ pub(super) async fn save(cx: &mut Context, table: &Table) -> Result<Arc<Table>> 
         CONSTRAINT => table.constraints().any(|constraint| constraint.0 == oid),
         0 => oid == table.oid || table.index_by_oid(oid).is_some(),
         _ => !table.columns[number as usize - 1].is_dropped,
+    });
+    saved.options.retain(|entry| {
+        let storage = properties::name_of(entry).strip_prefix(properties::DELETE_ONLY);
+        storage.is_none_or(|name| table.storages().any(|kept| name.parse() == Ok(kept)))
     });
     let old = cx.catalog().table_by_oid(table.oid).cloned();
     write(cx, Object::Table(Arc::new(saved))).await?;

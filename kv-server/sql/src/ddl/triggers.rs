@@ -18,23 +18,6 @@ const BUILT_IN: [&str; 3] = [
     "tsvector_update_trigger_column",
 ];
 
-/// The lock keeps writers out.
-async fn lock_table(
-    cx: &mut Context,
-    name: &QualifiedName,
-    if_exists: bool,
-) -> Result<Option<Table>> {
-    let found = names::lock_existing(
-        cx,
-        ObjectKind::Table,
-        name,
-        Mode::ShareRowExclusive,
-        if_exists,
-    )
-    .await?;
-    table_of(found, name)
-}
-
 fn table_of(found: Option<names::Found>, name: &QualifiedName) -> Result<Option<Table>> {
     match found.map(|it| (it.object, it.index)) {
         None => Ok(None),
@@ -253,7 +236,20 @@ pub(super) async fn change(
     how: &TriggerChange,
 ) -> Result<()> {
     let if_exists = matches!(how, TriggerChange::Drop { if_exists: true });
-    let Some(mut table) = lock_table(cx, table, if_exists).await? else {
+    let found = match how {
+        TriggerChange::Comment(_) => names::lock_whole(cx, ObjectKind::Table, table).await?,
+        _ => {
+            names::lock_existing(
+                cx,
+                ObjectKind::Table,
+                table,
+                Mode::ShareRowExclusive,
+                if_exists,
+            )
+            .await?
+        }
+    };
+    let Some(mut table) = table_of(found, table)? else {
         return Ok(());
     };
     let trigger = match position(&table, name) {

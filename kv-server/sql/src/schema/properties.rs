@@ -3,10 +3,12 @@
 
 use flotilla_sql_syntax::command::UNLOGGED;
 
-use super::Table;
+use super::{Index, Table};
 
 /// The start of the names of disabled constraints. The oid follows.
 pub(crate) const DISABLED: &str = "flotilla.disabled.";
+/// The start of the names of delete-only indexes. The storage follows, so a rebuild of the index ends that state.
+pub(crate) const DELETE_ONLY: &str = "flotilla.delete_only.";
 /// The properties of a column that `attoptions` shows.
 pub(crate) const COLUMN_OPTIONS: [&str; 2] = ["n_distinct", "n_distinct_inherited"];
 
@@ -40,6 +42,12 @@ impl Table {
     /// Such a table may lose its rows in a crash. Here it does not.
     pub(crate) fn is_unlogged(&self) -> bool {
         self.property(UNLOGGED).is_some()
+    }
+
+    /// Whether writers remove the entries of their rows from an index, but add none.
+    pub(crate) fn is_delete_only(&self, index: &Index) -> bool {
+        let name = || format!("{DELETE_ONLY}{}", index.storage);
+        index.is_filling && self.property(&name()).is_some()
     }
 
     /// Whether `DISABLE TRIGGER ALL` has suspended this table's side of a constraint.

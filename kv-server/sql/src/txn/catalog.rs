@@ -408,6 +408,8 @@ impl Context {
             return Err(self.restart());
         }
         match self.newer_catalog().await? {
+            // A change that does not wait for a table's writers lets them continue with the descriptor that they have.
+            Some(_) if self.txn.state.written_versions.contains(&table.version) => Ok(()),
             Some(newer) if newer.table_by_oid(table.oid).is_none_or(|t| **t != *table) => {
                 Err(self.restart())
             }

@@ -117,6 +117,8 @@ pub(super) struct State {
     pub(super) role_changes: Option<Arc<RoleChanges>>,
     pub(super) schema: Schema,
     pub(super) current_storages: BTreeSet<u32>,
+    /// Above READ COMMITTED, the versions of tables that were current when the transaction had locked them for writing.
+    pub(super) written_versions: BTreeSet<u128>,
     pub(super) constraints: Queue,
     /// The settings in effect, and those that remain after the commit.
     pub(super) settings: Arc<Settings>,
@@ -258,6 +260,7 @@ impl Context {
             role_changes: None,
             schema: Schema::empty(),
             current_storages: BTreeSet::new(),
+            written_versions: BTreeSet::new(),
             constraints: Queue::default(),
             settings: settings.clone(),
             lasting_settings: settings.clone(),

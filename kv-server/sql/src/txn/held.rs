@@ -328,7 +328,7 @@ impl Context {
             .collect();
         self.listed_locks.lists().awaited = waits.then_some((Target::Row, mode));
         let reply = self
-            .request_placed(Arc::new(PlacedRequest { request, extents }))
+            .request_placed(Arc::new(PlacedRequest::new(request, extents)))
             .await;
         self.listed_locks.lists().awaited = None;
         Ok(match reply? {

@@ -20,6 +20,8 @@ pub(super) enum Target {
     Advisory(i64, bool),
     Row,
     Name,
+    /// The end of other transactions.
+    Transactions,
 }
 
 #[derive(Clone, Default)]
@@ -60,6 +62,7 @@ impl Target {
             Self::Relation(_) => "relation",
             Self::Advisory(..) => "advisory",
             Self::Row => "tuple",
+            Self::Transactions => "virtualxid",
             Self::Descriptor(_) | Self::Name => "object",
         }
     }
@@ -72,7 +75,7 @@ impl Listed {
                 Target::Relation(oid) => (Some(oid), None),
                 Target::Advisory(key, is_pair) => (None, Some((key, 1 + i32::from(is_pair)))),
                 Target::Descriptor(oid) => (None, Some((PG_CLASS << 32 | i64::from(oid), 0))),
-                Target::Row | Target::Name => (None, None),
+                Target::Row | Target::Name | Target::Transactions => (None, None),
             };
             row!(
                 rows,

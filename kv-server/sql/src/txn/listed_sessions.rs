@@ -73,6 +73,7 @@ impl Listed {
                 Target::Row => (3, 0),
                 Target::Name => (4, 0),
                 Target::Descriptor(oid) => (5, oid.into()),
+                Target::Transactions => (6, 0),
             };
             locks.put_slice(&[kind, mode as u8, is_granted.into()]);
             locks.put_i64(number);
@@ -89,6 +90,7 @@ impl Listed {
                 (2, oid) => Target::Relation(oid.try_into().ok()?),
                 (3, _) => Target::Row,
                 (5, oid) => Target::Descriptor(oid.try_into().ok()?),
+                (6, _) => Target::Transactions,
                 _ => Target::Name,
             };
             Some((target, *Mode::ALL.get(usize::from(mode))?, is_granted == 1))

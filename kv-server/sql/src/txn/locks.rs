@@ -1,6 +1,7 @@
 //! Locks on tables, rows and keys, and the second read of a row after its lock.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use flotilla_sql_store::batch::Spans;
@@ -26,7 +27,7 @@ const RESTART: &str = "FL001";
 pub(crate) enum LockName<'a> {
     /// An object with a descriptor, by its oid.
     Relation(u32),
-    /// The same lock on a table, for the sake of an index that its descriptor holds. `pg_locks` lists it as an object.
+    /// The right to write the descriptor with this oid. `pg_locks` lists it as an object, while a session waits for it.
     Descriptor(u32),
     /// A row, an entry of a unique index, or any other key.
     Key(&'a [u8]),
@@ -105,7 +106,8 @@ impl Context {
         let database = self.database.map_or(0, |id| id.0);
         let hash = |kind: u128, bytes: &[u8]| xxh3_128_with_seed(bytes, database) << 3 | kind;
         match name {
-            LockName::Descriptor(oid) | LockName::Relation(oid) => hash(0, &oid.to_be_bytes()),
+            LockName::Relation(oid) => hash(0, &oid.to_be_bytes()),
+            LockName::Descriptor(oid) => hash(7, &oid.to_be_bytes()),
             LockName::Key(key) => hash(1, key),
             LockName::Name(schema, name) => {
                 hash(2, &[&schema.to_be_bytes(), name.as_bytes()].concat())
@@ -230,7 +232,7 @@ impl Context {
             wait,
             is_advisory: matches!(locks[0].0, LockName::Advisory(..)),
         };
-        Ok(Some(Arc::new(PlacedRequest { request, extents })))
+        Ok(Some(Arc::new(PlacedRequest::new(request, extents))))
     }
 
     /// Records the grant of a request from [`Self::missing_locks`].
@@ -246,10 +248,7 @@ impl Context {
         for ((((name, mode), has), lock), i) in missing.zip(&request.locks).zip(0..) {
             if !matches!(request.wait, Wait::Skip(_)) || granted.next_if_eq(&&i).is_some() {
                 *has = true;
-                if let target @ (Target::Relation(_)
-                | Target::Descriptor(_)
-                | Target::Advisory(..)) = name.target()
-                {
+                if let target @ (Target::Relation(_) | Target::Advisory(..)) = name.target() {
                     self.listed_locks
                         .lists()
                         .transaction
@@ -301,7 +300,31 @@ impl Context {
             let text = format!("could not obtain lock on relation \"{}\"", table.name);
             return Err(Error::new("55P03", text));
         }
-        self.check_table(table).await
+        self.check_table(table).await?;
+        if mode == Mode::RowExclusive && self.isolation() != Isolation::ReadCommitted {
+            self.txn.state.written_versions.insert(table.version);
+        }
+        Ok(())
+    }
+
+    /// As [`Store::has_online_changes`](flotilla_sql_store::Store::has_online_changes). During a rolling upgrade it is false.
+    pub(crate) async fn has_online_changes(&self) -> Result<bool> {
+        let known = &self.shared.has_online_changes;
+        if !known.load(Relaxed) {
+            let reply = self.store().has_online_changes();
+            known.fetch_or(self.cancel.interruptible(reply, 0).await?, Relaxed);
+        }
+        Ok(known.load(Relaxed))
+    }
+
+    /// Waits for the transactions whose present locks on a table conflict with a mode. Later ones do not wait for this session.
+    /// It needs [`Self::has_online_changes`].
+    pub(crate) async fn wait_for_holders(&mut self, table: u32, mode: Mode) -> Result<()> {
+        let request = PlacedRequest::barrier(self.hash(LockName::Relation(table)), mode);
+        self.listed_locks.lists().awaited = Some((Target::Transactions, Mode::Share));
+        let reply = self.request_placed(Arc::new(request)).await;
+        self.listed_locks.lists().awaited = None;
+        reply.map(drop)
     }
 
     /// Locks rows that the statement's view has, and their table, and reads them again. With `Wait::Skip(n)` it stops after `n` locks.

@@ -20,6 +20,8 @@ pub(crate) struct Shared {
     pub(super) limits: Limits,
     /// The store is known to have uploads and interval locks.
     pub(super) accepts_any_size: AtomicBool,
+    /// The store is known to allow online changes of schema.
+    pub(super) has_online_changes: AtomicBool,
     /// The limit that the server enforces, for `max_connections`.
     pub(crate) sessions_max: AtomicUsize,
     /// In microseconds since 1970.
@@ -65,6 +67,7 @@ impl Shared {
             open_spill: None,
             interpreter: None,
             accepts_any_size: AtomicBool::new(false),
+            has_online_changes: AtomicBool::new(false),
             sessions_max: AtomicUsize::new(i32::MAX as usize),
             start_us: store.clock_us(),
             store,

@@ -136,21 +136,8 @@ fn action(key: &ForeignKey, cause: Cause) -> ReferentialAction {
     }
 }
 
-/// Checks all rows. Locks on the tables stand in for those on rows, which could be too many.
+/// Checks all rows as of one timestamp. The statement has locked out the writers that do not obey the constraint.
 pub(super) async fn validate(cx: &mut Context, oid: u32) -> Result<()> {
-    let Some(table) = cx.catalog().owner(oid).cloned() else {
-        return Ok(());
-    };
-    let oids = [table.oid]
-        .into_iter()
-        .chain(table.foreign_key(oid).map(|key| key.parent));
-    cx.lock(
-        &oids
-            .map(|oid| (LockName::Relation(oid), Mode::Share))
-            .collect::<Vec<_>>(),
-        Wait::Queue,
-    )
-    .await?;
     cx.advance().await?;
     let Some(table) = cx.catalog().owner(oid).cloned() else {
         return Ok(());
@@ -215,8 +202,18 @@ async fn check_unique(
         .filter(|values| index.nulls_are_equal || !has_null(values))
         .collect();
     let prefixes: Vec<_> = rows.iter().map(|values| index.prefix(*values)).collect();
+    // `REINDEX CONCURRENTLY` swaps the storages of an index and its copy while writers continue, so they meet at the keys of both.
+    let is_copy = |other: &&Index| {
+        other.is_filling
+            && other.expressions().next().is_none()
+            && other.columns().eq(index.columns())
+    };
+    let copies: Vec<_> = (table.indexes.iter().filter(is_copy))
+        .flat_map(|copy| rows.iter().map(|values| copy.prefix(*values)))
+        .collect();
     let locks: Vec<_> = prefixes
         .iter()
+        .chain(&copies)
         .filter(|_| locks)
         .map(|key| (LockName::Key(key), Mode::Exclusive))
         .collect();

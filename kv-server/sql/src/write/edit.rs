@@ -122,7 +122,7 @@ impl Edit {
                 let stored = Box::pin(cx.get_latest(std::slice::from_ref(&entry.key))).await?;
                 before.take_if(|entry| stored[0].as_ref() != Some(&entry.value));
             }
-            let after = match has_row {
+            let after = match has_row && !table.is_delete_only(&table.indexes[index]) {
                 true => rules.entry(index, &edit.row, &edit.key, cx).await?,
                 false => None,
             };
@@ -179,7 +179,7 @@ impl Edit {
             before = rules.postings(index, row, key, cx).await?;
         }
         let mut before = before.into_iter().map(|posting| posting.0).peekable();
-        if !self.key.is_empty() {
+        if !self.key.is_empty() && !rules.table.is_delete_only(&rules.table.indexes[index]) {
             for (key, value) in rules.postings(index, &self.row, &self.key, cx).await? {
                 while let Some(lost) = before.next_if(|old| *old < key) {
                     self.writes.push((lost, None));

@@ -16,6 +16,7 @@ mod large;
 mod legacy;
 mod manual;
 mod memory;
+mod online;
 mod planning;
 mod plans;
 mod privileges;

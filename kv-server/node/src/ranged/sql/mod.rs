@@ -124,6 +124,11 @@ impl Store for RangedStore {
         )
     }
 
+    fn has_online_changes(&self) -> Pending<'_, bool> {
+        let level = crate::levels::Level::SQL_ONLINE;
+        Box::pin(async move { self.0.ranges.require_sql_level(level).await.is_ok() })
+    }
+
     fn ranges(&self, database: DatabaseId) -> Reply<'_, Vec<Range>> {
         Box::pin(async move {
             let ranges = &self.0.ranges;

@@ -9,7 +9,9 @@
 use std::cell::{Cell, RefCell};
 use std::cmp::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
+use crate::code;
 use crate::error::{Error, Result};
 
 /// The work between two checks for a cancel. The unit is the time to process a byte: a few nanoseconds.
@@ -142,6 +144,42 @@ pub fn uninterrupted<T>(work: impl FnOnce() -> T) -> T {
     GRANTED.set(granted);
     WORK.set(spent);
     result
+}
+
+/// The work that [`within`] may still do. It grants no memory.
+struct Allowance(AtomicUsize);
+
+impl Owner for Allowance {
+    fn check_time(&self) -> Result<()> {
+        let left = (self.0.load(Relaxed)).saturating_sub(WORK.get().max(CHECK_WORK));
+        self.0.store(left, Relaxed);
+        match left {
+            0 => Err(Error::new(
+                code::QUERY_CANCELED,
+                "the computation is too long",
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    fn reserve(&self, _bytes: usize) -> Result<()> {
+        self.0.store(0, Relaxed);
+        self.check_time()
+    }
+}
+
+/// Runs optional work, in which [`spend`] fails beyond a limit. The flag tells whether it has done so.
+#[doc(hidden)]
+pub fn within<T>(limit: usize, work: impl FnOnce() -> T) -> (T, bool) {
+    let allowance = Arc::new(Allowance(limit.into()));
+    let owner = OWNER.replace(Some(allowance.clone()));
+    let (spent, failure) = (WORK.replace(0), FAILURE.take());
+    let result = work();
+    let left = allowance.0.load(Relaxed);
+    OWNER.set(owner);
+    FAILURE.set(failure);
+    WORK.set((spent + limit - left).saturating_add(WORK.get()));
+    (result, left == 0)
 }
 
 /// Frees the bytes that were allocated during its life.

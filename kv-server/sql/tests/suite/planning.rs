@@ -273,3 +273,35 @@ fn rejected_row_raises_no_error_in_a_shorter_plan() {
         assert_eq!(member.query(session, query), expected, "{query}");
     }
 }
+
+#[test]
+fn planning_does_little_work_on_the_sample_whatever_a_condition_costs() {
+    thread_local!(static CHECKS: std::cell::Cell<usize> = const { std::cell::Cell::new(0) });
+    let member = Member::new();
+    let session = &mut member.connect();
+    member.run(session, "create extension pgcrypto; create sequence s;
+        create table u (id int primary key, email text unique, name text unique, pw text, n int);
+        insert into u select g, 'u' || g, 'n' || g, '$2a$08$' || repeat('a', 22), case when g > 3 then 30000 else g end from generate_series(1, 400) g;
+        create index on u (length(repeat(pw, n))); analyze u");
+    // The session calls this after each 64 Ki units of work, and after each round of bcrypt.
+    session
+        .cancel()
+        .on_long_work(|| CHECKS.set(CHECKS.get() + 1));
+    for condition in [
+        "pw = crypt('wrong', pw)",
+        "length(repeat(pw, n)) = 29",
+        "md5(repeat(email, n)) < pw",
+        "n::numeric ^ 20000 < id",
+        "nextval('s') < id",
+    ] {
+        for form in [
+            "u where (email = 'u7' or name = 'u7') and",
+            "u join (select n as m from u) x on m = n and",
+        ] {
+            CHECKS.set(0);
+            member.run(session, &format!("explain select from {form} {condition}"));
+            assert!(CHECKS.get() < 20, "{condition}: {}", CHECKS.get());
+        }
+    }
+    assert_eq!(member.query(session, "select nextval('s')"), "1");
+}

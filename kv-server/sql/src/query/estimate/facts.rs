@@ -12,7 +12,7 @@ use flotilla_sql_types::{Value, budget};
 
 use super::restriction::Test;
 use super::selection::Selection;
-use crate::query::plan::Expr;
+use crate::query::plan::{Expr, Op};
 use crate::schema::{Distribution, Sample, Table, is_temporary};
 use crate::txn::Context;
 use crate::txn::settings::PlannerSettings;
@@ -103,9 +103,14 @@ pub(super) fn is_fixed(expr: &Expr) -> bool {
     !expr.has_columns() && is_computable(expr)
 }
 
-/// Whether the planner can evaluate an expression, given a row.
+/// Whether the planner may evaluate an expression, given a row. `crypt` is slow by design, whatever its arguments are.
 pub(super) fn is_computable(expr: &Expr) -> bool {
-    !expr.has_captures() && !expr.is_volatile() && !expr.may_wait()
+    let is_excluded = |op: &Op| {
+        op.may_wait()
+            || op.volatility() == Volatility::Volatile
+            || matches!(op, Op::Call(callee) if callee.0.name == "crypt")
+    };
+    !expr.has_captures() && !expr.any(&mut |it| matches!(it, Expr::Apply(op, _) if is_excluded(op)))
 }
 
 /// Whether only parameters determine a value. A stable function can change while a cursor is open.

@@ -2,11 +2,13 @@
 //!
 //! Sorted columns answer the restrictions. The estimator then tries all conditions together on the sampled rows that pass the narrowest
 //! restriction, which reveals correlations. If too few rows pass, it assumes that the conditions are independent.
+//!
+//! The cost of a function can depend on its arguments, so each evaluation on the sample has a limit on its work.
 
 use std::sync::Arc;
 
 use flotilla_sql_types::row::Row;
-use flotilla_sql_types::{Result, Value, budget};
+use flotilla_sql_types::{Error, Result, Value, budget, code};
 
 use super::facts::is_computable;
 use super::restriction::{Restriction, Test, identify, restrictions};
@@ -23,6 +25,9 @@ const HITS_MIN: usize = 3;
 /// A trial takes one row for this many that the statement may read, within these limits.
 const ROWS_PER_TRIAL: f64 = 50.0;
 const TRIALS: (usize, usize) = (32, 1000);
+/// The work, in the unit of [`budget`], after which a trial ends: a few milliseconds. Then the same for an index's expression on one row.
+const TRIAL_WORK_MAX: usize = 1 << 20;
+const ROW_WORK_MAX: usize = 256 << 10;
 /// A prime above the size of any sample. Its multiples visit each row once, in scattered order.
 const STRIDE: usize = 104_729;
 /// The further branches of `OR` are assumed to be like the first ones.
@@ -45,10 +50,31 @@ pub(super) fn fill(
     Ok(())
 }
 
-fn passes(tests: &[(&Expr, &Context)], row: &[Value]) -> bool {
-    tests
-        .iter()
-        .all(|(test, cx)| matches!(test.eval_now(row, cx), Ok(Value::Bool(true))))
+/// The value of a column or of an index's expression for a sampled row. Fails if that is costly.
+pub(super) fn sampled_value(subject: &Expr, row: &[Value], cx: &Context) -> Result<Value> {
+    if let Some(slot) = subject.as_column() {
+        return Ok(row[slot].clone());
+    }
+    let (value, is_costly) = budget::within(ROW_WORK_MAX, || subject.eval_now(row, cx));
+    budget::spend(0)?;
+    match is_costly {
+        true => Err(Error::internal("the expression is too costly for a sample")),
+        // An expression may fail for a value that was cut, or for a row outside of its partial index.
+        false => Ok(value.unwrap_or_default()),
+    }
+}
+
+/// Whether a sampled row satisfies all tests; `None` if the trial has used up its work.
+fn passes(tests: &[(&Expr, &Context)], row: &[Value]) -> Option<bool> {
+    budget::spend(budget::STEP * tests.len()).ok()?;
+    for (test, cx) in tests {
+        match test.eval_now(row, cx) {
+            Ok(Value::Bool(true)) => {}
+            Err(error) if error.code == code::QUERY_CANCELED => return None,
+            _ => return Some(false),
+        }
+    }
+    Some(true)
 }
 
 impl Estimator<'_> {
@@ -177,15 +203,19 @@ impl Estimator<'_> {
         }
         let size = first.map_or(sample.len(), Selection::len);
         let (mut hits, mut tried) = (0, 0);
-        while hits < HITS_MAX && tried < size.min(trials.clamp(TRIALS.0, TRIALS.1)) {
-            let at = first.map_or(tried, |first| first.row(tried * STRIDE % size));
-            tried += 1;
-            if selections.iter().all(|selection| selection.contains(at)) {
-                budget::spend(budget::STEP * tests.len()).ok()?;
-                fill(item, &sample.row(at).ok()?, &slots, &mut row).ok()?;
-                hits += usize::from(passes(&tests, &row));
+        let mut trial = || {
+            while hits < HITS_MAX && tried < size.min(trials.clamp(TRIALS.0, TRIALS.1)) {
+                let at = first.map_or(tried, |first| first.row(tried * STRIDE % size));
+                if selections.iter().all(|selection| selection.contains(at)) {
+                    fill(item, &sample.row(at).ok()?, &slots, &mut row).ok()?;
+                    hits += usize::from(passes(&tests, &row)?);
+                }
+                tried += 1;
             }
-        }
+            Some(())
+        };
+        budget::within(TRIAL_WORK_MAX, &mut trial);
+        budget::spend(0).ok()?;
         Some((hits, tried))
     }
 
@@ -222,17 +252,21 @@ impl Estimator<'_> {
         let sample = sample.filter(|_| !tests.is_empty())?;
         let column = self.distribution(self.table_of(theirs)?, theirs)?;
         let (mut hits, mut partners) = (0, 0.0);
-        for at in 0..sample.len().min(SKEW_TRIALS) {
-            budget::spend(budget::STEP * tests.len()).ok()?;
-            fill(item, &sample.row(at).ok()?, &slots, &mut row).ok()?;
-            if passes(&tests, &row) {
-                hits += 1;
-                let value = &row[ours.as_column()?];
-                if !value.is_null() {
-                    partners += column.share_of_value(column.ranks_of(value).len());
+        let mut trial = || {
+            for at in 0..sample.len().min(SKEW_TRIALS) {
+                fill(item, &sample.row(at).ok()?, &slots, &mut row).ok()?;
+                if passes(&tests, &row)? {
+                    hits += 1;
+                    let value = &row[ours.as_column()?];
+                    if !value.is_null() {
+                        partners += column.share_of_value(column.ranks_of(value).len());
+                    }
                 }
             }
-        }
+            Some(())
+        };
+        budget::within(TRIAL_WORK_MAX, &mut trial);
+        budget::spend(0).ok()?;
         (hits >= HITS_MAX).then(|| partners / hits as f64)
     }
 
@@ -300,14 +334,12 @@ impl Estimator<'_> {
             self.facts.sample(&item.table)?,
             self.facts.session_for(subject)?,
         );
-        let (id, ty) = identify(item, subject).filter(|it| it.1.is_ordered())?;
+        let (id, ty) =
+            identify(item, subject).filter(|it| it.1.is_ordered() && is_computable(subject))?;
         let (slots, mut row) = (subject.columns(), Vec::new());
         let value_of = &mut |stored: &Row<'_>| {
             fill(item, stored, &slots, &mut row)?;
-            // An expression may fail for a value that was cut, or for a row outside of its partial index.
-            subject
-                .eval_now(&row, cx)
-                .or_else(|_| budget::check().map(|()| Value::Null))
+            sampled_value(subject, &row, cx)
         };
         let counts = (table_rows(&item.table), stored_distinct(item, subject));
         sample

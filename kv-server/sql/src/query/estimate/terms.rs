@@ -1,10 +1,11 @@
 //! Matches conditions with GIN indexes, and estimates them from the frequencies of terms in the table's sample.
 
 use flotilla_sql_types::inverted::{Class, Search, Shape};
-use flotilla_sql_types::{Type, Value, budget};
+use flotilla_sql_types::{Type, budget};
 
 use super::Estimator;
-use super::table::fill;
+use super::facts::is_computable;
+use super::table::{fill, sampled_value};
 use crate::query::logical::TableItem;
 use crate::query::plan::{Comparison, Expr, Op, TermTest, key_family};
 use crate::schema::TermCounts;
@@ -132,13 +133,11 @@ impl Estimator<'_> {
         let counts = self
             .facts
             .sample(&item.table)
-            .filter(|_| !subject.may_wait())
+            .filter(|_| is_computable(&subject))
             .and_then(|sample| {
                 let counts = sample.term_counts((index.oid, test.part), &mut |stored| {
                     fill(item, stored, &slots, &mut row)?;
-                    let value = subject
-                        .eval_now(&row, cx)
-                        .or_else(|_| budget::check().map(|()| Value::Null))?;
+                    let value = sampled_value(&subject, &row, cx)?;
                     part.class().terms(part.ty, &value, &cx.types)
                 });
                 counts.ok().filter(|it| it.terms.len() >= KNOWN_TERMS_MIN)

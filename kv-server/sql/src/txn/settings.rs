@@ -11,8 +11,9 @@ use super::cancel::Cancel;
 use super::context::{Access, Context, Isolation};
 use crate::schema::Catalog;
 
-/// The most settings of its own, with a dot in their names, that a session can have; and the longest value.
+/// The most settings of its own, with a dot in their names, that a session can have. Only its memory limits their values.
 const CUSTOM_MAX: usize = 1000;
+/// The longest value of a built-in setting.
 const VALUE_BYTES_MAX: usize = 64 << 10;
 /// The memory of a setting beside its texts.
 const ENTRY_BYTES: usize = 96;
@@ -21,6 +22,8 @@ const ENTRY_BYTES: usize = 96;
 enum Kind {
     Fixed,
     Text,
+    /// A setting of the session's own.
+    Custom,
     Flag,
     Milliseconds,
     /// The name of its base unit, and the bytes of that unit.
@@ -167,6 +170,7 @@ const KNOWN: &[(&str, &str, Kind)] = &[
     ("transaction_deferrable", "off", Flag),
     ("transaction_isolation", "read committed", Choice(LEVELS)),
     ("transaction_read_only", "off", Flag),
+    ("transaction_timeout", "0", Only(&["0", "0ms", "0s", "0min", "0h", "0d"])),
     ("transform_null_equals", "off", Only(OFF)),
     ("wal_level", "minimal", Fixed),
     ("work_mem", "4MB", Memory("kB", 1024)),
@@ -466,7 +470,11 @@ fn normalize(name: &str, default: &str, kind: Kind, value: &str) -> Result<Strin
             let text = format!("parameter \"{name}\" cannot be changed");
             return Err(Error::new(code::CANT_CHANGE_RUNTIME_PARAM, text));
         }
-        Text => Some(value.to_owned()).filter(|value| value.len() <= VALUE_BYTES_MAX),
+        Text | Path if value.len() > VALUE_BYTES_MAX => {
+            let text = format!("parameter \"{name}\" can have at most {VALUE_BYTES_MAX} bytes");
+            return Err(Error::new(code::PROGRAM_LIMIT_EXCEEDED, text));
+        }
+        Text | Kind::Custom => Some(value.to_owned()),
         Flag if ON.contains(&&*lower) || lower == "t" => Some(on_off(true)),
         Flag if OFF.contains(&&*lower) || lower == "f" => Some(on_off(false)),
         Flag => {
@@ -535,9 +543,7 @@ fn normalize(name: &str, default: &str, kind: Kind, value: &str) -> Result<Strin
             config => config.ok().map(|it| format!("pg_catalog.{}", it.name())),
         },
         Zone => Some(TimeZone::parse(value)?.name().to_owned()),
-        Path => {
-            (value.len() <= VALUE_BYTES_MAX && schemas(value).is_some()).then(|| value.to_owned())
-        }
+        Path => schemas(value).map(|_| value.to_owned()),
     };
     normal.ok_or_else(|| invalid_value(name, value))
 }
@@ -627,7 +633,9 @@ impl Context {
         let lower = name.to_ascii_lowercase();
         let (name, default, kind) = match known(name) {
             Some(entry) => entry,
-            None if lower.contains('.') && !lower.starts_with("flotilla.") => (&*lower, "", Text),
+            None if lower.contains('.') && !lower.starts_with("flotilla.") => {
+                (&*lower, "", Kind::Custom)
+            }
             None => return Err(unknown(name)),
         };
         if matches!(name, "session_authorization" | "role") {

@@ -140,3 +140,31 @@ fn stored_view_has_legacy_rules_only_if_it_needs_them() {
         assert_eq!(member.query(&mut session, "table w"), answer, "{query}");
     }
 }
+
+#[test]
+fn settings_are_accepted_or_refused_with_their_reason() {
+    let member = Member::new();
+    let session = &mut member.connect();
+    for (text, answer) in [
+        (
+            "select length(set_config('app.k', repeat('x', 700000), true))",
+            "700000",
+        ),
+        (
+            "select set_config('app.k', repeat('x', 2000000), true)",
+            "54000",
+        ),
+        (
+            "select set_config('search_path', repeat('x', 70000), true)",
+            "54000",
+        ),
+        (
+            "set transaction_timeout = 0; set transaction_timeout = '0s'; show transaction_timeout",
+            "0",
+        ),
+        ("set transaction_timeout = '0.5s'", "0A000"),
+        ("set transaction_timeout = 10", "0A000"),
+    ] {
+        assert_eq!(member.query(session, text), answer, "{text}");
+    }
+}

@@ -24,6 +24,8 @@ pub(super) struct Change {
     pub(super) regenerates: bool,
     /// Whether the rows must be held against `NOT NULL` and `CHECK` again.
     pub(super) validates: bool,
+    /// Whether PostgreSQL would leave the rows as they are, in spite of `computed`.
+    pub(super) keeps_snapshot: bool,
 }
 
 impl Change {
@@ -34,6 +36,7 @@ impl Change {
             computed: Vec::new(),
             regenerates: false,
             validates: false,
+            keeps_snapshot: false,
         }
     }
 
@@ -59,12 +62,6 @@ impl Change {
         let mut rules = TableRules::new(cx.catalog(), &table, &cx.types)?;
         rules.skip_invalid_checks();
         let filler = task.map(|task| Filler::new(cx, table, task)).transpose()?;
-        if filler.is_some() && !bug(Bug::FillFromSnapshot) {
-            // The fill must include the rows that were committed since the snapshot, and later reads must agree with it.
-            self.old
-                .storages()
-                .for_each(|storage| cx.read_as_of_now(storage));
-        }
         if filler.is_some() || self.validates {
             match bug(Bug::FillFromSnapshot) {
                 true => Box::pin(cx.open_view()).await?,
@@ -87,6 +84,16 @@ impl Change {
                     ),
                 ));
             }
+        }
+        // A fill includes the rows that were committed since the snapshot. PostgreSQL too shows them after it has rewritten a table.
+        let shows_newer = self.regenerates || (!self.computed.is_empty() && !self.keeps_snapshot);
+        if filler.is_some()
+            && !shows_newer
+            && Box::pin(cx.has_changed_since_snapshot(self.old.storage)).await?
+        {
+            let is_new = |storage: &u32| self.old.storages().all(|old| old != *storage);
+            (self.table.storages().filter(is_new))
+                .for_each(|storage| cx.note_newer_storage(storage));
         }
         if self.regenerates || !self.computed.is_empty() {
             // Each row was encoded again, with all columns.

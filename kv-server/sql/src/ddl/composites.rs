@@ -190,6 +190,7 @@ pub(super) fn after_save<'a>(
                 .map(|(at, _)| old.live_columns().position(|it| it.0 == at))
                 .collect();
             let mut change = Change::new(table);
+            change.keeps_snapshot = true;
             for at in positions {
                 let column = &mut change.table.columns[at];
                 column.missing = Value::Null;

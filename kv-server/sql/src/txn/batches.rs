@@ -77,6 +77,7 @@ impl Context {
         if system::has_storage(storage) {
             return Box::pin(self.read_system(storage, spans, keys_max, rows)).await;
         }
+        self.check_not_newer(storage)?;
         let prefix = storage.to_be_bytes();
         let (buffer, own) = (
             &mut self.buffers[buffer_of(&prefix)],

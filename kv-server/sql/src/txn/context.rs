@@ -116,7 +116,8 @@ pub(super) struct State {
     pub(super) schema_growth: usize,
     pub(super) role_changes: Option<Arc<RoleChanges>>,
     pub(super) schema: Schema,
-    pub(super) current_storages: BTreeSet<u32>,
+    /// See [`Context::note_newer_storage`].
+    pub(super) newer_storages: BTreeSet<u32>,
     /// Above READ COMMITTED, the versions of tables that were current when the transaction had locked them for writing.
     pub(super) written_versions: BTreeSet<u128>,
     pub(super) constraints: Queue,
@@ -259,7 +260,7 @@ impl Context {
             schema_growth: 0,
             role_changes: None,
             schema: Schema::empty(),
-            current_storages: BTreeSet::new(),
+            newer_storages: BTreeSet::new(),
             written_versions: BTreeSet::new(),
             constraints: Queue::default(),
             settings: settings.clone(),

@@ -1,5 +1,6 @@
 //! Reads that merge the store's keys with the transaction's own writes.
 
+use std::sync::Arc;
 use std::task::Poll;
 
 use bytes::Bytes;
@@ -7,11 +8,13 @@ use flotilla_sql_store::batch::{Read, Rows, Spans, Target};
 use flotilla_sql_store::upload::UPLOAD_KEYS;
 use flotilla_sql_store::{Check, Direction, Found, Pending, Span, Timestamp};
 use flotilla_sql_types::Result;
+use xxhash_rust::xxh3::Xxh3;
 
 use super::context::{Context, Isolation};
+use super::locks::concurrent_update;
 use super::shared::store_error;
 use super::spill::storage_of;
-use crate::schema::system;
+use crate::schema::{storage_span, system};
 
 /// More keys than this are read in key order, with one cursor.
 pub(super) const UNSORTED_KEYS_MAX: usize = 8;
@@ -19,6 +22,9 @@ pub(super) const UNSORTED_KEYS_MAX: usize = 8;
 const READ_BYTES: usize = 1 << 20;
 /// Decoding a longer row can take too long for a thread that serves other clients.
 pub(super) const SHORT_ROW_BYTES_MAX: usize = 64 << 10;
+
+/// A page of the comparison of two versions of a table.
+const COMPARED_KEYS: usize = 2048;
 
 /// The storages that one read of many keys asks side by side.
 const STORAGES_AT_ONCE: usize = 8;
@@ -75,6 +81,7 @@ impl Context {
         if system::has_storage(storage_of(first)) {
             return Box::pin(self.get_system(keys)).await;
         }
+        self.check_not_newer(storage_of(first))?;
         let (at, is_checked) = self.read_timestamp(first);
         let is_own = keys.len() == 1 && self.find_write(first, &self.view.writes)?.is_some();
         let mut stored = match is_own || self.is_private(first) {
@@ -299,22 +306,60 @@ impl Context {
         })
     }
 
-    /// Makes the transaction read a storage as of now at every isolation level. This is for a table from whose newest rows it has filled
-    /// an index. It must hold a lock that keeps other writers out.
-    pub(crate) fn read_as_of_now(&mut self, storage: u32) {
-        self.txn.state.current_storages.insert(storage);
+    /// Whether the transaction reads at a snapshot, and other transactions have written to a storage since.
+    pub(crate) async fn has_changed_since_snapshot(&mut self, storage: u32) -> Result<bool> {
+        let (Some(database), Some(snapshot)) = (self.database, self.txn.snapshot) else {
+            return Ok(false);
+        };
+        if self.isolation() == Isolation::ReadCommitted || self.is_private(&storage.to_be_bytes()) {
+            return Ok(self.txn.state.newer_storages.contains(&storage));
+        }
+        let mut digests = Vec::new();
+        for at in [snapshot.timestamp, self.txn.latest.timestamp] {
+            let (mut digest, mut rest) = (Box::new(Xxh3::new()), Some(storage_span(storage)));
+            while let Some(span) = rest {
+                self.checkpoint().await?;
+                let reply =
+                    (self.connection).scan(database, span, Direction::Forward, COMPARED_KEYS, at);
+                let page = (self.cancel.interruptible(reply, 0).await?).map_err(store_error)?;
+                for bytes in page.pairs.iter().flat_map(|(key, value)| [key, value]) {
+                    digest.update(&bytes.len().to_be_bytes());
+                    digest.update(bytes);
+                }
+                rest = page.rest;
+            }
+            digests.push(digest.digest128());
+        }
+        Ok(digests[0] != digests[1])
+    }
+
+    /// Notes a storage that the transaction has filled from rows which its snapshot does not have. The planner avoids such an index, and
+    /// a read at the snapshot fails with 40001.
+    pub(crate) fn note_newer_storage(&mut self, storage: u32) {
+        let state = &mut self.txn.state;
+        state.newer_storages.insert(storage);
+        let planner = &mut Arc::make_mut(&mut state.settings).planner;
+        planner.avoided_storages.push(storage);
+    }
+
+    #[inline]
+    pub(super) fn check_not_newer(&self, storage: u32) -> Result<()> {
+        if self.txn.state.newer_storages.contains(&storage) && self.reads_snapshot() {
+            return Err(concurrent_update().hint(
+                "This transaction has rebuilt a table that had changed since its snapshot. Start it with LOCK TABLE, or use READ COMMITTED.",
+            ));
+        }
+        Ok(())
+    }
+
+    fn reads_snapshot(&self) -> bool {
+        (self.txn.snapshot).is_some_and(|moment| moment.timestamp == self.view.at)
     }
 
     /// The timestamp at which to read a key, and whether the commit must check the read.
-    pub(super) fn read_timestamp(&self, key: &[u8]) -> (Timestamp, bool) {
-        if self.txn.state.current_storages.contains(&storage_of(key)) {
-            return (self.txn.latest.timestamp, false);
-        }
-        let is_checked = self.txn.state.isolation == Isolation::Serializable
-            && self
-                .txn
-                .snapshot
-                .is_some_and(|m| m.timestamp == self.view.at);
+    pub(super) fn read_timestamp(&self, _key: &[u8]) -> (Timestamp, bool) {
+        let is_checked =
+            self.txn.state.isolation == Isolation::Serializable && self.reads_snapshot();
         (self.view.at, is_checked)
     }
 }

@@ -202,6 +202,8 @@ pub(crate) struct PlannerSettings {
     pub(crate) avoids_inverted: bool,
     pub(crate) avoids_hashing: bool,
     pub(crate) avoids_loops: bool,
+    /// Indexes that do not match the transaction's snapshot.
+    pub(crate) avoided_storages: Vec<u32>,
 }
 
 impl PlannerSettings {
@@ -211,6 +213,7 @@ impl PlannerSettings {
         avoids_inverted: false,
         avoids_hashing: false,
         avoids_loops: false,
+        avoided_storages: Vec::new(),
     };
 }
 

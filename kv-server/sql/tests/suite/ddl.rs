@@ -286,14 +286,27 @@ fn statement_that_waited_sees_the_schema_of_the_holder() {
 }
 
 #[test]
-fn index_built_at_repeatable_read_has_the_rows_committed_since_the_snapshot() {
-    let (member, mut a) = wide_table();
-    member.run(&mut a, "BEGIN ISOLATION LEVEL SERIALIZABLE; SELECT 1");
-    member.run(&mut member.connect(), "INSERT INTO t VALUES (0, 0)");
-    member.run(&mut a, "CREATE INDEX ON t (b)");
-    assert_eq!(member.query(&mut a, "SELECT a FROM t WHERE b = 0"), "0");
-    member.run(&mut a, "COMMIT");
-    assert_eq!(keys_after_sweep(&member), WIDE_KEYS + 52);
+fn transaction_that_fills_an_index_keeps_its_snapshot() {
+    let read = "SET LOCAL enable_seqscan = off; SELECT a FROM t WHERE b >= -1 ORDER BY a";
+    let other = "INSERT INTO t VALUES (0, 0); DELETE FROM t WHERE a = 1";
+    for (change, meanwhile, result) in [
+        ("CREATE INDEX ON t (b)", other, "1"),
+        ("ALTER TABLE t ADD UNIQUE (b); REINDEX TABLE t", other, "1"),
+        ("CREATE INDEX ON t (b); RESET ALL", other, "40001"),
+        ("ALTER TABLE t ADD PRIMARY KEY (b)", other, "40001"),
+        ("ALTER TABLE t ADD PRIMARY KEY (b)", "SELECT 1", "1"),
+        // PostgreSQL's rewrite shows the newest rows too.
+        ("ALTER TABLE t ALTER b TYPE numeric", other, "0"),
+    ] {
+        let (member, mut a) = wide_table();
+        member.run(&mut a, "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1");
+        member.run(&mut member.connect(), meanwhile);
+        member.run(&mut a, &format!("{change}; SAVEPOINT s"));
+        assert_eq!(member.query(&mut a, read), result, "{change}");
+        member.run(&mut a, "ROLLBACK TO s; COMMIT");
+        let newest = if meanwhile == other { "0" } else { "1" };
+        assert_eq!(member.query(&mut a, read), newest, "{change}");
+    }
 }
 
 #[test]

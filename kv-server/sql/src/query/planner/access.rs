@@ -149,7 +149,9 @@ impl<'r> Reader<'r> {
             conditions.iter().any(|it| it.implies(part))
                 || conditions.iter().any(|it| self.implies_now(it, part))
         };
-        position.is_none_or(|at| !self.item.table.indexes[at].is_filling)
+        let avoided = &self.estimator.facts.settings().avoided_storages;
+        let index = position.map(|at| &self.item.table.indexes[at]);
+        index.is_none_or(|index| !index.is_filling && !avoided.contains(&index.storage))
             && self.predicate(position).iter().all(is_implied)
     }
 

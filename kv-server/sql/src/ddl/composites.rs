@@ -134,14 +134,14 @@ fn check_nesting(catalog: &Catalog, table: &Table) -> Result<()> {
     Ok(())
 }
 
-/// Fails if a definition relies on the former fields of a type.
-fn check_users(cx: &Context, changed: &Table) -> Result<()> {
+/// Fails if a definition relies on the former fields or labels of a type. `parts` is the word for those.
+pub(super) fn check_users(cx: &Context, changed: u32, parts: &str) -> Result<()> {
     let catalog = cx.catalog();
-    let mut types = containers(catalog, changed.oid).0;
-    if types.is_empty() && !changed.is_type() {
+    let mut types = containers(catalog, changed).0;
+    if types.is_empty() && !catalog.table_by_oid(changed).is_some_and(|it| it.is_type()) {
         return Ok(());
     }
-    types.insert(changed.oid);
+    types.insert(changed);
     for user in types
         .iter()
         .flat_map(|oid| catalog.users(*oid))
@@ -157,8 +157,8 @@ fn check_users(cx: &Context, changed: &Table) -> Result<()> {
         match bound {
             Err(error) if !error.code.starts_with('5') => {
                 let feature = format!(
-                    "changing the fields of \"{}\" on which {} \"{}\" relies",
-                    changed.name,
+                    "changing the {parts} of \"{}\" on which {} \"{}\" relies",
+                    catalog.object(changed).map_or("", |it| it.name()),
                     user.noun(),
                     user.name
                 );
@@ -183,7 +183,7 @@ pub(super) fn after_save<'a>(
         let Some(old) = old.filter(|old| old.shape() != new.shape()) else {
             return Ok(());
         };
-        check_users(cx, new)?;
+        check_users(cx, new.oid, "fields")?;
         for (table, positions) in lock_stored_columns(cx, new.oid, Mode::AccessExclusive).await? {
             let sources: Vec<_> = new
                 .live_columns()

@@ -9,7 +9,7 @@ use flotilla_sql_syntax::ast::{
 use flotilla_sql_types::{Error, Result, Type, code};
 
 use super::names::{self, Found};
-use super::{indexes, owners, rename, storages};
+use super::{composites, indexes, owners, rename, storages};
 use crate::schema::acl::Class;
 use crate::schema::system::{EXTENSIONS, PG_CATALOG};
 use crate::schema::{
@@ -342,7 +342,13 @@ pub(super) async fn alter(cx: &mut Context, alter: &AlterObject) -> Result<()> {
         }
         _ => return Err(wrong_kind(&alter.name.name, "a table")),
     }
-    storages::write(cx, object).await
+    let oid = object.oid();
+    storages::write(cx, object).await?;
+    match alter.change {
+        // An earlier release has stored composite literals as text.
+        ObjectChange::Enum(EnumChange::Rename { .. }) => composites::check_users(cx, oid, "labels"),
+        _ => Ok(()),
+    }
 }
 
 pub(super) async fn comment(cx: &mut Context, on: &Commented, text: Option<String>) -> Result<()> {

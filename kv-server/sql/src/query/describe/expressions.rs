@@ -6,7 +6,8 @@ use flotilla_sql_types::{Category, Modifier, NO_MODIFIER, Type, Value, from_text
 
 use super::{Printer, Style};
 use crate::query::bind::{ColumnNote, FIELD_MARK, field_name, labels_of, node_id};
-use crate::schema::{BY_OID, extensions, type_object};
+use crate::query::{Binder, Scope};
+use crate::schema::{BY_OID, Space, extensions, type_object};
 
 /// The functions that are keywords without parentheses.
 const KEYWORDS: &str = "current_catalog current_date current_role current_time current_timestamp current_user localtime localtimestamp session_user user";
@@ -151,6 +152,20 @@ impl Printer<'_> {
                     .collect();
                 format!("{BY_OID}.\"{}\"({})", ty.0, ranks.join(", "))
             }
+            (_, Style::Stored) if self.is_unstable_composite(ty) => {
+                // The objects that the fields' types name are dependencies of the composite type.
+                let known = self.uses.clone();
+                let text = self.constructor(ty, value);
+                let is_type = |oid: u32| {
+                    self.catalog
+                        .object(oid)
+                        .is_some_and(|it| it.space() == Space::Types)
+                };
+                self.uses
+                    .retain(|oid| known.contains(oid) || !is_type(*oid));
+                // The one argument marks a constant, and older members give it the same value.
+                format!("COALESCE({text})")
+            }
             (Value::Int(oid), Style::Stored) if ty.is_oid_alias() => {
                 self.uses
                     .extend(self.catalog.object(*oid as u32).map(|object| object.oid()));
@@ -163,12 +178,71 @@ impl Printer<'_> {
         }
     }
 
+    /// Whether the text of a composite value, or of an array of those, can change its meaning by a rename or a setting.
+    fn is_unstable_composite(&self, ty: Type) -> bool {
+        let table = self.catalog.composite(ty.element().unwrap_or(ty));
+        table.is_some_and(|table| {
+            table.live_columns().any(|(_, field)| {
+                let element = field.ty.element().unwrap_or(field.ty);
+                element.is_named()
+                    || element.category() == Category::DateTime
+                    || self.is_unstable_composite(element)
+            })
+        })
+    }
+
+    /// The stored form of a value as `ROW` and `ARRAY` of its parts.
+    fn constructor(&mut self, ty: Type, value: &Value) -> String {
+        let name = self.type_name(ty, NO_MODIFIER);
+        match (value, ty.element()) {
+            (Value::Record(record), _) => {
+                let fields = record.shape.iter().zip(&record.values);
+                let fields: Vec<_> = fields
+                    .map(|(it, value)| self.constructor(it.1, value))
+                    .collect();
+                format!("ROW({})::{name}", fields.join(", "))
+            }
+            (Value::Array(all), Some(element))
+                if element.is_composite() || element.is_oid_alias() =>
+            {
+                let all: Vec<_> = all.iter().map(|it| self.constructor(element, it)).collect();
+                format!("ARRAY[{}]::{name}", all.join(", "))
+            }
+            (Value::Null, _) => self.constant(ty, value),
+            _ if ty.element().unwrap_or(ty).is_named() => self.constant(ty, value),
+            _ => {
+                let mut exact = self.types.clone();
+                exact.extra_float_digits = 1;
+                format!("{}::{name}", quoted(&to_text(ty, value, &exact)))
+            }
+        }
+    }
+
+    /// The literal that [`Self::constant`] has stored as a constructor.
+    fn constructed(&mut self, expr: &Expr) -> Option<String> {
+        let ty = self.type_of(expr);
+        if self.style == Style::Stored || !self.is_unstable_composite(ty) {
+            return None;
+        }
+        let mut binder = Binder::new(self.catalog, self.types, Vec::new());
+        let bound = binder
+            .expression(expr, &Scope::empty(), "stored expressions")
+            .ok()?
+            .expr;
+        let is_constant = !bound.may_wait() && !bound.is_volatile();
+        let value = is_constant
+            .then(|| bound.eval_pure(&[], self.types))?
+            .ok()?;
+        Some(self.constant(ty, &value))
+    }
+
     /// A string, as a constant of the type that its place gives it.
     fn literal(&mut self, expr: &Expr, text: &str) -> String {
         let ty = self.target_of(expr);
         let element = ty.element().unwrap_or(ty);
         // Their meaning must not change with the session's settings, or with the type of a column.
         let is_fixed = element.is_named()
+            || self.is_unstable_composite(ty)
             || matches!(element.category(), Category::DateTime | Category::String);
         match from_text(ty, text, self.types) {
             Ok(value) if ty != Type::UNKNOWN && (is_fixed || self.style != Style::Stored) => {
@@ -528,7 +602,16 @@ impl Printer<'_> {
                 branches,
                 otherwise,
             } => self.case(expr, operand.as_deref(), branches, otherwise.as_deref()),
-            K::Coalesce(values) => format!("COALESCE({})", self.arguments(values)),
+            K::Coalesce(values) => match &values[..] {
+                [
+                    only @ Expr {
+                        kind: K::Cast { .. },
+                        ..
+                    },
+                ] => self.constructed(only),
+                _ => None,
+            }
+            .unwrap_or_else(|| format!("COALESCE({})", self.arguments(values))),
             K::Greatest(values) => format!("GREATEST({})", self.arguments(values)),
             K::Least(values) => format!("LEAST({})", self.arguments(values)),
             K::NullIf(left, right) => {

@@ -1,0 +1,51 @@
+-- Each way in which a stored expression holds the label of an enum follows a rename, also when another label takes the old name.
+create type e as enum ('a', 'z');
+create domain de as e default 'a' check (value in ('a', 'z'));
+create type w as (e e, n int);
+create domain dw as w default '(a,2)' check (value <> '(z,0)'::w or (value).e = 'a');
+create type nested as (w w, ws w[], es e[], d de, s varchar(9), f float8, at timestamptz, c char(3));
+create table base (e e, n int);
+create table t (id int, plain e default 'a', list e[] default '{a,z,NULL}', dom de, doms de[] default '{a}', w w default '(a,1)',
+  ws w[] default '{"(a,1)",NULL,"(,)"}', none w[] default '{}', dw dw, explicit dw default '(a,3)'::dw, built w default row('a', 4),
+  cast_row w default row('a', 5)::w, items e[] default array['a', 'z']::e[], rows w[] default array['(a,6)', row('a', 7)]::w[], base base default '(a,8)');
+set timezone = 'Asia/Tokyo'; set extra_float_digits = -3;
+create table deep (id int, n nested default '("(a,1)","{""(a,2)""}","{a}",a,"it''s",0.1234567890123456,2020-01-01 12:00,x)');
+reset timezone; reset extra_float_digits;
+create table checked (w w check (w <> '(a,0)'::w), ws w[] check (not '{"(a,0)"}' <@ ws), e e check (case e when 'a' then false else true end),
+  g bool generated always as (w = '(a,1)'::w) stored);
+create unique index partial on t (id) where w = '(a,1)'::w;
+create index computed on t (coalesce(w, '(a,9)'));
+create view v as select '(a,1)'::w, ('(a,2)'::w).e as field, (select w from t where w in ('(a,1)'::w, '(z,1)'::w) limit 1) as found, nullif(plain, 'z'), '{"(a,3)"}'::w[] as ws from t;
+create view sets as select 'a' as e, '(a,1)' as w union all select plain, w from t;
+create view listed as select * from (values ('a'::e, '(a,1)'::w), ('a', '(a,2)')) x;
+create view calls as select array_append(list, 'a'), lag(w, 1, '(a,1)') over (), plain = any ('{a}') as any from t;
+create materialized view m as select * from unnest('{"(a,1)"}'::w[]);
+create function f(x w default '(a,1)', y e default 'a') returns text language sql return x::text || y || '(a,2)'::w::text;
+create function found() returns bigint language sql begin atomic select count(*) from t where w = '(a,9)'::w and plain = 'a'; end;
+create function note() returns trigger language plpgsql as $$ begin raise notice 'fired'; return new; end $$;
+create trigger note before insert on t for each row when (new.w = '(a,9)'::w) execute function note();
+insert into t (id) values (1);
+alter table t add late w default '(a,10)';
+alter type e rename value 'a' to 'b';
+alter type e rename value 'z' to 'a';
+insert into t (id) values (2);
+insert into t (id) values (2);
+insert into t (id, w) values (9, '(b,9)');
+select found();
+select * from t order by id;
+insert into deep values (1) returning n;
+insert into checked (w) values ('(b,0)');
+insert into checked (ws) values ('{"(b,0)"}');
+insert into checked (e) values ('b');
+insert into checked values ('(b,1)', '{"(a,0)"}', 'a') returning g;
+select id from t where coalesce(w, '(b,9)') = '(b,9)'::w;
+select * from v limit 1;
+select * from sets order by 2;
+select * from listed;
+select * from calls limit 1;
+refresh materialized view m;
+select * from m;
+select f();
+select column_name, column_default from information_schema.columns where table_name in ('t', 'deep') and column_name in ('w', 'ws', 'base', 'late', 'n') order by 1;
+select pg_get_indexdef('partial'::regclass), pg_get_indexdef('computed'::regclass);
+delete from t;

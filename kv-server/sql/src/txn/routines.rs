@@ -29,6 +29,8 @@ pub(crate) struct RoutineCall {
     pub(crate) result: Declared,
     /// The fields of a `record`, if output parameters or the caller define them.
     pub(crate) fields: Option<(Shape, Vec<Modifier>)>,
+    /// The collation that the arguments give the routine's variables, unless it is the default or makes no difference.
+    pub(crate) collation: Option<&'static str>,
 }
 
 impl PartialEq for RoutineCall {
@@ -36,6 +38,7 @@ impl PartialEq for RoutineCall {
         self.named.oid == other.named.oid
             && self.types == other.types
             && self.fields == other.fields
+            && self.collation == other.collation
     }
 }
 
@@ -67,6 +70,7 @@ impl RoutineCall {
             routine: routine.clone(),
             types,
             result: resolve(routine.result)?,
+            collation: None,
             fields,
         })
     }

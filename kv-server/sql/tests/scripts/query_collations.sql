@@ -24,3 +24,18 @@ insert into u values ('aÉ', 'É');
 insert into u values ('aé', '') on conflict (upper(e)) do nothing;
 select e from u where upper(e) = 'Aé';
 select indexdef from pg_indexes where tablename = 'u' order by 1;
+-- The collation of the arguments is that of a routine's variables and of its result.
+create function lo(x text) returns text language sql as 'select lower(x)';
+create function same(x text) returns text language sql immutable return x;
+create function outer_lo(x text) returns text language sql immutable as 'select lo(x)';
+create function parsed(x text) returns text language sql immutable return lower(x) || lo(x);
+create function vars(x text) returns text language plpgsql as $$ declare y text := 'É'; z text collate "C.utf8" := 'É'; begin return lower(x) || lower(y) || lower(z) || lower('É'); end $$;
+create function each_lo(variadic xs text[]) returns setof text language sql as 'select lower(xs[1])';
+create table words (plain text, c text collate "C");
+create unique index on words (outer_lo(c));
+create view lowered as select lo(plain) as plain, lo(c) as c from words;
+insert into words values ('É', 'É'), ('é', 'é');
+select lo('É'), lo('É' collate "C"), lo('É'), outer_lo('É' collate "C"), lower(same('É' collate "C")), parsed('É' collate "C"), vars('É'), vars('É' collate "C");
+select * from lowered order by c;
+select c from words where outer_lo(c) = 'É';
+select x, lower(x) from each_lo('É' collate "C") x;

@@ -106,3 +106,42 @@ fn new_check_keeps_the_current_rules_after_a_rename() {
     );
     assert_eq!(member.query(session, "insert into t values ('٣')"), "23514");
 }
+
+#[test]
+fn rename_of_a_label_is_refused_while_a_literal_holds_it_as_text() {
+    let member = Member::new();
+    let session = &mut member.connect();
+    member.run(
+        session,
+        "create type e as enum ('a'); create type w as (e e); create table t (w w default '(a)')",
+    );
+    let oid =
+        |session: &mut _, name| member.query(session, &format!("select '{name}'::regtype::oid"));
+    let constant = format!("ROW(pg_oid.\"{}\"(0))", oid(session, "e"));
+    patch_descriptors(&member, &constant, "'(a)'");
+    let rename = "alter type e rename value 'a' to 'b'";
+    assert_eq!(member.query(session, rename), "0A000");
+    member.run(
+        session,
+        &format!("alter table t alter w set default '(a)'; {rename}"),
+    );
+    assert_eq!(
+        member.query(session, "insert into t default values returning w"),
+        "(b)"
+    );
+}
+
+#[test]
+fn index_that_passes_no_collation_to_its_function_keeps_its_keys() {
+    let member = Member::new();
+    let session = &mut member.connect();
+    member.run(session, "create function lo(x text) returns text language sql immutable as 'select lower(x)'; create table t (v text collate \"C\");
+        create unique index on t (lo(v)); set enable_seqscan = off");
+    patch_descriptors(&member, "pg_oid_collated", "pg_oid");
+    member.run(session, "insert into t values ('É')");
+    assert_eq!(member.query(session, "insert into t values ('é')"), "23505");
+    assert_eq!(
+        member.query(session, "select v from t where lo(v) = 'É'"),
+        "É"
+    );
+}

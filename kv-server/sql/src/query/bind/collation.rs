@@ -9,6 +9,7 @@ use flotilla_sql_types::{Category, Error, Result, Type, code};
 
 use super::{Binder, Typed, fail, unsupported};
 use crate::query::plan::{Callee, Expr, Op, ascii};
+use crate::schema::routine::{Language, Routine};
 
 const NAMES: [&str; 6] = ["default", "C", "POSIX", "ucs_basic", "C.utf8", "C.UTF-8"];
 const C: u8 = 1;
@@ -44,6 +45,14 @@ impl Collation {
     /// The collation of a table's column.
     pub(super) fn declared(name: Option<&str>) -> Self {
         Self::Implicit(name.map_or(0, |name| number(name).unwrap_or(UNICODE)))
+    }
+
+    /// Its name, unless it is the default or a conflict.
+    pub(super) fn name(self) -> Option<&'static str> {
+        match self.implicit() {
+            Self::Implicit(number @ C..) => Some(NAMES[usize::from(number)]),
+            _ => None,
+        }
     }
 
     /// The collation as a query sees it in the column of a subquery.
@@ -110,10 +119,31 @@ impl Binder<'_> {
     /// The name of the collation of a column of the last result, unless it is the default.
     pub(crate) fn result_collation(&self, position: usize) -> Option<&'static str> {
         let found = self.result_collations.iter().find(|it| it.0 == position)?;
-        match found.1.implicit() {
-            Collation::Implicit(number @ C..) => Some(NAMES[usize::from(number)]),
-            _ => None,
+        found.1.name()
+    }
+
+    /// Whether the collation of its variables may change what a routine does. Only the functions of [`ascii::may_differ`] depend on one,
+    /// but dynamic SQL and other routines may call those.
+    pub(super) fn may_depend_on_collation(&self, routine: &Routine) -> bool {
+        const WORDS: [&str; 7] = [
+            "execute",
+            "ilike",
+            "initcap",
+            "lower",
+            "similar",
+            "substring",
+            "upper",
+        ];
+        // PostgreSQL fixes the collations of a parsed body when it creates the routine.
+        if matches!(routine.language, Language::Return | Language::Atomic) {
+            return false;
         }
+        let body = routine.body.to_ascii_lowercase();
+        let is_routine = |word: &str| self.catalog.routines_named(word).next().is_some();
+        body.contains(['~', '"'])
+            || (body.split(|c: char| !c.is_alphanumeric() && c != '_' && c != '$')).any(|word| {
+                WORDS.contains(&word) || word.starts_with("regexp_") || is_routine(word)
+            })
     }
 
     /// Whether a call must treat only ASCII characters as letters. `rest` follows its first argument.

@@ -55,6 +55,7 @@ pub(super) use notes::{ColumnNote, NodeId, Notes, node_id};
 pub(crate) use paths::split_target;
 pub(super) use records::{FIELD_MARK, field_name};
 use records::{RowType, WrittenField};
+pub(super) use routines::COLLATED;
 use scope::Relation;
 pub(crate) use scope::Scope;
 pub(crate) use target::{Point, TargetRows};

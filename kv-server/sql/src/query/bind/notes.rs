@@ -40,6 +40,8 @@ pub(crate) struct Notes {
     pub(crate) domains: HashSet<NodeId>,
     /// By offset, the user's function that a call means.
     pub(crate) routines: BTreeMap<usize, Arc<crate::schema::Named>>,
+    /// The offsets of those calls whose arguments have a collation.
+    pub(crate) collated: BTreeSet<usize>,
     /// By the offset of such a call, the first argument that goes into its variadic parameter.
     pub(crate) variadic: BTreeMap<usize, usize>,
     /// By the offset of such a call in `FROM`, the names of its columns. A dropped column of its composite type has none.

@@ -1,6 +1,7 @@
 //! Calls of the functions and procedures that users have created.
 //!
 //! A stored definition names such a function `pg_oid."OID".name`. Its other names mean built-in functions, whatever is created later.
+//! A call whose arguments have a collation starts with [`COLLATED`] instead. Earlier releases passed no collation, and their indexes rely on that.
 
 use std::sync::Arc;
 
@@ -23,6 +24,8 @@ use crate::schema::routine::{TRIGGER, polymorphism};
 use crate::schema::{BY_OID, FoundRoutine, Privileges};
 use crate::txn::RoutineCall;
 
+pub(crate) const COLLATED: &str = "pg_oid_collated";
+
 type Fields = (Shape, Vec<Modifier>);
 
 pub(crate) struct BoundCall {
@@ -31,6 +34,8 @@ pub(crate) struct BoundCall {
     pub(crate) arguments: Vec<Expr>,
     /// For each output parameter of a procedure, the statement's parameter that is its whole argument.
     pub(crate) outputs: Vec<Option<usize>>,
+    /// That of the result.
+    collation: Collation,
 }
 
 fn check_names(arguments: &[Argument<'_>]) -> Result<()> {
@@ -56,6 +61,10 @@ fn check_names(arguments: &[Argument<'_>]) -> Result<()> {
     Ok(())
 }
 
+fn is_stored(call: &ast::Call) -> bool {
+    matches!(call.name.database.as_deref(), Some(BY_OID | COLLATED))
+}
+
 fn is_marked(expr: &ast::Expr) -> bool {
     !std::ptr::eq(Argument::of(expr).value, expr)
 }
@@ -63,7 +72,7 @@ fn is_marked(expr: &ast::Expr) -> bool {
 impl<'a> Binder<'a> {
     fn routines_for(&self, name: &ast::QualifiedName) -> Vec<FoundRoutine<'a>> {
         match (name.database.as_deref(), name.schema.as_deref()) {
-            (Some(BY_OID), Some(oid)) => {
+            (Some(BY_OID | COLLATED), Some(oid)) => {
                 Vec::from_iter(oid.parse().ok().and_then(|oid| self.catalog.routine(oid)))
             }
             _ if self.is_in_definition => Vec::new(),
@@ -122,7 +131,7 @@ impl<'a> Binder<'a> {
             call.name.schema.as_deref(),
             call.arguments.iter().any(is_marked),
         );
-        if call.name.database.as_deref() != Some(BY_OID) {
+        if !is_stored(call) {
             self.catalog.check_database(&call.name)?;
             schema
                 .map(|schema| self.catalog.schema(schema))
@@ -200,6 +209,10 @@ impl<'a> Binder<'a> {
                 "trigger functions can only be called as triggers",
             ));
         }
+        let collation = match call.name.database.as_deref() {
+            Some(BY_OID) => Collation::DEFAULT,
+            _ => self.common_collation(&values)?,
+        };
         for (position, parameter) in routine.parameters.iter().enumerate() {
             if let Some(default) = parameter
                 .default
@@ -256,13 +269,21 @@ impl<'a> Binder<'a> {
         }
         if let Some(notes) = &mut self.notes {
             notes.routines.insert(offset, named.clone());
+            notes
+                .collated
+                .extend((collation != Collation::DEFAULT).then_some(offset));
             if chosen.collects {
                 notes.variadic.insert(offset, arguments.len() - 1);
             }
         }
         let outputs = routine.outputs().map(|it| sources[it.0]).collect();
+        let mut call = RoutineCall::new((named, routine), &|ty| elements.resolve(ty))?;
+        call.collation = collation
+            .name()
+            .filter(|_| self.may_depend_on_collation(routine));
         Ok(Some(Box::new(BoundCall {
-            call: RoutineCall::new((named, routine), &|ty| elements.resolve(ty))?,
+            call,
+            collation,
             arguments,
             outputs,
         })))
@@ -372,7 +393,7 @@ impl<'a> Binder<'a> {
             )?,
             false => Expr::Apply(Op::Routine(call), bound.arguments),
         };
-        Ok(Some(Typed { expr, ..result }))
+        Ok(Some(Typed { expr, ..result }.collated(bound.collation)))
     }
 
     /// Binds the statement `CALL`.
@@ -463,7 +484,8 @@ impl<'a> Binder<'a> {
                     .outputs()
                     .map(|it| &*it.1.name)
                     .find(|name| !name.is_empty());
-                let column = computed_column(own.unwrap_or(name), result.ty, result.modifier);
+                let mut column = computed_column(own.unwrap_or(name), result.ty, result.modifier);
+                column.collation = result.collated(bound.collation).collation;
                 let call = SetCall {
                     function: SetFunction::Routine(Arc::new(bound.call)),
                     arguments: bound.arguments,
@@ -487,7 +509,7 @@ impl<'a> Binder<'a> {
             return given.to_vec();
         };
         let (table, mut names) = (self.catalog.composite(result.ty), given.to_vec());
-        if let Some(table) = table.filter(|_| call.name.database.as_deref() == Some(BY_OID)) {
+        if let Some(table) = table.filter(|_| is_stored(call)) {
             let (stored, ordinality) = given.split_at(given.len().saturating_sub(rest.len()));
             let added = |mut text: String| {
                 while given.iter().any(|it| it.text == text) {

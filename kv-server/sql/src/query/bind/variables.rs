@@ -94,9 +94,9 @@ impl Binder<'_> {
             ),
             None => Typed {
                 modifier: *modifier,
-                collation: Collation::declared(collation.as_deref()),
                 ..Typed::new(Expr::Held, *ty, offset)
-            },
+            }
+            .collated(Collation::declared(collation.as_deref())),
         }
     }
 

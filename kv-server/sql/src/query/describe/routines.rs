@@ -7,7 +7,7 @@ use flotilla_sql_types::{Error, Result, Value, reference};
 
 use super::expressions::quoted;
 use super::{Printer, Style, names, show_expression};
-use crate::query::bind::{Binder, Scope, column_name};
+use crate::query::bind::{Binder, COLLATED, Scope, column_name};
 use crate::query::plan::CatalogCall;
 use crate::schema::routine::{Language, Parameter, Routine, Trigger, polymorphism};
 use crate::schema::system::Cell;
@@ -39,7 +39,12 @@ impl Printer<'_> {
         self.uses.insert(named.oid);
         let name = match self.style {
             Style::Stored => format!(
-                "{BY_OID}.\"{}\".{}",
+                "{}.\"{}\".{}",
+                if self.notes.collated.contains(&call.name.offset) {
+                    COLLATED
+                } else {
+                    BY_OID
+                },
                 named.oid,
                 quote_identifier(&call.name.name)
             ),

@@ -151,7 +151,8 @@ impl Frame {
                         .clone(),
                 )
             });
-            it.collation.clone_from(&program.variables[slot].collation);
+            let inherited = || self.call.collation.map(str::to_owned);
+            it.collation = program.variables[slot].collation.clone().or_else(inherited);
             it
         });
         let mut variables = Variables::new(program.names.clone(), slots.collect());

@@ -27,6 +27,17 @@ pub use values::{ColumnIndex, FromSql, Row, ToSql, Value};
 /// Notifications that may wait for the program.
 const NOTIFICATIONS_MAX: usize = 10_000;
 
+/// Runs work that may recurse as deeply as SQL's limits allow. If the thread has too little stack left, the work gets one of its own.
+fn with_stack<T>(work: impl FnOnce() -> T) -> T {
+    // A little less than a new thread has, or in an unoptimised build the main thread, so that those need no other.
+    #[cfg(target_os = "linux")]
+    let work = || match cfg!(debug_assertions) {
+        true => stacker::maybe_grow(7680 << 10, 16 << 20, work),
+        false => stacker::maybe_grow(1792 << 10, 4 << 20, work),
+    };
+    work()
+}
+
 /// A connection to one SQL database, with its own transaction, settings and locks. Its methods block.
 ///
 /// Outside `BEGIN` each call is a transaction, which is on disk when the call returns. Dropping the session rolls back an open
@@ -51,6 +62,12 @@ pub struct Notification {
     pub channel: String,
     /// The payload; empty if there is none.
     pub payload: String,
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        self.end("it was dropped");
+    }
 }
 
 impl fmt::Debug for Session {
@@ -90,11 +107,13 @@ impl Db {
             },
             settings: &[],
         };
-        let connected = block_on(async {
-            if !shared.is_read_only {
-                engine.ensure_database(database).await?;
-            }
-            engine.connect(startup).await
+        let connected = with_stack(|| {
+            block_on(async {
+                if !shared.is_read_only {
+                    engine.ensure_database(database).await?;
+                }
+                engine.connect(startup).await
+            })
         });
         Ok(Session {
             inner: Ok(connected.map_err(|error| explain(&shared, error))?),
@@ -226,11 +245,14 @@ impl Session {
                 }
                 Event::Lost(reason) => reason,
             };
-            self.inner = Err(types::Error::new(
-                code::ADMIN_SHUTDOWN,
-                format!("the session has ended: {reason}"),
-            ));
+            self.end(&reason);
         }
+    }
+
+    /// Dropping a plan is as deep a recursion as running it.
+    fn end(&mut self, reason: &str) {
+        let text = format!("the session has ended: {reason}");
+        with_stack(|| self.inner = Err(types::Error::new(code::ADMIN_SHUTDOWN, text)));
     }
 
     /// Without parameters, `text` is a script.
@@ -242,22 +264,25 @@ impl Session {
     ) -> Result<()> {
         self.shared.check()?;
         self.collect_events(&mut Context::from_waker(Waker::noop()));
-        let outcome = self.proposer.block_on(async {
-            let session = self.inner.as_mut().map_err(|reason| reason.clone())?;
-            // The server reports this case only in the command tag, which a caller here does not see.
-            if matches!(session.status(), Status::Failed) && starts_with_commit(text) {
-                session.simple("ROLLBACK", results).await?;
-                let text = "the transaction was rolled back, because one of its statements failed";
-                return Err(types::Error::new(code::IN_FAILED_SQL_TRANSACTION, text));
-            }
-            let outcome = match parameters {
-                Some(parameters) => run_one(session, text, parameters, results).await,
-                None => session.simple(text, results).await,
-            };
-            if outcome.is_err() {
-                session.fail().await;
-            }
-            outcome
+        let outcome = with_stack(|| {
+            self.proposer.block_on(async {
+                let session = self.inner.as_mut().map_err(|reason| reason.clone())?;
+                // The server reports this case only in the command tag, which a caller here does not see.
+                if matches!(session.status(), Status::Failed) && starts_with_commit(text) {
+                    session.simple("ROLLBACK", results).await?;
+                    let text =
+                        "the transaction was rolled back, because one of its statements failed";
+                    return Err(types::Error::new(code::IN_FAILED_SQL_TRANSACTION, text));
+                }
+                let outcome = match parameters {
+                    Some(parameters) => run_one(session, text, parameters, results).await,
+                    None => session.simple(text, results).await,
+                };
+                if outcome.is_err() {
+                    session.fail().await;
+                }
+                outcome
+            })
         });
         outcome.map_err(|error| explain(&self.shared, error))
     }

@@ -202,3 +202,30 @@ fn transaction_beyond_one_request_spills_and_commits_atomically() {
     sql.execute("COMMIT", &[]).unwrap();
     assert_eq!(number(&mut other, total), rows * bytes);
 }
+
+#[test]
+fn deepest_statements_run_on_a_thread_with_a_small_stack() {
+    let nest = |form: &str, core: &str, depth| {
+        (0..depth).fold(core.to_owned(), |inner, _| form.replace('@', &inner))
+    };
+    let windows: Vec<_> = (1..=16)
+        .map(|n| format!("max(k) over (order by k + {n})"))
+        .collect();
+    let level = format!("(select greatest({}) k from @ x)", windows.join(","));
+    let queries = [
+        format!("select {}", nest("abs(@)", "(select 1)", 90)),
+        format!("select k from {} x", nest(&level, "(select 1 k)", 17)),
+    ];
+    let db = Db::temporary().unwrap();
+    let run = || {
+        let mut sql = db.sql("app").unwrap();
+        for (at, query) in queries.iter().enumerate() {
+            assert_eq!(number(&mut sql, query), 1);
+            // The session keeps this plan until it is dropped.
+            sql.execute_script(&format!("prepare p{at} as {query}; execute p{at}"))
+                .unwrap();
+        }
+    };
+    let small = std::thread::Builder::new().stack_size(64 << 10);
+    std::thread::scope(|scope| small.spawn_scoped(scope, run).unwrap().join().unwrap());
+}

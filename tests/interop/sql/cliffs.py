@@ -12,6 +12,8 @@ from sessions import Session
 ROWS = (200, 2_000, 10_000, 20_000)
 CASES_PER_ROUND = 250
 FACTOR = 10
+# Of each 1,000 queries, this many may exceed the factor, since estimates from a sample sometimes err.
+CLIFFS_PER_THOUSAND = 5
 # Flotilla reads in batches, so it may read this many rows that a query turns out not to need.
 ROWS_IGNORED = 2_048
 # Of PostgreSQL's indexes on these tables. Both err towards fewer rows.
@@ -106,6 +108,9 @@ def check(reference: Server, subject: Server, cases: int, seed: int) -> str:
                 if found:
                     pair.agree(f"SELECT count(*), sum(id), sum(a), sum(b), count(up), min(s), sum(id % 7 * up) FROM ({query}) checked")
     summary = f"of {compared} queries from seed {seed}, {len(cliffs)} read over {FACTOR} times PostgreSQL's rows, and {len(pair.differences)} differ"
-    if cliffs or pair.differences or compared < cases // 4:
-        raise Failed("\n\n".join([*pair.differences[:REPORTED_MAX], *sorted(cliffs, key=len)[:REPORTED_MAX], summary]))
+    reports = [*pair.differences[:REPORTED_MAX], *sorted(cliffs, key=len)]
+    if 1000 * len(cliffs) > CLIFFS_PER_THOUSAND * compared or pair.differences or compared < cases // 4:
+        raise Failed("\n\n".join([*reports, summary]))
+    for report in reports:
+        print(report, end="\n\n")
     return summary

@@ -19,6 +19,7 @@ import jobs
 import joins
 import keys
 import large
+import migrations
 import pgbench
 import programs
 import search
@@ -36,6 +37,7 @@ SIZES = {
     "large-queries": ("statements of `cliffs`", 250, 5_000),
     "graphs": ("graphs of `keys`", 60, 5_000),
     "orders": ("cases of `state`", 200, 20_000),
+    "builds": ("rounds of index builds of `migrations`", 1, 100),
     "rows": ("rows of `large`", 500_000, 20_000_000),
     "issues": ("issues of `gitea`", 60, 600),
     "tasks": ("tasks of `tasks`", 300, 3_000),
@@ -52,6 +54,7 @@ def main() -> int:
         "drivers": (1, lambda members: clients.check(reference(), members[0], work)),
         "isolation": (1, lambda members: isolation.check(reference(), members[0])),
         "waits": (1, lambda members: waits.check(reference(), members[0], size("waits"), options.seed)),
+        "migrations": (1, lambda members: migrations.check(reference(), members, size("builds"), options.seed)),
         "differential": (1, lambda members: differential.check(reference(), members[0], size("cases"), options.seed)),
         "joins": (1, lambda members: joins.check(reference(), members[0], size("queries"), options.seed)),
         "keys": (1, lambda members: keys.check(reference(), members[0], size("graphs"), options.seed)),
@@ -68,6 +71,7 @@ def main() -> int:
         "corpus": (1, lambda members: corpus.check(reference(), members[0])),
         "corpus-rewrites": (1, lambda members: corpus.check(reference(), members[0], varies_rewrites=True)),
         "rewrites": (1, lambda members: joins.check(reference(), members[0], size("queries"), options.seed, varies_rewrites=True)),
+        "migrations-cluster": (3, lambda members: migrations.check(reference(), members, size("builds"), options.seed)),
         "cliffs": (1, lambda members: cliffs.check(reference(), members[0], size("large-queries"), options.seed)),
         "search": (1, lambda members: search.check(reference(), members[0], size("cases"), options.seed)),
         "large": (0, lambda _: large.check(work, size("rows"))),

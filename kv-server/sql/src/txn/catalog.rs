@@ -409,7 +409,7 @@ impl Context {
         }
         match self.newer_catalog().await? {
             // A change that does not wait for a table's writers lets them continue with the descriptor that they have.
-            Some(_) if self.txn.state.written_versions.contains(&table.version) => Ok(()),
+            Some(_) if self.txn.state.written_tables.contains(&table.oid) => Ok(()),
             Some(newer) if newer.table_by_oid(table.oid).is_none_or(|t| **t != *table) => {
                 Err(self.restart())
             }

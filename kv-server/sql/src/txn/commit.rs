@@ -146,7 +146,7 @@ impl Context {
     pub(crate) fn savepoint(&mut self) -> Savepoint {
         self.txn.mark = self.txn.mark.saturating_add(1);
         let (pinned, state) = (self.pin_catalog(), &self.txn.state);
-        let oids = state.newer_storages.len() + 2 * state.written_versions.len();
+        let oids = state.newer_storages.len() + state.written_tables.len();
         let bytes = pinned + state.constraints.copied_bytes() + oids * size_of::<u64>();
         Savepoint {
             // Beyond the limits, the session's next charge fails.
@@ -296,7 +296,7 @@ impl Context {
         state.constraints = Queue::default();
         self.routines.due = None;
         state.newer_storages.clear();
-        state.written_versions.clear();
+        state.written_tables.clear();
         state.settings = state.lasting_settings.clone();
         self.view = View {
             at: 0,

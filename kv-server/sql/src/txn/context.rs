@@ -118,8 +118,8 @@ pub(super) struct State {
     pub(super) schema: Schema,
     /// See [`Context::note_newer_storage`].
     pub(super) newer_storages: BTreeSet<u32>,
-    /// Above READ COMMITTED, the versions of tables that were current when the transaction had locked them for writing.
-    pub(super) written_versions: BTreeSet<u128>,
+    /// Above READ COMMITTED, the tables that were unchanged since the snapshot when the transaction had locked them for writing.
+    pub(super) written_tables: BTreeSet<u32>,
     pub(super) constraints: Queue,
     /// The settings in effect, and those that remain after the commit.
     pub(super) settings: Arc<Settings>,
@@ -261,7 +261,7 @@ impl Context {
             role_changes: None,
             schema: Schema::empty(),
             newer_storages: BTreeSet::new(),
-            written_versions: BTreeSet::new(),
+            written_tables: BTreeSet::new(),
             constraints: Queue::default(),
             settings: settings.clone(),
             lasting_settings: settings.clone(),

@@ -302,7 +302,7 @@ impl Context {
         }
         self.check_table(table).await?;
         if mode == Mode::RowExclusive && self.isolation() != Isolation::ReadCommitted {
-            self.txn.state.written_versions.insert(table.version);
+            self.txn.state.written_tables.insert(table.oid);
         }
         Ok(())
     }

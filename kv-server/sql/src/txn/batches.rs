@@ -94,7 +94,7 @@ impl Context {
             spans.each_max = usize::MAX;
         }
         if let Some(database) = self.database.filter(|_| !self.is_private(&prefix)) {
-            let (at, is_checked) = self.read_timestamp(&prefix);
+            let (at, is_checked) = (self.view.at, self.checks_reads());
             let least = if has_own && self.view.writes.size.keys >= 16 {
                 MERGED_KEYS_MIN
             } else {

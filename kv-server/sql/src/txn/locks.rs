@@ -354,10 +354,7 @@ impl Context {
             Wait::Queue | Wait::Never => usize::MAX,
         };
         let mut states = Vec::with_capacity(keys.len());
-        let (at, mut positions) = (
-            self.read_timestamp(&table.storage.to_be_bytes()).0,
-            Vec::new(),
-        );
+        let (at, mut positions) = (self.view.at, Vec::new());
         let may_have_changed = at != self.txn.latest.timestamp && !bug(Bug::NoSecondRead);
         for (key, has) in keys.iter().zip(has) {
             if has
@@ -440,9 +437,8 @@ impl Context {
 
     /// Whether the view's timestamp has any of some keys that are absent as of the newest grant.
     pub(crate) async fn any_was_deleted(&self, keys: &[Bytes]) -> Result<bool> {
-        let is_unsure = |key: &Bytes| {
-            !self.is_private(key) && self.read_timestamp(key).0 != self.txn.latest.timestamp
-        };
+        let is_unsure =
+            |key: &Bytes| !self.is_private(key) && self.view.at != self.txn.latest.timestamp;
         let positions: Vec<usize> = (0..keys.len()).filter(|at| is_unsure(&keys[*at])).collect();
         let (mut spans, mut is_found) = (Spans::new(Direction::Forward), false);
         spans.needs_values = false;
@@ -470,10 +466,8 @@ impl Context {
     /// For each key of one storage that another transaction has written between the statement's view and the newest grant, its new value.
     pub(crate) async fn changes(&self, keys: &[Bytes]) -> Result<Vec<Option<Option<Bytes>>>> {
         let latest = self.txn.latest.timestamp;
-        let at = keys
-            .first()
-            .map_or(latest, |key| self.read_timestamp(key).0);
-        if at == latest {
+        let at = self.view.at;
+        if at == latest || keys.is_empty() {
             return Ok(vec![None; keys.len()]);
         }
         let before = self.get_stored(keys, at).await?;

@@ -82,7 +82,7 @@ impl Context {
             return Box::pin(self.get_system(keys)).await;
         }
         self.check_not_newer(storage_of(first))?;
-        let (at, is_checked) = self.read_timestamp(first);
+        let (at, is_checked) = (self.view.at, self.checks_reads());
         let is_own = keys.len() == 1 && self.find_write(first, &self.view.writes)?.is_some();
         let mut stored = match is_own || self.is_private(first) {
             true => None,
@@ -356,10 +356,8 @@ impl Context {
         (self.txn.snapshot).is_some_and(|moment| moment.timestamp == self.view.at)
     }
 
-    /// The timestamp at which to read a key, and whether the commit must check the read.
-    pub(super) fn read_timestamp(&self, _key: &[u8]) -> (Timestamp, bool) {
-        let is_checked =
-            self.txn.state.isolation == Isolation::Serializable && self.reads_snapshot();
-        (self.view.at, is_checked)
+    /// Whether the commit must check the reads in the statement's view.
+    pub(super) fn checks_reads(&self) -> bool {
+        self.txn.state.isolation == Isolation::Serializable && self.reads_snapshot()
     }
 }

@@ -66,7 +66,9 @@ impl Outdated {
     /// Whether the transaction has locked one of them, or one of their names.
     fn is_locked(&self, cx: &Context) -> bool {
         let is_outdated = |lock: &((Target, Mode), u32)| match lock.0.0 {
-            Target::Relation(oid) | Target::Descriptor(oid) => self.oids.contains(&oid),
+            Target::Relation(oid) => {
+                self.oids.contains(&oid) && !cx.txn.state.written_tables.contains(&oid)
+            }
             _ => false,
         };
         let is_held = |it: &(u32, String)| cx.holds(LockName::Name(it.0, &it.1), Mode::Exclusive);
@@ -404,12 +406,13 @@ impl Context {
 
     /// Restarts the statement if a table, which it has just locked, differs from the one for which it was planned.
     pub(crate) async fn check_table(&self, table: &Table) -> Result<()> {
-        if (self.txn.outdated.as_ref()).is_some_and(|it| it.oids.contains(&table.oid)) {
+        // A change that does not wait for a table's writers lets them continue with the descriptor that they have.
+        if self.txn.state.written_tables.contains(&table.oid) {
+            return Ok(());
+        } else if (self.txn.outdated.as_ref()).is_some_and(|it| it.oids.contains(&table.oid)) {
             return Err(self.restart());
         }
         match self.newer_catalog().await? {
-            // A change that does not wait for a table's writers lets them continue with the descriptor that they have.
-            Some(_) if self.txn.state.written_tables.contains(&table.oid) => Ok(()),
             Some(newer) if newer.table_by_oid(table.oid).is_none_or(|t| **t != *table) => {
                 Err(self.restart())
             }

@@ -126,7 +126,10 @@ fn concurrent_statement_waits_for_an_open_writer_and_nobody_waits_for_it() {
             let mut migration = pin!(query(&mut b, statement));
             assert!(waits(migration.as_mut()), "{statement}");
             member.run(&mut c, "INSERT INTO t VALUES (2, 1, 1)");
-            member.run(&mut a, "UPDATE t SET n = 3 WHERE id = 1; COMMIT");
+            member.run(
+                &mut a,
+                "INSERT INTO t VALUES (3, 1); UPDATE t SET n = 3 WHERE id = 1; COMMIT",
+            );
             assert!(
                 statement.starts_with(&member.finish(migration)),
                 "{statement}"

@@ -23,8 +23,8 @@ use crate::writer::Writer;
 
 /// How long a stopping host waits for what is under way.
 const DRAIN_MS: u64 = 5_000;
-/// How long an idle host sleeps at most; nothing depends on it.
-const SLEEP_TICKS_MAX: u64 = 1_000 / TICK_MS;
+/// How long an idle host sleeps at most. Its probe must notice a deleted file within a second.
+const SLEEP_TICKS_MAX: u64 = 500 / TICK_MS;
 /// How long the host stays awake for the next request when requests come that close to each other. Waking a thread, and
 /// the core that went to sleep with it, takes 30 to 60 us, twice per write that is alone; past this gap it would be paid
 /// for with a core that does nothing else. Twice as long gains a client that is alone 1 %.

@@ -27,23 +27,45 @@ impl Disks {
     }
 }
 
-/// Binds the node to its subdirectories too. A start may replace them until it has opened the log, the snapshots and the engine.
-pub(super) fn pin_subdirectories(disk: &RealFs, dir: &Path) -> Result<(), NodeError> {
+/// Whether the store needs a file or directory, given by its path in the data directory. Evidence, events and the files of other programs
+/// may be deleted at any time.
+pub(super) fn is_needed(path: &Path) -> bool {
+    let parts = path.iter().map(|part| part.to_str().unwrap_or_default());
+    let is_numbered = |name: &str, suffix| {
+        let number = name.strip_suffix(suffix);
+        number.is_some_and(|number| u64::from_str_radix(number, 16).is_ok())
+    };
+    match parts.collect::<Vec<_>>()[..] {
+        ["IDENTITY" | "PEERS" | "HISTORY" | "UNFINISHED" | "LOCK"]
+        | ["log" | "engine" | "snap" | "ranges"]
+        | ["log", "LOCK" | "MANIFEST" | "votes" | "next.tmp"]
+        | ["engine", "version" | "4" | RESERVE]
+        | ["engine", "4", "ROOT"]
+        | ["snap", "NUMBERS"] => true,
+        ["log", name] => is_numbered(name, ".seg"),
+        ["engine", "4", name] => is_numbered(name, ".tab") || is_numbered(name, ".edits"),
+        ["ranges", name] => is_numbered(name, ""),
+        ["snap", group] => group.starts_with("group-"),
+        ["snap", _, name] => name.contains(".snap") && !name.starts_with('.'),
+        _ => false,
+    }
+}
+
+/// Binds the node to its subdirectories and files too. A start may replace them until it has opened the log, the snapshots and the engine.
+pub(super) fn pin_contents(disk: &RealFs, dir: &Path) -> Result<(), NodeError> {
     let all = ["log", "engine/4", "engine", "snap"].map(|name| dir.join(name));
     (disk.pin_subdirectories(&all))
+        .and_then(|()| disk.track_existing())
         .map_err(|error| NodeError::io("cannot open a subdirectory of", dir, error))
 }
 
-/// Fails if the next start would not find what this node writes. Writes and syncs succeed on a file without a name, so nothing else notices.
-pub(super) fn check_attached(disk: &RealFs, dir: &Path) -> Result<(), String> {
-    let files = ["log/LOCK", "engine/version"].map(|name| dir.join(name));
-    let file = files.iter().find(|path| disk.is_detached(path));
-    match file.or_else(|| disk.detached_subdirectory()) {
+/// Fails if the next start would not find what this node writes.
+pub(super) fn check_attached(disk: &RealFs) -> Result<(), String> {
+    match disk.foreign_change() {
         None => Ok(()),
-        Some(path) => Err(format!(
-            "the data directory {} was removed, moved or replaced while it was open ({} is gone, or is another file); stop the \
-             database before you move its directory",
-            dir.display(),
+        Some((path, what)) => Err(format!(
+            "{} was {what} while the database was open; put it back or restore a backup if the next start refuses the directory, and \
+             stop the database before you change its files",
             path.display()
         )),
     }

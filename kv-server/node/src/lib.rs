@@ -258,6 +258,13 @@ impl Node {
         }
     }
 
+    /// The data directory, without symbolic links.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn data_dir(&self) -> &std::path::Path {
+        &self.config.data_dir
+    }
+
     /// The limit of history that the directory has.
     #[doc(hidden)]
     #[must_use]

@@ -203,6 +203,11 @@ impl NodeOptions {
         self.alone && !self.read_only
     }
 
+    /// Whether all writes reach the directory through the node's own file system.
+    pub(super) fn writes_real_files(&self) -> bool {
+        !self.read_only && self.disk.is_none()
+    }
+
     pub(super) fn is_alone(&self) -> bool {
         self.alone || cfg!(not(feature = "net"))
     }

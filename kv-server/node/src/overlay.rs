@@ -231,6 +231,10 @@ impl Vfs for Overlay {
         self.disk.absolute(path)
     }
 
+    fn canonical(&self, dir: &Path) -> io::Result<PathBuf> {
+        self.disk.canonical(dir)
+    }
+
     fn available(&self, _: &Path) -> io::Result<u64> {
         let used = self.budget.used.load(Ordering::Relaxed);
         let free = (self.budget.limit / 2).saturating_sub(used);

@@ -4,8 +4,10 @@ use std::sync::Arc;
 
 use multiraft::{Host, HostCore};
 use raft_log::Log;
+use raft_log::vfs::RealFs;
 use tracing::warn;
 
+use super::directory::check_attached;
 use super::error::NodeError;
 use super::health::{Events, Keeper};
 use super::keyspace::NodeContext;
@@ -42,6 +44,8 @@ pub(super) struct Running {
     pub(super) reconciler: Option<KeyspaceReconciler>,
     pub(super) keeper: Option<Keeper>,
     pub(super) events: Arc<Events>,
+    /// The file system, if it tracks the node's files.
+    pub(super) tracked: Option<RealFs>,
 }
 
 impl Running {
@@ -64,6 +68,8 @@ impl Running {
         self.context.hasher.stop();
         self.hosted.stop();
         self.executor.stop();
+        // A file may have been deleted since the host's last check.
+        let attached = self.tracked.as_ref().map_or(Ok(()), check_attached);
         // Each is stopped whatever became of the others; the first failure is most often the cause of the rest.
         let groups = host.end().map_err(NodeError::Host);
         let engine = self.engine.close().map_err(NodeError::Engine);
@@ -76,7 +82,7 @@ impl Running {
         self.context.hasher.join();
         let log = self.log.close().map_err(NodeError::Log);
         let peers = self.peers.check_synced().map_err(NodeError::Identity);
-        let ended = host.and(engine).and(log).and(peers);
+        let ended = host.and(attached.map_err(NodeError::Host)).and(engine).and(log).and(peers);
         self.events.note(
             "stop",
             match &ended {

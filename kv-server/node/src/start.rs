@@ -19,7 +19,7 @@ use super::checks::Hasher;
 use super::config::{
     DATA_GROUP, LOG_BYTES, NodeConfig, Observers, election_ticks, liveness, log_budget, log_options,
 };
-use super::directory::{Disks, check_attached, pin_subdirectories};
+use super::directory::{Disks, check_attached, is_needed, pin_contents};
 use super::error::NodeError;
 use super::health::{Counters, Events, Monitor, Sources};
 use super::identity::Identity;
@@ -69,7 +69,7 @@ impl Node {
         }
         let survey = Survey::of(engine.as_ref())?;
         let log = start.reach_engine(log, &survey)?;
-        pin_subdirectories(&start.disk, &start.config.data_dir)?;
+        pin_contents(&start.disk, &start.config.data_dir)?;
         start.run_groups(snapshots, engine, log, counters, on_failure)
     }
 }
@@ -111,17 +111,25 @@ impl<'a> Start<'a> {
         };
         let mut disk = RealFs::new();
         let mut vfs = on(&disk);
-        let data_dir = vfs.absolute(&config.data_dir);
-        // The process may change its working directory while the node runs.
+        // The working directory, and the symbolic links on the way, may be gone while the node runs.
+        let given = &config.data_dir;
+        let not_found = |error| NodeError::io("cannot find", given, error);
+        let dir = vfs.absolute(given).map_err(not_found)?;
+        vfs.create_dir_all(&dir)
+            .map_err(|error| NodeError::io("cannot create", &dir, error))?;
+        let dir = &match vfs.canonical(&dir) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => dir,
+            resolved => resolved.map_err(not_found)?,
+        };
         let mut config = NodeConfig {
-            data_dir: data_dir
-                .map_err(|error| NodeError::io("cannot find", &config.data_dir, error))?,
+            data_dir: dir.clone(),
             ..config.clone()
         };
-        let dir = &config.data_dir.clone();
-        vfs.create_dir_all(dir)
-            .map_err(|error| NodeError::io("cannot create", dir, error))?;
         match disk.pinned(dir) {
+            Ok(pinned) if options.writes_real_files() => {
+                disk = pinned.tracking(is_needed);
+                vfs = on(&disk);
+            }
             Ok(pinned) => (vfs, disk) = (on(&pinned), pinned),
             // An overlay or a simulated file system has created it only in memory.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -363,6 +371,7 @@ impl<'a> Start<'a> {
         let hand_over = Box::new(move |to| drop(to_hand_over.send(keyspaces::Event::HandOver(to))));
         let calls = Arc::new(NodeCalls::new(network.member_calls(), hand_over));
         let pacer = Arc::new(Pacer::new(SNAPSHOT_MADE_BYTES_PER_SECOND));
+        let tracked = options.writes_real_files().then(|| self.disk.clone());
         let host = Host::start_with(
             log.clone(),
             groups,
@@ -378,9 +387,8 @@ impl<'a> Start<'a> {
                     calls: Arc::<NodeCalls>::clone(&calls),
                     limits: ForwardLimits::new(election_ticks(config)),
                 });
-                if !options.read_only && options.disk.is_none() {
-                    let (disk, dir) = (self.disk.clone(), dir.clone());
-                    core.probe_with(Box::new(move || check_attached(&disk, &dir)));
+                if let Some(disk) = tracked.clone() {
+                    core.probe_with(Box::new(move || check_attached(&disk)));
                 }
                 context.large.wake(handle);
                 context.large_of_ranges.wake(handle);
@@ -433,6 +441,7 @@ impl<'a> Start<'a> {
             publisher: None,
             reconciler: None,
             keeper: None,
+            tracked,
             events: Arc::clone(&events),
         };
         if let Some(interval) = options.sync_interval() {

@@ -98,7 +98,7 @@ pub(super) fn serve(
     let (cluster, member) = (front.cluster, front.member);
     let sql = serving.sql(
         sql,
-        setup.node.data_dir.clone(),
+        node.data_dir().to_owned(),
         &front,
         node.ranges(),
         &metrics,
@@ -158,7 +158,7 @@ pub(super) fn serve(
             scans: Arc::clone(&serving.scans),
             options: serving.setup.options,
             peer_urls: setup.node.peer_urls,
-            data_dir: setup.node.data_dir,
+            data_dir: node.data_dir().to_owned(),
         };
         Datacenters::start(node, consul, beside, on_failure.clone())
     });

@@ -79,6 +79,10 @@ impl<H: Hooks> Vfs for H {
         self.inner().absolute(path)
     }
 
+    fn canonical(&self, dir: &Path) -> io::Result<PathBuf> {
+        self.inner().canonical(dir)
+    }
+
     fn available(&self, path: &Path) -> io::Result<u64> {
         self.inner().available(path)
     }

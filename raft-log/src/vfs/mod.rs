@@ -9,6 +9,7 @@ pub mod real;
 pub mod sim;
 #[cfg(feature = "slow")]
 mod slow;
+mod tracked;
 
 use std::fmt;
 use std::io;
@@ -65,6 +66,13 @@ pub trait Vfs: fmt::Debug + Send + Sync + 'static {
     /// back as it is.
     fn absolute(&self, path: &Path) -> io::Result<PathBuf> {
         Ok(path.to_owned())
+    }
+
+    /// The path of an existing directory without symbolic links and `..`, which stays valid when those are gone. The default returns the
+    /// path as it is.
+    #[doc(hidden)]
+    fn canonical(&self, dir: &Path) -> io::Result<PathBuf> {
+        Ok(dir.to_owned())
     }
 
     /// A file system in which the paths below an existing directory keep leading into it, even if another directory gets its name.

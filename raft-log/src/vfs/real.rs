@@ -26,6 +26,7 @@ use std::time::{Duration, Instant};
 use rustix::fs::{AtFlags, CWD, Dir, FileType, Mode, OFlags, Stat, StatVfs};
 use rustix::io::retry_on_intr;
 
+use super::tracked::{self, Attributes, Seen, Tracked};
 use super::{OpenMode, SharedVfs, Vfs, VfsFile, VfsLock};
 use crate::sort::ColdSort;
 
@@ -43,6 +44,10 @@ pub struct RealFs {
     pinned: Option<Pinned>,
     /// The same for directories below that one, each before its parent. All clones share them.
     subdirectories: Arc<OnceLock<Vec<Pinned>>>,
+    /// The files below the pinned directory that its owner needs.
+    tracked: Option<Arc<Tracked>>,
+    /// The root directory of the process when the directory was pinned.
+    root: Option<(u64, u64)>,
 }
 
 /// An open directory, and the name by which it was found.
@@ -90,6 +95,8 @@ impl RealFs {
         Ok(Self {
             pinned: Some((dir.to_owned(), self.hold(dir)?)),
             subdirectories: Arc::default(),
+            tracked: None,
+            root: id_of(CWD, Path::new("/")).ok().flatten(),
             ..self.clone()
         })
     }
@@ -112,12 +119,80 @@ impl RealFs {
         Ok(())
     }
 
-    /// A pinned subdirectory that [is detached](Self::is_detached).
+    /// The pinned file system, which also tracks the files that it writes, for [`Self::foreign_change`]. `is_needed` selects files and
+    /// directories by their path below the pinned one. Their owner must change them only through clones of the result.
     #[doc(hidden)]
     #[must_use]
-    pub fn detached_subdirectory(&self) -> Option<&PathBuf> {
-        let mut names = self.subdirectories.get()?.iter().map(|(name, _)| name);
-        names.find(|name| self.is_detached(name))
+    pub fn tracking(mut self, is_needed: fn(&Path) -> bool) -> Self {
+        let dir = self.pinned.as_ref().map(|(dir, _)| dir);
+        self.tracked = dir.map(|dir| Arc::new(Tracked::new(dir, is_needed)));
+        self
+    }
+
+    /// Also tracks the needed files that earlier runs have written.
+    ///
+    /// # Errors
+    /// A directory cannot be listed.
+    #[doc(hidden)]
+    pub fn track_existing(&self) -> io::Result<()> {
+        let Some(tracked) = &self.tracked else {
+            return Ok(());
+        };
+        let mut dirs = vec![tracked.dir.clone()];
+        while let Some(dir) = dirs.pop() {
+            for path in self.list(&dir)?.iter().map(|name| dir.join(name)) {
+                match self.stat(&path).map(|stat| stat.st_mode) {
+                    Ok(mode) if FileType::from_raw_mode(mode).is_dir() => {
+                        dirs.extend(tracked.covers(&path).then_some(path));
+                    }
+                    _ => drop(tracked.add(&path, &|path| self.attributes(path))),
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// A pinned directory or a tracked file that another program has taken away, and how. `None` also if that cannot be determined.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn foreign_change(&self) -> Option<(PathBuf, &'static str)> {
+        let (name, top) = self.pinned.as_ref()?;
+        let is_detached = |dir: &File, above: BorrowedFd<'_>, name: &Path| {
+            let ids = (id_of(dir.as_fd(), Path::new(".")), id_of(above, name));
+            matches!(ids, (Ok(ours), Ok(named)) if named.is_none() || ours != named)
+        };
+        let detached = |name: &PathBuf| Some((name.clone(), "removed, moved or replaced"));
+        // After a `chroot` the name means something else. A directory that is removed then still loses its files.
+        if is_detached(top, CWD, name) && id_of(CWD, Path::new("/")).ok() == Some(self.root) {
+            return detached(name);
+        }
+        for (below, dir) in self.subdirectories.get().into_iter().flatten() {
+            if (below.strip_prefix(name)).is_ok_and(|rest| is_detached(dir, top.as_fd(), rest)) {
+                return detached(below);
+            }
+        }
+        self.tracked.as_ref()?.check(&|path| self.attributes(path))
+    }
+
+    fn attributes(&self, path: &Path) -> io::Result<Option<Attributes>> {
+        let (dir, rest) = self.resolve(path);
+        attributes_at(dir, rest)
+    }
+
+    fn track(&self, path: &Path) -> Option<Seen> {
+        (self.tracked.as_ref()?).add(path, &|path| self.attributes(path))
+    }
+
+    /// Runs a call that removes or moves a name.
+    fn change(
+        &self,
+        names: (&Path, Option<&Path>),
+        call: &dyn Fn() -> io::Result<()>,
+    ) -> io::Result<()> {
+        match &self.tracked {
+            Some(tracked) => tracked.change(names, &|path| self.attributes(path), call),
+            None => call(),
+        }
     }
 
     /// This file system with an observer, as in [`RealFs::with_observer`].
@@ -127,18 +202,6 @@ impl RealFs {
         Self {
             observer: Some(observer),
             ..self.clone()
-        }
-    }
-
-    /// Whether a path below the pinned directory is missing, or leads other programs to a different file. False if that cannot be
-    /// determined.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn is_detached(&self, path: &Path) -> bool {
-        use rustix::io::Errno;
-        match (self.stat(path), rustix::fs::stat(path)) {
-            (Ok(ours), Ok(named)) => !is_same(&ours, &named),
-            (Err(error), _) | (_, Err(error)) => matches!(error, Errno::NOENT | Errno::NOTDIR),
         }
     }
 
@@ -198,6 +261,28 @@ impl RealFs {
     }
 }
 
+/// `None` if there is no such name.
+#[allow(
+    clippy::unnecessary_cast,
+    reason = "the types of the fields differ between systems"
+)]
+fn attributes_at(dir: BorrowedFd<'_>, path: &Path) -> io::Result<Option<Attributes>> {
+    use rustix::io::Errno;
+    match rustix::fs::statat(dir, path, AtFlags::empty()) {
+        Ok(stat) => Ok(Some(Attributes {
+            id: (stat.st_dev as u64, stat.st_ino as u64),
+            changed: (stat.st_ctime as i64, stat.st_ctime_nsec as i64),
+            len: stat.st_size as u64,
+        })),
+        Err(Errno::NOENT | Errno::NOTDIR | Errno::STALE) => Ok(None),
+        Err(error) => Err(error.into()),
+    }
+}
+
+fn id_of(dir: BorrowedFd<'_>, path: &Path) -> io::Result<Option<(u64, u64)>> {
+    Ok(attributes_at(dir, path)?.map(|found| found.id))
+}
+
 fn is_same(one: &Stat, other: &Stat) -> bool {
     (one.st_dev, one.st_ino) == (other.st_dev, other.st_ino)
 }
@@ -224,17 +309,20 @@ impl Vfs for RealFs {
         Ok(Box::new(RealFile {
             file,
             observer: self.observer.clone(),
+            seen: (mode != OpenMode::Read).then(|| self.track(path)).flatten(),
         }))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let (from, to) = (self.resolve(from), self.resolve(to));
-        Ok(rustix::fs::renameat(from.0, from.1, to.0, to.1)?)
+        let (old, new) = (self.resolve(from), self.resolve(to));
+        let rename = || Ok(rustix::fs::renameat(old.0, old.1, new.0, new.1)?);
+        self.change((from, Some(to)), &rename)
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
         let (dir, rest) = self.resolve(path);
-        Ok(rustix::fs::unlinkat(dir, rest, AtFlags::empty())?)
+        let remove = || Ok(rustix::fs::unlinkat(dir, rest, AtFlags::empty())?);
+        self.change((path, None), &remove)
     }
 
     fn remove_dir(&self, path: &Path) -> io::Result<()> {
@@ -303,6 +391,10 @@ impl Vfs for RealFs {
         std::path::absolute(path)
     }
 
+    fn canonical(&self, dir: &Path) -> io::Result<PathBuf> {
+        fs::canonicalize(dir)
+    }
+
     fn pin(&self, dir: &Path) -> io::Result<Option<SharedVfs>> {
         Ok(match &self.pinned {
             Some((name, _)) if dir.starts_with(name) => None,
@@ -323,10 +415,16 @@ impl Vfs for RealFs {
     fn lock(&self, path: &Path) -> io::Result<Box<dyn VfsLock>> {
         let file = self.open_with(path, OFlags::RDWR | OFlags::CREATE)?;
         match file.try_lock() {
-            Ok(()) => Ok(Box::new(RealLock {
-                file,
-                _dir: self.hold(parent_of(path))?,
-            })),
+            Ok(()) => {
+                let dir = self.hold(parent_of(path))?;
+                // systemd-tmpfiles removes old files unless their directory is locked. Another holder's lock protects them too.
+                let _ = dir.try_lock_shared();
+                Ok(Box::new(RealLock {
+                    file,
+                    _dir: dir,
+                    _seen: self.track(path),
+                }))
+            }
             Err(TryLockError::WouldBlock) => Err(io::ErrorKind::WouldBlock.into()),
             Err(TryLockError::Error(error)) => Err(error),
         }
@@ -357,6 +455,7 @@ fn parent_of(path: &Path) -> &Path {
 struct RealLock {
     file: File,
     _dir: Arc<File>,
+    _seen: Option<Seen>,
 }
 
 impl VfsLock for RealLock {}
@@ -372,6 +471,7 @@ impl Drop for RealLock {
 struct RealFile {
     file: File,
     observer: Option<SyncObserver>,
+    seen: Option<Seen>,
 }
 
 impl fmt::Debug for RealFile {
@@ -405,6 +505,10 @@ impl VfsFile for RealFile {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
+        let mut seen = self.seen.as_deref().map(tracked::lock);
+        if let Some(seen) = &mut seen {
+            seen.len = seen.len.min(len);
+        }
         self.file.set_len(len)
     }
 
@@ -586,11 +690,11 @@ mod tests {
         };
         fill();
         let fs = plain.pinned(&here).unwrap();
-        assert!(!fs.is_detached(&here));
+        assert_eq!(fs.foreign_change(), None);
         plain.rename(&here, &away).unwrap();
-        assert!(fs.is_detached(&here) && fs.available(&here).is_ok());
+        assert!(fs.foreign_change().is_some() && fs.available(&here).is_ok());
         fill();
-        assert!(fs.is_detached(&here));
+        assert!(fs.foreign_change().is_some());
 
         fs.create_dir_all(&here.join("sub/deep")).unwrap();
         fs.open(&here.join("new"), OpenMode::CreateNew).unwrap();

@@ -1,8 +1,9 @@
-//! Directories that are removed, moved or replaced while they are open.
+//! Directories and files that are removed, moved or replaced while they are open.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use flotilla::{Db, ErrorKind};
@@ -90,4 +91,89 @@ fn handle_leaves_a_directory_unchanged_that_replaces_one_of_its_subdirectories()
         drop(db);
         assert!(files(&dir.join(part)).into_values().eq(before), "{part}");
     }
+}
+
+/// A database with a table of an earlier run, whose log has prepared its next segment.
+fn reopened(dir: &Path, options: flotilla::Options) -> Db {
+    Db::open(dir).unwrap().put("count", "0").unwrap();
+    let db = options.open(dir).unwrap();
+    let deadline = Instant::now() + Duration::from_secs(30);
+    while !fs::metadata(dir.join("log/next.tmp")).is_ok_and(|file| file.len() > 0) {
+        assert!(Instant::now() < deadline, "no segment is prepared");
+        std::thread::yield_now();
+    }
+    db
+}
+
+#[test]
+fn idle_database_stops_when_any_file_that_it_needs_is_deleted_or_replaced() {
+    let root = tempfile::tempdir().unwrap();
+    let names = |dir: &Path| {
+        let all = files(dir).into_keys();
+        Vec::from_iter(all.filter(|path| !path.ends_with("EVENTS")))
+    };
+    let model = root.path().join("model");
+    let db = reopened(&model, Db::options());
+    let count = names(&model).len();
+    assert!(count >= 12, "{:?}", names(&model));
+    drop(db);
+    let cases = (0..2 * count).map(|case| {
+        let (dir, (failed, failure)) = (root.path().join(case.to_string()), mpsc::channel());
+        let report = move |cause: &str| failed.send(cause.to_owned()).unwrap();
+        let db = reopened(&dir, Db::options().on_failure(report));
+        let file = names(&dir).swap_remove(case / 2);
+        if case % 2 == 0 {
+            fs::remove_file(&file).unwrap();
+        } else {
+            fs::copy(&file, dir.join("copy")).unwrap();
+            fs::rename(dir.join("copy"), &file).unwrap();
+        }
+        (db, file, failure)
+    });
+    for (db, file, failure) in cases.collect::<Vec<_>>() {
+        let cause = failure.recv_timeout(Duration::from_secs(30));
+        let name = file.strip_prefix(root.path()).unwrap().to_str().unwrap();
+        assert!(cause.as_ref().is_ok_and(|it| it.contains(name)), "{name}: {cause:?}");
+        assert_eq!(db.put("a", "").unwrap_err().kind(), ErrorKind::Failed);
+    }
+}
+
+#[test]
+fn close_reports_a_segment_that_was_just_deleted() {
+    let dir = tempfile::tempdir().unwrap();
+    let db = reopened(dir.path(), Db::options());
+    let is_segment = |path: &PathBuf| path.extension().is_some_and(|kind| kind == "seg");
+    let newest = files(dir.path()).into_keys().rfind(is_segment);
+    fs::remove_file(newest.unwrap()).unwrap();
+    let error = db.close().unwrap_err().to_string();
+    assert!(error.contains(".seg was deleted"), "{error}");
+}
+
+#[test]
+fn database_outlives_the_path_that_led_to_it_and_its_optional_files() {
+    let root = tempfile::tempdir().unwrap();
+    let [data, release] = ["data", "release"].map(|name| root.path().join(name));
+    for way in ["link", "../data"] {
+        fs::create_dir_all(&data).unwrap();
+        fs::create_dir(&release).unwrap();
+        std::os::unix::fs::symlink(&data, release.join("link")).unwrap();
+        let db = Db::open(release.join(way)).unwrap();
+        fs::remove_dir_all(&release).unwrap();
+        fs::remove_file(data.join("EVENTS")).unwrap();
+        db.put(way, "1").unwrap();
+        db.shrink().unwrap();
+        // A close checks the files too.
+        db.close().unwrap();
+        assert!(Db::open(&data).unwrap().get(way).unwrap().is_some());
+    }
+}
+
+/// systemd-tmpfiles skips a directory on which it cannot get an exclusive lock.
+#[test]
+fn directory_is_locked_while_it_is_open() {
+    let dir = tempfile::tempdir().unwrap();
+    let db = Db::open(dir.path()).unwrap();
+    let locked = fs::File::open(dir.path()).unwrap().try_lock();
+    assert!(matches!(locked, Err(fs::TryLockError::WouldBlock)));
+    db.close().unwrap();
 }

@@ -57,7 +57,9 @@ impl fmt::Display for HostError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Busy => f.write_str("the group's inbox is full"),
-            Self::NoSpace => f.write_str("the disk is full"),
+            Self::NoSpace => {
+                f.write_str("the disk is full; free disk space or delete data, then try again")
+            }
             Self::NotLeader(Some(leader)) => write!(f, "not the leader; the leader is {leader}"),
             Self::NotLeader(None) => f.write_str("not the leader; no leader is known"),
             Self::OutcomeUnknown => f.write_str("the leader changed; the outcome is unknown"),

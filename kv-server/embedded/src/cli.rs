@@ -78,8 +78,6 @@ impl Datacenter {
 
     /// Writes keys atomically, each with its value and its flags.
     pub fn put(&self, keys: Vec<(Bytes, Bytes, u64)>) -> Result<()> {
-        let bytes = keys.iter().map(|(key, value, _)| key.len() + value.len());
-        self.keyspace.check(bytes.sum())?;
         let set = |(key, value, flags)| KeyOperation {
             verb: KeyVerb::Set.into(),
             key,

@@ -15,8 +15,6 @@ use crate::proposal::Proposal;
 use crate::room::{PAUSE, PAUSES_MAX};
 use crate::{Error, ErrorKind, Result};
 
-/// Bytes that an operation takes on disk beside its command.
-const OPERATION_BYTES: usize = 64;
 /// How often a command is made again because users or roles were changed meanwhile.
 const ROLE_CHANGES_MAX: usize = 16;
 
@@ -29,7 +27,6 @@ impl Db {
         may_block: bool,
     ) -> Result<(Bytes, Option<SpaceClaim>)> {
         self.shared().check_writable()?;
-        self.keyspace_parts().check_sound()?;
         let payload = self.keyspace_parts().with_caller(&proposal.command);
         let (bytes, most) = (payload.len(), self.shared().batch_bytes_max);
         if bytes > most {
@@ -39,19 +36,14 @@ impl Db {
             return Err(Error::new(ErrorKind::TooLarge, text));
         }
         self.keyspace_parts().trim_once();
-        if proposal.adds {
-            let bytes = bytes + OPERATION_BYTES;
-            self.keyspace_parts().prepare_room(bytes);
+        if let adds @ 1.. = proposal.demand.adds {
+            self.keyspace_parts().prepare_room(adds);
             if may_block {
                 self.keyspace_parts()
-                    .wait_for_room(bytes, &|| self.shared().check())?;
+                    .wait_for_room(adds, &|| self.shared().check())?;
             }
-            self.keyspace_parts().check(bytes)?;
         }
-        let claim = match self
-            .store()
-            .deletes_may_lack_space(proposal.deletes, proposal.deletes_many)
-        {
+        let claim = match self.keyspace_parts().admit(proposal.demand)? {
             true => Some(self.store().claim_space_for(&proposal.command)?),
             false => None,
         };

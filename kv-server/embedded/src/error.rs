@@ -4,6 +4,7 @@ use std::error::Error as StdError;
 use std::fmt;
 
 use flotilla_keyspace::Error as Refusal;
+use flotilla_keyspace::mvcc::COMPACT_ADVICE;
 use flotilla_node::{IdentityError, NodeError};
 use multiraft::HostError;
 
@@ -103,6 +104,12 @@ impl Error {
         self
     }
 
+    /// Replaces the text of a lower layer by one with the library's remedies.
+    fn saying(mut self, text: &str) -> Self {
+        self.0.message = text.into();
+        self
+    }
+
     /// Its kind.
     #[must_use]
     pub fn kind(&self) -> ErrorKind {
@@ -135,20 +142,27 @@ impl StdError for Error {
     }
 }
 
+const NO_SPACE: &str = "there is no space left for the data: the disk is full, or `Options::quota` is reached; free disk space, or delete \
+    keys and call `Db::compact`, then try again";
+
 impl From<Refusal> for Error {
     fn from(refusal: Refusal) -> Self {
         let kind = match &refusal {
             Refusal::Group(error) => return error.clone().into(),
             Refusal::TooLarge => ErrorKind::TooLarge,
             Refusal::Compacted => ErrorKind::Compacted,
-            Refusal::NoSpace => ErrorKind::NoSpace,
+            Refusal::NoSpace => return Self::caused(ErrorKind::NoSpace, refusal).saying(NO_SPACE),
             // The last two: users or roles were changed while the write was under way.
             Refusal::TooManyRequests | Refusal::AuthOldRevision | Refusal::UserEmpty => {
                 ErrorKind::Busy
             }
             Refusal::LeaseNotFound => ErrorKind::LeaseGone,
             Refusal::Corrupt | Refusal::Damaged(_) => ErrorKind::Damaged,
-            Refusal::Full(_) => ErrorKind::NoSpace,
+            Refusal::Full(text) => {
+                let text =
+                    text.replace(COMPACT_ADVICE, &format!("{COMPACT_ADVICE} (`Db::compact`)"));
+                return Self::caused(ErrorKind::NoSpace, refusal).saying(&text);
+            }
             Refusal::Internal(_) => ErrorKind::Failed,
             _ => ErrorKind::Invalid,
         };
@@ -160,7 +174,8 @@ impl From<HostError> for Error {
     fn from(error: HostError) -> Self {
         let kind = match &error {
             HostError::Busy => ErrorKind::Busy,
-            HostError::NoSpace | HostError::NeedsSpace(_) => ErrorKind::NoSpace,
+            HostError::NoSpace => return Self::caused(ErrorKind::NoSpace, error).saying(NO_SPACE),
+            HostError::NeedsSpace(_) => ErrorKind::NoSpace,
             HostError::Damaged(_) => ErrorKind::Damaged,
             HostError::NotLeader(_) | HostError::Timeout | HostError::LeaderChanged => {
                 ErrorKind::NoLeader

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flotilla_keyspace::auth::Access;
-use flotilla_keyspace::mvcc::{self, KEYSPACES_MAX, KvStateMachine, Retention, Store};
+use flotilla_keyspace::mvcc::{self, Demand, KEYSPACES_MAX, KvStateMachine, Retention, Store};
 use flotilla_keyspace::watch::WatchHub;
 use flotilla_keyspace::{Keyspace as _, LocalKeyspace, LocalState, ScanPool};
 use flotilla_node::{Front, GroupReplica, KeyspaceKind, Node, NodeView, WantedKeyspace};
@@ -101,10 +101,9 @@ impl Keyspace {
         }
     }
 
-    /// Refuses what has no room, and everything while the data is known to be damaged.
-    pub(crate) fn check(&self, bytes: usize) -> Result<()> {
-        self.check_sound()?;
-        Ok(self.view.check_space(bytes)?)
+    /// As [`LocalKeyspace::admit`].
+    pub(crate) fn admit(&self, demand: Demand) -> Result<bool> {
+        Ok(self.local.admit(demand)?)
     }
 
     /// Fails while the CORRUPT alarm applies to this member.
@@ -238,7 +237,7 @@ impl Keyspaces {
             Some(found) => mvcc::check_kind(found, KeyspaceKind::Etcd)
                 .map_err(|error| Error::new(ErrorKind::Invalid, error))?,
             // A refused registration is tried again for ever, which no caller is to wait for.
-            None if may_create => default.check(NAME_BYTES)?,
+            None if may_create => drop(default.admit(Demand::adding(NAME_BYTES))?),
             None => return Err(cannot_create(name)),
         }
         if registered.len() >= KEYSPACES_MAX && !registered.contains_key(name) {

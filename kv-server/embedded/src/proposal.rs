@@ -3,7 +3,7 @@
 //! Puts and deletes are encoded straight from the caller's bytes. The result equals prost's encoding of the same `Command`.
 
 use bytes::Bytes;
-use flotilla_keyspace::mvcc::{KEY_BYTES_MAX, check_delete, check_put};
+use flotilla_keyspace::mvcc::{Demand, KEY_BYTES_MAX, check_delete, check_put};
 use flotilla_proto::command::{Command, command::Op};
 use flotilla_proto::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest};
 use prost::Message;
@@ -16,6 +16,8 @@ const TXN: u8 = 3;
 const COMPARE: u32 = 1;
 const SUCCESS: u8 = 2;
 const LEASE: u32 = 3;
+/// Bytes that a command with a put takes on disk beside its encoding.
+const OPERATION_BYTES: usize = 64;
 
 /// A `PutRequest` or a `DeleteRangeRequest`.
 #[derive(Clone, Copy)]
@@ -101,20 +103,14 @@ impl<'a> Write<'a> {
 pub(crate) struct Proposal {
     /// An encoded `Command`.
     pub(crate) command: Bytes,
-    /// It may add data, so the quota applies.
-    pub(crate) adds: bool,
-    pub(crate) deletes: usize,
-    /// One of its deletes may remove many keys.
-    pub(crate) deletes_many: bool,
+    pub(crate) demand: Demand,
 }
 
 impl Proposal {
     /// For commands other than puts and deletes.
     pub(crate) fn of(op: Op) -> Self {
         Self {
-            adds: !matches!(op, Op::Compact(_) | Op::LeaseRevoke(_)),
-            deletes: 0,
-            deletes_many: matches!(op, Op::LeaseRevoke(_)),
+            demand: Demand::of(&op),
             command: Command { op: Some(op) }.encode_to_vec().into(),
         }
     }
@@ -150,10 +146,14 @@ impl Proposal {
     /// Validates and counts a write. Returns the length of its field.
     fn count(&mut self, write: Write<'_>) -> Result<usize> {
         write.check()?;
-        self.adds |= write.lease.is_some();
-        self.deletes += usize::from(write.lease.is_none());
-        self.deletes_many |= write.lease.is_none() && !write.operand.is_empty();
-        Ok(field_bytes(write.bytes()))
+        let (demand, bytes) = (&mut self.demand, field_bytes(write.bytes()));
+        if write.lease.is_some() {
+            demand.adds = demand.adds.max(OPERATION_BYTES) + bytes;
+        } else {
+            demand.deletes += 1;
+            demand.deletes_many |= !write.operand.is_empty();
+        }
+        Ok(bytes)
     }
 }
 

@@ -171,7 +171,10 @@ macro_rules! same_names {
                     $(Error::$name => return Self::$name,)*
                     Error::Invalid(text) => (Code::InvalidArgument, text),
                     Error::Refused(text) => (Code::FailedPrecondition, text),
-                    Error::Full(text) => (Code::ResourceExhausted, text),
+                    Error::Full(text) => {
+                        let advice = flotilla_keyspace::mvcc::COMPACT_ADVICE;
+                        (Code::ResourceExhausted, text.replace(advice, &format!("{advice} (`etcdctl compaction`)")))
+                    }
                     Error::Internal(text) | Error::Damaged(text) => (Code::Internal, text),
                     Error::TooLarge => return Self::RequestTooLarge,
                     Error::Group(error) => return error.into(),

@@ -95,6 +95,12 @@ pub trait Cluster: Send + Sync + 'static {
     /// [`Error::NoSpace`].
     fn check_space(&self, bytes: usize) -> Result<(), Error>;
 
+    /// Whether the keyspace's own admission already applies the limits of [`Self::check_space`].
+    #[doc(hidden)]
+    fn limits_its_keyspace(&self) -> bool {
+        false
+    }
+
     /// Asks that the space of removed data is given back. Without an implementation there is none.
     ///
     /// # Errors

@@ -65,7 +65,7 @@ errors! {
     /// A revision that does not exist yet.
     FutureRevision => "the requested revision is in the future";
     /// The disk, or the quota, is full.
-    NoSpace => "there is no space left for the data; free some or delete keys, then try again";
+    NoSpace => "there is no space left for the data: the disk is full, or the quota is; free some space or delete keys, then try again";
     /// A command above the limit.
     TooLarge => "the command is too large";
     /// A queue is at its bound.

@@ -22,7 +22,7 @@ use raft_log::NodeId;
 use crate::auth::{Access, AuthState, check_delete, check_txn};
 use crate::key_readers::KeyReaders;
 use crate::lease::Lessor;
-use crate::mvcc::{self, Backlog, CommandResult, Store};
+use crate::mvcc::{self, Backlog, CommandResult, Demand, Store};
 use crate::reply;
 use crate::state::tables::alarms::changes_data;
 use crate::watch::WatchHub;
@@ -121,6 +121,16 @@ impl<R: Replica> LocalKeyspace<R> {
         &self.parts.state.store
     }
 
+    /// Admits a command that changes clients' data. With `true` the caller must also pass [`Store::claim_space`], which reads keys.
+    ///
+    /// # Errors
+    /// As [`Keyspace::check_sound`], and [`Error::NoSpace`] if the disk or the quota has no room.
+    #[doc(hidden)]
+    pub fn admit(&self, demand: Demand) -> Result<bool, Error> {
+        self.check_sound()?;
+        self.store().admit(demand)
+    }
+
     /// Permissions come first, because a refusal tells how many keys there are.
     async fn claim_space(&self, op: Op) -> Result<mvcc::SpaceClaim, Error> {
         self.access.check(|state, who| match &op {
@@ -177,8 +187,9 @@ impl<R: Replica> Keyspace for LocalKeyspace<R> {
     }
 
     async fn commit(&self, op: Op) -> Result<CommandResult, Error> {
+        let mut needs_claim = false;
         if changes_data(&op) {
-            self.check_sound()?;
+            needs_claim = self.admit(Demand::of(&op))?;
             if self.may_exceed_response(&op) {
                 Box::pin(self.check_response(op.clone())).await?;
             }
@@ -192,9 +203,7 @@ impl<R: Replica> Keyspace for LocalKeyspace<R> {
         }
         let payload = self.encode(&command);
         let claim = match command.op {
-            Some(op) if self.store().may_lack_space(&op) => {
-                Some(Box::pin(self.claim_space(op)).await?)
-            }
+            Some(op) if needs_claim => Some(Box::pin(self.claim_space(op)).await?),
             _ => None,
         };
         let (sender, receiver) = reply::channel();

@@ -184,7 +184,12 @@ impl NodeContext {
         };
         let reports = StateChecks::new(self.config.upkeep.check_interval, Duration::ZERO);
         let limit = self.config.upkeep.quota_bytes;
-        let quota = Quota::new(Arc::clone(&store), self.directory.clone(), limit);
+        let quota = Quota::new(
+            Arc::clone(&store),
+            self.directory.clone(),
+            self.log.clone(),
+            limit,
+        );
         let mut joined = Group::open(group, config, self.log.clone(), machine)?;
         joined.keep_log_to(LOG_BYTES);
         Ok(Opened {
@@ -198,7 +203,7 @@ impl NodeContext {
                 readers: Arc::clone(&self.gets),
                 tokens,
                 reports: Arc::new(Reports::new(reports)),
-                quota: Arc::new(quota),
+                quota,
             },
             cuts,
         })

@@ -6,18 +6,18 @@
 //! share leaves out the engine's memory and every file that may hold their keys. Only deleted data can escape the count that way;
 //! `docs/reference/disk.md` states how much.
 //!
-//! The front end asks for each request that grows; the thread that looks after the member raises the alarm, and clears it.
+//! The keyspace's admission asks for each request that grows; the thread that looks after the member raises the alarm, and clears it.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 
 use raft_log::vfs::SharedVfs;
+use raft_log::{Log, Space};
 
 use flotilla_engine::Engine;
 use flotilla_keyspace::DataSize;
-use flotilla_keyspace::Error;
-use flotilla_keyspace::mvcc::{Store, range};
+use flotilla_keyspace::mvcc::{SpaceLimits, Store, range, write_fits};
 
 /// The data directory of a member, and how many keyspaces share it.
 #[derive(Clone)]
@@ -81,6 +81,7 @@ impl SharedDirectory {
 pub(super) struct Quota {
     store: Arc<Store>,
     directory: SharedDirectory,
+    log: Log,
     /// 0 for none.
     pub(super) limit: u64,
     refused: AtomicBool,
@@ -89,8 +90,13 @@ pub(super) struct Quota {
 }
 
 impl Quota {
-    /// One more keyspace shares the directory.
-    pub(super) fn new(store: Arc<Store>, directory: SharedDirectory, limit: u64) -> Self {
+    /// One more keyspace shares the directory. Its admission applies the result.
+    pub(super) fn new(
+        store: Arc<Store>,
+        directory: SharedDirectory,
+        log: Log,
+        limit: u64,
+    ) -> Arc<Self> {
         directory.keyspaces.fetch_add(1, Ordering::Relaxed);
         (directory
             .stores
@@ -100,13 +106,16 @@ impl Quota {
         if limit > 0 {
             directory.engine.set_quota(limit);
         }
-        Self {
+        let quota = Arc::new(Self {
             store,
             directory,
+            log,
             limit,
             refused: AtomicBool::new(false),
             watcher: OnceLock::new(),
-        }
+        });
+        quota.store.limit_space(Arc::<Self>::downgrade(&quota));
+        quota
     }
 
     /// Lets `watcher` be called when something is refused that was not asked for yet.
@@ -132,21 +141,31 @@ impl Quota {
         DataSize { bytes, in_use }
     }
 
-    /// Refuses what does not fit.
-    pub(super) fn check(&self, bytes: usize) -> Result<(), Error> {
+    /// Whether something was refused since this was asked last.
+    pub(super) fn take_refused(&self) -> bool {
+        self.refused.swap(false, Ordering::AcqRel)
+    }
+}
+
+/// Whether the log and the engine have room for a write of this size.
+pub(super) fn fits_disk(log: &Log, engine: &dyn Engine, bytes: usize) -> bool {
+    log.space() == Space::Available && write_fits(engine, bytes)
+}
+
+impl SpaceLimits for Quota {
+    fn fits_disk(&self, bytes: usize) -> bool {
+        fits_disk(&self.log, self.directory.engine.as_ref(), bytes)
+    }
+
+    fn fits_quota(&self, bytes: usize) -> bool {
         if self.limit == 0 || self.size().bytes.saturating_add(bytes as u64) < self.limit {
-            return Ok(());
+            return true;
         }
         if !self.refused.swap(true, Ordering::AcqRel)
             && let Some(watcher) = self.watcher.get()
         {
             watcher();
         }
-        Err(Error::NoSpace)
-    }
-
-    /// Whether something was refused since this was asked last.
-    pub(super) fn take_refused(&self) -> bool {
-        self.refused.swap(false, Ordering::AcqRel)
+        false
     }
 }

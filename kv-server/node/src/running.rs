@@ -82,7 +82,11 @@ impl Running {
         self.context.hasher.join();
         let log = self.log.close().map_err(NodeError::Log);
         let peers = self.peers.check_synced().map_err(NodeError::Identity);
-        let ended = host.and(attached.map_err(NodeError::Host)).and(engine).and(log).and(peers);
+        let ended = host
+            .and(attached.map_err(NodeError::Host))
+            .and(engine)
+            .and(log)
+            .and(peers);
         self.events.note(
             "stop",
             match &ended {

@@ -15,13 +15,13 @@ use super::keyspace::NodeContext;
 use super::leaving::Leaving;
 use super::levels::Level;
 use super::peers::PeerBook;
-use super::quota::Quota;
+use super::quota::{Quota, fits_disk};
 use super::replica::GroupReplica;
 use super::roster::Roster;
 use flotilla_engine::{Engine, EngineError};
 use flotilla_keyspace::auth::protection::{Configured, Protections};
 use flotilla_keyspace::lease::Lessor;
-use flotilla_keyspace::mvcc::{CommandOutput, Store};
+use flotilla_keyspace::mvcc::{CommandOutput, SpaceLimits, Store};
 use flotilla_keyspace::{Cluster, DataSize, Error, LocalState, Replica};
 use flotilla_proto::command::{Command, SetAlarm, command::Op};
 use flotilla_proto::etcdserverpb as pb;
@@ -325,14 +325,13 @@ impl Cluster for NodeView {
     }
 
     fn check_space(&self, bytes: usize) -> Result<(), Error> {
-        if self.log.space() == Space::Full
-            || !flotilla_keyspace::mvcc::write_fits(self.engine.as_ref(), bytes)
-        {
-            return Err(Error::NoSpace);
-        }
-        self.quota
-            .as_ref()
-            .map_or(Ok(()), |quota| quota.check(bytes))
+        let fits = fits_disk(&self.log, self.engine.as_ref(), bytes)
+            && (self.quota.as_ref()).is_none_or(|quota| quota.fits_quota(bytes));
+        fits.then_some(()).ok_or(Error::NoSpace)
+    }
+
+    fn limits_its_keyspace(&self) -> bool {
+        self.quota.is_some()
     }
 
     fn request_reclaim(&self) -> Result<(), Error> {

@@ -160,3 +160,52 @@ fn full_quota_refuses_writes_with_500_until_keys_are_removed() {
     setup.flags = vec!["--quota-backend-bytes=2000000".to_owned()];
     fill_and_recover(setup, "no space left", || ());
 }
+
+/// The alarm comes up to half a second late, so only the admission can stop these writes in time.
+#[test]
+fn no_way_to_write_exceeds_the_quota_and_all_ways_out_pass() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut setup = Setup::new(binary(), &dir.path().join("data"));
+    let (port, flags) = served();
+    setup.flags = [
+        flags.to_vec(),
+        vec!["--quota-backend-bytes=1000000".to_owned()],
+    ]
+    .concat();
+    let _server = setup.start();
+    wait_for_node(port);
+    let put = |path: &str, body: &str| {
+        let (status, text) = ask(port, "PUT", &format!("/v1/{path}"), body);
+        assert!(
+            status == 200 || text.contains("no space left"),
+            "{path}: {status} {text}"
+        );
+        status == 200
+    };
+    let (holder, value) = (lasting(port), "eHh4".repeat(90_000));
+    assert!(acquire(port, "lock", &holder));
+    assert!(put("kv/a", &value) && put("kv/b", &value));
+    let set = |verb| json!({"KV": {"Verb": verb, "Key": "c", "Value": "eHh4".repeat(110_000)}});
+    let delete = json!({"KV": {"Verb": "delete", "Key": "c"}});
+    let service =
+        json!({"Node": "n", "Address": "127.0.0.1", "Service": {"Service": "s", "Tags": [value]}});
+    for (path, body) in [
+        ("kv/c".to_owned(), value.clone()),
+        ("kv/c?cas=0".to_owned(), value.clone()),
+        (format!("kv/c?acquire={holder}"), value.clone()),
+        (format!("kv/lock?release={holder}"), value.clone()),
+        ("txn".to_owned(), json!([set("set")]).to_string()),
+        ("txn".to_owned(), json!([delete, set("cas")]).to_string()),
+        ("catalog/register".to_owned(), service.to_string()),
+        (
+            "session/create".to_owned(),
+            json!({"Name": value}).to_string(),
+        ),
+    ] {
+        assert!(!put(&path, &body), "{path}");
+    }
+    assert!(put("kv/a", &value[..300_000]), "it replaces more");
+    assert!(put(&format!("kv/lock?release={holder}"), "free"));
+    assert!(put(&format!("session/destroy/{holder}"), ""));
+    assert_eq!(ask(port, "DELETE", "/v1/kv/?recurse", "").0, 200);
+}

@@ -133,7 +133,10 @@ fn idle_database_stops_when_any_file_that_it_needs_is_deleted_or_replaced() {
     for (db, file, failure) in cases.collect::<Vec<_>>() {
         let cause = failure.recv_timeout(Duration::from_secs(30));
         let name = file.strip_prefix(root.path()).unwrap().to_str().unwrap();
-        assert!(cause.as_ref().is_ok_and(|it| it.contains(name)), "{name}: {cause:?}");
+        assert!(
+            cause.as_ref().is_ok_and(|it| it.contains(name)),
+            "{name}: {cause:?}"
+        );
         assert_eq!(db.put("a", "").unwrap_err().kind(), ErrorKind::Failed);
     }
 }

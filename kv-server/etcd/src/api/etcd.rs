@@ -5,7 +5,6 @@
 
 mod auth;
 mod calls;
-mod cost;
 mod downgrade;
 mod leadership;
 mod leases;
@@ -207,6 +206,12 @@ impl<K: LinearKeyspace, C: Cluster> EtcdApi<K, C> {
 
     /// Has a command applied on behalf of who calls.
     async fn propose(&self, op: Op) -> Result<CommandResult, ApiError> {
+        // A program may bring a `Cluster` with limits of its own.
+        if !self.cluster.limits_its_keyspace()
+            && let adds @ 1.. = flotilla_keyspace::mvcc::Demand::of(&op).adds
+        {
+            self.cluster.check_space(adds)?;
+        }
         let keyspace = self.as_caller().await?;
         self.pending.fetch_add(1, Ordering::Relaxed);
         let _pending = Pending(&self.pending);

@@ -26,7 +26,9 @@ pub(crate) mod write;
 
 pub use crate::ranged as range;
 #[doc(hidden)]
-pub use crate::state::admission::{is_short_of_space, reclaim_if_short, write_fits};
+pub use crate::state::admission::{
+    COMPACT_ADVICE, Demand, SpaceLimits, is_short_of_space, reclaim_if_short, write_fits,
+};
 #[doc(hidden)]
 pub use crate::state::backlog::Backlog;
 pub use crate::state::backup::{

@@ -1,22 +1,25 @@
-//! Refuses a command before it is logged if its effect does not fit on the disk of this member, or of another that reports to it.
+//! The admission of etcd and Consul keyspaces: it refuses a command before it is logged if its effect does not fit into the quota, or on
+//! the disk of this member or of another that reports to it. The library and all front ends reach it through
+//! [`LocalKeyspace::admit`](crate::LocalKeyspace::admit). The NOSPACE alarm is replicated state, so the state machine enforces it.
 //!
 //! A delete is small in the log, but it writes a tombstone and a history record for each key, and copies each short value into the
 //! history. Only the member that proposes it may refuse: applying a logged command must not depend on the disk. Lease expiry is never
 //! refused.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use flotilla_engine::{Engine, EngineError};
 use flotilla_proto::command::command::Op;
 use flotilla_proto::etcdserverpb::{DeleteRangeRequest, TxnRequest, request_op::Request};
+use prost::Message;
 
 use super::claims::{FLOOR_BYTES, SHORT_BYTES, SpaceClaim, SpaceClaims};
 use super::log_entry::Proposed;
 use super::opened::Opened;
 use super::store::Store;
 use crate::Error;
-use crate::consul::{KeyVerb, Op as ConsulOp};
+use crate::consul::{KeyVerb, Op as ConsulOp, RestoreStep, Verb};
 use crate::mvcc::read::{Fail, Read};
 
 /// A smaller write needs no measurement of the disk: it fits into the engine's headroom.
@@ -25,6 +28,114 @@ pub(crate) const SMALL_BYTES: u64 = 256 << 10;
 const FEW_KEYS: usize = 128;
 /// More than the headers of the rows that the deletion of one key writes.
 const ROW_BYTES: u64 = 160;
+/// The bytes of a row beside its key and value, and those of a lease, as etcd estimates them.
+const PAIR_BYTES: usize = 256;
+const LEASE_BYTES: usize = 64;
+/// The release of a Consul lock also writes a value. Up to this length it counts as a way out.
+const RELEASE_BYTES_MAX: usize = 4 << 10;
+
+/// The part of a refusal to which a front end appends its own command.
+#[doc(hidden)]
+pub const COMPACT_ADVICE: &str = "compact the history up to the newest revision";
+
+/// The limits that a member sets for one keyspace.
+#[doc(hidden)]
+pub trait SpaceLimits: Send + Sync {
+    /// Whether the disk has room for a write of this size.
+    fn fits_disk(&self, bytes: usize) -> bool;
+
+    /// Whether the keyspace may grow by this much. A refusal may lead to the NOSPACE alarm.
+    fn fits_quota(&self, bytes: usize) -> bool;
+}
+
+/// What a command may do to the stored data.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Demand {
+    /// About the bytes that it adds. With 0, neither the quota nor a full disk refuses it.
+    pub adds: usize,
+    /// The number of its deletes.
+    pub deletes: usize,
+    /// One of them may remove many keys.
+    pub deletes_many: bool,
+}
+
+impl Demand {
+    /// Reads no keys.
+    #[must_use]
+    pub fn of(op: &Op) -> Self {
+        let mut demand = Self::adding(added_bytes(op));
+        visit_targets(op, &mut |target| {
+            demand.deletes += 1;
+            demand.deletes_many |=
+                !matches!(target, Target::Range(delete) if delete.range_end.is_empty());
+        });
+        demand
+    }
+
+    /// Of a command that deletes nothing.
+    #[must_use]
+    pub fn adding(adds: usize) -> Self {
+        Self {
+            adds,
+            ..Self::default()
+        }
+    }
+}
+
+fn added_bytes(op: &Op) -> usize {
+    /// Of the more expensive branch.
+    fn of_txn(txn: &TxnRequest) -> usize {
+        let branches = [&txn.success, &txn.failure].map(|ops| {
+            let bytes = ops.iter().map(|op| match &op.request {
+                Some(Request::RequestPut(put)) => PAIR_BYTES + put.key.len() + put.value.len(),
+                Some(Request::RequestTxn(txn)) => of_txn(txn),
+                _ => 0,
+            });
+            bytes.sum::<usize>()
+        });
+        branches[0].max(branches[1])
+    }
+    match op {
+        Op::Put(put) => PAIR_BYTES + put.key.len() + put.value.len(),
+        Op::Txn(txn) => of_txn(txn),
+        Op::LeaseGrant(_) => LEASE_BYTES,
+        Op::Consul(list) => (list.operations.iter())
+            .filter(|one| one.op.as_ref().is_some_and(may_add))
+            .map(|one| PAIR_BYTES + one.encoded_len())
+            .sum(),
+        Op::DeleteRange(_) | Op::Compact(_) | Op::LeaseRevoke(_) => 0,
+        // The server proposes these itself, or an operator needs them on the way out.
+        Op::LeaseExpire(_)
+        | Op::LeaseCheckpoint(_)
+        | Op::PublishMember(_)
+        | Op::UpdateMember(_)
+        | Op::SetAlarm(_)
+        | Op::CheckState(_)
+        | Op::Auth(_)
+        | Op::RegisterKeyspace(_) => 0,
+    }
+}
+
+/// Whether an operation of Consul stores something.
+pub(crate) fn may_add(op: &ConsulOp) -> bool {
+    let writes = |verb: Verb| matches!(verb, Verb::Set | Verb::Cas);
+    match op {
+        ConsulOp::Key(op) => match op.verb() {
+            KeyVerb::Set | KeyVerb::Cas | KeyVerb::Lock => true,
+            KeyVerb::Unlock => op.value.len() > RELEASE_BYTES_MAX,
+            _ => false,
+        },
+        ConsulOp::Node(op) => writes(op.verb()),
+        ConsulOp::Service(op) => writes(op.verb()),
+        ConsulOp::Check(op) => writes(op.verb()),
+        ConsulOp::Document(op) => writes(op.verb()),
+        ConsulOp::CreateSession(_) => true,
+        ConsulOp::DestroySession(_) => false,
+        ConsulOp::Restore(op) => matches!(op.step, Some(RestoreStep::Rows(_))),
+    }
+}
+
 /// The disk space that the deletion of a key takes until its history is compacted.
 pub(crate) fn delete_cost(key_bytes: usize, inline_value_bytes: usize) -> u64 {
     ROW_BYTES + (4 * key_bytes + inline_value_bytes) as u64
@@ -145,6 +256,33 @@ impl Store {
         self.claims.get_or_init(|| Arc::clone(claims));
     }
 
+    /// Subjects all commands of clients to these limits. It must precede the first command.
+    pub fn limit_space(&self, limits: Weak<dyn SpaceLimits>) {
+        self.limits.get_or_init(|| limits);
+    }
+
+    /// Returns whether the data has to be read before the command is admitted, by [`Self::claim_space`].
+    ///
+    /// # Errors
+    /// [`Error::NoSpace`].
+    pub(crate) fn admit(&self, demand: Demand) -> Result<bool, Error> {
+        let is_over_quota = self.is_over_quota(demand.adds)?;
+        // Consul keeps no history, so a write that replaces as much as it stores needs no quota.
+        if is_over_quota && !self.is_consul() {
+            return Err(Error::NoSpace);
+        }
+        Ok(is_over_quota || self.deletes_may_lack_space(demand))
+    }
+
+    /// Fails if the disk has no room for these bytes.
+    fn is_over_quota(&self, adds: usize) -> Result<bool, Error> {
+        match (self.limits.get().filter(|_| adds > 0)).and_then(Weak::upgrade) {
+            None => Ok(false),
+            Some(limits) if limits.fits_disk(adds) => Ok(!limits.fits_quota(adds)),
+            Some(_) => Err(Error::NoSpace),
+        }
+    }
+
     fn claims(&self) -> &Arc<SpaceClaims> {
         self.claims.get_or_init(Arc::default)
     }
@@ -173,20 +311,9 @@ impl Store {
         (deleted > 0 || !self.is_consul()).then_some(written + deleted / 3 * 4)
     }
 
-    /// Whether a command deletes keys and might not fit, so that it needs [`Self::claim_space`]. It reads no keys.
-    #[must_use]
-    pub fn may_lack_space(&self, op: &Op) -> bool {
-        let (mut count, mut has_many) = (0, false);
-        visit_targets(op, &mut |target| {
-            count += 1;
-            has_many |= !matches!(target, Target::Range(delete) if delete.range_end.is_empty());
-        });
-        self.deletes_may_lack_space(count, has_many)
-    }
-
-    /// The same for a number of deletes. `has_many` says that one of them is not of a single key.
-    #[must_use]
-    pub fn deletes_may_lack_space(&self, count: usize, has_many: bool) -> bool {
+    /// Whether a command deletes keys and might not fit.
+    fn deletes_may_lack_space(&self, demand: Demand) -> bool {
+        let (count, has_many) = (demand.deletes, demand.deletes_many);
         let is_measured =
             has_many || count > FEW_KEYS || (count > 0 && self.engine().out_of_space());
         // No key costs more than three times the bytes that it counts in the store.
@@ -199,8 +326,19 @@ impl Store {
     /// Reads the keys that a command deletes, and claims the disk space that this takes.
     ///
     /// # Errors
-    /// [`Error::Full`] if the disk lacks that space, and the engine's errors.
+    /// [`Error::Full`] if the disk lacks that space, [`Error::NoSpace`] if a datacenter would outgrow its quota, and the engine's errors.
     pub fn claim_space(&self, op: &Op) -> Result<SpaceClaim, Error> {
+        let demand = Demand::of(op);
+        if let Op::Consul(list) = op
+            && self.is_over_quota(demand.adds)?
+            && self.would_grow(list)?
+        {
+            return Err(Error::NoSpace);
+        }
+        // Measuring the room for deletes may release the reserve.
+        if demand.deletes == 0 {
+            return Ok(self.claims().start());
+        }
         self.claim_for_deletes(std::iter::once(op))
     }
 
@@ -248,7 +386,7 @@ impl Store {
     fn refusal(&self, op: &Op, fitting: usize, is_of_peer: bool) -> String {
         // The free space may be a little less by the time of the next request.
         let part = fitting.div_ceil(2);
-        let compact = "compact the history up to the newest revision (`etcdctl compaction`, or `Db::compact`)";
+        let compact = COMPACT_ADVICE;
         let advice = match (part, self.is_consul()) {
             // The caller may have no permission for the lease's keys, so it does not learn their number.
             _ if matches!(op, Op::LeaseRevoke(_)) => {
@@ -268,5 +406,37 @@ impl Store {
         format!(
             "not enough disk space{place} to record this deletion, so nothing was deleted; {advice}"
         )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use flotilla_proto::etcdserverpb::{PutRequest, RequestOp};
+
+    use super::*;
+
+    #[test]
+    fn transaction_adds_what_its_most_expensive_path_puts() {
+        let op = |request| RequestOp {
+            request: Some(request),
+        };
+        let put = |bytes: usize| {
+            op(Request::RequestPut(PutRequest {
+                key: "key".into(),
+                value: vec![0; bytes].into(),
+                ..PutRequest::default()
+            }))
+        };
+        let delete = || op(Request::RequestDeleteRange(Default::default()));
+        let txn = |success, failure| TxnRequest {
+            success,
+            failure,
+            ..TxnRequest::default()
+        };
+        let adds = |success, failure| added_bytes(&Op::Txn(txn(success, failure)));
+        assert_eq!(adds(vec![delete()], vec![]), 0);
+        assert_eq!(adds(vec![put(10), put(20)], vec![put(29)]), 548);
+        let nested = op(Request::RequestTxn(txn(vec![put(1000)], vec![])));
+        assert_eq!(adds(vec![put(10)], vec![nested, delete()]), 1259);
     }
 }

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use multiraft::Tasks;
 use raft_log::{GroupId, NodeId};
 
+use super::admission::SpaceLimits;
 use super::backup::Backup;
 use super::claims::SpaceClaims;
 use super::codec::{Keys, Meta};
@@ -83,6 +84,7 @@ pub struct Store {
     counters: Counters,
     pub(crate) large_writes: Arc<super::activity::Activity>,
     pub(super) claims: OnceLock<Arc<SpaceClaims>>,
+    pub(super) limits: OnceLock<std::sync::Weak<dyn SpaceLimits>>,
 }
 
 /// What a keyspace of Consul's kind has in memory.
@@ -142,6 +144,7 @@ impl Store {
             responses_max: usize::MAX.into(),
             counters: Counters::default(),
             claims: OnceLock::new(),
+            limits: OnceLock::new(),
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use flotilla_keyspace::mvcc::{SpaceClaim, is_short_of_space, range::MAP_GROUP, write_fits};
+use flotilla_keyspace::mvcc::{SpaceClaim, is_short_of_space, range::MAP_GROUP};
 use flotilla_keyspace::ranged::Piece;
 use flotilla_sql_store::FIRST_STORAGE;
 use multiraft::ranged::{Change, Full};
@@ -10,6 +10,7 @@ use raft_log::{GroupId, Space};
 
 use super::ground::Place;
 use super::{Inner, map};
+use crate::quota::fits_disk;
 
 /// A deletion becomes three rows: the former version, the deletion, and the tombstone of the live row.
 const ROWS_PER_DELETE: u64 = 3;
@@ -81,9 +82,8 @@ impl Inner {
                 .filter_map(|change| Some((&change.key, change.value.as_ref()?)))
         };
         let bytes = puts().map(|(key, value)| key.len() + value.len()).sum();
-        let fits = write_fits(self.disk.engine.as_ref(), bytes)
-            && self.leaves_room_for_folds(bytes as u64)
-            && self.disk.log.space() == Space::Available;
+        let fits = fits_disk(&self.disk.log, self.disk.engine.as_ref(), bytes)
+            && self.leaves_room_for_folds(bytes as u64);
         if place.group == MAP_GROUP {
             let passes = fits
                 || puts().all(|(key, _)| {

@@ -89,7 +89,10 @@ fn put_buckets(member: u64, epoch: u64, buckets: u64) -> Operation {
 
 fn row_error(refusal: &Refusal) -> StoreError {
     match refusal {
-        Refusal::Full(Full::Disk) => StoreError::new(Kind::NoSpace, "the disk is full"),
+        Refusal::Full(Full::Disk) => StoreError::new(
+            Kind::NoSpace,
+            "the disk is full; free disk space, or drop a table or a database",
+        ),
         _ => StoreError::new(Kind::Unavailable, "the timestamp oracle has no leader"),
     }
 }

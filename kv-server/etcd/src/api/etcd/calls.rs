@@ -7,8 +7,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::{
-    CommandResult, EtcdApi, Op, RangeCursor, STORAGE_VERSION, VERSION, cost, downgrade,
-    expect_output,
+    CommandResult, EtcdApi, Op, RangeCursor, STORAGE_VERSION, VERSION, downgrade, expect_output,
 };
 use crate::ApiError;
 use crate::api::admission::LEADER_LOST_LOOKS;
@@ -18,7 +17,7 @@ use crate::codec::{KeyWriter, WrittenKeys};
 use crate::pb::command::SetAlarm;
 use crate::pb::etcdserverpb as pb;
 use crate::pb::peer::member_call;
-use flotilla_keyspace::mvcc::{self, BackupSource, may_put};
+use flotilla_keyspace::mvcc::{self, BackupSource};
 use flotilla_keyspace::{Cluster, LinearKeyspace};
 use pb::request_op::Request as OpKind;
 
@@ -89,7 +88,6 @@ impl<K: LinearKeyspace, C: Cluster> Api for EtcdApi<K, C> {
     async fn put(&self, request: pb::PutRequest) -> Result<pb::PutResponse, ApiError> {
         mvcc::check_put(&request)?;
         self.keyspace().check_sound()?;
-        self.cluster.check_space(cost::of_put(&request))?;
         expect_output!(self, self.propose(Op::Put(request)).await?, Put)
     }
 
@@ -107,9 +105,6 @@ impl<K: LinearKeyspace, C: Cluster> Api for EtcdApi<K, C> {
         mvcc::check_txn(&request, self.options.max_txn_ops)?;
         self.keyspace().check_sound()?;
         let Some(serializable) = read_only(&request)? else {
-            if may_put(&request) {
-                self.cluster.check_space(cost::of_txn(&request))?;
-            }
             return expect_output!(self, self.propose(Op::Txn(request)).await?, Txn);
         };
         if !serializable {

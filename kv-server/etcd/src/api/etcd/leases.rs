@@ -9,7 +9,7 @@ use rand::rngs::SysRng;
 use tokio::time::{sleep, timeout};
 use tonic::Code;
 
-use super::{ApiOptions, CommandResult, EtcdApi, Op, cost, expect_output, in_time};
+use super::{ApiOptions, CommandResult, EtcdApi, Op, expect_output, in_time};
 use crate::ApiError;
 use crate::api::Api;
 use crate::pb::command::LeaseGrant;
@@ -42,7 +42,6 @@ impl<K: LinearKeyspace, C: Cluster> EtcdApi<K, C> {
         request: pb::LeaseGrantRequest,
     ) -> Result<pb::LeaseGrantResponse, ApiError> {
         self.keyspace().check_sound()?;
-        self.cluster.check_space(cost::LEASE)?;
         self.access().await?.known()?;
         if request.ttl > LEASE_TTL_MAX {
             return Err(ApiError::LeaseTtlTooLarge);

@@ -11,7 +11,7 @@ use raft_log::Index;
 
 use super::commands::run;
 use super::keys::{decode, held};
-use super::work::Work;
+use super::work::{Stop, Work};
 use super::{EPOCH, PREFIX};
 use crate::Error;
 use crate::consul::{
@@ -19,6 +19,7 @@ use crate::consul::{
     end_of_prefix,
 };
 use crate::mvcc::read::{Fail, Read};
+use crate::state::admission::may_add;
 use crate::state::codec::{ENTRY, HELD};
 use crate::state::opened::Opened;
 use crate::state::store::Store;
@@ -138,6 +139,30 @@ impl Store {
             return Ok(run(&mut work, list, false)?);
         }
         Err(Error::TooManyRequests)
+    }
+
+    /// Whether operations would make the keyspace larger, by a trial of those that store something. Results of known health checks do
+    /// not count.
+    pub(crate) fn would_grow(&self, list: &Operations) -> Result<bool, Error> {
+        let (catalog, opened) = (self.catalog(), self.open_keys()?);
+        let (leases, at) = (Leases::default(), (opened.keys, &opened.meta));
+        let mut work = Work::new(&opened.snapshot, at, &leases, &catalog, opened.meta.index);
+        let all = list.operations.iter().filter_map(|one| one.op.as_ref());
+        for op in all.filter(|op| may_add(op)) {
+            match op {
+                Op::CreateSession(_) | Op::Restore(_) => return Ok(true),
+                Op::Check(_) if !work.may_grow(op) => continue,
+                _ => {}
+            }
+            match work.execute(op.clone(), &mut Vec::new()) {
+                Ok(()) if work.grown() > 0 => return Ok(true),
+                Ok(()) => {}
+                // An operation that the trial leaves out may make this one succeed.
+                Err(Stop::Refused(_)) => return Ok(list.operations.len() > 1),
+                Err(Stop::Failed(error)) => return Err(Fail::from(error).into()),
+            }
+        }
+        Ok(false)
     }
 
     /// A view of a keyspace of Consul's kind.

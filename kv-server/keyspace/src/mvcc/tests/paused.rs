@@ -351,9 +351,9 @@ fn deletions_of_all_keyspaces_together_must_fit_on_the_fullest_member() {
         rig.store
     });
     let all = delete("k", "l");
-    assert!(!stores[0].may_lack_space(&all));
+    assert!(!stores[0].admit(crate::mvcc::Demand::of(&all)).unwrap());
     claims.set_peers_free([(raft_log::NodeId(2), 0)].into());
-    assert!(stores[0].may_lack_space(&all));
+    assert!(stores[0].admit(crate::mvcc::Demand::of(&all)).unwrap());
     let first = stores[0].claim_space(&all).unwrap();
     let refusal = stores[1].claim_space(&all).unwrap_err().to_string();
     assert!(

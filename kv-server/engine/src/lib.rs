@@ -359,6 +359,10 @@ pub trait Engine: Send + Sync + 'static {
         None
     }
 
+    /// Reacts to other programs that fill the disk; to be called now and then. The engine releases its reserve for a log that cannot write.
+    #[doc(hidden)]
+    fn watch_space(&self, _is_log_blocked: bool) {}
+
     /// From now on, a read that meets a damaged page tries to correct it, which may take a second for each page. For a caller that
     /// cannot do without the page.
     #[doc(hidden)]

@@ -3,7 +3,8 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use raft_log::vfs::{RealFs, SharedVfs};
+use flotilla_engine::lsm::RESERVE;
+use raft_log::vfs::{OpenMode, RealFs, SharedVfs, Vfs, VfsFile};
 
 use crate::error::NodeError;
 
@@ -69,4 +70,10 @@ pub(super) fn check_attached(disk: &RealFs) -> Result<(), String> {
             path.display()
         )),
     }
+}
+
+/// The engine's reserve, if it holds space.
+pub(super) fn reserve(vfs: &dyn Vfs, dir: &Path) -> Option<Box<dyn VfsFile>> {
+    let file = vfs.open(&dir.join("engine").join(RESERVE), OpenMode::ReadWrite);
+    file.ok().filter(|file| file.len().is_ok_and(|len| len > 0))
 }

@@ -132,6 +132,20 @@ impl NodeError {
         }
     }
 
+    /// Whether the disk had no space for a write.
+    pub(super) fn is_full_disk(&self) -> bool {
+        match self {
+            Self::Log(error) | Self::Open(OpenError::Log(error)) => {
+                error.kind() == ErrorKind::Full && !error.is_out_of_files()
+            }
+            Self::Engine(error) => error.trouble() == Trouble::Full,
+            Self::Io { source, .. }
+            | Self::Identity(IdentityError::Io { source, .. })
+            | Self::Snapshot(SnapshotError::Io { source, .. }) => is_out_of_space(source),
+            _ => false,
+        }
+    }
+
     /// The engine's error, if it describes damage.
     pub(super) fn engine_damage(&self) -> Option<&EngineError> {
         let error = match self {

@@ -97,7 +97,7 @@ use std::time::SystemTime;
 use multiraft::{HostHandle, Proposer};
 use raft_log::Log;
 use raft_log::snapshot::SnapshotStore;
-use raft_log::vfs::VfsLock;
+use raft_log::vfs::{RealFs, VfsLock};
 use tracing::debug;
 
 use calls::NodeCalls;
@@ -196,9 +196,9 @@ impl Node {
         observers: Observers,
     ) -> Result<Self, NodeError> {
         let on_failure = Arc::new(Mutex::new(Some(on_failure)));
-        let attempt = |corrects_pages| {
+        let attempt = |change: fn(&mut NodeOptions)| {
             let mut options = options.clone();
-            options.corrects_pages = corrects_pages;
+            change(&mut options);
             let on_failure = Arc::clone(&on_failure);
             let report = move |cause: &str| {
                 if let Some(report) = on_failure.lock().ok().and_then(|mut once| once.take()) {
@@ -207,10 +207,17 @@ impl Node {
             };
             Self::start_once(config, options, Box::new(report), observers.clone())
         };
-        match attempt(false) {
+        match attempt(|_| ()) {
             // The failed read has marked its table as suspect, so the next attempt rebuilds the engine, or corrects the page.
             Err(error) if error.engine_damage().is_some() => {
-                attempt(true).map_err(engine::not_rebuilt)
+                attempt(|options| options.corrects_pages = true).map_err(engine::not_rebuilt)
+            }
+            Err(error)
+                if error.is_full_disk()
+                    && options.writes_real_files()
+                    && directory::reserve(&RealFs::new(), &config.data_dir).is_some() =>
+            {
+                attempt(|options| options.releases_reserve = true)
             }
             started => started,
         }

@@ -40,6 +40,8 @@ pub struct NodeOptions {
     pub(super) compresses: bool,
     /// An earlier attempt to start has met damage.
     pub(super) corrects_pages: bool,
+    /// An earlier attempt to start has found the disk full.
+    pub(super) releases_reserve: bool,
     /// A read-only start takes this file for `IDENTITY`.
     pub(super) identity_file: Option<&'static str>,
     pub(super) joins: Option<String>,

@@ -19,7 +19,7 @@ use super::checks::Hasher;
 use super::config::{
     DATA_GROUP, LOG_BYTES, NodeConfig, Observers, election_ticks, liveness, log_budget, log_options,
 };
-use super::directory::{Disks, check_attached, is_needed, pin_contents};
+use super::directory::{Disks, check_attached, is_needed, pin_contents, reserve};
 use super::error::NodeError;
 use super::health::{Counters, Events, Monitor, Sources};
 use super::identity::Identity;
@@ -144,6 +144,13 @@ impl<'a> Start<'a> {
         let lock = vfs
             .lock(&lock_path)
             .map_err(|error| NodeError::lock(dir, error))?;
+        if options.releases_reserve
+            && let Some(file) = reserve(vfs.as_ref(), dir)
+        {
+            warn!("the disk is full: releasing the reserved space so that the start can proceed");
+            (file.set_len(0))
+                .map_err(|error| NodeError::io("cannot release the reserve in", dir, error))?;
+        }
         if !options.read_only && is_open_to_others(dir).unwrap_or(false) {
             warn!(
                 "other users of this machine may be able to read the data: restrict access with `chmod -R go= '{}'`",
@@ -388,7 +395,11 @@ impl<'a> Start<'a> {
                     limits: ForwardLimits::new(election_ticks(config)),
                 });
                 if let Some(disk) = tracked.clone() {
-                    core.probe_with(Box::new(move || check_attached(&disk)));
+                    let (log, engine) = (log.clone(), Arc::clone(&engine));
+                    core.probe_with(Box::new(move || {
+                        engine.watch_space(log.is_blocked_by_disk());
+                        check_attached(&disk)
+                    }));
                 }
                 context.large.wake(handle);
                 context.large_of_ranges.wake(handle);

@@ -56,6 +56,7 @@ impl Log {
         let vfs = pinned
             .map_err(|error| LogError::io("cannot open the log's directory", dir, error))?
             .unwrap_or(vfs);
+        vfs.overwrite_in_place(dir);
         let found = recovery::recover(&vfs, &options)?;
         let synced = Arc::new(Syncs::new(found.seq));
         let writer = Writer {

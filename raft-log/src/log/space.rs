@@ -27,6 +27,15 @@ impl Log {
         self.0.core().shortage().cloned()
     }
 
+    /// Whether an accepted batch waits for disk space, and all later ones behind it. On a file system that copies on write, that can
+    /// happen inside a prepared segment.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_blocked_by_disk(&self) -> bool {
+        let core = self.0.core();
+        core.disk.is_full() && core.shortage().is_some_and(|why| !why.is_out_of_files())
+    }
+
     /// Keeps room for an entry with a payload of so many bytes, for an owner that brings all that it has accepted with its next
     /// [`Log::enqueue_accepted`]. False when the entry would have to wait for space.
     #[must_use]

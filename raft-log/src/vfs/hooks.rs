@@ -38,6 +38,11 @@ pub trait Hooks: Clone + fmt::Debug + Send + Sync + 'static {
         file.sync_data()
     }
 
+    /// Replaces [`VfsFile::allocate`].
+    fn on_allocate(&self, file: &dyn VfsFile, len: u64) -> io::Result<()> {
+        file.allocate(len)
+    }
+
     /// Runs just before a file closes.
     fn on_close(&self, _: &Path) {}
 }
@@ -81,6 +86,10 @@ impl<H: Hooks> Vfs for H {
 
     fn canonical(&self, dir: &Path) -> io::Result<PathBuf> {
         self.inner().canonical(dir)
+    }
+
+    fn overwrite_in_place(&self, dir: &Path) {
+        self.inner().overwrite_in_place(dir);
     }
 
     fn available(&self, path: &Path) -> io::Result<u64> {
@@ -133,7 +142,11 @@ impl<H: Hooks> VfsFile for HookedFile<H> {
     }
 
     fn allocate(&self, len: u64) -> io::Result<()> {
-        self.file.allocate(len)
+        self.hooks.on_allocate(&*self.file, len)
+    }
+
+    fn allocated_bytes(&self) -> io::Result<u64> {
+        self.file.allocated_bytes()
     }
 
     fn has_name(&self) -> io::Result<bool> {

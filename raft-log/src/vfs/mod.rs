@@ -83,6 +83,13 @@ pub trait Vfs: fmt::Debug + Send + Sync + 'static {
         Ok(None)
     }
 
+    /// Asks that files which are created in a directory from now on are overwritten in place, so that their allocated space stays theirs.
+    /// Only a hint, for file systems that copy on write.
+    #[doc(hidden)]
+    fn overwrite_in_place(&self, dir: &Path) {
+        let _ = dir;
+    }
+
     /// About how many more bytes the disk under a directory takes. Only a hint: others write to it as well.
     fn available(&self, path: &Path) -> io::Result<u64>;
 
@@ -138,6 +145,12 @@ pub trait VfsFile: fmt::Debug + Send + Sync {
     fn allocate(&self, len: u64) -> io::Result<()> {
         let _ = len;
         Err(io::ErrorKind::Unsupported.into())
+    }
+
+    /// The disk space that the file takes, which is less than its length if it is sparse. The default is its length.
+    #[doc(hidden)]
+    fn allocated_bytes(&self) -> io::Result<u64> {
+        self.len()
     }
 
     /// Whether the file still has a name, including hard links made by other programs. A file system without hard links may

@@ -402,6 +402,18 @@ impl Vfs for RealFs {
         })
     }
 
+    #[cfg(target_os = "linux")]
+    fn overwrite_in_place(&self, dir: &Path) {
+        use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
+        // As `chattr +C`. Other file systems than btrfs refuse or ignore it.
+        if let Ok(dir) = self.hold(dir)
+            && let Ok(flags) = ioctl_getflags(&dir)
+            && !flags.contains(IFlags::NOCOW)
+        {
+            let _ = ioctl_setflags(&dir, flags | IFlags::NOCOW);
+        }
+    }
+
     fn available(&self, path: &Path) -> io::Result<u64> {
         let disk = self.disk_of(path)?;
         Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
@@ -510,6 +522,10 @@ impl VfsFile for RealFile {
             seen.len = seen.len.min(len);
         }
         self.file.set_len(len)
+    }
+
+    fn allocated_bytes(&self) -> io::Result<u64> {
+        Ok(self.file.metadata()?.blocks().saturating_mul(512))
     }
 
     fn has_name(&self) -> io::Result<bool> {

@@ -557,6 +557,17 @@ impl Engine for LsmEngine {
         room
     }
 
+    fn watch_space(&self, is_log_blocked: bool) {
+        let mut state = self.shared.lock();
+        // A measurement refuses writes before they block in the log. But a small reserve would yield, and to the other program.
+        if state.space.reserved == 0 {
+            self.shared.measure_space(&mut state);
+        } else if is_log_blocked {
+            state.space.wants_release = true;
+            self.shared.files.signal.notify();
+        }
+    }
+
     fn correct_pages(&self) {
         self.shared.files.corrects_pages.store(true, Relaxed);
     }

@@ -4,7 +4,7 @@
 //! stand beside the old ones until their commit. So a file takes an eighth of what the tables take, 24 to 256 MiB. It is
 //! emptied when keys are deleted or space is reclaimed while the disk is full; until there is room for it again no more data should
 //! come. The empty file says so to the next start. A small store has one only on a tight disk; see `space`. A file system that cannot
-//! allocate without writing has none.
+//! allocate without writing has none. One whose allocations take no space, such as ZFS, gets up to 24 MiB of incompressible bytes.
 //!
 //! During a burst of writes the file grows to hold two full memtables and a merge step. On a tight disk the memtables are small instead.
 //!
@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use raft_log::vfs::{OpenMode, VfsFile};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::bugs::{Bug, bug};
 use super::files::Files;
@@ -28,6 +29,9 @@ const BYTES_MAX: u64 = 256 << 20;
 const TABLES_MIN: u64 = 32 << 20;
 /// It does not grow by less.
 const STEP_BYTES: u64 = 4 << 20;
+/// A file whose blocks fall short of its length by more is sparse.
+const HOLE_BYTES: u64 = 1 << 20;
+const WRITE_BYTES: usize = 256 << 10;
 
 /// The file's name in the engine's directory.
 pub const RESERVE: &str = "reserve";
@@ -41,22 +45,28 @@ pub(super) struct Reserve {
     is_full: bool,
     /// The file system cannot.
     is_impossible: bool,
+    /// The file system reports success for allocations that take no space.
+    is_sparse: bool,
+    /// The disk has refused the last allocation although it reported enough free space.
+    is_refused: bool,
 }
 
 impl Reserve {
     pub(super) fn of(dir: &Path, files: &Arc<Files>) -> Self {
         let path = dir.join(RESERVE);
-        let bytes = files
-            .vfs
-            .open(&path, OpenMode::Read)
-            .and_then(|file| file.len())
+        let sizes = (files.vfs.open(&path, OpenMode::Read))
+            .and_then(|file| Ok((file.len()?, file.allocated_bytes()?)))
             .ok();
+        // A copy of the directory may have holes too.
+        let solid = sizes.filter(|(len, allocated)| allocated + HOLE_BYTES >= *len);
         Self {
-            bytes: bytes.unwrap_or(0),
-            is_released: bytes == Some(0),
+            bytes: solid.map_or(0, |(len, _)| len),
+            is_released: sizes.is_some_and(|(len, _)| len == 0),
             is_full: files.lacks(files.options.small_memtable_bytes()),
             files: Arc::clone(files),
             is_impossible: false,
+            is_sparse: false,
+            is_refused: false,
             path,
         }
     }
@@ -74,9 +84,50 @@ impl Reserve {
         self.is_released || self.is_full
     }
 
+    /// The free bytes with which [`Self::keep`] ends the wait, if it is awaited.
+    pub(super) fn awaited_bytes(&self, tables_bytes: u64) -> Option<u64> {
+        let for_flush = u64::from(self.is_full) * self.files.options.small_memtable_bytes();
+        let needed = match self.is_refused {
+            true => u64::MAX,
+            false => for_flush.max(2 * self.limited(share(tables_bytes))),
+        };
+        self.is_awaited().then_some(needed)
+    }
+
+    fn limited(&self, wanted: u64) -> u64 {
+        match self.is_sparse {
+            true => wanted.min(BYTES_MIN.max(self.bytes)),
+            false => wanted,
+        }
+    }
+
+    /// Extends the file, and returns the bytes that it then holds.
+    fn grow(&mut self, file: &dyn VfsFile, wanted: u64) -> io::Result<u64> {
+        if !self.is_sparse {
+            file.allocate(wanted)?;
+            if file.allocated_bytes()? + HOLE_BYTES >= wanted {
+                return Ok(wanted);
+            }
+            tracing::warn!(path = %self.path.display(), "this file system cannot allocate space ahead: writing a reserve of at most 24 MiB instead");
+            self.is_sparse = true;
+        }
+        let wanted = self.limited(wanted);
+        file.set_len(wanted)?;
+        // Such file systems compress or deduplicate, so no two blocks may be alike.
+        let mut noise = vec![0; WRITE_BYTES];
+        for at in (self.bytes..wanted).step_by(WRITE_BYTES) {
+            for (number, word) in (at..).zip(noise.chunks_exact_mut(8)) {
+                word.copy_from_slice(&xxh3_64(&number.to_le_bytes()).to_le_bytes());
+            }
+            let len = (wanted - at).min(WRITE_BYTES as u64);
+            file.write_all_at(&noise[..len as usize], at)?;
+        }
+        file.sync_data().map(|()| wanted)
+    }
+
     /// Keeps back what tables of so many bytes ask for, if the disk has twice as much. A small store keeps up to `small_bytes`.
     pub(super) fn keep(&mut self, tables_bytes: u64, small_bytes: u64) {
-        let wanted = share(tables_bytes).max(small_bytes.min(BYTES_MIN));
+        let wanted = self.limited(share(tables_bytes).max(small_bytes.min(BYTES_MIN)));
         if wanted == 0 && self.is_kept() {
             self.release();
         }
@@ -91,10 +142,14 @@ impl Reserve {
         if self.files.lacks(2 * missing) {
             return;
         }
-        let allocated = self.open().and_then(|file| file.allocate(wanted));
-        let Err(error) = allocated else {
-            (self.bytes, self.is_released) = (wanted, false);
-            return;
+        let grown = self.open().and_then(|file| self.grow(&*file, wanted));
+        self.is_refused = grown.is_err();
+        let error = match grown {
+            Ok(bytes) => {
+                (self.bytes, self.is_released) = (bytes, false);
+                return;
+            }
+            Err(error) => error,
         };
         // Part of it may be there.
         self.empty();
@@ -113,6 +168,7 @@ impl Reserve {
         let wanted = share(tables_bytes)
             .max(BYTES_MIN)
             .max(if is_burst { for_burst } else { 0 });
+        let wanted = self.limited(wanted);
         let grows = is_burst && self.is_kept() && wanted >= self.bytes + STEP_BYTES;
         // During a burst the tables shrink with each merge, and grow again.
         let shrinks = !is_burst && wanted + STEP_BYTES <= self.bytes;
@@ -120,13 +176,13 @@ impl Reserve {
             return;
         }
         let resized = self.open().and_then(|file| match shrinks {
-            true => file.set_len(wanted),
-            false => file
-                .allocate(wanted)
+            true => file.set_len(wanted).map(|()| wanted),
+            false => self
+                .grow(&*file, wanted)
                 .or_else(|error| file.set_len(self.bytes).and(Err(error))),
         });
         match resized {
-            Ok(()) => self.bytes = wanted,
+            Ok(bytes) => self.bytes = bytes,
             Err(error) => {
                 tracing::warn!(%error, "cannot resize the reserve; retrying after the next flush")
             }
@@ -185,7 +241,7 @@ fn share(tables_bytes: u64) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use raft_log::vfs::RealFs;
+    use raft_log::vfs::{Hooks, RealFs, Vfs};
 
     use super::super::LsmOptions;
     use super::*;
@@ -226,6 +282,37 @@ mod tests {
             reserve.keep(0, 0);
             assert!(!reserve.is_awaited() && !of(1).is_awaited());
             assert!(!dir.path().join(RESERVE).exists(), "the data is gone");
+        }
+    }
+
+    /// Allocates as ZFS does.
+    #[derive(Clone, Debug)]
+    struct Sparse(RealFs);
+
+    impl Hooks for Sparse {
+        fn inner(&self) -> &dyn Vfs {
+            &self.0
+        }
+
+        fn on_allocate(&self, file: &dyn VfsFile, len: u64) -> io::Result<()> {
+            file.set_len(len)
+        }
+    }
+
+    #[test]
+    fn reserve_counts_only_bytes_that_take_space() {
+        let dir = tempfile::tempdir().unwrap();
+        let (vfs, path) = (Arc::new(Sparse(RealFs::new())), dir.path().join(RESERVE));
+        let file = vfs.open(&path, OpenMode::CreateNew).unwrap();
+        file.allocate(BYTES_MAX).unwrap();
+        let files = Files::new(vfs, dir.path().to_owned(), LsmOptions::default());
+        for is_first in [true, false] {
+            let mut reserve = Reserve::of(dir.path(), &files);
+            assert!(reserve.is_kept() != is_first && !reserve.is_awaited());
+            reserve.keep(SHARE * BYTES_MAX, 0);
+            reserve.fit(SHARE * BYTES_MAX, true);
+            assert_eq!([reserve.bytes(), file.len().unwrap()], [BYTES_MIN; 2]);
+            assert!(file.allocated_bytes().unwrap() >= BYTES_MIN);
         }
     }
 

@@ -202,10 +202,13 @@ impl Shared {
             written: state.written_bytes,
         };
         let (space, files) = (&mut state.space, &self.files);
-        let before = (space.is_low, space.small_reserve());
-        space.update(files.free_bytes(), usage, &files.options);
+        let before = (space.is_low, space.has_awaited, space.small_reserve());
+        let free = files.free_bytes();
+        space.update(free, usage, &files.options);
+        space.has_awaited = !state.reclaims.is_wanted()
+            && (free.zip(space.awaited)).is_some_and(|(free, awaited)| free >= awaited);
         self.out_of_space.store(space.is_full(), Ordering::Release);
-        if before != (space.is_low, space.small_reserve()) {
+        if before != (space.is_low, space.has_awaited, space.small_reserve()) {
             space.wants_resize = true;
             files.signal.notify();
         }

@@ -28,8 +28,12 @@ pub(super) struct Space {
     pub(super) reserved: u64,
     /// The output of the flush and the merge step in progress. It replaces memtables or tables, so it counts as free.
     pub(super) unfinished: u64,
-    /// The worker cannot flush, or waits for room for its reserve.
+    /// The worker cannot flush.
     pub(super) is_blocked: bool,
+    /// The free bytes that the worker waits for, to restore its reserve.
+    pub(super) awaited: Option<u64>,
+    /// The last measurement has found them, so writes need not wait for the worker's next attempt.
+    pub(super) has_awaited: bool,
     /// Less than the headroom is spare.
     pub(super) is_low: bool,
     /// A deletion needs the reserve.
@@ -78,7 +82,7 @@ impl Space {
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.is_blocked || self.is_low
+        self.is_blocked || self.is_low || (self.awaited.is_some() && !self.has_awaited)
     }
 
     pub(super) fn is_tight(&self) -> bool {

@@ -314,7 +314,8 @@ impl Worker {
     /// Until there is room for a released reserve, the disk counts as full: more data would take the space that the next deletions need.
     fn report_space(&self) {
         let mut state = self.shared.lock();
-        state.space.is_blocked = self.is_blocked || self.reserve.is_awaited();
+        state.space.is_blocked = self.is_blocked;
+        state.space.awaited = self.reserve.awaited_bytes(state.table_bytes);
         state.space.reserved = self.reserve.bytes();
         self.shared.measure_space(&mut state);
         state.is_stalled = self.save_retry.has_failed();

@@ -57,7 +57,7 @@ impl Db {
 
     /// Runs a command, on this thread as far as it can be.
     ///
-    /// It waits while other writes fill the queue, and while a compaction is about to free the disk space that it lacks.
+    /// It waits while other writes fill the queue, and while the space that it lacks is being freed.
     pub(crate) fn execute(&self, proposal: &Proposal) -> Result<CommandResult> {
         let mut pauses = 0..PAUSES_MAX;
         let mut pause = || pauses.next().map(|_| crate::room::sleep(PAUSE)).is_some();
@@ -67,7 +67,10 @@ impl Db {
                 Err(error) if error.kind() == ErrorKind::Busy && pause() => {}
                 Err(error) if error.kind() == ErrorKind::NoSpace && !has_waited_for_space => {
                     has_waited_for_space = true;
-                    while self.store().is_freeing_space() && pause() {
+                    let keyspace = self.keyspace_parts();
+                    while (keyspace.store.is_freeing_space() || keyspace.is_alarm_clearing())
+                        && pause()
+                    {
                         self.shared().check()?;
                     }
                 }

@@ -75,11 +75,7 @@ impl Keyspace {
                 break;
             }
             let is_making_room = self.progress().rounds < last_round && self.step(bytes);
-            // The member clears its alarm by itself once a tenth of the quota is free. That needs a leader.
-            let is_clearing = self.has_quota_alarm()
-                && self.view.data_size().bytes < nearly_full(quota)
-                && self.handle.leader(self.group).is_some();
-            if !is_making_room && !is_clearing {
+            if !is_making_room && !self.is_alarm_clearing() {
                 break;
             }
             check()?;
@@ -107,6 +103,15 @@ impl Keyspace {
             alarm: AlarmType::Nospace.into(),
         };
         self.store.alarm(own) == Some(true)
+    }
+
+    /// The member clears its alarm by itself once a tenth of the quota is free, or there is no quota any more. That needs a leader.
+    pub(crate) fn is_alarm_clearing(&self) -> bool {
+        let quota = self.view.quota_bytes();
+        self.has_quota_alarm()
+            && (quota == 0 || self.view.data_size().bytes < nearly_full(quota))
+            && self.handle.leader(self.group).is_some()
+            && !self.view.is_disk_full()
     }
 
     fn is_blocked(&self, bytes: usize) -> bool {

@@ -141,7 +141,9 @@ impl NodeView {
     }
 
     /// True while nothing can be written to this member's disk.
-    fn is_disk_full(&self) -> bool {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_disk_full(&self) -> bool {
         self.engine.out_of_space() || self.log.space() == Space::Full
     }
 }

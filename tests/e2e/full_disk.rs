@@ -90,6 +90,90 @@ fn write_is_accepted_right_after_a_shrink_has_freed_the_log() {
 }
 
 #[test]
+fn put_after_a_shrink_does_not_wait_for_the_reserve() {
+    let Some(disk) = SmallDisk::mount(128) else {
+        return;
+    };
+    let options = Db::options().history(flotilla::Keep::None);
+    let db = options.open(disk.path().join("data")).unwrap();
+    (0..).find(|number| !put_hundred(&db, *number, 4_000));
+    db.shrink().unwrap();
+    db.put("a", "b").unwrap();
+}
+
+#[test]
+fn keyspace_is_dropped_on_a_full_disk() {
+    // The values, and whether another program takes the rest of the disk before a restart.
+    for (value_bytes, is_taken) in [(1_000, false), (5_000, false), (1_000, true)] {
+        let Some(disk) = SmallDisk::mount(32) else {
+            return;
+        };
+        let dir = disk.path().join("data");
+        let mut db = Db::open(&dir).unwrap();
+        let full = db.keyspace("full").unwrap();
+        (0..).find(|number| !put_hundred(&full, *number, value_bytes));
+        if is_taken {
+            db.close().unwrap();
+            take_all(&disk.path().join("other"));
+            db = Db::open(&dir).unwrap();
+        }
+        assert!(db.drop_keyspace("full").unwrap());
+        assert_eq!(db.keyspaces().unwrap().len(), 1);
+        if is_taken {
+            // The deletions wait in memory until there is space to flush them.
+            std::fs::remove_file(disk.path().join("other")).unwrap();
+        }
+        eprintln!("dropped values of {value_bytes} bytes");
+        until("accepted write", || put_hundred(&db, 0, value_bytes));
+    }
+}
+
+/// A snapshot makes btrfs copy on write again, although the log has turned that off.
+#[test]
+fn library_deletes_on_btrfs_that_another_program_has_filled() {
+    for (has_snapshot, is_reopened) in [(false, false), (true, false), (true, true)] {
+        let Some(disk) = SmallDisk::mount_btrfs(256) else {
+            return;
+        };
+        let dir = disk.path().join("data");
+        let mut db = Db::open(&dir).unwrap();
+        assert!((0..20).all(|number| put_hundred(&db, number, 5_000)));
+        db.shrink().unwrap();
+        assert!(put_hundred(&db, 0, 5_000));
+        if is_reopened {
+            db.clone().close().unwrap();
+        }
+        if has_snapshot {
+            let mut snapshot = Command::new("btrfs");
+            snapshot.args(["subvolume", "snapshot"]).arg(disk.path());
+            let made = snapshot.arg(disk.path().join("copy")).output().unwrap();
+            assert!(made.status.success(), "{made:?}");
+            // The snapshot would keep the blocks of the reserve.
+            std::fs::remove_file(disk.path().join("copy/data/engine/reserve")).unwrap();
+        }
+        for round in 0..3 {
+            take_all(&disk.path().join(format!("other-{round}")));
+            let synced = Command::new("sync").arg("-f").arg(disk.path()).status();
+            assert!(synced.unwrap().success());
+        }
+        if is_reopened {
+            db = Db::open(&dir).unwrap();
+        }
+        let (done, deleted) = std::sync::mpsc::channel();
+        let deleting = thread::spawn(move || {
+            is_accepted(db.put("a", "1"));
+            done.send((0..20).all(|number| db.delete(key(number)).unwrap()))
+        });
+        assert_eq!(
+            deleted.recv_timeout(PATIENCE),
+            Ok(true),
+            "{has_snapshot} {is_reopened}"
+        );
+        deleting.join().unwrap().unwrap();
+    }
+}
+
+#[test]
 fn closed_library_opens_on_a_disk_that_another_program_has_filled() {
     let Some(disk) = SmallDisk::mount(32) else {
         return;
@@ -193,7 +277,11 @@ fn command_whose_effect_does_not_fit_is_refused_and_changes_nothing() {
     ] {
         let refused = result.unwrap_err();
         assert_eq!(refused.kind(), ErrorKind::NoSpace, "{refused}");
-        assert!(refused.to_string().contains("in parts"), "{refused}");
+        let text = refused.to_string();
+        assert!(
+            text.contains("in parts") && !text.contains("etcdctl"),
+            "{text}"
+        );
     }
     assert_eq!(db.count(..).unwrap(), keys);
 }

@@ -196,9 +196,28 @@ impl SmallDisk {
     #[must_use]
     #[track_caller]
     pub fn mount(megabytes: u32) -> Option<Self> {
+        Self::mount_by(&format!(
+            r#"mount -t tmpfs -o size={megabytes}m tmpfs "$0""#
+        ))
+    }
+
+    /// The same with btrfs, which copies on write. The mount hides its image.
+    ///
+    /// # Panics
+    /// As [`Self::mount`].
+    #[must_use]
+    #[track_caller]
+    pub fn mount_btrfs(megabytes: u32) -> Option<Self> {
+        Self::mount_by(&format!(
+            r#"truncate -s {megabytes}M "$0/image" && mkfs.btrfs -q "$0/image" && mount -o loop "$0/image" "$0""#
+        ))
+    }
+
+    #[track_caller]
+    fn mount_by(script: &str) -> Option<Self> {
         let dir = tempfile::tempdir().expect("a directory can be made");
-        let mounted = Command::new("mount")
-            .args(["-t", "tmpfs", "-o", &format!("size={megabytes}m"), "tmpfs"])
+        let mounted = Command::new("sh")
+            .args(["-c", script])
             .arg(dir.path())
             .output();
         let reason = match mounted {

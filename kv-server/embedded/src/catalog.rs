@@ -3,6 +3,8 @@
 //! No command removes the Raft group of an etcd keyspace. Dropping one removes its keys, leases and history, and the list omits a keyspace in
 //! that state.
 
+use std::ops::ControlFlow;
+
 use flotilla_keyspace::mvcc::{Store, group_of};
 use flotilla_keyspace::ranged::RangedKeyspaces;
 use flotilla_node::KeyspaceKind as Registered;
@@ -101,6 +103,9 @@ impl Db {
     /// A compaction keeps the changes of its own revision. So that the names of the keys are not among them, this call finally puts and
     /// deletes the key `flotilla.dropped`. Watchers see that.
     ///
+    /// It works on a full disk and under the NOSPACE alarm. If the disk has no room to delete all keys at once, it deletes them in parts.
+    /// If the final put is still refused, the names of the last part stay in the history until you call it again.
+    ///
     /// The name stays reserved for an etcd keyspace, and keeps its revision number, users and roles. Handles of the keyspace stay valid, and
     /// the next write through any of them makes it appear in [`Db::keyspaces`] again.
     ///
@@ -133,10 +138,41 @@ impl Db {
             return Err(Error::new(ErrorKind::Invalid, text));
         }
         let keyspace = self.keyspace(name)?;
-        keyspace.delete_range(..)?;
+        keyspace.delete_all()?;
         let rest = keyspace.forget_leases_and_history();
         rest.map_err(|error| error.after("the keys were deleted, but not their history"))?;
         Ok(was_listed)
+    }
+
+    /// Deletes all keys at once, or else in parts that fit on the disk.
+    fn delete_all(&self) -> Result<()> {
+        match self.delete_range(..) {
+            Err(error) if error.kind() == ErrorKind::NoSpace => {}
+            deleted => return deleted.map(drop),
+        }
+        let mut part = (self.count(..)? / 2).max(1);
+        let mut delete_part = || -> Result<bool> {
+            self.compact_all()?;
+            let (mut left, mut last) = (part, Vec::new());
+            self.scan(.., |key, _| {
+                key.clone_into(&mut last);
+                left -= 1;
+                match left {
+                    0 => ControlFlow::Break(()),
+                    _ => ControlFlow::Continue(()),
+                }
+            })?;
+            match self.delete_range(..=&last[..]) {
+                Err(error) if error.kind() == ErrorKind::NoSpace && part > 1 => part /= 2,
+                Err(error) => return Err(error),
+                Ok(_) if left > 0 => return Ok(false),
+                // The compaction makes room for more.
+                Ok(_) => part += part.div_ceil(2),
+            }
+            Ok(true)
+        };
+        while delete_part().map_err(|error| error.after("some keys may have been deleted"))? {}
+        Ok(())
     }
 
     fn forget_leases_and_history(&self) -> Result<()> {
@@ -155,9 +191,15 @@ impl Db {
             .transpose()?;
         let mut kept = kept.iter().flat_map(|revision| &revision.changes);
         if kept.any(|change| change.key() != DROPPED) {
-            self.put(DROPPED, "")?;
-            self.delete(DROPPED)?;
-            self.compact_all()?;
+            let put = || unless_full(self.put(DROPPED, ""));
+            if put()? || (unless_full(self.shrink())? && put()?) {
+                self.delete(DROPPED)?;
+                self.compact_all()?;
+            } else {
+                tracing::warn!(
+                    "the history of a dropped keyspace keeps the names of its last keys; drop it again once writes are accepted"
+                );
+            }
         }
         Ok(())
     }
@@ -193,6 +235,14 @@ impl Db {
 
 /// The last key of a dropped keyspace; see [`Db::drop_keyspace`].
 const DROPPED: &str = "flotilla.dropped";
+
+/// Whether a call has succeeded. The lack of space is no error.
+fn unless_full<T>(result: Result<T>) -> Result<bool> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::NoSpace => Ok(false),
+        result => result.map(|_| true),
+    }
+}
 
 fn is_dropped(store: &Store) -> Result<bool> {
     let now = store.snapshot(None)?;

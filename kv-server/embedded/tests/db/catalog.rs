@@ -80,3 +80,24 @@ fn compacted_keyspace_with_only_a_lease_is_listed_and_loses_it_in_a_drop() {
     assert_eq!(listed(&db), ["default Etcd"]);
     assert_eq!(db.all_keyspaces().unwrap().len(), 2);
 }
+
+#[test]
+fn keyspace_under_the_alarm_of_its_quota_is_dropped() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = Db::options().history(flotilla::Keep::All).quota(1 << 20);
+    let db = options.open(dir.path()).unwrap();
+    let full = db.keyspace("full").unwrap();
+    let refused = (0..).find_map(|n: u32| full.put(format!("secret{n}"), [7; 20_000]).err());
+    let text = refused.unwrap().to_string();
+    assert!(text.contains("`Db::compact`"), "{text}");
+    let deadline = std::time::Instant::now() + Duration::from_secs(60);
+    while full.put("secret", "").is_ok() {
+        assert!(std::time::Instant::now() < deadline, "no alarm is raised");
+    }
+    assert!(db.drop_keyspace("full").unwrap());
+    assert_eq!(listed(&db), ["default Etcd"]);
+    let last = full.history(.., full.snapshot().unwrap().revision());
+    let mut kept = last.flat_map(|one| one.unwrap().changes);
+    assert!(kept.all(|change| !change.key().starts_with(b"secret")));
+    full.put("again", "1").unwrap();
+}

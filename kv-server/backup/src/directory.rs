@@ -41,7 +41,7 @@ pub(crate) fn create(dir: &Path) -> io::Result<()> {
             Err(ErrorKind::NotADirectory.into())
         }
         Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error),
-        _ => File::open(parent)?.sync_all(),
+        _ => RealFs::new().sync_dir(parent),
     }
 }
 
@@ -68,7 +68,7 @@ pub(crate) fn clear_interrupted_restore(dir: &Path) -> io::Result<()> {
             _ => {}
         }
     }
-    File::open(dir)?.sync_all()?;
+    RealFs::new().sync_dir(dir)?;
     fs::remove_file(marker)
 }
 
@@ -120,7 +120,7 @@ impl Storage for Directory {
         {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(false),
             published => published
-                .and_then(|_| File::open(folder)?.sync_all())
+                .and_then(|()| RealFs::new().sync_dir(&folder))
                 .map(|()| true),
         }
     }

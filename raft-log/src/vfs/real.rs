@@ -362,7 +362,7 @@ impl Vfs for RealFs {
             let (above, rest) = self.resolve(dir);
             match rustix::fs::mkdirat(above, rest, Mode::RWXU).map_err(io::Error::from) {
                 Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
-                _ => parent.sync_all()?,
+                _ => sync_names(&parent)?,
             }
         }
         Ok(())
@@ -382,8 +382,8 @@ impl Vfs for RealFs {
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
         match self.held(path) {
-            Some(dir) => dir.sync_all(),
-            None => self.open_dir(path)?.sync_all(),
+            Some(dir) => sync_names(&dir),
+            None => sync_names(&self.open_dir(path)?),
         }
     }
 
@@ -441,6 +441,21 @@ impl Vfs for RealFs {
             Err(TryLockError::Error(error)) => Err(error),
         }
     }
+}
+
+/// Syncs an open directory. Some file systems have no such call, VirtualBox's shared folders for example.
+fn sync_names(dir: &File) -> io::Result<()> {
+    use rustix::io::Errno;
+    dir.sync_all().map_err(|error| {
+        if ![Errno::INVAL, Errno::NOTSUP, Errno::NOSYS].map(Some).contains(&Errno::from_io_error(&error)) {
+            return error;
+        }
+        let text = format!(
+            "the file system cannot sync directories, so a power loss could take whole files; use a directory on another file \
+             system, such as a local disk: {error}"
+        );
+        io::Error::new(io::ErrorKind::InvalidInput, text)
+    })
 }
 
 /// Errors which prove that this process has made no name in the directory: no permission, a read-only file system, or one
@@ -764,6 +779,7 @@ mod tests {
         let fs = RealFs::new();
         let error = fs.sync_dir(Path::new("/proc")).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::InvalidInput, "{error}");
+        assert!(error.to_string().contains("another file system"), "{error}");
         fs.create_dir_all(Path::new("/proc/self")).unwrap();
     }
 

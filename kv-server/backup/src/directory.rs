@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use raft_log::vfs::{RealFs, Vfs};
+use tempfile::NamedTempFile;
 
 use crate::archive::{DATA, Sizes, Storage};
 use crate::objects::OBJECT_BYTES_MAX;
@@ -72,6 +73,30 @@ pub(crate) fn clear_interrupted_restore(dir: &Path) -> io::Result<()> {
     fs::remove_file(marker)
 }
 
+/// Whether the file system has neither hard links nor a rename that spares its target, as exFAT through FUSE.
+fn lacks_links(error: &io::Error) -> bool {
+    use ErrorKind::{InvalidInput, PermissionDenied, Unsupported};
+    matches!(error.kind(), InvalidInput | PermissionDenied | Unsupported)
+}
+
+/// Gives a file a name in `folder` if that is free. All writers on such a file system lock the folder for this.
+fn publish_locked(file: NamedTempFile, folder: &Path, path: &Path) -> io::Result<()> {
+    let lock = File::open(folder)?;
+    lock.lock().map_err(|error| {
+        let text = format!(
+            "the file system has neither hard links nor locks, which keep two writers apart; use another one: {error}"
+        );
+        io::Error::new(ErrorKind::Unsupported, text)
+    })?;
+    let published = path.try_exists().and_then(|is_taken| match is_taken {
+        true => Err(ErrorKind::AlreadyExists.into()),
+        false => file.persist(path).map(drop).map_err(|failed| failed.error),
+    });
+    // A child process that is just starting has a copy of the descriptor. After a failure its close ends the lock.
+    let _ = lock.unlock();
+    published
+}
+
 fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
@@ -109,9 +134,14 @@ impl Storage for Directory {
             let mut temporary = tempfile::Builder::new().prefix(file).tempfile_in(&data)?;
             temporary.write_all(&content)?;
             temporary.as_file().sync_all()?;
-            temporary
-                .persist_noclobber(self.0.join(name))
-                .map_err(|failed| failed.error)
+            let path = self.0.join(name);
+            match temporary.persist_noclobber(&path) {
+                Ok(_) => Ok(()),
+                Err(failed) if lacks_links(&failed.error) => {
+                    publish_locked(failed.file, &folder, &path)
+                }
+                Err(failed) => Err(failed.error),
+            }
         };
         // That writer may also remove the file of this one, which has lost the race but does not know it yet.
         match unless_missing(publish())
@@ -154,5 +184,29 @@ impl Storage for Directory {
     fn delete(&self, names: &[String]) -> io::Result<()> {
         let delete = |name| unless_missing(fs::remove_file(self.0.join(name))).map(drop);
         names.iter().try_for_each(delete)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_of_many_writers_gets_a_name_without_hard_links() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("object");
+        let publish = |writer: u8| {
+            let mut file = NamedTempFile::new_in(&dir).unwrap();
+            file.write_all(&[writer]).unwrap();
+            let published = publish_locked(file, dir.path(), &path);
+            let lost = |error: &io::Error| assert_eq!(error.kind(), ErrorKind::AlreadyExists);
+            published.inspect_err(lost).ok().map(|()| writer)
+        };
+        let winners: Vec<u8> = std::thread::scope(|scope| {
+            let all = [0, 1, 2, 3].map(|writer| scope.spawn(move || publish(writer)));
+            Vec::from_iter(all.into_iter().filter_map(|one| one.join().unwrap()))
+        });
+        assert_eq!(fs::read(&path).unwrap(), winners);
+        assert_eq!(fs::read_dir(&dir).unwrap().count(), 1);
     }
 }

@@ -63,7 +63,7 @@ pub use transactions::{RangedBackend, RangedSource, RangedTransactions};
 pub use versions::convert;
 #[doc(hidden)]
 pub use {
-    entry::BulkOp,
+    entry::{BulkOp, describe},
     piece::{Piece, PieceBuilder, key_after},
     uploads::{Upload, UploadState, Uploads},
 };

@@ -337,13 +337,13 @@ fn payload(entry: &Entry) -> String {
     if entry.payload.is_empty() {
         return "empty (a leader's first)".to_owned();
     }
-    match Command::decode(entry.payload.clone()).map(|command| command.op) {
-        Ok(Some(op)) => describe_op(&op),
-        Ok(None) | Err(_) => format!(
-            "{} bytes that are no command of this version",
-            entry.payload.len()
-        ),
-    }
+    let described = match Command::decode(entry.payload.clone()) {
+        Ok(command) => command.op.as_ref().map(describe_op),
+        // An entry of a range starts with a number in the place of a message.
+        Err(_) => kv_server::mvcc::range::describe(&entry.payload, shown),
+    };
+    let bytes = entry.payload.len();
+    described.unwrap_or_else(|| format!("{bytes} bytes that are no command of this version"))
 }
 
 fn describe_op(op: &Op) -> String {
@@ -504,6 +504,34 @@ mod tests {
             text,
             format!("entry 7 term 2 put \"a\\n\" = \"{value}\"... (100 bytes) lease ab")
         );
+    }
+
+    #[test]
+    fn describe_entry_of_a_range_knows_each_family() {
+        use kv_server::mvcc::range::{self, BulkOp, merge::Step};
+        use multiraft::ranged::{Change, Command, Span, Timestamp};
+        let (term, at) = (Term(2), Timestamp(5));
+        let (key, value) = ("k".into(), None);
+        let write = Command::Write {
+            at,
+            changes: vec![Change { key, value }],
+            request: None,
+        };
+        let (start, end) = ("a".into(), "b".into());
+        for (payload, expected) in [
+            (range::encode(term, write), "write 1 keys from \"k\" at 5"),
+            (range::encode_reservation(term, at), "timestamps up to 5"),
+            (range::encode_check(term), "states of the replicas"),
+            (
+                range::encode_erase(term, Span { start, end }, at),
+                "erase \"a\" to \"b\"",
+            ),
+            (BulkOp::Discard(9).in_term(term), "pieces of upload 9"),
+            (Step::Unseal(9).into_payload(term), "merge into range 9"),
+        ] {
+            let text = describe(&entry(payload.into()));
+            assert!(text.ends_with(expected), "{text}");
+        }
     }
 
     #[test]

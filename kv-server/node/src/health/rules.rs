@@ -335,7 +335,7 @@ pub const RULES: &[Rule] = &[
         )],
         what: "the keyspace {subject} uses only {detail} of its allocated space",
         effect: "the disk has less free space than it could have",
-        advice: "the server reclaims the space over time; to reclaim it now, defragment",
+        advice: "the server reclaims the space over time; to reclaim it now, call `Db::shrink` in the library, or defragment a server",
         command: "etcdctl defrag",
         scope: Scope::All,
         measure: measure::unused,

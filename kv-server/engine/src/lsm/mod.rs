@@ -559,10 +559,9 @@ impl Engine for LsmEngine {
 
     fn watch_space(&self, is_log_blocked: bool) {
         let mut state = self.shared.lock();
-        // A measurement refuses writes before they block in the log. But a small reserve would yield, and to the other program.
-        if state.space.reserved == 0 {
-            self.shared.measure_space(&mut state);
-        } else if is_log_blocked {
+        // With this measurement, writes are refused before they would block in the log.
+        self.shared.measure_space(&mut state);
+        if is_log_blocked && state.space.reserved > 0 {
             state.space.wants_release = true;
             self.shared.files.signal.notify();
         }

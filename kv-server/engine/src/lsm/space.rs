@@ -53,6 +53,8 @@ pub(super) struct Space {
     usage: Usage,
     /// The value of [`Usage::written`] since which deletions have had no room above the floor.
     overdrawn_at: Option<u64>,
+    /// The value of [`Usage::written`] at the last measurement that left room for a small reserve.
+    roomy_at: u64,
 }
 
 impl Space {
@@ -73,6 +75,9 @@ impl Space {
         self.is_low = self.spare_above(self.headroom + margin) == Some(0);
         if self.spare_above(self.floor + self.floor / 2) != Some(0) {
             self.overdrawn_at = None;
+        }
+        if self.spare_above(self.floor * 8) != Some(0) {
+            self.roomy_at = usage.written;
         }
     }
 
@@ -131,12 +136,13 @@ impl Space {
     }
 
     /// The reserve of a store that is too small for the regular one: as large as its data, on a tight disk only. It yields to writes
-    /// before they would be refused.
+    /// before they would be refused, but not to another program that fills the disk.
     pub(super) fn small_reserve(&self) -> u64 {
         match self.spare_above(self.floor * 8) {
             Some(room @ 1..) if self.is_tight() => {
                 (self.usage.tables + self.usage.memtables).min(self.reserved + room / 2)
             }
+            Some(0) if self.usage.written < self.roomy_at + self.floor / 2 => self.reserved,
             _ => 0,
         }
     }
@@ -174,6 +180,18 @@ mod tests {
             measure(&mut space, [free, tables, memtables, 0]);
             let found = (space.is_full(), space.room_for_deletes());
             assert_eq!(found, (is_full, Some(for_deletes * MIB)), "{free} MiB free");
+        }
+    }
+
+    #[test]
+    fn small_reserve_yields_only_to_own_writes() {
+        let mut space = Space {
+            reserved: 8 * MIB,
+            ..Space::default()
+        };
+        for (free, written, kept) in [(100, 8, 8), (10, 8, 8), (0, 8, 8), (10, 9, 0)] {
+            measure(&mut space, [free, 8, 0, written]);
+            assert_eq!(space.small_reserve(), kept * MIB, "{free} MiB free");
         }
     }
 

@@ -148,6 +148,8 @@ pub(super) struct Transaction {
     pub(super) statement: u64,
     /// The timestamp of `latest` when the statement started.
     pub(super) before_statement: Timestamp,
+    /// The versions of the tables that were current when the statement had locked them for writing.
+    pub(super) checked_versions: Vec<u128>,
     pub(super) is_imported: bool,
     /// Whether the oracle may know of the transaction.
     pub(super) needs_finish: bool,
@@ -307,6 +309,7 @@ impl Context {
             has_savepoints: false,
             txn: Transaction {
                 before_statement: 0,
+                checked_versions: Vec::new(),
                 is_imported: false,
                 state: state.clone(),
                 snapshot: None,
@@ -402,6 +405,7 @@ impl Context {
         (self.types.statement_us, self.slice_start_us) = (now + UNIX_EPOCH_US, now);
         self.txn.statement += 1;
         self.txn.before_statement = self.txn.latest.timestamp;
+        self.txn.checked_versions.clear();
         self.end_shared_round();
         self.numbers.clear();
         self.routines.due = None;

@@ -303,6 +303,9 @@ impl Context {
         self.check_table(table).await?;
         if mode == Mode::RowExclusive && self.isolation() != Isolation::ReadCommitted {
             self.txn.state.written_tables.insert(table.oid);
+        } else if mode == Mode::RowExclusive && !self.txn.checked_versions.contains(&table.version)
+        {
+            self.txn.checked_versions.push(table.version);
         }
         Ok(())
     }
@@ -338,7 +341,10 @@ impl Context {
     ) -> Result<Vec<Locked>> {
         self.check_relation_writable(table.oid, "SELECT FOR UPDATE")?;
         if self.holds(LockName::Relation(table.oid), Mode::RowExclusive) {
-            self.check_table(table).await?;
+            // A change that does not wait for writers must not restart one that has already called functions.
+            if !self.txn.checked_versions.contains(&table.version) {
+                self.check_table(table).await?;
+            }
         } else {
             self.lock_table(table, Mode::RowShare, Wait::Queue).await?;
         }

@@ -186,6 +186,39 @@ fn interrupted_concurrent_statement_leaves_an_index_that_can_be_rebuilt_or_dropp
 }
 
 #[test]
+fn change_that_does_not_wait_for_writers_restarts_none_of_them() {
+    let others = [
+        "ALTER TABLE t VALIDATE CONSTRAINT c",
+        "GRANT SELECT ON t TO PUBLIC",
+    ];
+    for change in CONCURRENT.into_iter().chain(others) {
+        let (member, [mut holder, mut writer, mut migration]) = sessions();
+        member.run(
+            &mut holder,
+            "CREATE SEQUENCE s; INSERT INTO t SELECT g, 1, 1 FROM generate_series(2, 600) g",
+        );
+        member.run(
+            &mut holder,
+            "BEGIN; SELECT FROM t WHERE id = 300 FOR UPDATE",
+        );
+        let mut changing = pin!(query(&mut migration, change));
+        let mut writing = pin!(query(&mut writer, "UPDATE t SET n = nextval('s') + 1"));
+        assert!(waits(writing.as_mut()));
+        let is_waiting = waits(changing.as_mut());
+        member.run(&mut holder, "COMMIT");
+        assert_eq!(member.finish(writing), "UPDATE 600", "{change}");
+        if is_waiting {
+            assert!(member.finish(changing).ends_with("INDEX"), "{change}");
+        }
+        let found = member.query(
+            &mut holder,
+            "SELECT min(n), count(*) FROM t WHERE n > 0 AND p = 1",
+        );
+        assert_eq!(found, "2 | 600", "{change}");
+    }
+}
+
+#[test]
 fn validation_beside_writers_finds_old_violations_only() {
     let (member, [mut a, mut b]) = sessions();
     let validate = "ALTER TABLE t VALIDATE CONSTRAINT c, VALIDATE CONSTRAINT k";

@@ -310,6 +310,7 @@ fn old_snapshot_has_the_privileges_of_the_present() {
         ("select a from t", "revoke usage on schema public from public", "42P01", "42P01"),
         ("select has_table_privilege('t', 'select')", "revoke all on t from app", "f", "f"),
         ("copy t to stdout", "revoke all on t from app", "42501", "42501"),
+        ("select a from t", "create schema closed; alter table t set schema closed", "42501", "42501"),
         ("select a from own", "alter table own owner to nobody", "42501", "42501"),
         ("select a from v", "revoke all on v from app", "42501", "42501"),
         ("select a from v", "alter view v owner to nobody", "42501", "42501"),

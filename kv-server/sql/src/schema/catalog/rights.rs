@@ -52,6 +52,8 @@ impl Catalog {
         };
         let now = present.objects.security(oid);
         match present.objects.object(oid).filter(|it| !it.is_dropped()) {
+            // The role may have no privilege on the new schema.
+            Some(new) if new.schema() != old.schema() => &CLOSED,
             Some(new) if present.objects.version(oid) == self.version(oid) || covers(new, old) => {
                 now
             }

@@ -124,7 +124,10 @@ fn reader_of_a_writing_query_fails_if_it_could_notice_the_order() {
     let session = &mut member.connect();
     member.run(
         session,
-        "create table t (id serial); create table u (n int8)",
+        "create table t (id serial); create table u (n int8, who name default current_user);
+        create function f() returns trigger language plpgsql as $$ begin
+            perform pg_advisory_xact_lock(1), set_config('app.id', new.id::text, true); return new; end $$;
+        create trigger f before insert on t for each row execute function f()",
     );
     #[rustfmt::skip]
     let cases = [
@@ -133,6 +136,7 @@ fn reader_of_a_writing_query_fails_if_it_could_notice_the_order() {
         (2, "insert into u select id from new", "INSERT 0 2"),
         (2, "select currval('t_id_seq') from new", "0A000"),
         (2, "insert into u select id from new returning lastval()", "0A000"),
+        (2, "select current_setting('app.id') from new", "0A000"),
     ];
     for (rows, rest, wanted) in cases {
         let text = format!(

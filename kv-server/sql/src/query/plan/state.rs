@@ -26,6 +26,10 @@ pub(crate) struct StateUse {
     changes: bool,
     /// Whether that may be more than tables.
     changes_session: bool,
+    /// Whether it may be a setting, and whether they call `current_setting`.
+    changes_settings: bool,
+    names_settings: bool,
+    /// The current role counts as a setting too.
     reads_settings: bool,
     reads_tables: bool,
     /// Whether two of the stages depend on each other.
@@ -69,7 +73,7 @@ impl StateUse {
                 .iter()
                 .any(|it| it == oid || *it == ANY || *oid == ANY)
         };
-        (others.changes_session && self.reads_settings) || sequences.any(is_read)
+        (others.changes_settings && self.names_settings) || sequences.any(is_read)
     }
 
     /// Whether a function has nothing to do with the tables of constraints, so that it cannot tell whether their events have fired.
@@ -102,6 +106,8 @@ impl StateUse {
         (next.read.into_iter()).for_each(|oid| insert(&mut self.read, oid));
         self.changes |= next.changes;
         self.changes_session |= next.changes_session;
+        self.changes_settings |= next.changes_settings;
+        self.names_settings |= next.names_settings;
         self.reads_settings |= next.reads_settings;
         self.reads_tables |= next.reads_tables;
     }
@@ -220,6 +226,8 @@ impl StateUse {
 
     fn add_call(&mut self, function: SessionFunction, sequence: u32) {
         use SessionFunction as F;
+        self.changes_settings |= matches!(function, F::SetConfig);
+        self.names_settings |= matches!(function, F::CurrentSetting);
         match function {
             F::NextValue => insert(&mut self.advanced, sequence),
             F::Notify => insert(&mut self.advanced, NOTIFICATIONS),
@@ -246,6 +254,7 @@ impl StateUse {
         for summary in catalog.summaries(oid) {
             self.changes |= is_volatile && (summary.uses_tables || summary.changes_session);
             self.changes_session |= summary.changes_session;
+            self.changes_settings |= summary.changes_session;
             self.reads_tables |= summary.uses_tables;
             for (function, ..) in summary.calls.iter().filter_map(|name| session_forms(name)) {
                 self.add_call(function, ANY);

@@ -45,7 +45,7 @@ pub(super) fn from_archive(saved: Option<Saved>) -> Retention {
 /// The retention for the backups of a server. The server does not need the file itself, so it starts even if that is damaged.
 pub(super) fn for_backups(vfs: &dyn Vfs, dir: &Path) -> Retention {
     let read = read(vfs, dir).inspect_err(|error| {
-        tracing::warn!(%error, "backups will lack the library's limit on history; delete the file, and set `Options::history` again");
+        tracing::warn!(%error, "backups will lack the library's limit on history; stop the server, delete the file, and set `Options::history` again");
     });
     read.ok().flatten().unwrap_or(Retention::All)
 }

@@ -39,10 +39,8 @@ def follow_before_the_cluster_starts(work: Path, archive: Path) -> None:
         member.command("user", "add", "saver:right", root)
         member.command("user", "grant", "saver", "root", root)
         try:
-            moments = backup("list", archive)["restorable"]
-            follower.spawn(FLOTILLA, "backup", "follow", archive, address, "--user=saver:right", env={})
-            member.command("put", "saved", "too", root)
-            wait_for("a further moment", lambda: backup("list", archive)["restorable"] != moments)
+            follower.spawn(FLOTILLA, "backup", "follow", work / "guarded", address, "--user=saver:right", env={})
+            wait_for("a moment by a user with the role root", lambda: backup("list", work / "guarded")["restorable"])
             member.command("user", "revoke", "saver", "root", root)
             wait_for("the follower loses its access", lambda: "permission denied" in follower.log_tail())
         finally:

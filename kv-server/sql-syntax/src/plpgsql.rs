@@ -350,7 +350,7 @@ pub fn called_functions(body: &str) -> Option<Vec<String>> {
     (!summary.uses_tables).then_some(summary.calls)
 }
 
-/// What a body may do itself, judged by its words.
+/// The possible direct effects of a body, derived from its keywords.
 #[doc(hidden)]
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]

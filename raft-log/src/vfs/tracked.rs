@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 /// How many files one check examines beside those that are open for writing. The next check continues behind them.
 const CLOSED_PER_CHECK: usize = 256;
 
-/// What `stat` says about a file.
+/// The result of `stat` for a file.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Attributes {
     pub(super) id: (u64, u64),

@@ -133,7 +133,7 @@ pub fn encode_check(term: Term) -> Bytes {
     pb::Check { term, compare }.encode_to_vec().into()
 }
 
-/// What an entry of a range does, for people. None if this version has no such entry.
+/// Describes an entry of a range for people. None if this version has no such entry.
 #[doc(hidden)]
 #[must_use]
 pub fn describe(payload: &Bytes, shown: fn(&[u8]) -> String) -> Option<String> {

@@ -48,7 +48,7 @@ pub trait SpaceLimits: Send + Sync {
     fn fits_quota(&self, bytes: usize) -> bool;
 }
 
-/// What a command may do to the stored data.
+/// The possible effect of a command on the stored data.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Demand {

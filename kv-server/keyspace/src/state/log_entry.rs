@@ -117,7 +117,7 @@ pub(crate) struct Proposed {
     pub(crate) action: Action,
 }
 
-/// What a command does.
+/// The operation of a command.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Action {
     Op(Op),

@@ -45,7 +45,7 @@ impl Schema {
 #[derive(Default)]
 pub(super) struct Outdated {
     oids: BTreeSet<u32>,
-    /// What the objects used, before or after, and their schemas and names.
+    /// The dependencies of the objects, before or after, and their schemas and names.
     used: BTreeSet<u32>,
     names: BTreeSet<(u32, String)>,
 }

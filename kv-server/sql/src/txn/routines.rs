@@ -188,7 +188,7 @@ pub(crate) struct Changed {
     pub(crate) is_closed: bool,
 }
 
-/// What the triggers that fire at the end of the statement need.
+/// The context of the triggers that fire at the end of the statement.
 #[derive(Clone, Default)]
 pub(crate) struct DueTriggers {
     pub(crate) changed: Vec<Changed>,

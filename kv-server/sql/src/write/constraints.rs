@@ -488,7 +488,7 @@ impl Rules {
     }
 }
 
-/// What the events with one constraint and cause do.
+/// The action of all events with one constraint and cause.
 pub(super) struct Rule {
     oid: u32,
     cause: Cause,

@@ -16,7 +16,7 @@ const ANY: u32 = 0;
 /// Stands for the queue of notifications, which grows in the order of calls like a sequence.
 const NOTIFICATIONS: u32 = u32::MAX;
 
-/// What some stages do with the state of the session.
+/// The accesses of some stages to the state of the session.
 #[derive(Default)]
 pub(crate) struct StateUse {
     /// The sequences from which they take numbers, and those whose last numbers they read.

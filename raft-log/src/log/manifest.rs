@@ -282,14 +282,17 @@ impl Manifest {
         })
     }
 
+    /// A write that finds no space can be retried: the next one goes to the same block, so the other stays intact.
     fn write(&mut self, mut contents: Contents) -> Result<(), LogError> {
         contents.generation = self.contents.generation + 1;
         let at = contents.generation % 2 * BLOCK as u64;
-        let failed = |error| LogError::io("cannot write the manifest", &self.path, error).latched();
+        let failed = |error| LogError::io("cannot write the manifest", &self.path, error);
         self.file
             .write_all_at(&encode(self.store, &contents), at)
             .map_err(failed)?;
-        self.file.sync_data().map_err(failed)?;
+        self.file
+            .sync_data()
+            .map_err(|error| failed(error).latched())?;
         self.contents = contents;
         Ok(())
     }
@@ -301,7 +304,10 @@ mod tests {
 
     use super::*;
     use crate::vfs::SimFs;
-    use crate::vfs::sim::Fault;
+    use crate::vfs::sim::{CrashKind, Fault};
+    use crate::{
+        Base, Entry, EntryKind, GroupId, Index, IoMode, Log, LogOptions, Record, Term, WriteBatch,
+    };
 
     const FIRST: Contents = Contents {
         generation: 4,
@@ -377,5 +383,73 @@ mod tests {
         file.write_all_at(&block, 0).unwrap();
         let error = read(&vfs, dir, StoreId(1)).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::NewerFormat, "{error}");
+    }
+
+    /// After a btrfs snapshot any write can find no space. The log rotates twice here, and then removes old segments.
+    #[test]
+    fn write_without_space_is_retried_and_a_crash_meanwhile_loses_nothing() {
+        const LAST: u64 = 30;
+        let open = |fs: &SimFs| {
+            let mut options = LogOptions::new("/log", StoreId(1));
+            (options.segment_bytes_min, options.segment_bytes_max) = (16 << 10, 16 << 10);
+            options.io = IoMode::Inline;
+            Log::open(fs.shared(), options).unwrap().0
+        };
+        let batch = |step: u64| {
+            let (index, term) = (Index(step), Term(1));
+            let record = match step {
+                0 => Record::Compact(Base::default()),
+                1..=LAST => Record::Entries(vec![Entry {
+                    index,
+                    term,
+                    kind: EntryKind::Normal,
+                    payload: vec![1; 1000].into(),
+                }]),
+                _ => Record::Compact(Base {
+                    index: Index(LAST - 1),
+                    term,
+                    ..Base::default()
+                }),
+            };
+            let mut batch = WriteBatch::new();
+            batch.push(GroupId(1), record);
+            batch
+        };
+        let mut manifests = 0;
+        for nth in 0.. {
+            let fs = SimFs::new(nth);
+            let check_crashes = |index: u64| {
+                for kind in [CrashKind::Process, CrashKind::Power] {
+                    let image = fs.fork(nth);
+                    image.crash(kind);
+                    let found = open(&image).entries(GroupId(1), Index(index)..Index(index + 1), 1);
+                    assert_eq!(found.unwrap().len(), 1, "write {nth}");
+                }
+            };
+            let log = open(&fs);
+            (0..2).for_each(|step| log.write(batch(step)).unwrap());
+            fs.fail_with(rustix::io::Errno::NOSPC.raw_os_error());
+            fs.fail_nth(Fault::Write, nth);
+            for step in 2..=LAST + 1 {
+                let ticket = log.enqueue_accepted(batch(step)).unwrap();
+                let _ = log.wait(ticket);
+                if let Some(why) = log.shortage() {
+                    manifests += u32::from(why.to_string().contains("MANIFEST"));
+                    check_crashes(step - 1);
+                }
+                log.drive().unwrap();
+                assert!(log.is_durable(ticket).unwrap(), "write {nth}");
+            }
+            if fs.take_struck().is_empty() {
+                break;
+            }
+            let first = segment::segment_path(Path::new("/log"), 1);
+            assert!(
+                log.shortage().is_none() && fs.file_len(first).is_err(),
+                "write {nth}"
+            );
+            check_crashes(LAST);
+        }
+        assert!(manifests >= 3, "{manifests}");
     }
 }

@@ -96,6 +96,8 @@ struct Core {
     files: BTreeMap<u64, Arc<dyn VfsFile>>,
     /// Segments seen without live entries, and the batch that must be synced before they may go.
     emptied: BTreeMap<u64, u64>,
+    /// Needless segments that must stay whole, because the manifest had no space to strike them off.
+    unstruck: BTreeMap<u64, Arc<dyn VfsFile>>,
     queue: Vec<Item>,
     next_seq: u64,
     /// The newest batch whose ticket is complete. It is synced, unless it is deferred.
@@ -422,7 +424,7 @@ impl Shared {
                 // After the last step the role's end tells the waiters.
                 break (
                     stepped.map(|_| true),
-                    core.removable().is_some(),
+                    core.removable().is_some() || !core.unstruck.is_empty(),
                     core.progress.clone(),
                 );
             }

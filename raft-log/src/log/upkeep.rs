@@ -70,16 +70,15 @@ impl Shared {
 
     /// Removes the oldest segments that hold no live entry, once that fact is synced. They are struck off the manifest
     /// first: a segment that is missing although it is named was lost. Returns all removed files, whose space is free once they are closed.
-    /// A failure stops the log.
+    /// If the manifest has no space, the log reports a full disk and the next call retries. Any other failure stops the log.
     pub(super) fn purge(&self) -> Result<MutexGuard<'_, Vec<Arc<dyn VfsFile>>>, LogError> {
         let mut files = self.purging.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut gone = Vec::new();
         let mut core = self.core();
+        let mut gone = std::mem::take(&mut core.unstruck);
         while let Some(oldest) = core.removable() {
-            files.extend(core.files.remove(&oldest));
+            gone.extend(core.files.remove_entry(&oldest));
             core.emptied.remove(&oldest);
             core.groups.live.remove(&oldest);
-            gone.push(oldest);
         }
         let oldest = core.files.keys().next().copied();
         drop(core);
@@ -89,11 +88,21 @@ impl Shared {
         // The system reports a failed sync of a directory once, and it may concern the name of a new segment. So no segment is
         // named meanwhile, nor after a failure.
         let mut writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
-        let removed = self.remove(&mut writer.manifest, oldest, &gone);
-        if let Err(error) = &removed {
-            self.core().error.get_or_insert_with(|| error.clone());
+        let ids: Vec<u64> = gone.keys().copied().collect();
+        match self.remove(&mut writer.manifest, oldest, &ids) {
+            Ok(()) => files.extend(gone.into_values()),
+            Err(error) if error.kind() == ErrorKind::Full => {
+                let mut core = self.core();
+                core.unstruck = gone;
+                core.disk.wrote(Some(&error));
+                core.wake(&self.work);
+            }
+            Err(error) => {
+                self.core().error.get_or_insert_with(|| error.clone());
+                return Err(error);
+            }
         }
-        removed.map(|()| files)
+        Ok(files)
     }
 
     /// Removes the segments in `gone`, which are those below `oldest`.
@@ -404,6 +413,7 @@ impl Shared {
 mod tests {
     use super::*;
     use crate::vfs::SimFs;
+    use crate::vfs::sim::Fault;
     use crate::{Base, GroupId, Log, LogOptions, Record, StoreId, WriteBatch};
 
     fn open(fs: &SimFs) -> Log {
@@ -510,6 +520,35 @@ mod tests {
         log.shrink().unwrap();
         assert!(shared.core().size < planned);
         assert_eq!(log.stats().segments, 1);
+    }
+
+    #[test]
+    fn purge_without_space_keeps_the_segment_and_is_retried_unless_the_sync_failed() {
+        for fault in [Fault::Write, Fault::Sync] {
+            let fs = SimFs::new(1);
+            let log = open(&fs);
+            let shared = &log.0.0;
+            log.write(batch()).unwrap();
+            shared.plan_segment(&mut shared.core(), 0);
+            let mut writer = shared.writer.lock().unwrap();
+            writer.backlog.extend(shared.core().queue.drain(..));
+            assert!(writer.step(&shared.next, &mut None).unwrap());
+            shared.core().files.insert(2, Arc::clone(&writer.file));
+            shared.core().durable = writer.written_seq;
+            drop(writer);
+            fs.fail_with(rustix::io::Errno::NOSPC.raw_os_error());
+            fs.fail_next(fault);
+            let closable = shared.purge().map(|files| files.len());
+            if fault == Fault::Sync {
+                assert_eq!(closable.unwrap_err().kind(), ErrorKind::Io);
+                assert_eq!(log.write(batch()).unwrap_err().kind(), ErrorKind::Io);
+                continue;
+            }
+            // The thread would shorten a returned file, which the manifest still names.
+            assert_eq!(closable.unwrap(), 0);
+            assert!(shared.core().disk.is_full());
+            assert_eq!(shared.purge().unwrap().len(), 1);
+        }
     }
 
     #[test]

@@ -88,6 +88,14 @@ pub(super) struct Next {
     pub(super) ready: Mutex<Option<Prepared>>,
 }
 
+/// A new segment that is durable under its name. Nothing may be acknowledged in it before the manifest names it.
+#[derive(Debug)]
+pub(super) struct Unnamed {
+    file: Arc<dyn VfsFile>,
+    chain: u32,
+    defers: bool,
+}
+
 #[derive(Debug)]
 pub(super) struct Writer {
     pub(super) vfs: SharedVfs,
@@ -110,6 +118,8 @@ pub(super) struct Writer {
     /// The newest batch that something on disk proves to be synced.
     pub(super) proven_seq: u64,
     pub(super) backlog: VecDeque<Item>,
+    /// The segment of the backlog's first item, while the manifest has no space to name it.
+    pub(super) unnamed: Option<Unnamed>,
     pub(super) buffer: Vec<u8>,
     pub(super) syncs: u64,
     pub(super) bytes: u64,
@@ -361,6 +371,9 @@ impl Writer {
         else {
             unreachable!("the caller looked");
         };
+        if self.unnamed.is_some() {
+            return self.enter(*segment, *seq);
+        }
         let mut ready = next.ready.lock().unwrap_or_else(PoisonError::into_inner);
         if ready.is_none() {
             let made = segment::prepare_with(&*self.vfs, &self.dir.join("next.tmp"), *size, *zeros);
@@ -394,13 +407,24 @@ impl Writer {
         self.size = prepared.size;
         *ready = None;
         drop(ready);
-        // Named before anything is acknowledged in it.
-        self.manifest.name(*segment, *seq)?;
-        (self.segment, self.file, self.chain) = (*segment, file, chain);
-        (self.first_seq, self.proven_seq) = (seq + 1, *seq);
-        self.has_announced = self.defers;
-        self.syncs += 3;
         self.bytes += out.len() as u64;
+        let defers = self.defers;
+        self.unnamed = Some(Unnamed {
+            file,
+            chain,
+            defers,
+        });
+        self.enter(*segment, *seq)
+    }
+
+    /// Names the new segment in the manifest, and continues in it.
+    fn enter(&mut self, segment: u64, seq: u64) -> Result<(), LogError> {
+        self.manifest.name(segment, seq)?;
+        let new = self.unnamed.take().expect("the caller has published it");
+        (self.segment, self.file, self.chain) = (segment, new.file, new.chain);
+        (self.first_seq, self.proven_seq) = (seq + 1, seq);
+        self.has_announced = new.defers;
+        self.syncs += 3;
         self.backlog.pop_front();
         Ok(())
     }

@@ -85,7 +85,10 @@ class Generator:
         kind = self.random.randrange(14)
         if kind == 0:
             self.may_restart = True
-            return f"UPDATE t SET id = id + 10 WHERE {rows} AND id < 9"
+            move = f"UPDATE t SET id = id + 10 WHERE {rows} AND id < 9"
+            reuse = f"{move}; INSERT INTO t SELECT id - 10, g, v FROM t WHERE id > 10 ON CONFLICT DO NOTHING"
+            swap = "UPDATE t SET id = -id WHERE id <= 2; UPDATE t SET id = 3 + id WHERE id < 0"
+            return self.pick([move, reuse, swap])
         return [
             *[f"UPDATE t SET v = v + {self.pick([1, 2, -1, 100])} WHERE {rows}"] * 3,
             f"UPDATE t SET v = {self.pick([self.number(), 'NULL'])} WHERE {rows}",

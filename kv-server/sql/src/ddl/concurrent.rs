@@ -216,11 +216,11 @@ async fn chunk(cx: &mut Context, index: u32, span: Span, rows: usize) -> Result<
     let page = cx.scan(span, Direction::Forward, rows).await?;
     let keys: Vec<_> = page.pairs.iter().map(|pair| pair.0.clone()).collect();
     let mut entries = Vec::new();
-    for ((key, stored), state) in page
-        .pairs
-        .into_iter()
-        .zip(cx.lock_rows(&table, &keys, Mode::RowShare, wait).await?)
-    {
+    // The writer that gives a row another key also writes its entries.
+    let (states, _) = cx
+        .lock_row_keys(&table, &keys, Mode::RowShare, wait)
+        .await?;
+    for ((key, stored), state) in page.pairs.into_iter().zip(states) {
         let row = match state {
             Locked::Same => table.read_row(&stored)?,
             Locked::Changed(stored) => table.read_row(&stored)?,

@@ -339,6 +339,25 @@ impl Context {
         mode: Mode,
         wait: Wait,
     ) -> Result<Vec<Locked>> {
+        let (states, has_changes) = self.lock_row_keys(table, keys, mode, wait).await?;
+        // A row may live on under another primary key, and its old key may belong to another row by now.
+        if has_changes
+            && table.primary_key.is_some()
+            && self.changes(&[table.moved_key()]).await?[0].is_some()
+        {
+            return Err(self.restart());
+        }
+        Ok(states)
+    }
+
+    /// Like [`Self::lock_rows`], for a caller that accepts whichever row has a key now. The flag says whether any key was written.
+    pub(crate) async fn lock_row_keys(
+        &mut self,
+        table: &Table,
+        keys: &[Bytes],
+        mode: Mode,
+        wait: Wait,
+    ) -> Result<(Vec<Locked>, bool)> {
         self.check_relation_writable(table.oid, "SELECT FOR UPDATE")?;
         if self.holds(LockName::Relation(table.oid), Mode::RowExclusive) {
             // A change that does not wait for writers must not restart one that has already called functions.
@@ -382,7 +401,7 @@ impl Context {
         }
         let unsure: Vec<_> = positions.iter().map(|at| keys[*at].clone()).collect();
         let changes = self.changes(&unsure).await?;
-        let mut gone = Vec::new();
+        let (mut gone, has_changes) = (Vec::new(), changes.iter().any(Option::is_some));
         for (position, change) in positions.into_iter().zip(changes) {
             match change {
                 None => {}
@@ -406,14 +425,8 @@ impl Context {
                 self.keep_lock(lock.0, mode);
             }
         }
-        if !gone.is_empty() {
-            self.unlock(&gone);
-            // The row may live on under another primary key.
-            if self.changes(&[table.moved_key()]).await?[0].is_some() {
-                return Err(self.restart());
-            }
-        }
-        Ok(states)
+        self.unlock(&gone);
+        Ok((states, has_changes))
     }
 
     /// Keeps the positions of the rows that may have been written between a timestamp at which they existed and the newest grant.

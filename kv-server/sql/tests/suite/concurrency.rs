@@ -81,6 +81,51 @@ fn writer_after_waiting_continues_with_the_committed_row() {
 }
 
 #[test]
+fn waiter_finds_its_row_although_another_has_taken_its_primary_key() {
+    let reuse = "update t set id = 5 where id = 1; insert into t values (1, 7, 0)";
+    let swap = "update t set id = id + 10; update t set id = 13 - id";
+    let add = "update t set n = n + 1 where u = 1";
+    let merge = "merge into t using (values (1)) s (k) on u = k when matched then update set n = 1";
+    let upsert = "insert into t values (9, 1, 0) on conflict (u) do update set n = 1";
+    let strict =
+        "begin isolation level repeatable read; select id from t where id = 1 for key share";
+    let same_keys = "update t set id = 5, u = 5 where id = 1; insert into t values (1, 1, 9)";
+    #[rustfmt::skip]
+    let cases = [
+        (reuse, add, "UPDATE 1", "1:7:0, 2:2:0, 5:1:1"),
+        (reuse, merge, "MERGE 1", "1:7:0, 2:2:0, 5:1:1"),
+        (reuse, upsert, "INSERT 0 1", "1:7:0, 2:2:0, 5:1:1"),
+        // PostgreSQL keeps the new row, which a statement that starts again can see.
+        (reuse, "delete from t where n = 0", "DELETE 3", ""),
+        (swap, add, "UPDATE 1", "1:2:0, 2:1:1"),
+        (swap, upsert, "INSERT 0 1", "1:2:0, 2:1:1"),
+        (swap, "select id from t where u = 1 for update", "2", "1:2:0, 2:1:0"),
+        (same_keys, strict, "40001", "1:1:9, 2:2:0, 5:5:0"),
+        ("delete from t where id = 1; insert into t values (1, 7, 0)", add, "UPDATE 0", "1:7:0, 2:2:0"),
+        ("delete from t where id = 1; update t set id = 1", add, "UPDATE 0", "1:2:0"),
+    ];
+    for (first, second, result, rows) in cases {
+        let expected = (result.to_owned(), rows.to_owned());
+        assert_eq!(
+            race(first, second, "commit"),
+            expected,
+            "{first} / {second}"
+        );
+    }
+    // Another transaction takes the key, while the statement still waits for an earlier row.
+    let member = Member::new();
+    let [mut a, mut b, mut c] = [(); 3].map(|()| member.connect());
+    member.run(&mut a, TABLE);
+    member.run(&mut a, "begin; select from t where id = 1 for update");
+    let mut waiting = pin!(query(&mut b, "update t set n = 1 where u < 3"));
+    assert_eq!(block_on(poll_once(waiting.as_mut())), None);
+    member.run(&mut c, "update t set id = 5 where id = 2");
+    member.run(&mut c, "insert into t values (2, 7, 0)");
+    member.run(&mut a, "commit");
+    assert_eq!(member.finish(waiting), "UPDATE 2");
+}
+
+#[test]
 fn changed_row_is_computed_and_tested_again_as_in_postgresql() {
     let (add, renumber) = (
         "update t set n = n + 100 where id = 1",

@@ -110,6 +110,15 @@ impl Routine {
     pub(crate) const DEFAULT_COST: f32 = 100.0;
     pub(crate) const DEFAULT_ROWS: f32 = 1000.0;
 
+    /// Whether two versions run the same text in the same security mode and settings.
+    pub(crate) fn acts_like(&self, other: &Self) -> bool {
+        std::ptr::eq(self, other)
+            || (self.language == other.language
+                && self.is_security_definer == other.is_security_definer
+                && self.settings == other.settings
+                && self.body == other.body)
+    }
+
     /// A function without parameters and without a result.
     pub(crate) fn new(language: Language, body: String) -> Self {
         Self {

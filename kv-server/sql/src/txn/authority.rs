@@ -8,7 +8,8 @@ use std::sync::Arc;
 use flotilla_sql_store::Timestamp;
 use flotilla_sql_types::{Error, Result, code};
 
-use super::context::{Access, Context, Severity};
+use super::context::{Access, Context, Isolation, Severity};
+use super::locks::concurrent_update;
 use super::role_changes::RoleChanges;
 use super::settings::Settings;
 use super::shared::store_error;
@@ -16,6 +17,7 @@ use crate::schema::acl::{Class, Security};
 use crate::schema::roles::{
     ALL_DATABASES, Actor, BOOTSTRAP, PUBLIC, READ_ALL_STATS, Roles, SIGNAL_BACKEND, stored_oid,
 };
+use crate::schema::routine::Routine;
 use crate::schema::{Catalog, Object, Objects, Present, Privileges, Space, is_temporary};
 
 /// The catalogs that a session keeps for other roles and search paths, so that their plans stay valid.
@@ -117,7 +119,7 @@ impl Context {
     }
 
     /// Gives a statement that reads an older snapshot the privileges of the present. This takes one timestamp for each statement.
-    pub(super) async fn follow_privileges(&mut self) -> Result<()> {
+    pub(crate) async fn follow_privileges(&mut self) -> Result<()> {
         if self.txn.latest.timestamp == self.txn.before_statement
             && self.connection.stamp_now() != Some(self.txn.latest.stamp)
         {
@@ -138,6 +140,28 @@ impl Context {
             self.rebuild_catalog();
         }
         Ok(())
+    }
+
+    /// Fails if a routine of an older snapshot would run with the rights of a definer, although it has changed since.
+    pub(crate) fn check_routine_current(&self, oid: u32, routine: &Routine) -> Result<()> {
+        let catalog = &self.catalog;
+        if self.isolation() == Isolation::ReadCommitted
+            || (self.authority.definer.is_none()
+                && (!routine.is_security_definer || catalog.lends_nothing(oid)))
+        {
+            return Ok(());
+        }
+        // After DDL, the catalog is newer than the statement's plan.
+        match catalog.routine(oid) {
+            Some((_, new)) if !new.acts_like(routine) => Err(concurrent_update()),
+            _ => catalog.check_current(oid),
+        }
+    }
+
+    /// Whether the statement has changed the schema since [`Self::follow_privileges`], so that the catalog lacks the present.
+    pub(crate) fn has_lost_present(&self) -> bool {
+        (self.authority.present.as_ref())
+            .is_some_and(|it| !Arc::ptr_eq(&it.0, &self.catalog.objects))
     }
 
     pub(super) fn forget_present(&mut self) {

@@ -316,9 +316,24 @@ fn old_snapshot_has_the_privileges_of_the_present() {
         ("select a from v", "alter view v owner to nobody", "42501", "42501"),
         ("select f()", "revoke all on function f from public", "42501", "42501"),
         ("select a from hidden", "grant select on hidden to app", "1", "1"),
-        ("select a from t", "drop table t cascade", "1", "42501"),
-        ("select a from v", "create or replace view v as select a from t where false", "1", "42501"),
-        ("select f()", "create or replace function f() returns int return 0", "1", "42501"),
+        ("select a from t", "alter table t drop b", "1", "42501"),
+        // What is gone grants nothing, except to its owner.
+        ("select a from t", "revoke all on t from app; drop table t cascade", "42P01", "42P01"),
+        ("select a from v", "revoke all on v from app; drop view v", "42P01", "42P01"),
+        ("select f()", "revoke all on function f from public; drop function f", "42883", "42883"),
+        ("select a from own", "drop table own", "1", "42P01"),
+        // An old definition does not get its owner's rights.
+        ("select a from v", "create or replace view v as select a from t where false", "40001", "42501"),
+        ("select f()", "create or replace function f() returns int security definer return 0", "40001", "42501"),
+        ("select f()", "alter function f security invoker", "40001", "42501"),
+        ("select f()", "alter function f set search_path = ''", "40001", "42501"),
+        ("select f()", "alter function f owner to nobody", "42501", "42501"),
+        ("select f()", "comment on function f is 'x'; grant all on function f to nobody", "1", "1"),
+        ("select plain()", "create or replace function plain() returns int return 0", "1", "42501"),
+        ("select around()", "create or replace function plain() returns int return 0", "40001", "40001"),
+        ("select ddl(), f()", "alter function f security invoker", "40001", "25006"),
+        ("select undone(), f()", "alter function f security invoker", "40001", "42501"),
+        ("insert into fires values (1)", "alter function fire security invoker", "40001", "25006"),
         // A new privilege does not reach what was removed before it was granted.
         ("select b from hidden", "alter table hidden drop b; grant select on hidden to app", "42501", "42501"),
     ];
@@ -327,7 +342,12 @@ fn old_snapshot_has_the_privileges_of_the_present() {
         let mut root = member.connect();
         member.run(&mut root, "create user app; create user nobody; create table t as select 1 a, 1 b; create table hidden as table t;
             create table own as table t; alter table own owner to app; create view v as select a from t; grant select on t, v to app;
-            create function f() returns int security definer return (select a from hidden)");
+            create function f() returns int security definer return (select a from hidden);
+            create function plain() returns int return 1; create function around() returns int security definer return plain();
+            create function ddl() returns int language plpgsql as 'begin create temp table x () on commit drop; return 1; end';
+            create function undone() returns int language plpgsql as 'begin perform ddl(); perform 1 from t; raise division_by_zero; exception when others then return 1; end';
+            create function fire() returns trigger security definer language plpgsql as 'begin return new; end';
+            create table fires (a int); grant insert on fires to app; create trigger fire before insert on fires for each row execute function fire()");
         let [mut early, mut late] =
             [(); 2].map(|()| log_in(&member, "app", "postgres", Access::None).unwrap());
         let begin = "begin isolation level repeatable read";
@@ -366,4 +386,21 @@ fn transaction_with_an_old_snapshot_uses_its_own_objects_and_sees_each_revocatio
         assert_eq!(member.query(&mut app, "table t"), expected, "{change}");
         member.run(&mut app, "rollback to p");
     }
+}
+
+#[test]
+fn definer_of_a_transaction_with_an_old_snapshot_runs_in_that_transaction() {
+    let member = Member::new();
+    let (mut root, mut other) = (member.connect(), member.connect());
+    member.run(
+        &mut root,
+        "create user app; begin isolation level repeatable read; select 1",
+    );
+    member.run(&mut other, "create table other ()");
+    member.run(
+        &mut root,
+        "create table t as select 1 a; create view v as table t; grant select on v to app;
+        create function f() returns int security definer return (table t); set role app",
+    );
+    assert_eq!(member.query(&mut root, "select a + f() from v"), "2");
 }

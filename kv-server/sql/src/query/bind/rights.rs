@@ -99,6 +99,13 @@ impl Binder<'_> {
             Access::Root if !catalog.roles.is_native(owner) => Reader::Current,
             _ => Reader::Owner(Arc::new(catalog.actor_of(owner))),
         };
+        if matches!(reader, Reader::Owner(_))
+            && !self.is_dry_run
+            && !catalog.lends_nothing(view.oid)
+        {
+            self.rights.denial =
+                (self.rights.denial.take()).or(catalog.check_current(view.oid).err());
+        }
         std::mem::replace(&mut self.rights.reader, reader)
     }
 

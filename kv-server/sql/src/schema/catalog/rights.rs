@@ -36,14 +36,17 @@ fn covers(new: &Object, old: &Object) -> bool {
             new.view.as_ref().map(|it| &it.text) == old.view.as_ref().map(|it| &it.text)
                 && old.live_columns().all(|it| is_live(it.0))
         }
-        (Object::Named(new), Object::Named(old)) => new.routine() == old.routine(),
+        (Object::Named(new), Object::Named(old)) => {
+            (new.routine().zip(old.routine())).is_none_or(|(new, old)| new.acts_like(old))
+        }
         _ => true,
     }
 }
 
 impl Catalog {
     /// The owner and the privileges that count: those of the present. An object that has since been dropped, or has lost a column or its
-    /// definition, is closed to everybody, except that a transaction keeps what it had at its own start.
+    /// definition, is closed to everybody. In a transaction's own snapshot, the owner keeps a dropped one, and a changed one stays open
+    /// while its privileges are the same.
     fn security_now(&self, oid: u32) -> &Security {
         static CLOSED: Security = Security::new(u32::MAX, Some(Vec::new()));
         let then = self.security(oid);
@@ -58,9 +61,32 @@ impl Catalog {
                 now
             }
             Some(_) if now != then => &CLOSED,
+            None if !self.actor.inherits(then.owner) => &CLOSED,
             _ if present.is_imported => &CLOSED,
             _ => then,
         }
+    }
+
+    /// The definition of an object in the present, if that is known and differs from the snapshot's. It is `None` for a dropped one.
+    fn redefined(&self, oid: u32) -> Option<Option<&Object>> {
+        let (present, old) = self.present.as_ref().zip(self.object(oid))?;
+        let new = present.objects.object(oid);
+        new.is_none_or(|new| !covers(new, old)).then_some(new)
+    }
+
+    /// Fails if a view or a routine has been replaced or dropped. Its old text must not run with the rights of another role.
+    pub(crate) fn check_current(&self, oid: u32) -> Result<()> {
+        if self.redefined(oid).is_none() {
+            return Ok(());
+        }
+        let name = self.noun_and_name(oid);
+        let text = format!("could not serialize access due to a concurrent change of {name}");
+        Err(Error::new(code::SERIALIZATION_FAILURE, text))
+    }
+
+    /// Whether an object of the snapshot can give the current role no rights beyond its own.
+    pub(crate) fn lends_nothing(&self, oid: u32) -> bool {
+        self.actor.is_superuser() || self.actor.oid == self.security(oid).owner
     }
 
     /// The descriptor of an object, or of the table of an index.
@@ -182,7 +208,13 @@ impl Catalog {
     }
 
     pub(crate) fn denied(&self, oid: u32) -> Error {
-        self.refusal(format!("permission denied for {}", self.noun_and_name(oid)))
+        let name = self.noun_and_name(oid);
+        let code = match (self.redefined(oid), self.object(oid).map(Class::of)) {
+            (Some(None), Some(Class::Table | Class::Sequence)) => code::UNDEFINED_TABLE,
+            (Some(None), Some(Class::Routine)) => code::UNDEFINED_FUNCTION,
+            _ => return self.refusal(format!("permission denied for {name}")),
+        };
+        Error::new(code, format!("{name} was dropped"))
     }
 
     /// Fails unless the current role has one of the privileges.

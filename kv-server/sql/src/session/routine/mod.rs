@@ -88,6 +88,9 @@ async fn call(
             .as_ref()
             .map_or(0, |it| it.table.triggers[it.trigger].oid),
     );
+    if cx.has_lost_present() {
+        Box::pin(cx.follow_privileges()).await?;
+    }
     // A trigger needs the privilege only when it is created.
     if firing.is_none() && !is_validation {
         cx.catalog().check_execute(key.0)?;
@@ -98,6 +101,7 @@ async fn call(
             format!("function {} was dropped", call.named.name),
         ));
     }
+    cx.check_routine_current(key.0, routine)?;
     let caller = routine
         .is_security_definer
         .then(|| cx.run_as(Some(cx.catalog().owner_of(key.0))));

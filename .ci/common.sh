@@ -109,6 +109,6 @@ with_each_feature() {
     "$@" -p multiraft --no-default-features --all-targets
     "$@" -p flotilla-client
     "$@" -p flotilla-db --all-targets
-    for feature in json stream sql cluster serve; do "$@" -p flotilla-db --features "$feature"; done
+    for feature in json postcard stream sql cluster serve; do "$@" -p flotilla-db --features "$feature"; done
     "$@" -p flotilla --no-default-features
 }

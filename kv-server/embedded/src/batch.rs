@@ -1,18 +1,22 @@
 //! Changes that happen together.
 
-use flotilla_keyspace::Error as Refusal;
+use std::sync::Arc;
+use std::time::SystemTime;
 
-use crate::Result;
+use flotilla_keyspace::txn::{Life, Put, Span, Spans};
+
+use crate::handle::{Handle, commit};
 use crate::keys::{KeyRange, Keys};
-use crate::lease::Lease;
+use crate::lease::{Lease, until};
 use crate::proposal::{Proposal, Write};
+use crate::{Db, Result};
 
 /// A smaller batch keeps the changes that later ones have replaced.
 const PRUNED_BYTES_MIN: usize = 4 << 20;
 
 /// Changes that happen together, or not at all: [`Db::write`](crate::Db::write) and [`Db::submit`](crate::Db::submit) take it.
 ///
-/// Of several changes of one key the last one counts. A key that is written must not lie in a range that is deleted.
+/// Of several changes of one key the last one counts. A batch reads nothing; for that there is [`Db::update`].
 ///
 /// ```
 /// # let dir = tempfile::tempdir().unwrap();
@@ -30,7 +34,10 @@ pub struct Batch {
     changes: Vec<Change>,
     /// The length of `bytes` when replaced changes were last removed.
     pruned: usize,
-    ranges: Vec<Keys>,
+    /// Each deleted range has the number of the changes before it.
+    ranges: Spans,
+    /// The maps that it writes to.
+    maps: Vec<Arc<Handle>>,
 }
 
 /// The change of one key, by its offsets in the buffer.
@@ -40,8 +47,10 @@ struct Change {
     value: usize,
     end: usize,
     /// None for a deletion.
-    lease: Option<i64>,
+    life: Option<Life>,
 }
+
+type Sorted<'a> = Vec<(&'a [u8], Put<&'a [u8]>)>;
 
 impl Batch {
     /// Without any change.
@@ -52,7 +61,7 @@ impl Batch {
 
     /// Writes a key.
     pub fn put(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> &mut Self {
-        self.add(Write::new(key.as_ref(), Some((value.as_ref(), 0))))
+        self.add(key.as_ref(), Some((value.as_ref(), Life::Unlimited)))
     }
 
     /// Writes a key that is deleted when the lease ends.
@@ -62,45 +71,95 @@ impl Batch {
         value: impl AsRef<[u8]>,
         lease: &Lease,
     ) -> &mut Self {
-        self.add(Write::new(key.as_ref(), Some((value.as_ref(), lease.id()))))
+        self.add(
+            key.as_ref(),
+            Some((value.as_ref(), Life::Lease(lease.id()))),
+        )
+    }
+
+    /// Writes a key that expires, as [`Db::put_until`] does.
+    ///
+    /// ```
+    /// use std::time::{Duration, SystemTime};
+    /// let mut batch = flotilla::Batch::new();
+    /// batch.put_until("session/7", "anna", SystemTime::now() + Duration::from_secs(60));
+    /// flotilla::Db::in_memory()?.write(batch)?;
+    /// # Ok::<(), flotilla::Error>(())
+    /// ```
+    pub fn put_until(
+        &mut self,
+        key: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+        end: SystemTime,
+    ) -> &mut Self {
+        self.add(key.as_ref(), Some((value.as_ref(), until(end))))
     }
 
     /// Deletes a key; one that does not exist is fine.
     pub fn delete(&mut self, key: impl AsRef<[u8]>) -> &mut Self {
-        self.add(Write::new(key.as_ref(), None))
+        self.add(key.as_ref(), None)
     }
 
-    /// Deletes all keys of a range.
+    /// Deletes all keys of a range, also those that the batch has written so far.
+    ///
+    /// ```
+    /// let db = flotilla::Db::in_memory()?;
+    /// db.put("crew/anna", "")?;
+    /// let mut batch = flotilla::Batch::new();
+    /// batch.delete_range(flotilla::prefix("crew/")).put("crew/bert", "");
+    /// db.write(batch)?;
+    /// assert_eq!(db.count(..)?, 1);
+    /// # Ok::<(), flotilla::Error>(())
+    /// ```
     pub fn delete_range(&mut self, keys: impl KeyRange) -> &mut Self {
-        self.ranges.push(keys.keys());
+        let number = self.changes.len() as u64;
+        self.ranges.insert(Span {
+            number,
+            ..keys.keys().into_span()
+        });
         self
     }
 
     /// True without any change.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.changes.is_empty() && self.ranges.iter().all(Keys::is_empty)
+        self.changes.is_empty() && self.ranges.is_empty()
     }
 
-    fn add(&mut self, write: Write<'_>) -> &mut Self {
+    /// Makes the batch fail if this map is dropped first.
+    pub(crate) fn depend_on(&mut self, map: &Arc<Handle>) {
+        if !self
+            .maps
+            .iter()
+            .any(|known| Arc::ptr_eq(known, map) || known.is_like(map))
+        {
+            self.maps.push(Arc::clone(map));
+        }
+    }
+
+    /// Follows a conflict, which means that the descriptor of one of its maps has changed.
+    pub(crate) fn check_maps(&self, db: &Db) -> Result<()> {
+        self.maps.iter().try_for_each(|map| map.refresh(db))
+    }
+
+    pub(crate) fn add(&mut self, key: &[u8], put: Put<&[u8]>) -> &mut Self {
         if self.bytes.len() >= PRUNED_BYTES_MIN.max(4 * self.pruned) {
             self.prune();
         }
-        self.push(write);
+        self.push(key, put);
         self
     }
 
-    fn push(&mut self, write: Write<'_>) {
-        let (key, lease) = (self.bytes.len(), write.lease);
-        self.bytes.reserve(write.key.len() + write.operand.len());
-        self.bytes.extend_from_slice(write.key);
-        self.bytes.extend_from_slice(write.operand);
-        let (value, end) = (key + write.key.len(), self.bytes.len());
+    fn push(&mut self, key: &[u8], put: Put<&[u8]>) {
+        let (start, (value, life)) = (self.bytes.len(), put.unzip());
+        self.bytes.reserve(key.len() + value.map_or(0, <[u8]>::len));
+        self.bytes.extend_from_slice(key);
+        self.bytes.extend_from_slice(value.unwrap_or_default());
         self.changes.push(Change {
-            key,
-            value,
-            end,
-            lease,
+            key: start,
+            value: start + key.len(),
+            end: self.bytes.len(),
+            life,
         });
     }
 
@@ -109,14 +168,23 @@ impl Batch {
     fn prune(&mut self) {
         let (writes, mut pruned) = (self.sorted(), Self::new());
         if writes.len() < self.changes.len() {
-            writes.into_iter().for_each(|write| pruned.push(write));
-            (self.bytes, self.changes) = (pruned.bytes, pruned.changes);
+            writes
+                .into_iter()
+                .for_each(|(key, put)| pruned.push(key, put));
+            // The changes that are left follow all ranges.
+            for range in self.ranges.to_vec() {
+                pruned.ranges.insert(Span {
+                    number: 0,
+                    ..range.clone()
+                });
+            }
+            (self.bytes, self.changes, self.ranges) = (pruned.bytes, pruned.changes, pruned.ranges);
         }
         self.pruned = self.bytes.len();
     }
 
-    /// The last change of each key, in key order.
-    fn sorted(&self) -> Vec<Write<'_>> {
+    /// The last change of each key, in key order, unless a later range deletes it.
+    fn sorted(&self) -> Sorted<'_> {
         let key = |at: usize| &self.bytes[self.changes[at].key..self.changes[at].value];
         let all = 0..self.changes.len();
         // Most comparisons need only the eight bytes after the prefix that all keys share.
@@ -137,28 +205,42 @@ impl Batch {
             (a.0.cmp(&b.0)).then_with(|| (key(a.1), b.1).cmp(&(key(b.1), a.1)))
         });
         order.dedup_by(|a, b| a.0 == b.0 && key(a.1) == key(b.1));
-        let write = |&(_, at): &(u64, usize)| Write {
-            key: key(at),
-            operand: &self.bytes[self.changes[at].value..self.changes[at].end],
-            lease: self.changes[at].lease,
+        order.retain(|(_, at)| {
+            (self.ranges.find(key(*at))).is_none_or(|range| range.number <= *at as u64)
+        });
+        let write = |&(_, at): &(u64, usize)| {
+            let Change {
+                value, end, life, ..
+            } = self.changes[at];
+            (key(at), life.map(|life| (&self.bytes[value..end], life)))
         };
         order.iter().map(write).collect()
     }
 
-    /// The command for all of it; none without a change.
-    pub(crate) fn into_proposal(self) -> Result<Option<Proposal>> {
-        let (mut writes, mut ranges) = (self.sorted(), Vec::new());
-        for keys in self.ranges.iter().filter(|keys| !keys.is_empty()) {
-            let from = writes.partition_point(|write| *write.key < keys.from[..]);
-            let mut within = writes[from..]
-                .iter()
-                .take_while(|write| keys.contains(write.key));
-            if within.any(|write| write.lease.is_some()) {
-                return Err(Refusal::DuplicateKey.into());
-            }
-            ranges.push(keys.on_wire());
+    /// The command for all of it; none without a change. It is one of etcd's where that suffices.
+    pub(crate) fn to_proposal(&self, db: &Db) -> Result<Option<Proposal>> {
+        let (sorted, ranges) = (self.sorted(), self.ranges.to_vec());
+        let needs_commit = |(key, put): &(&[u8], Put<&[u8]>)| {
+            put.is_some_and(|(_, life)| {
+                matches!(life, Life::Until(_)) || self.ranges.find(key).is_some()
+            })
+        };
+        if !self.maps.is_empty() || sorted.iter().any(needs_commit) {
+            return commit(db, &self.maps, &sorted, &ranges).map(Some);
         }
-        writes.extend(ranges.iter().map(|(key, operand)| Write {
+        let ends = ranges.into_iter().map(|range| {
+            Keys {
+                from: range.from.clone(),
+                to: range.to.clone(),
+            }
+            .on_wire()
+        });
+        let ends: Vec<_> = ends.collect();
+        let mut writes: Vec<_> = sorted
+            .into_iter()
+            .map(|(key, put)| Write::of(key, put))
+            .collect();
+        writes.extend(ends.iter().map(|(key, operand)| Write {
             key,
             operand,
             lease: None,
@@ -193,28 +275,17 @@ mod tests {
                 None => batch.delete(&key),
             };
             model.insert(key, value);
+            if n % 900 == 899 {
+                batch.delete_range(..&b"shared/\0\0\0"[..]);
+                model.retain(|key, _| key[..] >= b"shared/\0\0\0"[..]);
+            }
             assert!(batch.bytes.len() < PRUNED_BYTES_MIN + 5_000);
         }
         let found = batch.sorted().into_iter();
         assert!(
             found
-                .map(|one| (one.key.to_vec(), one.lease.map(|_| one.operand.to_vec())))
+                .map(|(key, put)| (key.to_vec(), put.map(|put| put.0.to_vec())))
                 .eq(model)
         );
-    }
-
-    #[test]
-    fn put_inside_a_deleted_range_is_refused() {
-        for (key, is_valid) in [
-            ("a", true),
-            ("b", false),
-            ("bb", false),
-            ("c", true),
-            ("", false),
-        ] {
-            let mut batch = Batch::new();
-            batch.delete("ba").put(key, "").delete_range("b".."c");
-            assert_eq!(batch.into_proposal().is_ok(), is_valid, "{key}");
-        }
     }
 }

@@ -315,6 +315,11 @@ impl Cluster {
     /// [`ErrorKind::Invalid`] for an URL that cannot be listened on, and when members are listened to already.
     pub fn listen(&self, peer_url: &str) -> Result<String> {
         self.db.shared().check_writable()?;
+        if self.db.shared().is_in_memory {
+            return Err(invalid(
+                "a database in memory cannot be a member of a cluster, because a member must remember its votes",
+            ));
+        }
         let options = PeerOptions {
             listen: Some(peer_url.to_owned()),
             ..PeerOptions::default()

@@ -1,18 +1,23 @@
 //! The write path of a [`Db`]: it admits a command, proposes it, and retries it where that is safe.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use bytes::Bytes;
-use flotilla_keyspace::mvcc::{CommandResult, SpaceClaim};
-use flotilla_keyspace::{Error as Refusal, reply};
+use flotilla_keyspace::mvcc::{CommandOutput, CommandResult, SpaceClaim};
+use flotilla_keyspace::txn::{Claim, Guard, WriteLock};
+use flotilla_keyspace::{Error as Refusal, Replica, reply};
+use flotilla_node::GroupReplica;
 use flotilla_proto::command::command::Op;
 use multiraft::HostError;
 
 use crate::db::{Db, committed};
 use crate::health::timed;
+use crate::options::BATCH_BYTES_MAX;
 use crate::pending::Pending;
 use crate::proposal::Proposal;
 use crate::room::{PAUSE, PAUSES_MAX};
+use crate::wait::block_on;
 use crate::{Error, ErrorKind, Result};
 
 /// How often a command is made again because users or roles were changed meanwhile.
@@ -28,11 +33,18 @@ impl Db {
     ) -> Result<(Bytes, Option<SpaceClaim>)> {
         self.shared().check_writable()?;
         let payload = self.keyspace_parts().with_caller(&proposal.command);
-        let (bytes, most) = (payload.len(), self.shared().batch_bytes_max);
+        let (bytes, most) = match proposal.is_unlimited {
+            true => (payload.len(), BATCH_BYTES_MAX),
+            false => (payload.len(), self.shared().batch_bytes_max),
+        };
         if bytes > most {
-            let text = format!(
-                "the write has {bytes} bytes, at most {most} are allowed: see `Options::batch_bytes_max`"
-            );
+            let remedy = match most {
+                BATCH_BYTES_MAX => {
+                    "use `Db::update` for many keys, and a `BlobMap` for a long value"
+                }
+                _ => "use `Db::update`, which has no limit, or raise `Options::batch_bytes_max`",
+            };
+            let text = format!("the write has {bytes} bytes, at most {most} are allowed: {remedy}");
             return Err(Error::new(ErrorKind::TooLarge, text));
         }
         self.keyspace_parts().trim_once();
@@ -57,14 +69,26 @@ impl Db {
 
     /// Runs a command, on this thread as far as it can be.
     ///
-    /// It waits while other writes fill the queue, and while the space that it lacks is being freed.
+    /// It waits for an exclusive transaction, while other writes fill the queue, and while the space that it lacks is being freed.
     pub(crate) fn execute(&self, proposal: &Proposal) -> Result<CommandResult> {
+        loop {
+            let guard = (!proposal.passes_lock).then(|| self.lock(Claim::Shared(0)));
+            let _guard = guard.transpose()?;
+            match self.execute_locked(proposal) {
+                Err(error) if error.is_locked() => {}
+                result => return result,
+            }
+        }
+    }
+
+    /// The same for a caller that has the write lock.
+    pub(crate) fn execute_locked(&self, proposal: &Proposal) -> Result<CommandResult> {
         let mut pauses = 0..PAUSES_MAX;
         let mut pause = || pauses.next().map(|_| crate::room::sleep(PAUSE)).is_some();
         let mut has_waited_for_space = false;
         loop {
             match self.try_run(proposal) {
-                Err(error) if error.kind() == ErrorKind::Busy && pause() => {}
+                Err(error) if error.kind() == ErrorKind::Busy && !error.is_locked() && pause() => {}
                 Err(error) if error.kind() == ErrorKind::NoSpace && !has_waited_for_space => {
                     has_waited_for_space = true;
                     let keyspace = self.keyspace_parts();
@@ -110,25 +134,120 @@ impl Db {
         self.execute(txn).map(committed)
     }
 
-    /// As [`Self::commit`], without blocking.
-    pub(crate) fn submit_txn(&self, txn: &Proposal) -> Result<Pending<Option<i64>>> {
-        self.shared().check()?;
-        let payload = self.payload(txn, false)?;
-        Ok(self.propose(payload, committed))
-    }
-
+    /// Proposes a write of keys without blocking.
     pub(crate) fn propose<T>(
         &self,
-        (payload, claim): (Bytes, Option<SpaceClaim>),
+        proposal: &Proposal,
         finish: fn(CommandResult) -> T,
-    ) -> Pending<T> {
+    ) -> Result<Pending<T>> {
+        self.shared().check()?;
+        let (payload, claim) = self.payload(proposal, false)?;
+        let (lock, order) = (self.store().write_lock(), &self.keyspace_parts().submitted);
         let (sender, answer) = reply::channel();
-        let reply = Box::new(move |output| {
-            drop(claim);
-            sender.send(output);
+        let write = Submitted {
+            number: order.next.fetch_add(1, Relaxed),
+            order: Arc::clone(order),
+            payload,
+            _claim: claim,
+            sender,
+        };
+        match lock.try_lock(Claim::Shared(0)) {
+            Some(guard) => write.send(Ok(guard)),
+            None => {
+                self.prevent_deadlock()?;
+                let claim = Claim::Shared(write.payload.len());
+                lock.lock_with(claim, Box::new(|guard| write.send(guard)));
+            }
+        }
+        Ok(Pending::waiting(Arc::clone(self.shared()), answer, finish))
+    }
+
+    /// Precedes an entry that older members do not know.
+    pub(crate) fn require_level(&self) -> Result<()> {
+        match self.shared().has_level.load(Relaxed) {
+            true => Ok(()),
+            false => block_on(self.settle_level()),
+        }
+    }
+
+    /// The same without blocking on other members.
+    pub(crate) async fn settle_level(&self) -> Result<()> {
+        if self.shared().has_level.load(Relaxed) {
+            return Ok(());
+        }
+        self.shared().check_writable()?;
+        let ranges = self.shared().with_node(|node| Ok(node.ranges().clone()))?;
+        if let Err(reason) = ranges.require_library().await {
+            self.shared().check()?;
+            let kind = match &reason {
+                _ if reason.contains("older version") => ErrorKind::Invalid,
+                _ if self.keyspace_parts().is_alone() => ErrorKind::NoSpace,
+                _ => ErrorKind::NoLeader,
+            };
+            let text = format!(
+                "cannot record that all members support maps, deadlines and exclusive transactions: {reason}"
+            );
+            return Err(Error::new(kind, text));
+        }
+        self.shared().has_level.store(true, Relaxed);
+        Ok(())
+    }
+}
+
+/// Keeps the order of a keyspace's submitted writes when another member's transaction makes the state machine refuse some.
+pub(crate) struct SubmitOrder {
+    replica: GroupReplica,
+    lock: Arc<WriteLock>,
+    next: AtomicU64,
+    /// The highest number of a write that was not refused.
+    finished: AtomicU64,
+}
+
+impl SubmitOrder {
+    pub(crate) fn new(replica: GroupReplica, lock: Arc<WriteLock>) -> Arc<Self> {
+        Arc::new(Self {
+            replica,
+            lock,
+            next: AtomicU64::new(1),
+            finished: AtomicU64::new(0),
+        })
+    }
+}
+
+struct Submitted {
+    order: Arc<SubmitOrder>,
+    number: u64,
+    payload: Bytes,
+    _claim: Option<SpaceClaim>,
+    sender: reply::Sender<std::result::Result<CommandOutput, HostError>>,
+}
+
+impl Submitted {
+    fn send(self, guard: std::result::Result<Guard, HostError>) {
+        let guard = match guard {
+            Ok(guard) => guard,
+            Err(error) => return self.sender.send(Err(error)),
+        };
+        let (order, payload) = (Arc::clone(&self.order), self.payload.clone());
+        let reply = move |output| {
+            if let Ok(Err(Refusal::Locked)) = output {
+                let (lock, claim) = (Arc::clone(&self.order.lock), Claim::Again(self.number));
+                return lock.lock_with(claim, Box::new(|guard| self.send_again(guard)));
+            }
+            self.order.finished.fetch_max(self.number, Relaxed);
+            drop((guard, self._claim));
+            self.sender.send(output);
+        };
+        order.replica.propose(payload, Box::new(reply));
+    }
+
+    /// A later write may have reached the log after the transaction's end, and this one must not overwrite it.
+    fn send_again(self, guard: std::result::Result<Guard, HostError>) {
+        let is_overtaken = self.order.finished.load(Relaxed) > self.number;
+        self.send(if is_overtaken {
+            Err(HostError::Busy)
+        } else {
+            guard
         });
-        let keyspace = self.keyspace_parts();
-        keyspace.handle.propose(keyspace.group, payload, reply);
-        Pending::waiting(Arc::clone(self.shared()), answer, finish)
     }
 }

@@ -19,7 +19,7 @@ use flotilla_proto::command::command::Op;
 use flotilla_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use flotilla_proto::etcdserverpb::{CompactionRequest, Compare, ResponseHeader};
 use raft_log::GroupId;
-use raft_log::vfs::{RealFs, SharedVfs};
+use raft_log::vfs::{RealFs, Vfs};
 use tempfile::TempDir;
 
 use crate::batch::Batch;
@@ -114,6 +114,23 @@ impl Db {
         Self::options().open_temporary()
     }
 
+    /// Opens an empty database that has no files, for tests and caches. Its data ends with its last handle.
+    ///
+    /// All calls work, except those of a cluster. Writes fail with [`ErrorKind::NoSpace`] once it takes half of the memory that the process
+    /// may use; [`Options::open_in_memory`] can set a lower limit.
+    ///
+    /// ```
+    /// let db = flotilla::Db::in_memory()?;
+    /// db.put("a", "1")?;
+    /// # Ok::<(), flotilla::Error>(())
+    /// ```
+    ///
+    /// # Errors
+    /// [`ErrorKind::Failed`] when its threads cannot be started.
+    pub fn in_memory() -> Result<Self> {
+        Self::options().open_in_memory()
+    }
+
     pub(crate) fn open_with(
         dir: &Path,
         options: Options,
@@ -127,12 +144,19 @@ impl Db {
             let text = "a member of a cluster must sync each write, because its peers rely on that: remove `Options::sync_every`";
             return Err(Error::new(ErrorKind::Invalid, text));
         }
-        let vfs: SharedVfs = Arc::new(RealFs::new());
-        let dir = vfs.absolute(dir).map_err(|error| {
+        let vfs = (!options.in_memory).then(RealFs::new);
+        let absolute = vfs
+            .as_ref()
+            .map_or(Ok(dir.to_owned()), |vfs| vfs.absolute(dir));
+        let dir = absolute.map_err(|error| {
             let text = format!("cannot find {}: {error}", dir.display());
             Error::new(ErrorKind::Failed, text)
         })?;
-        if (options.read_only || !options.create) && Identity::read(vfs.as_ref(), &dir)?.is_none() {
+        let identity = || {
+            vfs.as_ref()
+                .map_or(Ok(None), |vfs| Identity::read(vfs, &dir))
+        };
+        if (options.read_only || !options.create) && identity()?.is_none() {
             let text = format!(
                 "{} contains no database, and the options do not allow creating one",
                 dir.display()
@@ -144,8 +168,7 @@ impl Db {
         let syncs = Arc::<Syncs>::default();
         let at_most = options.wait_for_lock;
         let mut peers = while_in_use(at_most, || options.peers.bind())?;
-        let known = Identity::read(vfs.as_ref(), &dir)?;
-        let name = known.map(|identity| identity.name);
+        let name = identity()?.map(|identity| identity.name);
         let mut node = while_in_use(at_most, || {
             start(&dir, name.as_ref(), &options, &peers, &failing, &syncs)
         })?;
@@ -174,6 +197,7 @@ impl Db {
             keyspace,
         };
         peers.publish(&db)?;
+        db.expire_overdue_keys();
         Ok(db)
     }
 
@@ -203,7 +227,9 @@ impl Db {
             }
         };
         let shared = Arc::clone(&self.shared);
-        Ok(Self { shared, keyspace })
+        let db = Self { shared, keyspace };
+        db.expire_overdue_keys();
+        Ok(db)
     }
 
     /// Closes the directory for all clones, and says whether that went well. What was acknowledged is on disk in any case; with
@@ -459,11 +485,16 @@ impl Db {
     /// # Errors
     /// As for [`Db::put`]; [`ErrorKind::TooLarge`] for more than [`Options::batch_bytes_max`].
     pub fn write(&self, batch: Batch) -> Result<i64> {
-        let Some(proposal) = batch.into_proposal()? else {
-            self.shared.check()?;
-            return Ok(self.store().revision());
-        };
-        self.execute(&proposal).map(revision)
+        loop {
+            let Some(proposal) = batch.to_proposal(self)? else {
+                self.shared.check()?;
+                return Ok(self.store().revision());
+            };
+            match self.execute(&proposal) {
+                Err(error) if error.kind() == ErrorKind::Conflict => batch.check_maps(self)?,
+                result => return result.map(revision),
+            }
+        }
     }
 
     /// As [`Db::write`], and does not wait: many writes of one thread can be under way, and share the waits for the disk. They
@@ -487,18 +518,15 @@ impl Db {
     /// # Ok::<(), flotilla::Error>(())
     /// ```
     pub fn submit(&self, batch: Batch) -> Pending<i64> {
-        let prepare = || {
+        let known = |result| Pending::known(Arc::clone(&self.shared), result);
+        let submit = || {
             self.shared.check()?;
-            let Some(proposal) = batch.into_proposal()? else {
-                return Ok(None);
-            };
-            self.payload(&proposal, false).map(Some)
+            match batch.to_proposal(self)? {
+                Some(proposal) => self.propose(&proposal, revision).map(Pending::of_batch),
+                None => Ok(known(Ok(self.store().revision()))),
+            }
         };
-        match prepare() {
-            Ok(Some(payload)) => self.propose(payload, revision),
-            Ok(None) => Pending::known(Arc::clone(&self.shared), Ok(self.store().revision())),
-            Err(error) => Pending::known(Arc::clone(&self.shared), Err(error)),
-        }
+        submit().unwrap_or_else(|error| known(Err(error)))
     }
 
     /// Writes a key if its value is `old`; none stands for no key, before and after. Says whether it was.
@@ -648,7 +676,7 @@ fn retention(keep: Keep) -> Retention {
 }
 
 /// The revision that a command made.
-fn revision(result: CommandResult) -> i64 {
+pub(crate) fn revision(result: CommandResult) -> i64 {
     let header: Option<ResponseHeader> = match result {
         CommandResult::Put(response) => response.header,
         CommandResult::DeleteRange(response) => response.header,
@@ -712,6 +740,11 @@ fn start(
     let of_new = match config.initial_state {
         InitialState::New => HISTORY,
         InitialState::Existing => 0,
+    };
+    let settings = if options.in_memory {
+        settings.in_memory()
+    } else {
+        settings
     };
     let settings = if options.read_only {
         settings.read_only()

@@ -1,7 +1,10 @@
 //! Keys with their values, and changes of them.
 
+use std::time::{Duration, SystemTime};
+
 use bytes::Bytes;
 use flotilla_keyspace::mvcc::{Event, EventKind};
+use flotilla_keyspace::txn::deadline_of_id;
 use flotilla_proto::mvccpb::KeyValue;
 
 use crate::keys::Keys;
@@ -9,7 +12,7 @@ use crate::keys::Keys;
 /// A key with its value, and where both come from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// The key.
+    /// The key. It may share its memory with the values of its neighbours, so copy a key that you keep.
     pub key: Bytes,
     /// Its value.
     pub value: Bytes,
@@ -19,8 +22,25 @@ pub struct Entry {
     pub changed: i64,
     /// How often it was written since it was created: 1 for a new key.
     pub version: i64,
-    /// The id of the lease that it ends with; 0 for none.
+    /// The id of the lease that it ends with; 0 for none. A key with a deadline has a negative number here: see [`Entry::deadline`].
     pub lease: i64,
+}
+
+impl Entry {
+    /// The time at which the key expires, if [`Db::put_until`](crate::Db::put_until) has set one.
+    ///
+    /// ```
+    /// use std::time::{Duration, SystemTime};
+    /// let db = flotilla::Db::in_memory()?;
+    /// let end = SystemTime::now() + Duration::from_secs(60);
+    /// db.put_until("session", "anna", end)?;
+    /// assert!(db.entry("session")?.and_then(|entry| entry.deadline()) >= Some(end));
+    /// # Ok::<(), flotilla::Error>(())
+    /// ```
+    #[must_use]
+    pub fn deadline(&self) -> Option<SystemTime> {
+        deadline_of_id(self.lease).map(|ms| SystemTime::UNIX_EPOCH + Duration::from_millis(ms))
+    }
 }
 
 impl From<KeyValue> for Entry {
@@ -58,8 +78,9 @@ impl Change {
 
 /// All that one write changed among the keys that are looked at.
 ///
-/// A write that deletes more than about 50,000 of these keys (fewer if they are long) arrives as several consecutive `Changes` with the
-/// same revision. To resume safely after such a deletion, watch from its own revision.
+/// A write that deletes more than about 50,000 of these keys (fewer if they are long), or that puts more than 64 MiB, arrives as several
+/// consecutive `Changes` with the same revision. [`Watch::is_partial`](crate::Watch::is_partial) says whether more of it follows. To resume
+/// safely in the middle of such a write, watch from its own revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Changes {
     /// The revision that the write made.

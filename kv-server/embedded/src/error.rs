@@ -17,7 +17,7 @@ pub type Result<T> = std::result::Result<T, Error>;
 pub enum ErrorKind {
     /// Another process, or another handle of this one, has the directory open.
     InUse,
-    /// There is no database, and none was to be created.
+    /// There is no database, and none was to be created; or the map of a handle was dropped.
     Missing,
     /// The call cannot be right as it is: the text says what to change.
     Invalid,
@@ -105,9 +105,20 @@ impl Error {
     }
 
     /// Replaces the text of a lower layer by one with the library's remedies.
-    fn saying(mut self, text: &str) -> Self {
+    pub(crate) fn saying(mut self, text: &str) -> Self {
         self.0.message = text.into();
         self
+    }
+
+    /// Whether the state machine refused the command because of another member's exclusive transaction.
+    pub(crate) fn is_locked(&self) -> bool {
+        let refusal = self.source().and_then(|cause| cause.downcast_ref());
+        refusal == Some(&Refusal::Locked)
+    }
+
+    /// The same error without its source, for one that is reported more than once.
+    pub(crate) fn copy(&self) -> Self {
+        Self::new(self.kind(), &self.0.message)
     }
 
     /// Its kind.
@@ -156,6 +167,8 @@ impl From<Refusal> for Error {
             Refusal::TooManyRequests | Refusal::AuthOldRevision | Refusal::UserEmpty => {
                 ErrorKind::Busy
             }
+            Refusal::Locked => ErrorKind::Busy,
+            Refusal::Conflict => ErrorKind::Conflict,
             Refusal::LeaseNotFound => ErrorKind::LeaseGone,
             Refusal::Corrupt | Refusal::Damaged(_) => ErrorKind::Damaged,
             Refusal::Full(text) => {

@@ -1,7 +1,5 @@
 //! Tables of values that serde knows, as JSON: a database shows them to `etcdctl` as text.
 
-mod shape;
-
 use std::fmt;
 use std::marker::PhantomData;
 use std::ops::{Bound, RangeBounds};
@@ -10,7 +8,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::{Db, Entry, Error, ErrorKind, KeyRange, Keys, Result, Txn, prefix};
+use crate::{Codec, Db, Entry, Error, ErrorKind, Json, KeyRange, Keys, Result, Txn, prefix};
 
 /// The types that keys of a [`Table`] can have: `u64`, `i64`, `String`, and pairs of them. In the database they have the same order.
 ///
@@ -152,7 +150,9 @@ impl<K, V> fmt::Debug for Table<K, V> {
 }
 
 impl Db {
-    /// A table: all keys that begin with `name/`. A transaction uses tables through [`Txn::table`], and a batch through [`Table::key`]
+    /// A table of JSON values. New programs should use [`Db::map`], which has more types and calls.
+    ///
+    /// It has all keys that begin with `name/`. A transaction uses tables through [`Txn::table`], and a batch through [`Table::key`]
     /// and [`Table::value`].
     ///
     /// Any name is accepted, but the rows of `jobs/failed` lie inside the table `jobs`, so prefer a name such as `jobs.failed`.
@@ -200,15 +200,8 @@ impl<K: Key, V: Serialize + DeserializeOwned> Table<K, V> {
     /// [`ErrorKind::Invalid`] for one that would not read back as it is, such as NaN, an infinity, `Some(None)`, or a variant of an
     /// untagged enum that another variant also matches.
     pub fn value(&self, value: &V) -> Result<Bytes> {
-        let json = serde_json::to_vec(value);
-        let json = json.map_err(|error| self.wrong(&error))?;
-        let shape = |value: &V| shape::of(value).map_err(|error| self.wrong(&error));
-        if shape(&self.read(&json)?)? != shape(value)? {
-            return Err(self.wrong(
-                &"it would read back as another value; JSON has no NaN or infinity, stores `Some(None)` and `Some(())` as `None`, and loses \
-                  the variant of an untagged enum; store such a value as text, or in an enum with tags",
-            ));
-        }
+        let mut json = Vec::new();
+        Json::encode(value, &mut json).map_err(|error| self.wrong(&error))?;
         Ok(json.into())
     }
 
@@ -399,7 +392,7 @@ impl<K: Key, V: Serialize + DeserializeOwned> TxnTable<'_, K, V> {
     }
 
     fn check(&self) -> Result<()> {
-        if self.txn.belongs_to(&self.table.db) {
+        if self.txn.db().keyspace_parts().id == self.table.db.keyspace_parts().id {
             return Ok(());
         }
         let text = format!(

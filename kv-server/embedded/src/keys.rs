@@ -3,6 +3,7 @@
 use std::ops::{Bound, Range, RangeFrom, RangeFull, RangeInclusive, RangeTo, RangeToInclusive};
 
 use bytes::Bytes;
+use flotilla_keyspace::txn::Span;
 
 /// The keys from one on, up to another one that is no part of them.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,7 +44,7 @@ pub fn prefix(bytes: impl AsRef<[u8]>) -> Keys {
 }
 
 /// The first key behind this one.
-fn after(key: &[u8]) -> Bytes {
+pub(crate) fn after(key: &[u8]) -> Bytes {
     [key, &[0]].concat().into()
 }
 
@@ -70,6 +71,15 @@ impl Keys {
 
     pub(crate) fn contains(&self, key: &[u8]) -> bool {
         key >= self.from.as_ref() && self.to.as_ref().is_none_or(|to| key < to.as_ref())
+    }
+
+    pub(crate) fn into_span(self) -> Span {
+        let Self { from, to } = self;
+        Span {
+            from,
+            to,
+            number: 0,
+        }
     }
 
     /// As etcd's requests have them: no key is empty, and a zero byte stands for the end of all.

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use flotilla_keyspace::auth::Access;
@@ -15,6 +15,7 @@ use flotilla_node::{Front, GroupReplica, KeyspaceKind, Node, NodeView, WantedKey
 use multiraft::{HostHandle, Proposer};
 use raft_log::{GroupId, NodeId};
 
+use crate::commands::SubmitOrder;
 use crate::room::Room;
 use crate::{Error, ErrorKind, Result};
 
@@ -29,8 +30,20 @@ const SCANS_QUEUED_MAX: usize = 64;
 /// More than a name and its registration take.
 const NAME_BYTES: usize = 1 << 10;
 
+static OPENED: AtomicU64 = AtomicU64::new(1);
+
+/// The recent use of a cluster's write lock by this member.
+#[derive(Default)]
+pub(crate) struct Streak {
+    pub(crate) held: Duration,
+    /// The end of the pause that follows the last transaction.
+    pub(crate) pause_until: Option<Instant>,
+}
+
 /// One database of the directory.
 pub(crate) struct Keyspace {
+    /// Unique in this process, and not 0.
+    pub(crate) id: u64,
     pub(crate) store: Arc<Store>,
     pub(crate) hub: Arc<WatchHub>,
     /// The same as front ends have it.
@@ -48,6 +61,12 @@ pub(crate) struct Keyspace {
     has_written: AtomicBool,
     pub(crate) room: Room,
     pub(crate) waiting: crate::stuck::Waiting,
+    pub(crate) submitted: Arc<SubmitOrder>,
+    pub(crate) streak: Mutex<Streak>,
+    /// Counts the maps that this process has dropped. Handles compare the types of their map again when it changes.
+    pub(crate) map_drops: AtomicU64,
+    /// The keys whose deadline passed while the database was closed are deleted.
+    pub(crate) has_expired: AtomicBool,
 }
 
 impl Keyspace {
@@ -67,6 +86,11 @@ impl Keyspace {
             Arc::new(scans),
         );
         Self {
+            id: OPENED.fetch_add(1, Ordering::Relaxed),
+            submitted: SubmitOrder::new(front.replica.clone(), Arc::clone(store.write_lock())),
+            streak: Mutex::default(),
+            map_drops: AtomicU64::new(0),
+            has_expired: AtomicBool::new(false),
             store,
             hub,
             local,
@@ -139,6 +163,12 @@ impl Keyspace {
 
     pub(crate) fn leads(&self) -> bool {
         matches!(self.handle.leader(self.group), Some((_, true)))
+    }
+
+    /// Whether no other member has a replica, and so none can write.
+    pub(crate) fn is_alone(&self) -> bool {
+        let status = self.handle.status(self.group);
+        status.is_some_and(|status| status.voters == [status.node] && status.learners.is_empty())
     }
 
     /// Proposes to compact the history before `floor`. Calls `done` with any outcome.
@@ -271,10 +301,11 @@ impl Keyspaces {
         Err(Error::new(ErrorKind::Busy, text))
     }
 
-    /// Ends all watches.
+    /// Ends all watches, and all waits for a write lock.
     pub(crate) fn close_watches(&self) {
         for keyspace in self.lock().open.values() {
             keyspace.hub.close();
+            keyspace.store.write_lock().close();
         }
     }
 }

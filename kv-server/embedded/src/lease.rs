@@ -1,14 +1,18 @@
 //! Keys that end by themselves.
 
 use std::fmt;
+use std::sync::atomic::Ordering::Relaxed;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use flotilla_keyspace::LinearKeyspace;
+use flotilla_keyspace::mvcc::Demand;
+use flotilla_keyspace::txn::{Expire, Life, TxnOp};
 use flotilla_proto::command::{LeaseGrant, command::Op};
 use flotilla_proto::etcdserverpb::LeaseRevokeRequest;
 
-use crate::{Db, Error, ErrorKind, Result};
+use crate::proposal::Proposal;
+use crate::{Batch, Db, Error, ErrorKind, Result};
 
 /// The longest time, as etcd's.
 const TTL_MAX: u64 = 9_000_000_000;
@@ -18,7 +22,8 @@ const LOOKS_MAX: usize = 1_000;
 
 /// A time after which keys are deleted, unless it is renewed: those written with [`Batch::put_leased`](crate::Batch::put_leased).
 ///
-/// It lives on when this is dropped, and rests while the directory is closed: it never ends early.
+/// It lives on when this is dropped, and rests while the directory is closed: it never ends early. For a time of the clock, see
+/// [`Db::put_until`].
 ///
 /// ```
 /// # let dir = tempfile::tempdir().unwrap();
@@ -42,6 +47,20 @@ impl fmt::Debug for Lease {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Lease({})", self.id)
     }
+}
+
+/// A deadline as the log has it, rounded up.
+pub(crate) fn until(end: SystemTime) -> Life {
+    let since_1970 = end
+        .duration_since(SystemTime::UNIX_EPOCH)
+        .unwrap_or_default();
+    Life::Until(
+        since_1970
+            .as_nanos()
+            .div_ceil(1_000_000)
+            .try_into()
+            .unwrap_or(u64::MAX),
+    )
 }
 
 impl Db {
@@ -72,6 +91,94 @@ impl Db {
         self.run(Op::LeaseGrant(LeaseGrant { id, ttl }))?;
         let db = self.clone();
         Ok(Lease { db, id })
+    }
+
+    /// The lease with this id, such as that in [`Entry::lease`](crate::Entry::lease) after a restart. `None` once it has ended.
+    ///
+    /// ```
+    /// let db = flotilla::Db::in_memory()?;
+    /// let id = db.lease(std::time::Duration::from_secs(60))?.id();
+    /// db.find_lease(id)?.expect("it has a minute").renew()?;
+    /// # Ok::<(), flotilla::Error>(())
+    /// ```
+    ///
+    /// # Errors
+    /// As for [`Db::get`].
+    pub fn find_lease(&self, id: i64) -> Result<Option<Lease>> {
+        self.fresh()?;
+        Ok(self.store().lease(id).map(|_| Lease {
+            db: self.clone(),
+            id,
+        }))
+    }
+
+    /// All leases of the keyspace, in the order of their ids.
+    ///
+    /// ```
+    /// let db = flotilla::Db::in_memory()?;
+    /// db.lease(std::time::Duration::from_secs(60))?;
+    /// db.leases()?.into_iter().try_for_each(flotilla::Lease::revoke)?;
+    /// # Ok::<(), flotilla::Error>(())
+    /// ```
+    ///
+    /// # Errors
+    /// As for [`Db::get`].
+    pub fn leases(&self) -> Result<Vec<Lease>> {
+        self.fresh()?;
+        let all = self.store().leases().into_iter();
+        Ok(all
+            .map(|lease| Lease {
+                db: self.clone(),
+                id: lease.id,
+            })
+            .collect())
+    }
+
+    /// Writes a key that expires at a time of the system's clock, also if the database is closed meanwhile. Returns the revision.
+    ///
+    /// The key is deleted within a second after `end`, or by the next [`Db::open`], and never before it. Watches see that deletion. Until
+    /// then reads return the key, and so does a read-only database. A later write of the key replaces the deadline. In a cluster, the
+    /// leader's clock counts.
+    ///
+    /// ```
+    /// use std::time::{Duration, SystemTime};
+    /// let db = flotilla::Db::in_memory()?;
+    /// db.put_until("session/7", "anna", SystemTime::now() + Duration::from_secs(3_600))?;
+    /// # Ok::<(), flotilla::Error>(())
+    /// ```
+    ///
+    /// # Errors
+    /// As for [`Db::put`].
+    pub fn put_until(
+        &self,
+        key: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+        end: SystemTime,
+    ) -> Result<i64> {
+        let mut batch = Batch::new();
+        batch.put_until(key, value, end);
+        self.write(batch)
+    }
+
+    /// Deletes the keys that have expired while the database was closed, before the program can read them. After a failure, and in a
+    /// cluster, the leader's maintenance does it.
+    #[expect(clippy::disallowed_methods, reason = "the entry carries the time")]
+    pub(crate) fn expire_overdue_keys(&self) {
+        let (keyspace, now) = (self.keyspace_parts(), SystemTime::now());
+        let expire = Expire::at(
+            now.duration_since(SystemTime::UNIX_EPOCH)
+                .unwrap_or_default(),
+        );
+        while !keyspace.has_expired.load(Relaxed)
+            && (keyspace.store.next_deadline_ms()).is_some_and(|ms| ms <= expire.now_ms)
+            && keyspace.is_alone()
+        {
+            let proposal = Proposal::of_txn(&TxnOp::Expire(expire), Demand::default());
+            if self.execute(&proposal).is_err() {
+                break;
+            }
+        }
+        keyspace.has_expired.store(true, Relaxed);
     }
 }
 

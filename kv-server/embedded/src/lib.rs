@@ -1,34 +1,66 @@
-//! A durable, ordered key-value database inside your program.
+//! A durable, ordered key-value database inside your program. It needs no server and no async runtime.
+//!
+//! Declare each table as a [`Map`], and change any number of them in one transaction with [`Db::update`]:
 //!
 //! ```
-//! use flotilla::{Db, prefix};
+//! use flotilla::{Db, Keep, Map};
+//!
+//! const BOATS: Map<u64, String> = Map::new("boats");
+//! const BY_OWNER: Map<(String, u64), ()> = Map::new("boats by owner");
 //!
 //! # fn main() -> flotilla::Result<()> {
 //! # let dir = tempfile::tempdir().unwrap();
 //! # std::env::set_current_dir(dir.path()).unwrap();
-//! let db = Db::open("app.data")?;
-//! db.put("todo/1", "sail")?; // on disk when this returns
-//! db.transact(|txn| {
-//!     if let Some(job) = txn.get("todo/1")? {
-//!         txn.put("done/1", job);
-//!         txn.delete("todo/1");
-//!     }
-//!     Ok(())
-//! })?;
-//! for entry in db.range(prefix("done/")) {
-//!     println!("{:?}", entry?.value);
+//! let db = Db::options().history(Keep::None).open("app.data")?;
+//! db.update(|txn| {
+//!     txn.map(BOATS)?.put(7, "Hispaniola")?;
+//!     txn.map(BY_OWNER)?.put(("Anna", 7), ())
+//! })?; // both rows are on disk now
+//!
+//! let snapshot = db.snapshot()?;
+//! let boats = snapshot.map(BOATS)?;
+//! for key in snapshot.map(BY_OWNER)?.under("Anna").keys() {
+//!     let (_, id) = key?;
+//!     println!("{:?}", boats.get(id)?);
 //! }
 //! db.close()
 //! # }
 //! ```
 //!
-//! [`Db`] has all calls. Each write is on disk when it returns, and threads that write at the same time share the wait for it;
-//! [`Db::submit`] does not wait, and [`Options::sync_every`] trades the newest writes for speed.
-//! Reads see all writes that returned. [`Db::watch`] tells of changes, [`Db::at`] reads the past, and
-//! [`Db::lease`] lets keys end by themselves. [`Db::ranged`] opens a keyspace whose keys are spread over several Raft groups.
+//! # History takes disk space
 //!
-//! The directory is that of a Flotilla server: `flotilla server --data-dir app.data` serves the same keys to clients of etcd, when
-//! this program does not have it open.
+//! Each commit gets a number, its *revision*. By default the database keeps the values that the last 10,000 revisions replaced or deleted,
+//! **whatever their size**. So a program that rewrites 1 MB in each commit keeps about 10 GB of history, before compression. Choose with
+//! [`Options::history`]:
+//!
+//! | your program | choose |
+//! |---|---|
+//! | reads only current data | [`Keep::None`]. Snapshots, transactions and running watches still work |
+//! | resumes watches after a restart, or reads the recent past | [`Keep::Bytes`], with the disk space that you can spare |
+//! | needs a known number of past commits, or all | [`Keep::Revisions`], [`Keep::All`] |
+//!
+//! # Where to look
+//!
+//! | task | see |
+//! |---|---|
+//! | get, put, iterate and delete rows | [`Rows`], [`RowsMut`] |
+//! | choose the types of keys and values | [`Codec`] |
+//! | run a transaction of any size, which cannot conflict | [`Db::update`], [`Db::try_update`], [`Txn::savepoint`] |
+//! | run small transactions on many threads, or in async code | [`Db::transact`], [`Db::transact_async`] |
+//! | write without reading | [`Batch`], [`Db::submit`] |
+//! | read several maps consistently, or read the past | [`Db::snapshot`], [`Db::at`] |
+//! | stream large values | [`BlobMap`] |
+//! | let rows expire | [`RowsMut::put_until`], [`Db::lease`] |
+//! | follow changes | [`Db::watch`], [`Map::change`] |
+//! | get a database for a test or a cache | [`Db::in_memory`] |
+//! | use plain keys of bytes, without a map | [`Db::get`], [`Db::put`], [`Db::range`] |
+//!
+//! Each write is on disk when it returns, unless you choose [`Options::sync_every`]. Reads see all writes that have returned, and do not
+//! wait for a running transaction.
+//!
+//! The features `postcard` and `json` store your own structs. `sql` adds PostgreSQL's dialect, `serve` a server for etcd's clients, and
+//! `cluster` replication. In the repository, `docs/manual/library.md` is the manual, and `docs/manual/switch.md` shows the calls of redb,
+//! sled and fjall beside these.
 mod backup;
 mod batch;
 mod catalog;
@@ -42,6 +74,7 @@ mod commands;
 mod db;
 mod entry;
 mod error;
+mod handle;
 pub mod health;
 mod held;
 #[cfg(feature = "json")]
@@ -50,6 +83,7 @@ mod keys;
 mod keyspaces;
 mod lease;
 mod load;
+mod map;
 mod options;
 mod pending;
 mod proposal;
@@ -88,6 +122,14 @@ pub use flotilla_proto::txn::traits;
 pub use json::{Key, Table, TxnTable};
 pub use keys::{KeyRange, Keys, prefix};
 pub use lease::Lease;
+#[cfg(feature = "json")]
+pub use map::Json;
+#[cfg(feature = "postcard")]
+pub use map::Postcard;
+pub use map::{
+    Blob, BlobMap, Blobs, BlobsMut, Codec, Encode, Iter, KeyIter, Map, MapInfo, MapRange, Ordered,
+    Rows, RowsMut, Tuple,
+};
 pub use options::{Keep, Options};
 pub use pending::Pending;
 pub use ranged::{Page, Ranged, RangedChanges, RangedTxn, RangedWatch, Savepoint, Spread};
@@ -95,7 +137,7 @@ pub use ranged::{Page, Ranged, RangedChanges, RangedTxn, RangedWatch, Savepoint,
 pub use serve::Server;
 pub use snapshot::{Entries, Snapshot};
 pub use stats::Stats;
-pub use txn::{Txn, TxnEntries};
+pub use txn::{Txn, TxnEntries, TxnSavepoint};
 pub use watch::{History, Watch};
 
 #[cfg(doctest)]

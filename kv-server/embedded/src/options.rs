@@ -14,7 +14,7 @@ use crate::{Db, Error, ErrorKind, Result};
 /// Bytes of one write, unless told otherwise.
 const BATCH_BYTES: usize = 16 << 20;
 /// The longest entry of the log, without the room that the command around a batch takes.
-const BATCH_BYTES_MAX: usize = (64 << 20) - 2 * KEY_BYTES_MAX;
+pub(crate) const BATCH_BYTES_MAX: usize = (64 << 20) - 2 * KEY_BYTES_MAX;
 
 /// How much history a database keeps for [`Db::at`], [`Db::history`] and watches that begin in the past.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,6 +47,7 @@ pub(crate) type OnFailure = Arc<dyn Fn(&str) + Send + Sync>;
 pub struct Options {
     pub(crate) create: bool,
     pub(crate) read_only: bool,
+    pub(crate) in_memory: bool,
     pub(crate) wait_for_lock: Duration,
     pub(crate) sync_every: Duration,
     pub(crate) history: Option<Keep>,
@@ -63,6 +64,7 @@ impl Default for Options {
         Self {
             create: true,
             read_only: false,
+            in_memory: false,
             wait_for_lock: Duration::ZERO,
             sync_every: Duration::ZERO,
             history: None,
@@ -177,7 +179,8 @@ impl Options {
         self
     }
 
-    /// Bytes of one write in the log: keys, values, and the reads of a transaction. Default 16 MiB, at most about 64 MiB.
+    /// The most bytes of keys and values in one put, batch or [`Db::transact`]. Default 16 MiB; a number above 64 MiB means 64 MiB.
+    /// [`Db::update`] has no such limit.
     pub fn batch_bytes_max(mut self, bytes: usize) -> Self {
         self.batch_bytes_max = bytes.min(BATCH_BYTES_MAX);
         self
@@ -195,6 +198,24 @@ impl Options {
     /// As for [`Db::open`].
     pub fn open(self, dir: impl AsRef<Path>) -> Result<Db> {
         Db::open_with(dir.as_ref(), self, None)
+    }
+
+    /// As [`Db::in_memory`], with these options. [`Options::quota`] limits its data.
+    ///
+    /// ```
+    /// let cache = flotilla::Db::options().history(flotilla::Keep::None).quota(256 << 20).open_in_memory()?;
+    /// # Ok::<(), flotilla::Error>(())
+    /// ```
+    ///
+    /// # Errors
+    /// [`ErrorKind::Invalid`] together with [`Options::read_only`], `create(false)` or the options of a cluster.
+    pub fn open_in_memory(mut self) -> Result<Db> {
+        if self.read_only || !self.create || self.peers.has_peers() {
+            let text = "a database in memory starts empty and has no peers: remove `Options::read_only`, `create`, `listen` and `join`";
+            return Err(Error::new(ErrorKind::Invalid, text));
+        }
+        self.in_memory = true;
+        Db::open_with(Path::new("(in memory)"), self, None)
     }
 
     /// As [`Db::temporary`], with these options.

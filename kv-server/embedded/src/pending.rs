@@ -21,6 +21,8 @@ use crate::{Error, Result};
 pub struct Pending<T> {
     state: State<T>,
     shared: Arc<Shared>,
+    /// The only conditions of a batch are the types of its maps.
+    is_batch: bool,
 }
 
 enum State<T> {
@@ -35,7 +37,11 @@ enum State<T> {
 impl<T> Pending<T> {
     pub(crate) fn known(shared: Arc<Shared>, result: Result<T>) -> Self {
         let state = State::Known(Some(result));
-        Self { state, shared }
+        Self {
+            state,
+            shared,
+            is_batch: false,
+        }
     }
 
     pub(crate) fn waiting(
@@ -44,7 +50,18 @@ impl<T> Pending<T> {
         finish: fn(CommandResult) -> T,
     ) -> Self {
         let state = State::Waiting { answer, finish };
-        Self { state, shared }
+        Self {
+            state,
+            shared,
+            is_batch: false,
+        }
+    }
+
+    pub(crate) fn of_batch(self) -> Self {
+        Self {
+            is_batch: true,
+            ..self
+        }
     }
 
     /// Blocks this thread until the write is as durable as after [`Db::write`](crate::Db::write).
@@ -77,6 +94,12 @@ impl<T: Unpin> Future for Pending<T> {
             }
             State::Waiting { answer, finish } => Pin::new(answer).poll(context).map(|answer| {
                 let output = match answer {
+                    Ok(Ok(Err(flotilla_keyspace::Error::Conflict))) if this.is_batch => {
+                        Err(Error::new(
+                            crate::ErrorKind::Missing,
+                            "a map of the batch was dropped, so nothing was written; open it again",
+                        ))
+                    }
                     Ok(Ok(output)) => output.map_err(Error::from),
                     Ok(Err(error)) => Err(this.shared.explain(error)),
                     // The host ended without a word: the write may be in the log.

@@ -4,6 +4,7 @@
 
 use bytes::Bytes;
 use flotilla_keyspace::mvcc::{Demand, KEY_BYTES_MAX, check_delete, check_put};
+use flotilla_keyspace::txn::{Commit, Life, Put, Transaction, TxnOp, changes_keys};
 use flotilla_proto::command::{Command, command::Op};
 use flotilla_proto::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest};
 use prost::Message;
@@ -55,7 +56,14 @@ impl<'a> Write<'a> {
         }
     }
 
-    fn check(self) -> Result<()> {
+    /// The same without a deadline, which etcd's requests cannot have.
+    #[inline]
+    pub(crate) fn of(key: &'a [u8], put: Put<&'a [u8]>) -> Self {
+        let lease = |life| if let Life::Lease(id) = life { id } else { 0 };
+        Self::new(key, put.map(|(value, life)| (value, lease(life))))
+    }
+
+    pub(crate) fn check(self) -> Result<()> {
         if (1..=KEY_BYTES_MAX).contains(&self.key.len()) {
             return Ok(());
         }
@@ -104,6 +112,60 @@ pub(crate) struct Proposal {
     /// An encoded `Command`.
     pub(crate) command: Bytes,
     pub(crate) demand: Demand,
+    /// It changes no key, so it does not take the write lock.
+    pub(crate) passes_lock: bool,
+    /// [`Options::batch_bytes_max`](crate::Options::batch_bytes_max) does not apply.
+    pub(crate) is_unlimited: bool,
+}
+
+/// The size of a transaction's writes.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Totals {
+    pub(crate) puts: usize,
+    pub(crate) deletes: usize,
+    /// About the bytes that they add to the disk.
+    pub(crate) stored_bytes: usize,
+    pub(crate) has_deadlines: bool,
+}
+
+impl Totals {
+    /// Validates and counts a write.
+    #[inline]
+    pub(crate) fn add(&mut self, key: &[u8], put: Put<&[u8]>) -> Result<()> {
+        Write::of(key, put).check()?;
+        // The history has the key too.
+        self.stored_bytes += 2 * key.len() + put.map_or(0, |put| put.0.len()) + OPERATION_BYTES / 2;
+        *(if put.is_some() {
+            &mut self.puts
+        } else {
+            &mut self.deletes
+        }) += 1;
+        self.has_deadlines |= matches!(put, Some((_, Life::Until(_))));
+        Ok(())
+    }
+
+    pub(crate) fn add_buffer(&mut self, txn: &Transaction) -> Result<()> {
+        let mut result = Ok(());
+        txn.for_each_write(|key, put| {
+            if result.is_ok() {
+                result = self.add(key, put);
+            }
+        });
+        result
+    }
+
+    /// The admission of a commit with these writes.
+    pub(crate) fn demand(self, commit: &Commit) -> Demand {
+        Demand {
+            adds: if self.puts > 0 {
+                commit.writes.len() + OPERATION_BYTES
+            } else {
+                0
+            },
+            deletes: self.deletes + usize::from(!commit.deleted.is_empty()),
+            deletes_many: !commit.deleted.is_empty(),
+        }
+    }
 }
 
 impl Proposal {
@@ -111,7 +173,25 @@ impl Proposal {
     pub(crate) fn of(op: Op) -> Self {
         Self {
             demand: Demand::of(&op),
+            passes_lock: !changes_keys(&op),
             command: Command { op: Some(op) }.encode_to_vec().into(),
+            is_unlimited: false,
+        }
+    }
+
+    /// For the entries that need the protocol level `LIBRARY`.
+    pub(crate) fn of_txn(op: &TxnOp, demand: Demand) -> Self {
+        Self {
+            command: op.to_bytes(),
+            demand,
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn unlimited(self) -> Self {
+        Self {
+            is_unlimited: true,
+            ..self
         }
     }
 

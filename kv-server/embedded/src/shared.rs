@@ -27,6 +27,10 @@ pub(crate) struct Shared {
     /// Removes the directory of a temporary database, after the node has ended.
     temporary: Mutex<Option<TempDir>>,
     pub(crate) is_read_only: bool,
+    #[cfg(any(feature = "cluster", feature = "sql"))]
+    pub(crate) is_in_memory: bool,
+    /// All members have the protocol level `LIBRARY`.
+    pub(crate) has_level: AtomicBool,
     pub(crate) batch_bytes_max: usize,
     pub(crate) failing: Failing,
     pub(crate) syncs: Arc<Syncs>,
@@ -110,6 +114,9 @@ impl Shared {
             dir,
             temporary: Mutex::new(temporary),
             is_read_only: options.read_only,
+            #[cfg(any(feature = "cluster", feature = "sql"))]
+            is_in_memory: options.in_memory,
+            has_level: AtomicBool::new(false),
             batch_bytes_max: options.batch_bytes_max,
             failing,
             syncs,

@@ -47,6 +47,15 @@ impl Snapshot {
         Self { view, hold }
     }
 
+    pub(crate) fn view(&self) -> &StoreSnapshot {
+        &self.view
+    }
+
+    /// Fails once the database is closed.
+    pub(crate) fn check(&self) -> Result<()> {
+        self.hold.shared.check()
+    }
+
     /// The revision of the moment.
     #[must_use]
     pub fn revision(&self) -> i64 {
@@ -136,6 +145,11 @@ impl Entries {
             found: None,
             hold: None,
         }
+    }
+
+    /// From now on it may return empty values.
+    pub(crate) fn skip_values(&mut self) {
+        self.found = self.found.take().map(|found| found.with_values(false));
     }
 
     #[inline(always)]

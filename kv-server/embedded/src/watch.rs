@@ -5,6 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use flotilla_keyspace::mvcc::Store;
 use flotilla_keyspace::watch::{Signal, Subscription, Tail, WatchHub};
 use flotilla_node::testing::{Bug, is_on};
@@ -19,10 +20,10 @@ use crate::{Db, Result};
 /// The most that is taken from memory, or read from disk, at a time.
 const CHUNK_BYTES: usize = 256 << 10;
 const CHUNK_REVISIONS: usize = 1_000;
-/// The memory for the deletions in one [`Changes`].
-const DELETED_BYTES: usize = 8 << 20;
-/// They are read in this many steps, which bounds the temporary copies.
-const DELETED_STEPS: usize = 8;
+/// The memory for one part of a large write.
+const PART_BYTES: usize = 8 << 20;
+/// It is read in this many steps, which bounds the temporary copies.
+const PART_STEPS: usize = 8;
 /// glibc maps an allocation of this size instead of growing its heap, and unmaps it when it is freed. Only written pages take memory.
 const MAPPED_BYTES: usize = 33 << 20;
 
@@ -31,7 +32,7 @@ const MAPPED_BYTES: usize = 33 << 20;
 ///
 /// One that is slow holds nobody up: what has left memory meanwhile is read from the history on disk. After an error it ends.
 /// Nothing is kept of a watch: store the last revision that you handled, and go on with [`Db::watch_from`] and the one after it.
-/// A very large deletion arrives in several [`Changes`].
+/// A very large write arrives in several [`Changes`].
 ///
 /// ```
 /// # let dir = tempfile::tempdir().unwrap();
@@ -218,6 +219,22 @@ impl Watch {
         }
     }
 
+    /// Whether the write of the last [`Changes`] continues in the next one. Record a revision as handled only once it does not.
+    ///
+    /// ```
+    /// let db = flotilla::Db::in_memory()?;
+    /// let mut watch = db.watch(..)?;
+    /// db.put("a", "1")?;
+    /// let changes = watch.next().expect("the database is open")?;
+    /// let handled = changes.revision - i64::from(watch.is_partial());
+    /// assert_eq!(handled, changes.revision);
+    /// # Ok::<(), flotilla::Error>(())
+    /// ```
+    #[must_use]
+    pub fn is_partial(&self) -> bool {
+        self.skip > 0 && self.pending.is_empty()
+    }
+
     /// The next changes, waited for at most so long. None when there were none, and when the database is closed.
     pub fn next_within(&mut self, at_most: Duration) -> Option<Result<Changes>> {
         block_within(self.changed(), at_most).flatten()
@@ -255,6 +272,14 @@ impl fmt::Debug for History {
     }
 }
 
+impl History {
+    /// As [`Watch::is_partial`].
+    #[must_use]
+    pub fn is_partial(&self) -> bool {
+        self.skip > 0 && self.pending.is_empty()
+    }
+}
+
 impl Iterator for History {
     type Item = Result<Changes>;
 
@@ -285,7 +310,7 @@ impl Iterator for History {
 /// A revision, and the number of its changes that were read already.
 type Position = (i64, u32);
 
-/// Reads some revisions, or a piece of a large deletion. Returns their changes, and the position behind them.
+/// Reads some revisions, or a part of a large write. Returns their changes, and the position behind them.
 fn read(store: &Store, keys: &Keys, from: Position) -> Result<(Vec<Changes>, Position)> {
     let (mut found, mut next) = read_step(store, keys, from)?;
     if next.1 == 0 {
@@ -293,9 +318,18 @@ fn read(store: &Store, keys: &Keys, from: Position) -> Result<(Vec<Changes>, Pos
     }
     // On the heap, the vectors of successive pieces leave holes that add up to several times their size.
     let mut changes = Vec::with_capacity(MAPPED_BYTES / size_of::<Change>());
-    for step in 1..=DELETED_STEPS {
+    // The puts of one command arrive together. They come first in its revision.
+    let (mut steps, mut splits_puts) = (0, (from.1 > 0).then_some(true));
+    loop {
+        let start = changes.len();
         changes.extend(found.drain(..).flat_map(|part| part.changes));
-        if next.1 == 0 || step == DELETED_STEPS {
+        share_buffer(&mut changes[start..]);
+        steps += 1;
+        let ends_in_put = matches!(changes.last(), Some(Change::Put(_)));
+        if next.1 > 0 && steps >= PART_STEPS && ends_in_put && splits_puts.is_none() {
+            splits_puts = Some(store.exceeds_command(from.0)?);
+        }
+        if next.1 == 0 || (steps >= PART_STEPS && (!ends_in_put || splits_puts == Some(true))) {
             break;
         }
         (found, next) = read_step(store, keys, next)?;
@@ -305,8 +339,30 @@ fn read(store: &Store, keys: &Keys, from: Position) -> Result<(Vec<Changes>, Pos
     Ok((vec![Changes { revision, changes }], next))
 }
 
+/// Moves the keys and the short values into one allocation. Two for each change would take more memory than the changes.
+fn share_buffer(changes: &mut [Change]) {
+    let parts = changes.iter_mut().flat_map(|change| match change {
+        Change::Put(entry) => [Some(&mut entry.key), Some(&mut entry.value)],
+        Change::Delete(key) => [Some(key), None],
+    });
+    let parts: Vec<_> = parts
+        .flatten()
+        .filter(|part| part.len() < 1 << 10)
+        .collect();
+    let mut buffer = Bytes::from(
+        parts
+            .iter()
+            .map(|part| &part[..])
+            .collect::<Vec<_>>()
+            .concat(),
+    );
+    for part in parts {
+        *part = buffer.split_to(part.len());
+    }
+}
+
 fn read_step(store: &Store, keys: &Keys, from: Position) -> Result<(Vec<Changes>, Position)> {
-    let limits = (CHUNK_BYTES, DELETED_BYTES / DELETED_STEPS);
+    let limits = (CHUNK_BYTES, PART_BYTES / PART_STEPS);
     let read = store.excerpt(from, limits, &mut |key| keys.contains(key))?;
     let revisions = read.history.revisions.iter();
     let found = revisions.filter_map(|one| Changes::among(keys, one.revision, &one.events));

@@ -76,6 +76,10 @@ errors! {
     LeaseExists => "a lease with that id already exists";
     /// Damage was found.
     Corrupt => "the data of a member is damaged";
+    /// An exclusive transaction holds the keyspace's write lock. The proposer waits for the lock and retries.
+    Locked => "an exclusive transaction is in progress";
+    /// The condition of a library's transaction does not hold, or its lock was discarded.
+    Conflict => "data that the transaction read has changed since; retry the transaction";
     /// No such member.
     MemberNotFound => "there is no such member";
     /// A member under an id that is in use.

@@ -35,6 +35,8 @@ pub mod sha256;
 mod state;
 #[doc(hidden)]
 pub mod testing;
+#[doc(hidden)]
+pub mod txn;
 pub mod upkeep;
 pub mod watch;
 

@@ -25,6 +25,8 @@ use crate::lease::Lessor;
 use crate::mvcc::{self, Backlog, CommandResult, Demand, Store};
 use crate::reply;
 use crate::state::tables::alarms::changes_data;
+use crate::state::tables::lock::changes_keys;
+use crate::state::write_lock::Claim;
 use crate::watch::WatchHub;
 use crate::{Error, Keyspace, Replica, ScanPool};
 use flotilla_proto::command::{Command, command::Op};
@@ -202,19 +204,30 @@ impl<R: Replica> Keyspace for LocalKeyspace<R> {
             self.store().await_responses(txn.success.len());
         }
         let payload = self.encode(&command);
-        let claim = match command.op {
+        let needs_lock = command.op.as_ref().is_some_and(changes_keys);
+        let mut claim = match command.op {
             Some(op) if needs_claim => Some(Box::pin(self.claim_space(op)).await?),
             _ => None,
         };
-        let (sender, receiver) = reply::channel();
-        // A caller that went away needs no answer.
-        let reply = Box::new(move |output| {
-            drop(claim);
-            sender.send(output);
-        });
-        self.parts.replica.propose(payload, reply);
-        let output = receiver.await.unwrap_or(Err(HostError::OutcomeUnknown));
-        output?
+        loop {
+            let lock = self.store().write_lock();
+            let guard = match needs_lock.then(|| lock.try_lock(Claim::Shared(0))) {
+                Some(None) => Some(Box::pin(lock.lock(Claim::Shared(0))).await?),
+                taken => taken.flatten(),
+            };
+            let ((sender, receiver), held) = (reply::channel(), (claim.take(), guard));
+            // A caller that went away needs no answer.
+            let reply = Box::new(move |output| {
+                drop(held);
+                sender.send(output);
+            });
+            self.parts.replica.propose(payload.clone(), reply);
+            match receiver.await.unwrap_or(Err(HostError::OutcomeUnknown))? {
+                // Another member's transaction came first in the log. The lock is taken until that ends.
+                Err(Error::Locked) => {}
+                output => return output,
+            }
+        }
     }
 
     fn large_writes(&self) -> std::ops::Range<u64> {

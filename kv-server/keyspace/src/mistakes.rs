@@ -52,6 +52,66 @@ pub(crate) enum Mistake {
     LongValuesExpire,
     /// A batch that was prepared for other entries is applied.
     StaleBatchApplies,
+    /// The condition of a range does not count its keys.
+    RangeIgnoresCount,
+    /// It does not compare their revisions.
+    RangeIgnoresRevisions,
+    /// An exclusive commit does not compare the keyspace's revision.
+    LockReplacesCondition,
+    /// A lease expires while the keyspace is locked.
+    ExpiryIgnoresLock,
+    /// The lock refuses grants and renewals.
+    LockStopsLeases,
+    /// An entry of a discarded transaction acts on the lock of another one.
+    LockIgnoresNonce,
+    /// A restart or a snapshot loses the lock.
+    LoadForgetsLock,
+    /// A range deletion removes a put that follows it.
+    RangeDeletesLaterPut,
+    /// It spares the earlier writes in the draft.
+    RangeSparesDraft,
+    /// Pieces that were rolled back are committed.
+    UndoneCommits,
+    /// A piece overwrites versions that a savepoint needs.
+    DraftLosesVersions,
+    /// The draft keeps a version that was rolled back in place of an older one.
+    UndoneVersionHidesOlder,
+    /// A repeated piece counts again.
+    PieceAppliesTwice,
+    /// A commit does not compare the number of pieces.
+    CommitLacksPieces,
+    /// It does not check that its leases exist.
+    CommitIgnoresLeases,
+    /// It passes the NOSPACE alarm with puts.
+    CommitIgnoresAlarms,
+    /// That alarm refuses a transaction that only deletes.
+    FullDiskStopsDeletes,
+    /// It refuses a discard.
+    AlarmKeepsLock,
+    /// The removal of old drafts includes the current one.
+    SweepTakesDraft,
+    /// Snapshots and hashes include the rows of old drafts.
+    GarbageIsState,
+    /// A restore keeps the lock and its draft.
+    RestoreKeepsDraft,
+    /// A transaction continues after its draft was discarded.
+    DiscardedDraftReads,
+    /// A cursor that is older than a write uses and records empty spans.
+    OldCursorMarksEmpty,
+    /// A put into an empty span leaves it empty.
+    PutStaysEmpty,
+    /// The removal of a first key continues its walk after a write to that range.
+    PopMissesWrite,
+    /// A rollback keeps the empty spans and the maintained counts.
+    RollbackKeepsNotes,
+    /// The footprint of a commit lacks its draft.
+    FootprintLacksDraft,
+    /// A key expires a millisecond early.
+    KeyExpiresEarly,
+    /// A new key with the deadline at which the expiry has stopped may lie before its position.
+    DeadlineIsPassed,
+    /// A deadline takes the id of a client's lease.
+    DeadlineSharesLease,
 }
 
 #[cfg(not(test))]

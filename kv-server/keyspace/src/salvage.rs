@@ -15,6 +15,7 @@ use crate::state::log_entry::{Action, Content, Decoded};
 use crate::state::repair::Repair;
 use crate::state::size;
 use crate::state::tables::keyspaces::record_of;
+use crate::state::txn_entry::TxnOp;
 use flotilla_engine::lsm::salvage::Hole;
 use flotilla_engine::{Change, Engine, EngineError, Mark};
 use flotilla_proto::command::{Keyspace, command::Op};
@@ -115,6 +116,18 @@ pub fn list_conditional_writes(entry: &Entry, lost: &mut Vec<Loss>) {
             }
             return;
         }
+        Action::Txn(TxnOp::Commit(commit), _) if commit.pieces > 0 => {
+            return lost.push(Loss::of(format!("a large transaction {UNCERTAIN}")));
+        }
+        Action::Txn(TxnOp::Commit(commit), _) => {
+            for part in commit.into_parts() {
+                if let Op::Txn(part) = part {
+                    list_briefly(&part, lost);
+                }
+            }
+            return;
+        }
+        Action::Txn(..) => return,
     };
     match op {
         Op::Put(put) if put.ignore_value || put.ignore_lease || put.lease != 0 => {

@@ -12,14 +12,14 @@ use crate::error::NodeError;
 pub(super) struct Disks {
     /// For all but the engine's files. It reports its syncs as the log's, and may be slowed down on purpose.
     pub(super) vfs: SharedVfs,
-    pub(super) engine: RealFs,
+    pub(super) engine: SharedVfs,
     pub(super) write_ahead: crate::write_ahead::WriteAhead,
 }
 
 impl Disks {
     /// For a command that ends soon, and so resolves paths by name.
     pub(super) fn unpinned(vfs: &SharedVfs) -> Self {
-        let (vfs, engine) = (Arc::clone(vfs), RealFs::new());
+        let (vfs, engine) = (Arc::clone(vfs), Arc::new(RealFs::new()));
         Self {
             vfs,
             engine,

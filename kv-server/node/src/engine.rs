@@ -53,7 +53,7 @@ pub(super) fn open(
             (rebuildable(error, &dir, restorable)?, false)
         }
     };
-    match move_aside(&disks.engine, &config.data_dir, &dir) {
+    match move_aside(disks.engine.as_ref(), &config.data_dir, &dir) {
         Ok(aside) => {
             warn!(%error, moved_to = %aside, "the storage engine is damaged; rebuilding it from the log, or from a snapshot and the log");
         }
@@ -191,7 +191,7 @@ fn open_lsm(disks: &Disks, data_dir: &Path, options: LsmOptions) -> Result<LsmEn
         || raise_format(disks.vfs.as_ref(), data_dir, FORMAT_ENGINE).map_err(claim_failed);
     let dir = data_dir.join("engine");
     let engine = LsmEngine::open_in(
-        disks.write_ahead.wrap(Arc::new(disks.engine.clone())),
+        disks.write_ahead.wrap(Arc::clone(&disks.engine)),
         &dir,
         options,
         &mut claim,
@@ -254,7 +254,7 @@ fn rebuildable(error: EngineError, dir: &Path, complete: bool) -> Result<EngineE
     }
 }
 
-fn move_aside(disk: &RealFs, data_dir: &Path, dir: &Path) -> Result<String, NodeError> {
+fn move_aside(disk: &dyn Vfs, data_dir: &Path, dir: &Path) -> Result<String, NodeError> {
     for number in 1..=ASIDE_MAX {
         let aside = data_dir.join(format!("engine.damaged-{number}"));
         if aside.exists() {

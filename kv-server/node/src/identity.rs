@@ -17,9 +17,9 @@ use super::error::NodeError;
 use super::text;
 
 /// The newest layout of a data directory that this version reads and writes.
-pub const FORMAT_VERSION: u32 = 10;
+pub const FORMAT_VERSION: u32 = 11;
 /// The layout of what this version writes into the engine.
-pub(super) const FORMAT_ENGINE: u32 = 10;
+pub(super) const FORMAT_ENGINE: u32 = 11;
 /// The layout that every version reads.
 const FORMAT_FIRST: u32 = 1;
 

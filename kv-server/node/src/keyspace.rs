@@ -1,7 +1,7 @@
 //! One keyspace on this member: the state machine of its group, who hears of what it applies, and what looks after it.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use multiraft::forward::Outcomes;
 use multiraft::{HostHandle, Tasks, restore};
@@ -56,6 +56,8 @@ pub struct Keyspace {
     pub tokens: Arc<TokenTable>,
     reports: Arc<Reports>,
     quota: Arc<Quota>,
+    /// When its lessor noted the remaining times of the leases.
+    pub(super) opened: Instant,
 }
 
 /// With what a group begins that is not in the log yet.
@@ -94,6 +96,8 @@ pub(super) struct NodeContext {
     pub(super) boot: u64,
     pub(super) memory: crate::options::Shares,
     pub(super) is_read_only: bool,
+    /// A program writes to the directory, and has started without peers.
+    pub(super) is_embedded: bool,
     /// The member changes no keyspace by itself.
     pub(super) is_frozen: bool,
     /// The directory was restored from this moment, without its ranged keyspaces.
@@ -192,6 +196,7 @@ impl NodeContext {
         );
         let mut joined = Group::open(group, config, self.log.clone(), machine)?;
         joined.keep_log_to(LOG_BYTES);
+        lessor.start();
         Ok(Opened {
             group: joined,
             keyspace: Keyspace {
@@ -204,6 +209,7 @@ impl NodeContext {
                 tokens,
                 reports: Arc::new(Reports::new(reports)),
                 quota,
+                opened: crate::clock::now(),
             },
             cuts,
         })
@@ -280,6 +286,7 @@ impl Keyspace {
     /// Ends all waits for what changes.
     pub(super) fn close_watches(&self) {
         self.hub.close();
+        self.store.write_lock().close();
         self.store.changes().close();
     }
 

@@ -112,6 +112,7 @@ impl Running {
             hasher: Arc::new(Hasher::new().expect("no thread yet")),
             events: Arc::new(Events::open(vfs, dir())),
             is_read_only: false,
+            is_embedded: false,
             is_frozen: false,
             saved_retention: flotilla_keyspace::mvcc::Retention::All,
             unfinished: None,

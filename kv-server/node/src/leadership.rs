@@ -1,7 +1,7 @@
 //! Waits for a leader when a node starts, and hands leadership over when it stops.
 
+use std::sync::mpsc;
 use std::sync::mpsc::RecvTimeoutError;
-use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use multiraft::{GroupStatus, HostError};
@@ -11,8 +11,9 @@ use tracing::info;
 use super::Node;
 use super::config::DATA_GROUP;
 use super::error::NodeError;
+use super::keyspace::Keyspace;
+use super::levels::Level;
 use super::rests::{self, LEADER_POLL};
-use flotilla_keyspace::lease::Lessor;
 
 /// How long a start waits for a leader, and a stop for another one, in polls: five seconds.
 const LEADER_POLLS_MAX: u32 = 5_000;
@@ -100,7 +101,11 @@ impl Node {
     /// for an election when it stops. Gives up on a voter after an election timeout, and after five seconds in any case.
     /// What leases have left is recorded before that, in half a second at most, also where there is nobody else to lead.
     pub fn hand_over(&self) {
-        rests::record(self.led_lessors());
+        let led = self.led_keyspaces();
+        if self.context.is_embedded && self.peers.ids().len() <= 1 {
+            rests::record_exactly(&led, &self.handle, &|| self.all_have(Level::LIBRARY));
+        }
+        rests::record(led.into_iter().map(|keyspace| keyspace.lessor).collect());
         let mut polls = u64::from(LEADER_POLLS_MAX);
         let mut led = self.led();
         for to in self.running.network.linked() {
@@ -125,8 +130,8 @@ impl Node {
         }
     }
 
-    /// The lessors of the groups that this member leads.
-    fn led_lessors(&self) -> Vec<Arc<Lessor>> {
+    /// The keyspaces that this member leads.
+    fn led_keyspaces(&self) -> Vec<Keyspace> {
         let groups = self.handle.groups().into_iter();
         let is_led = |group: &GroupId| {
             let status = self.handle.status(*group);
@@ -136,7 +141,7 @@ impl Node {
             DATA_GROUP => Some(self.keyspace.clone()),
             other => self.running.hosted.get(other),
         });
-        led.map(|keyspace| keyspace.lessor).collect()
+        led.collect()
     }
 
     /// The groups that this member leads and that have somebody else to lead them.

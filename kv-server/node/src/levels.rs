@@ -58,8 +58,11 @@ impl Level {
     /// The member knows barriers in the lock service, locks SQL's descriptors apart from their tables, and obeys delete-only indexes.
     #[doc(hidden)]
     pub const SQL_ONLINE: Self = Self(15);
+    /// The member knows the entries of the library's transactions: write locks, drafts, range conditions and deadlines.
+    #[doc(hidden)]
+    pub const LIBRARY: Self = Self(16);
     /// That of this version.
-    pub const NEWEST: Self = Self::SQL_ONLINE;
+    pub const NEWEST: Self = Self::LIBRARY;
 
     /// The one that a keyspace of a kind needs.
     pub(super) fn of(kind: KeyspaceKind) -> Self {

@@ -36,6 +36,7 @@ pub struct NodeOptions {
     sync_interval: Duration,
     pub(super) zone: Option<String>,
     pub(super) read_only: bool,
+    pub(super) in_memory: bool,
     pub(super) frozen: bool,
     pub(super) compresses: bool,
     /// An earlier attempt to start has met damage.
@@ -118,6 +119,14 @@ impl NodeOptions {
     #[must_use]
     pub fn read_only(mut self) -> Self {
         self.read_only = true;
+        self.alone()
+    }
+
+    /// Keep all files in memory, starting with none. Implies [`Self::alone`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn in_memory(mut self) -> Self {
+        self.in_memory = true;
         self.alone()
     }
 
@@ -207,7 +216,7 @@ impl NodeOptions {
 
     /// Whether all writes reach the directory through the node's own file system.
     pub(super) fn writes_real_files(&self) -> bool {
-        !self.read_only && self.disk.is_none()
+        !self.read_only && !self.in_memory && self.disk.is_none()
     }
 
     pub(super) fn is_alone(&self) -> bool {

@@ -3,6 +3,8 @@
 //! A start recovers the log, replays its tail and elects a leader, and each of these writes files. With this overlay the same code runs, and
 //! the disk is only ever opened for reading. The overlay stores changed pages, except pages of zeros, up to a limit. Beyond its share of
 //! memory it puts them into a nameless temporary file, if the system has a place for one.
+//!
+//! Without a disk, it is the file system of a database in memory.
 
 use std::collections::BTreeMap;
 use std::fs::{File, TryLockError};
@@ -24,7 +26,7 @@ static ZEROS: [u8; PAGE_BYTES as usize] = [0; PAGE_BYTES as usize];
 
 #[derive(Debug)]
 pub(super) struct Overlay {
-    disk: RealFs,
+    disk: Option<RealFs>,
     budget: Arc<Budget>,
     available_max: u64,
     names: Mutex<Names>,
@@ -35,6 +37,8 @@ struct Budget {
     /// The bytes of the pages in memory.
     used: AtomicU64,
     limit: u64,
+    /// At its limit the file system is full, and has not failed.
+    can_fill: bool,
     /// From this use of memory on, new pages go into `scratch`.
     share: u64,
     scratch: OnceLock<Option<File>>,
@@ -87,12 +91,13 @@ impl Overlay {
         let budget = Budget {
             used: AtomicU64::new(0),
             limit,
+            can_fill: false,
             share,
             scratch: OnceLock::new(),
             places: Mutex::default(),
         };
         Self {
-            disk: RealFs::new(),
+            disk: Some(RealFs::new()),
             budget: Arc::new(budget),
             available_max,
             names: Mutex::default(),
@@ -106,8 +111,29 @@ impl Overlay {
 
     /// Reads the files of this disk.
     pub(super) fn on(self, disk: &RealFs) -> Self {
-        let disk = disk.clone();
+        let disk = Some(disk.clone());
         Self { disk, ..self }
+    }
+
+    /// An empty file system, which may take half of the memory that the process may use.
+    pub(super) fn without_disk() -> Self {
+        let mut overlay = Self::new(
+            crate::memory_limit().unwrap_or(u64::MAX >> 16) / 2,
+            u64::MAX,
+        );
+        Arc::get_mut(&mut overlay.budget)
+            .expect("it is new")
+            .can_fill = true;
+        overlay.disk = None;
+        overlay
+            .names()
+            .changed
+            .insert(PathBuf::new(), Name::Directory);
+        overlay
+    }
+
+    fn disk(&self) -> io::Result<&RealFs> {
+        self.disk.as_ref().ok_or(ErrorKind::NotFound.into())
     }
 
     fn names(&self) -> MutexGuard<'_, Names> {
@@ -134,11 +160,19 @@ impl Overlay {
         if let Some(content) = names.open.get(path).and_then(Weak::upgrade) {
             return Ok(content);
         }
-        let base = self.disk.open(path, OpenMode::Read)?;
+        let base = self.disk()?.open(path, OpenMode::Read)?;
         let len = base.len()?;
         let content = self.content(Some(base), len);
         names.open.insert(path.to_owned(), Arc::downgrade(&content));
         Ok(content)
+    }
+
+    /// Without a disk there is no file to hide, and the names of a long run would add up.
+    fn forget(&self, names: &mut Names, path: &Path) {
+        match self.disk {
+            Some(_) => names.changed.insert(path.to_owned(), Name::Removed),
+            None => names.changed.remove(path),
+        };
     }
 
     fn children(&self, names: &Names, path: &Path) -> io::Result<Vec<String>> {
@@ -146,7 +180,7 @@ impl Overlay {
             Some(Name::File(_)) => return Err(ErrorKind::NotADirectory.into()),
             Some(Name::Directory) => Vec::new(),
             Some(Name::Removed) => return Err(ErrorKind::NotFound.into()),
-            None => self.disk.list(path)?,
+            None => self.disk()?.list(path)?,
         };
         children.retain(|child| !names.changed.contains_key(&path.join(child)));
         for (child, name) in &names.changed {
@@ -185,7 +219,7 @@ impl Vfs for Overlay {
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let mut names = self.names();
         let content = self.file(&mut names, from)?;
-        names.changed.insert(from.to_owned(), Name::Removed);
+        self.forget(&mut names, from);
         names.changed.insert(to.to_owned(), Name::File(content));
         Ok(())
     }
@@ -193,7 +227,7 @@ impl Vfs for Overlay {
     fn remove(&self, path: &Path) -> io::Result<()> {
         let mut names = self.names();
         self.file(&mut names, path)?;
-        names.changed.insert(path.to_owned(), Name::Removed);
+        self.forget(&mut names, path);
         Ok(())
     }
 
@@ -228,15 +262,19 @@ impl Vfs for Overlay {
     }
 
     fn absolute(&self, path: &Path) -> io::Result<PathBuf> {
-        self.disk.absolute(path)
+        self.disk()
+            .map_or(Ok(path.into()), |disk| disk.absolute(path))
     }
 
     fn canonical(&self, dir: &Path) -> io::Result<PathBuf> {
-        self.disk.canonical(dir)
+        self.disk()?.canonical(dir)
     }
 
     fn available(&self, _: &Path) -> io::Result<u64> {
         let used = self.budget.used.load(Ordering::Relaxed);
+        if self.budget.can_fill {
+            return Ok(self.budget.limit.saturating_sub(used));
+        }
         let free = (self.budget.limit / 2).saturating_sub(used);
         let places = self.budget.places();
         let scratch_used = places.end - places.free.len() as u64 * PAGE_BYTES;
@@ -245,13 +283,13 @@ impl Vfs for Overlay {
     }
 
     fn capacity(&self, _: &Path) -> io::Result<u64> {
-        Ok(self.budget.limit / 2)
+        Ok(self.budget.limit / if self.budget.can_fill { 1 } else { 2 })
     }
 
     /// Takes a shared lock, which admits other readers and excludes a writer. A writer creates the file, so nobody holds a missing one.
     #[expect(clippy::disallowed_methods, reason = "`Vfs` has no shared lock")]
     fn lock(&self, path: &Path) -> io::Result<Box<dyn VfsLock>> {
-        let file = match File::open(path) {
+        let file = match self.disk().and_then(|_| File::open(path)) {
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 return Ok(Box::new(SharedLock(None)));
             }
@@ -319,6 +357,9 @@ impl Budget {
             return Ok(Page::Memory(bytes));
         }
         self.used.fetch_sub(PAGE_BYTES, Ordering::Relaxed);
+        if self.can_fill {
+            return Err(ErrorKind::StorageFull.into());
+        }
         // Not `StorageFull`: the engine would wait for free space that never comes.
         Err(io::Error::other(format!(
             "a read-only open recovers or migrates the directory in memory and in a temporary file, and this one needs more than {} \

@@ -1,12 +1,19 @@
 //! What leases have left, recorded before leadership moves.
 
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
+use multiraft::HostHandle;
 use tracing::warn;
 
 use super::clock::now;
+use super::keyspace::Keyspace;
 use flotilla_keyspace::lease::{Lessor, RECORD_RESTS_MAX};
+use flotilla_keyspace::mvcc::KvStateMachine;
+use flotilla_keyspace::txn::{Claim, Rests, TxnOp};
+use flotilla_proto::command::KeyspaceKind;
+
+const RESTS_PER_ENTRY: usize = 10_000;
 
 /// The pause between two looks at a change of leadership that is under way.
 pub(super) const LEADER_POLL: Duration = Duration::from_millis(1);
@@ -28,6 +35,39 @@ pub(super) fn record(mut lessors: Vec<Arc<Lessor>>) {
         }
         std::thread::park_timeout(LEADER_POLL);
     }
+}
+
+/// The same to the millisecond, for the only member, which stops. Its program may run so briefly that whole seconds never add up.
+pub(super) fn record_exactly(
+    keyspaces: &[Keyspace],
+    handle: &HostHandle<KvStateMachine>,
+    has_level: &dyn Fn() -> bool,
+) {
+    let (sender, outcomes) = mpsc::channel();
+    for keyspace in keyspaces {
+        if keyspace.kind != KeyspaceKind::Etcd || keyspace.store.leases().is_empty() || !has_level()
+        {
+            continue;
+        }
+        let rests = keyspace.lessor.stop(keyspace.opened.elapsed());
+        // An expiry must not change the keys under an exclusive transaction. It follows in the next run.
+        let guard = keyspace.store.write_lock().try_lock(Claim::Shared(0));
+        for rests in rests.chunks(RESTS_PER_ENTRY) {
+            let mut items = rests.to_vec();
+            items
+                .iter_mut()
+                .for_each(|rest| rest.ms = rest.ms.max(guard.is_none().into()));
+            let (payload, sender) = (TxnOp::Rests(Rests { items }).to_bytes(), sender.clone());
+            handle.propose(
+                keyspace.group,
+                payload,
+                Box::new(move |done| drop(sender.send(done))),
+            );
+        }
+    }
+    drop(sender);
+    // A lease whose record fails ends later, and never early.
+    while outcomes.recv_timeout(RECORD_RESTS_MAX).is_ok() {}
 }
 
 #[cfg(test)]

@@ -69,7 +69,9 @@ impl Node {
         }
         let survey = Survey::of(engine.as_ref())?;
         let log = start.reach_engine(log, &survey)?;
-        pin_contents(&start.disk, &start.config.data_dir)?;
+        if !options.in_memory {
+            pin_contents(&start.disk, &start.config.data_dir)?;
+        }
         start.run_groups(snapshots, engine, log, counters, on_failure)
     }
 }
@@ -100,6 +102,10 @@ impl<'a> Start<'a> {
     ) -> Result<Self, NodeError> {
         let custom = options.disk.as_ref().filter(|_| !options.read_only);
         let custom = custom.map(|disk| (disk.0)(Arc::clone(&observe_sync)));
+        let in_memory = options
+            .in_memory
+            .then(|| Arc::new(Overlay::without_disk()) as SharedVfs);
+        let custom = in_memory.or(custom);
         let on = |disk: &RealFs| -> SharedVfs {
             match &custom {
                 Some(custom) => Arc::clone(custom),
@@ -126,6 +132,7 @@ impl<'a> Start<'a> {
             ..config.clone()
         };
         match disk.pinned(dir) {
+            _ if options.in_memory => {}
             Ok(pinned) if options.writes_real_files() => {
                 disk = pinned.tracking(is_needed);
                 vfs = on(&disk);
@@ -151,7 +158,7 @@ impl<'a> Start<'a> {
             (file.set_len(0))
                 .map_err(|error| NodeError::io("cannot release the reserve in", dir, error))?;
         }
-        if !options.read_only && is_open_to_others(dir).unwrap_or(false) {
+        if !options.read_only && !options.in_memory && is_open_to_others(dir).unwrap_or(false) {
             warn!(
                 "other users of this machine may be able to read the data: restrict access with `chmod -R go= '{}'`",
                 dir.display()
@@ -203,10 +210,12 @@ impl<'a> Start<'a> {
     }
 
     fn disks(&self) -> Disks {
-        let (vfs, engine) = (Arc::clone(&self.vfs), self.disk.clone());
         Disks {
-            vfs,
-            engine,
+            vfs: Arc::clone(&self.vfs),
+            engine: match self.options.in_memory {
+                true => Arc::clone(&self.log_vfs),
+                false => Arc::new(self.disk.clone()),
+            },
             write_ahead: self.write_ahead.clone(),
         }
     }
@@ -510,6 +519,7 @@ impl<'a> Start<'a> {
         Ok(NodeContext {
             memory,
             is_read_only: options.read_only,
+            is_embedded: options.is_embedded() && !options.frozen,
             is_frozen: options.read_only || options.frozen,
             unfinished: unfinished::read(vfs.as_ref(), dir)?,
             saved_retention: match options.history {

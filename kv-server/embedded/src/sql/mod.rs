@@ -130,7 +130,11 @@ fn engine(shared: &Shared) -> Result<Arc<Engine>> {
     let store = ranges(shared)?.sql_store();
     let mut known = shared.sql.lock().unwrap_or_else(PoisonError::into_inner);
     let engine = known.upgrade().unwrap_or_else(|| {
-        let directory = shared.dir.clone();
+        let directory = if shared.is_in_memory {
+            std::env::temp_dir()
+        } else {
+            shared.dir.clone()
+        };
         Arc::new(Engine::spilling(
             store,
             Limits::within(shared.memory, flotilla_node::memory_limit()),

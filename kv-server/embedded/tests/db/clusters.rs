@@ -3,24 +3,15 @@
 use std::fs::File;
 use std::net::TcpListener;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use flotilla::{Db, ErrorKind, Keep};
 
-use super::{all, child_dir, run_limited};
+use super::{all, child_dir, run_limited, until};
 
 fn free_url() -> String {
     let free = TcpListener::bind("127.0.0.1:0").unwrap();
     format!("http://{}", free.local_addr().unwrap())
-}
-
-/// Waits for something that takes a moment.
-fn until(what: &str, mut is_so: impl FnMut() -> bool) {
-    let begun = Instant::now();
-    while !is_so() {
-        assert!(begun.elapsed() < Duration::from_secs(60), "{what}");
-        std::thread::park_timeout(Duration::from_millis(20));
-    }
 }
 
 /// Members, each with its URL.

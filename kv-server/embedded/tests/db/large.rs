@@ -97,7 +97,7 @@ fn deleting_many_keys_stays_within_twice_the_budget_and_others_continue() {
     drop((watch, other));
     db.close().unwrap();
     let identity = std::fs::read_to_string(dir.join("IDENTITY")).unwrap();
-    assert!(identity.starts_with("flotilla-identity 10\n"));
+    assert!(identity.starts_with("flotilla-identity 11\n"));
     assert_eq!(open().count(..).unwrap(), 1);
 }
 
@@ -205,4 +205,71 @@ fn logged_transactions_are_applied_within_the_budget_by_every_kind_of_open() {
     if step == "open" {
         db.backup_all(at("archive")).unwrap();
     }
+}
+
+/// `FLOTILLA_LARGE_KEYS` overrides the number of keys.
+#[test]
+fn update_and_blob_of_any_size_stay_within_twice_the_budget_and_reach_watches_once() {
+    let Some(dir) = child_dir() else {
+        return in_child(
+            "large::update_and_blob_of_any_size_stay_within_twice_the_budget_and_reach_watches_once",
+        );
+    };
+    let keys = number("FLOTILLA_LARGE_KEYS").unwrap_or(pick(8_000, 8_000, 10_000_000));
+    let value = vec![7; if keys > 100_000 { 200 } else { 9_000 }];
+    let db = Db::options().memory(64 * MIB).history(Keep::All);
+    let db = db.open(&dir).unwrap();
+    let check = |after: &str| {
+        println!("after the {after}: {} MiB", peak() / MIB);
+        assert!(peak() < 128 * MIB, "after the {after}");
+    };
+    let map = flotilla::Map::<u64>::new("rows");
+    let mut watch = db.watch(map).unwrap();
+    db.update(|txn| {
+        let rows = txn.map(map)?;
+        (0..keys).try_for_each(|n| rows.put(n * 7_919 % keys, &value))
+    })
+    .unwrap();
+    check("update");
+    let (mut next, mut parts) = (0, 0);
+    while next < keys {
+        for change in watch.next().unwrap().unwrap().changes {
+            assert_eq!(map.change(&change).unwrap().unwrap().0, next);
+            next += 1;
+        }
+        assert_eq!(watch.is_partial(), next < keys);
+        parts += 1;
+    }
+    assert!(parts > 1);
+    check("watch");
+    let files = db.blobs(<flotilla::BlobMap<'_>>::new("files")).unwrap();
+    let size = pick(20, 150, 1_024) * MIB;
+    (files.put_from("a", std::io::Read::take(std::io::repeat(7), size))).unwrap();
+    let mut blob = files.reader("a").unwrap().unwrap();
+    assert_eq!(
+        std::io::copy(&mut blob, &mut std::io::sink()).unwrap(),
+        size
+    );
+    check("blob");
+}
+
+/// `FLOTILLA_LARGE_KEYS` overrides the number of keys.
+#[test]
+fn watch_of_one_batch_takes_little_more_memory_than_its_changes() {
+    const NAME: &str = "large::watch_of_one_batch_takes_little_more_memory_than_its_changes";
+    let keys = number("FLOTILLA_LARGE_KEYS").unwrap_or(pick(60_000, 100_000, 1_000_000));
+    let Some(dir) = child_dir() else {
+        let (dir, mut batch) = (tempfile::tempdir().unwrap(), Batch::new());
+        (0..keys).for_each(|n| _ = batch.put(n.to_be_bytes(), ""));
+        let db = Db::options().batch_bytes_max(64 << 20).open(&dir).unwrap();
+        db.write(batch).unwrap();
+        db.close().unwrap();
+        return eprint!("{}", run_limited("true", NAME, dir.path()));
+    };
+    let db = Db::options().memory(16 * MIB).open(dir).unwrap();
+    let before = peak();
+    let changes = db.watch_from(.., 2).unwrap().next().unwrap().unwrap();
+    assert_eq!(changes.changes.len() as u64, keys);
+    let grown = peak() - before;
+    assert!(grown < 8 * MIB + 160 * keys, "{grown} bytes");
 }

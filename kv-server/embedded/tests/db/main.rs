@@ -14,11 +14,14 @@ mod crashes;
 mod damage;
 mod deferred;
 mod directories;
+mod expiry;
 mod history;
 #[cfg(target_os = "linux")]
 mod large;
 mod limits;
 mod loading;
+#[cfg(feature = "json")]
+mod maps;
 mod opening;
 mod read_only;
 mod runtimes;
@@ -29,12 +32,14 @@ mod stats;
 #[cfg(feature = "json")]
 mod tables;
 mod transactions;
+mod updates;
 #[cfg(feature = "json")]
 mod values;
 mod watches;
 
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
 
 use flotilla::Db;
 
@@ -75,6 +80,15 @@ fn run_limited(limit: &str, test: &str, dir: &Path) -> String {
     let errors = String::from_utf8_lossy(&child.stderr);
     assert!(child.status.success(), "{output}{errors}");
     output.into_owned()
+}
+
+/// Waits for something that takes a moment.
+fn until(what: &str, mut is_so: impl FnMut() -> bool) {
+    let begun = Instant::now();
+    while !is_so() {
+        assert!(begun.elapsed() < Duration::from_secs(60), "{what}");
+        std::thread::park_timeout(Duration::from_millis(20));
+    }
 }
 
 /// All keys with their values, as text.

@@ -231,9 +231,6 @@ fn wrong_calls_say_what_to_change() {
     let mut batch = flotilla::Batch::new();
     batch.put("a", vec![0; 1_001]);
     assert_eq!(db.write(batch).unwrap_err().kind(), ErrorKind::TooLarge);
-    let mut batch = flotilla::Batch::new();
-    batch.put("b", "1").delete_range("a".."c");
-    assert_eq!(db.write(batch).unwrap_err().kind(), ErrorKind::Invalid);
     assert_eq!(db.count(..).unwrap(), 0);
 }
 

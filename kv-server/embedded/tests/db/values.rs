@@ -9,7 +9,7 @@ use raft_log::vfs::sim::Rng;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-trait Random {
+pub(super) trait Random {
     fn random(rng: &mut Rng) -> Self;
 }
 

@@ -10,6 +10,7 @@ use raft_log::{Index, Term};
 use raft_node::TickContext;
 
 use crate::mvcc::LeaseInfo;
+use crate::state::txn_entry::Rest;
 use crate::testing::{Bug, bug};
 use flotilla_proto::command::{
     Command, LeaseCheckpoint, LeaseExpire, command::Op, lease_checkpoint, lease_expire,
@@ -71,6 +72,10 @@ struct Lease {
     retry_at: Option<u64>,
     /// When this leader inherited the lease; none once the client has renewed it here.
     inherited_at: Option<u64>,
+    /// The part of its checkpoint that has passed already.
+    spent_ms: u64,
+    /// The time that it had left at the start of this run; none once it may have been renewed.
+    start_ms: Option<u64>,
 }
 
 /// What is due when, earliest first. Each lease is in `deadlines` or in `expiring` while this member leads.
@@ -116,6 +121,7 @@ pub(super) struct Deadlines {
     clock: u64,
     /// Rounds of proposals made since this process started.
     rounds: u64,
+    is_stopped: bool,
 }
 
 fn ticks(seconds: i64) -> u64 {
@@ -146,14 +152,23 @@ impl Lease {
             checkpoint_at: None,
             retry_at: None,
             inherited_at: None,
+            spent_ms: 0,
+            start_ms: None,
         }
+    }
+
+    /// The time that it has left according to the applied state.
+    fn recorded_ms(&self) -> u64 {
+        let seconds = self.info.remaining_ttl.unwrap_or(self.info.ttl);
+        let ms = ticks(seconds.min(self.info.ttl)).saturating_mul(TICK_MS);
+        ms.saturating_sub(self.spent_ms)
     }
 
     /// Lets it run from now on, which on the table's clock is between `clock` and `clock` plus [`MARGIN`].
     fn run(&mut self, clock: u64, rest: i64) {
         self.deadline = clock
             .saturating_add(MARGIN)
-            .saturating_add(ticks(rest.min(self.info.ttl)));
+            .saturating_add(ticks(rest.min(self.info.ttl)).saturating_sub(self.spent_ms / TICK_MS));
         if bug(Bug::ExpireEarly) {
             self.deadline -= (self.deadline - clock) / 4;
         }
@@ -232,12 +247,41 @@ impl Deadlines {
         let clock = self.clock;
         self.unrecorded.remove(&id);
         self.change(id, |lease| {
-            lease.info.remaining_ttl = remaining_ttl;
+            (lease.info.remaining_ttl, lease.spent_ms) = (remaining_ttl, 0);
+            lease.start_ms = lease.start_ms.filter(|_| remaining_ttl.is_some());
             // A renewal, unless its expiry may come after it in the log.
             if remaining_ttl.is_none() && lease.retry_at.is_none() {
                 lease.run(clock, lease.info.ttl);
             }
         });
+    }
+
+    pub(super) fn spent(&mut self, id: i64, ms: u32) {
+        self.change(id, |lease| lease.spent_ms = ms.into());
+    }
+
+    pub(super) fn start(&mut self) {
+        (self.leases.values_mut()).for_each(|lease| lease.start_ms = Some(lease.recorded_ms()));
+    }
+
+    pub(super) fn stop(&mut self, ran_ms: u64) -> Vec<Rest> {
+        let rests = self.leases.values().filter_map(|lease| {
+            // The table's clock is coarse and has a margin, which every short run would add again.
+            let exact = lease.start_ms.map(|ms| ms.saturating_sub(ran_ms));
+            let counted = self
+                .leading
+                .map(|_| lease.rest(self.clock).saturating_mul(TICK_MS));
+            let ms = exact.into_iter().chain(counted).min()?;
+            (ms < lease.recorded_ms()).then_some(Rest {
+                id: lease.info.id,
+                granted_index: lease.info.granted.0,
+                ms,
+            })
+        });
+        let rests = rests.collect();
+        self.is_stopped = true;
+        self.lead(None);
+        rests
     }
 
     pub(super) fn renew(&mut self, id: i64, settled: u64) -> Renewal {
@@ -265,7 +309,7 @@ impl Deadlines {
         let (clock, ttl) = (self.clock, lease.info.ttl);
         self.unrecorded.remove(&id);
         self.change(id, |lease| {
-            lease.proposed = 0;
+            (lease.proposed, lease.spent_ms, lease.start_ms) = (0, 0, None);
             lease.run(clock, ttl);
         });
         Some(Renewal::Renewed { ttl })
@@ -311,11 +355,16 @@ impl Deadlines {
         self.unrecorded.is_empty()
     }
 
-    pub(super) fn tick(&mut self, context: TickContext, proposals: &mut Vec<Bytes>) {
+    pub(super) fn tick(
+        &mut self,
+        context: TickContext,
+        proposals: &mut Vec<Bytes>,
+        may_expire: &mut dyn FnMut() -> bool,
+    ) {
         let jump = context.tick.saturating_sub(self.tick);
         self.tick = self.tick.max(context.tick);
         self.clock = self.clock.saturating_add(jump.min(STEP_MAX));
-        if self.leading != context.leading {
+        if self.leading != context.leading && !self.is_stopped {
             self.lead(context.leading);
         }
         if self.leading.is_none() || self.leases.is_empty() {
@@ -329,7 +378,7 @@ impl Deadlines {
             );
         }
         self.rounds += 1;
-        self.expire(proposals);
+        self.expire(proposals, may_expire);
         self.checkpoint(proposals);
     }
 
@@ -359,6 +408,8 @@ impl Deadlines {
         for lease in self.leases.values_mut() {
             let rest = lease.info.remaining_ttl.unwrap_or(lease.info.ttl);
             lease.proposed = 0;
+            // Another leader may renew it.
+            lease.start_ms = lease.start_ms.filter(|_| leading.is_some());
             if !bug(Bug::KeepDeadlines) || lease.deadline == 0 {
                 lease.run(self.clock, rest);
                 lease.inherit(self.clock);
@@ -374,7 +425,7 @@ impl Deadlines {
         }
     }
 
-    fn expire(&mut self, proposals: &mut Vec<Bytes>) {
+    fn expire(&mut self, proposals: &mut Vec<Bytes>, may_expire: &mut dyn FnMut() -> bool) {
         let mut due = Vec::new();
         let queues = &self.queues;
         let is_due = |(at, _): &&(u64, i64)| *at <= self.clock;
@@ -384,6 +435,9 @@ impl Deadlines {
         let room = room.min(EXPIRING_MAX.saturating_sub(queues.expiring.len()));
         let over = queues.deadlines.iter().take_while(is_due);
         due.extend(over.take(room).map(|(_, id)| *id));
+        if due.is_empty() || !may_expire() {
+            return;
+        }
 
         let (clock, round) = (self.clock, self.rounds);
         let mut items = Vec::with_capacity(due.len());

@@ -34,7 +34,8 @@
 //! one entry for the next keepalive of each recorded lease.
 //!
 //! Before a planned hand-over, or a stop, all leases are recorded whose record is more than a second old:
-//! [`Lessor::record_rests`].
+//! [`Lessor::record_rests`]. A program with an embedded database may run for less than a second at a time, so its stop records
+//! milliseconds.
 //!
 //! # Renewals against what was proposed
 //! A renewal is not replicated; that is safe only while no log entry says that less than the full TTL is left, and
@@ -61,6 +62,7 @@ use raft_node::TickContext;
 
 use crate::consul::liveness::Liveness;
 use crate::mvcc::{Backlog, LeaseInfo, LeaseSink};
+use crate::state::txn_entry::Rest;
 pub use calls::clear_checkpoint;
 pub use calls::{LeaseCalls, StateReports, StateSent, decode_answer, encode_call};
 use deadlines::Deadlines;
@@ -154,6 +156,21 @@ impl Lessor {
         self.lock().are_recorded()
     }
 
+    /// Notes the remaining time of each lease at the start of a run, for [`Lessor::stop`].
+    #[doc(hidden)]
+    pub fn start(&self) {
+        self.lock().start();
+    }
+
+    /// Stops counting for good, and returns the exact remaining time of each lease. `ran` is the time since [`Lessor::start`]. The caller
+    /// must be the only member.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn stop(&self, ran: Duration) -> Vec<Rest> {
+        self.lock()
+            .stop(ran.as_millis().try_into().unwrap_or(u64::MAX))
+    }
+
     /// No call leaves the table half changed, so that of a panicked thread can be used.
     fn lock(&self) -> MutexGuard<'_, Deadlines> {
         self.deadlines
@@ -176,7 +193,20 @@ impl LeaseSink for Lessor {
     }
 
     fn tick(&self, context: TickContext, proposals: &mut Vec<Bytes>) {
-        self.lock().tick(context, proposals);
+        self.tick_if(context, proposals, &mut || true);
+    }
+
+    fn tick_if(
+        &self,
+        context: TickContext,
+        proposals: &mut Vec<Bytes>,
+        may_expire: &mut dyn FnMut() -> bool,
+    ) {
+        self.lock().tick(context, proposals, may_expire);
+    }
+
+    fn spent(&self, id: i64, ms: u32) {
+        self.lock().spent(id, ms);
     }
 
     fn next_deadline(&self) -> Option<u64> {

@@ -20,7 +20,8 @@ const BYTES_MAX: usize = 4096;
 
 pub(super) struct Copies {
     cursor: Box<dyn Cursor>,
-    long_values: LongValues,
+    /// None if the reader wants only keys.
+    long_values: Option<LongValues>,
     buffer: Bytes,
     /// Where the next key starts in the buffer.
     start: usize,
@@ -33,7 +34,7 @@ pub(super) struct Copies {
 }
 
 impl Copies {
-    pub(super) fn new(cursor: Box<dyn Cursor>, long_values: LongValues) -> Self {
+    pub(super) fn new(cursor: Box<dyn Cursor>, long_values: Option<LongValues>) -> Self {
         Self {
             cursor,
             long_values,
@@ -56,6 +57,11 @@ impl Copies {
                     self.failure = Some(error);
                     return false;
                 }
+            };
+            let value = if self.long_values.is_some() {
+                value
+            } else {
+                None
             };
             let bytes = at.len() - PREFIX + value.map_or(0, <[u8]>::len);
             if rows.is_empty() {
@@ -85,16 +91,14 @@ impl Copies {
         };
         let key = self.buffer.slice(self.start..key_end);
         self.start = value_end.unwrap_or(key_end);
-        match value_end {
-            Some(end) => Ok(Some(with_value(
+        match (value_end, &mut self.long_values) {
+            (_, None) => Ok(Some(with_value(key, latest, Bytes::new()))),
+            (Some(end), _) => Ok(Some(with_value(
                 key,
                 latest,
                 self.buffer.slice(key_end..end),
             ))),
-            None => self
-                .long_values
-                .read(&opened.snapshot, key, latest)
-                .map(Some),
+            (None, Some(long_values)) => long_values.read(&opened.snapshot, key, latest).map(Some),
         }
     }
 }

@@ -7,8 +7,10 @@ use std::ops::ControlFlow;
 use super::read::{Read, bound, live_bounds};
 use crate::state::batch::Batch;
 use crate::state::codec::VERSION;
+use crate::state::flat_txn::DECODED_BYTES_MAX;
 use crate::state::live;
 use crate::state::spill::KEY_COST;
+use crate::state::txn_entry::{Summary, TxnOp, spans};
 use flotilla_proto::command::command::Op;
 use flotilla_proto::etcdserverpb::compare::CompareTarget;
 use flotilla_proto::etcdserverpb::request_op::Request;
@@ -46,6 +48,34 @@ impl Cost<'_> {
             | Op::CheckState(_)
             | Op::Auth(_) => true,
         }
+    }
+
+    /// The same for an entry of the library.
+    pub(super) fn charge_txn(&self, op: &TxnOp, summary: Summary) -> bool {
+        let (batch, budget) = (self.batch, self.batch.limits.batch);
+        let commit = match op {
+            TxnOp::Commit(commit) => commit,
+            // The proposer bounds their size, so they always fit into a batch of their own.
+            TxnOp::Piece(piece) => return batch.spend(piece.writes.len().min(budget)),
+            TxnOp::Expire(expire) => {
+                return batch.spend((expire.keys_max as usize * KEY_COST).min(budget));
+            }
+            TxnOp::Begin(_) | TxnOp::Discard(_) => return batch.spend(0),
+            TxnOp::Rests(rests) => {
+                let mut expired = rests.items.iter().filter(|rest| rest.ms == 0);
+                return batch.spend(0) && expired.all(|rest| self.lease(rest.id, KEY_COST));
+            }
+        };
+        let is_large = commit.pieces > 0 || commit.writes.len() > DECODED_BYTES_MAX;
+        let checked = spans(&commit.ranges).filter(|_| commit.revision != batch.meta.revision);
+        batch.spend(if is_large {
+            budget + 1
+        } else {
+            summary.items * LIGHT_COST
+        }) && checked.chain(spans(&commit.deleted)).all(|span| {
+            let (key, end) = span.on_wire();
+            self.range(&key, &end, false)
+        })
     }
 
     #[inline]

@@ -140,6 +140,17 @@ impl StoreSnapshot {
         Ok(found.map_err(Fail::Engine)?)
     }
 
+    /// Whether there is such a key. It does not read a long value.
+    #[doc(hidden)]
+    pub fn contains(&self, key: &[u8]) -> Result<bool, Error> {
+        if self.old_revision().is_some() {
+            return Ok(self.get(key)?.is_some());
+        }
+        let Opened { snapshot, keys, .. } = &*self.opened;
+        let found = keys.with_live(key, |at| snapshot.get_with(at, &mut |_| ()));
+        Ok(found.map_err(Fail::Engine)?)
+    }
+
     /// How many keys there are from `from` on, and before `to` if it is given.
     ///
     /// # Errors
@@ -173,6 +184,7 @@ impl StoreSnapshot {
             ends: [None, None],
             last: Default::default(),
             is_over: false,
+            wants_values: true,
         }
     }
 
@@ -215,13 +227,13 @@ impl StoreSnapshot {
     }
 
     #[inline(never)]
-    fn end(&self, bounds: (&[u8], Option<&[u8]>), is_backward: bool) -> End {
+    fn end(&self, bounds: (&[u8], Option<&[u8]>), is_backward: bool, wants_values: bool) -> End {
         if self.old_revision().is_none() {
             let (from, to) = live_bounds(self.opened.keys, bounds.0, bounds.1);
             let cursor = self.opened.snapshot.cursor(&from, &to, is_backward);
             return End::Newest(Copies::new(
                 cursor,
-                LongValues::new(self.opened.keys, is_backward),
+                wants_values.then(|| LongValues::new(self.opened.keys, is_backward)),
             ));
         }
         let source = Owned {
@@ -256,6 +268,7 @@ pub struct Entries {
     ends: [Option<End>; 2],
     last: [Vec<u8>; 2],
     is_over: bool,
+    wants_values: bool,
 }
 
 impl fmt::Debug for Entries {
@@ -267,6 +280,16 @@ impl fmt::Debug for Entries {
 }
 
 impl Entries {
+    /// Without `wants_values`, the values of the newest revision are neither read nor kept in memory. Call it before the first step.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_values(self, wants_values: bool) -> Self {
+        Self {
+            wants_values,
+            ..self
+        }
+    }
+
     #[inline(always)]
     fn step(&mut self, is_backward: bool) -> Option<Result<KeyValue, Error>> {
         if self.is_over {
@@ -275,10 +298,11 @@ impl Entries {
         let own = usize::from(is_backward);
         let walk = match &mut self.ends[own] {
             Some(walk) => walk,
-            end => end.insert(
-                self.snapshot
-                    .end((&self.from, self.to.as_deref()), is_backward),
-            ),
+            end => end.insert(self.snapshot.end(
+                (&self.from, self.to.as_deref()),
+                is_backward,
+                self.wants_values,
+            )),
         };
         let next = match walk {
             End::Newest(copies) => copies.next(&self.snapshot.opened),

@@ -7,8 +7,10 @@ use raft_node::Entry;
 
 use super::read::{Fail, lease_keys};
 use crate::Error;
-use crate::state::log_entry::{Content, Decoded};
+use crate::state::log_entry::{Action, Content, Decoded};
 use crate::state::store::Store;
+use crate::state::tables::deadlines::{self, id_of_deadline};
+use crate::state::txn_entry::TxnOp;
 use flotilla_proto::command::command::Op;
 use flotilla_proto::etcdserverpb::{TxnRequest, request_op::Request};
 
@@ -30,6 +32,9 @@ impl Footprint {
         let Content::Command(command) = decoded.content else {
             return Ok(());
         };
+        if let Action::Txn(TxnOp::Expire(expire), _) = command.action {
+            return Ok(self.add_due(expire.now_ms, store)?);
+        }
         (command.action.into_parts()).try_for_each(|op| self.add_op(op, store))
     }
 
@@ -73,6 +78,18 @@ impl Footprint {
         let opened = store.open()?;
         for key in lease_keys(&opened.snapshot, opened.keys, id, b"") {
             self.add_range(&key?, &[]);
+        }
+        Ok(())
+    }
+
+    /// The same holds for a key that an earlier entry gives a deadline.
+    fn add_due(&mut self, now_ms: u64, store: &Store) -> Result<(), Fail> {
+        let (opened, first) = (store.open()?, (id_of_deadline(0), bytes::Bytes::new()));
+        for row in deadlines::from(&opened.snapshot, opened.keys, &first) {
+            match row? {
+                (id, key) if id <= id_of_deadline(now_ms) => self.add_range(&key, &[]),
+                _ => break,
+            }
         }
         Ok(())
     }

@@ -36,6 +36,10 @@ const WATCHED_BYTES_MAX: usize = if cfg!(test) {
     RESPONSE_BYTES_MAX / 2
 };
 
+/// The longest log entry, and the least that a put takes in a transaction beside its key and value.
+const COMMAND_BYTES_MAX: usize = if cfg!(test) { 100_000 } else { 64 << 20 };
+const PUT_BYTES_MIN: usize = 6;
+
 /// Ordinary revisions, or selected events of a single large one.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
@@ -71,12 +75,32 @@ impl Store {
     }
 
     /// As [`Store::history`], in bounded memory. Of a large revision it returns the `wanted` events from the position `skip` on, until their
-    /// deletions take about `deleted_bytes_max`. Puts do not count, because the size of a command limits them.
+    /// events take about `selected_bytes_max`.
     #[doc(hidden)]
     pub fn excerpt(
         &self,
+        from: (i64, u32),
+        (bytes_max, selected_bytes_max): (usize, usize),
+        wanted: &mut dyn FnMut(&Bytes) -> bool,
+    ) -> Result<Excerpt, Error> {
+        self.excerpt_of(from, (bytes_max, selected_bytes_max), true, wanted)
+    }
+
+    /// Whether the puts of a revision are more than one command can have. Only an exclusive transaction writes that many.
+    #[doc(hidden)]
+    pub fn exceeds_command(&self, revision: i64) -> Result<bool, Error> {
+        let exceeds = self
+            .open()
+            .and_then(|opened| exceeds_command(&opened, revision));
+        Ok(exceeds.map_err(Fail::Engine)?)
+    }
+
+    /// Without `counts_puts`, puts count only if they exceed a command.
+    fn excerpt_of(
+        &self,
         (from, skip): (i64, u32),
-        (bytes_max, deleted_bytes_max): (usize, usize),
+        (bytes_max, selected_bytes_max): (usize, usize),
+        counts_puts: bool,
         wanted: &mut dyn FnMut(&Bytes) -> bool,
     ) -> Result<Excerpt, Error> {
         let opened = self.open().map_err(Fail::Engine)?;
@@ -90,7 +114,14 @@ impl Store {
                 });
             }
         }
-        Ok(select(&opened, (from, skip), deleted_bytes_max, wanted).map_err(Fail::Engine)?)
+        Ok(select(
+            &opened,
+            (from, skip),
+            selected_bytes_max,
+            counts_puts,
+            wanted,
+        )
+        .map_err(Fail::Engine)?)
     }
 
     /// As [`Store::excerpt`], for watchers that need each revision as a whole.
@@ -102,19 +133,24 @@ impl Store {
         watchers: &[(Token, KeyRange)],
     ) -> Result<Watched, Error> {
         let (mut index, mut counts) = (Interests::default(), BTreeMap::<Token, u64>::new());
-        let excerpt = self.excerpt((from, 0), (bytes_max, WATCHED_BYTES_MAX), &mut |key| {
-            if index.is_empty() {
-                watchers
-                    .iter()
-                    .for_each(|(token, range)| index.insert(range, *token));
-            }
-            let mut is_wanted = false;
-            index.matches(key, &mut |token| {
-                is_wanted = true;
-                *counts.entry(token).or_default() += 1;
-            });
-            is_wanted
-        })?;
+        let excerpt = self.excerpt_of(
+            (from, 0),
+            (bytes_max, WATCHED_BYTES_MAX),
+            false,
+            &mut |key| {
+                if index.is_empty() {
+                    watchers
+                        .iter()
+                        .for_each(|(token, range)| index.insert(range, *token));
+                }
+                let mut is_wanted = false;
+                index.matches(key, &mut |token| {
+                    is_wanted = true;
+                    *counts.entry(token).or_default() += 1;
+                });
+                is_wanted
+            },
+        )?;
         if excerpt.rest > 0 {
             let most = counts.values().max().copied().unwrap_or(0);
             counts.retain(|_, count| *count > most / 2);
@@ -188,6 +224,7 @@ fn select(
     opened: &Opened,
     (revision, skip): (i64, u32),
     bytes_max: usize,
+    counts_puts: bool,
     wanted: &mut dyn FnMut(&Bytes) -> bool,
 ) -> Result<Excerpt, EngineError> {
     let _bulk = BulkRead::start();
@@ -204,6 +241,7 @@ fn select(
     drop(parts);
     let mut position = part_of(&start).map_or(0, |(_, first)| first);
     let (mut events, mut bytes, mut rest) = (Vec::new(), 0, 0);
+    let (mut put_bytes, mut splits_puts) = (0, counts_puts.then_some(true));
     'records: for pair in snapshot.scan(&start, &keys.end(REVISION)) {
         let mut record = Record::of(pair?.1)?;
         while let Some((of, mut change)) = record.next()? {
@@ -214,16 +252,21 @@ fn select(
             if position <= skip || !wanted(&change.key) {
                 continue;
             }
-            if bytes > bytes_max {
+            if put_bytes > bytes_max && splits_puts.is_none() {
+                splits_puts = Some(exceeds_command(opened, revision)?);
+            }
+            if bytes + put_bytes * usize::from(splits_puts == Some(true)) > bytes_max {
                 rest = position - 1;
                 break 'records;
             }
-            if change.kind == EventKind::Delete {
-                bytes += change.key.len() + EVENT_BYTES;
-            }
             // The event must not keep the record alive.
             change.key = Bytes::copy_from_slice(&change.key);
-            events.push(event(opened, revision, change)?);
+            let event = event(opened, revision, change)?;
+            *match event.kind {
+                EventKind::Put => &mut put_bytes,
+                EventKind::Delete => &mut bytes,
+            } += event.kv.key.len() + event.kv.value.len() + EVENT_BYTES;
+            events.push(event);
         }
     }
     let history = History {
@@ -235,6 +278,25 @@ fn select(
         is_selection: true,
         rest,
     })
+}
+
+/// Whether the puts of a revision would not fit into one command of etcd's API.
+fn exceeds_command(opened: &Opened, revision: i64) -> Result<bool, EngineError> {
+    let _bulk = BulkRead::start();
+    let (keys, mut bytes) = (opened.keys, 0);
+    for pair in (opened.snapshot).scan(&keys.revision(revision), &keys.end(REVISION)) {
+        let mut record = Record::of(pair?.1)?;
+        while let Some((of, change)) = record.next()? {
+            if of > revision || bytes > COMMAND_BYTES_MAX {
+                return Ok(bytes > COMMAND_BYTES_MAX);
+            }
+            if of == revision && change.kind == EventKind::Put {
+                let kv = event(opened, revision, change)?.kv;
+                bytes += kv.key.len() + kv.value.len() + PUT_BYTES_MIN;
+            }
+        }
+    }
+    Ok(bytes > COMMAND_BYTES_MAX)
 }
 
 fn event(opened: &Opened, revision: i64, change: RevisionChange) -> Result<Event, EngineError> {

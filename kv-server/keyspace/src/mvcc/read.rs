@@ -732,7 +732,7 @@ fn is_newest_list(request: &RangeRequest, newest: i64) -> bool {
 }
 
 /// The least key above another one.
-pub(super) fn behind(key: &[u8]) -> Bytes {
+pub(crate) fn behind(key: &[u8]) -> Bytes {
     [key, &[0]].concat().into()
 }
 

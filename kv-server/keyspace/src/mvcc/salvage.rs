@@ -6,9 +6,13 @@ use bytes::Bytes;
 
 use super::read::Read;
 use crate::state::canonical;
-use crate::state::codec::{self, Keys, LEASE, LEASE_KEY, LIVE, Meta, PREFIX, REVISION, VERSION};
+use crate::state::codec::{
+    self, DEADLINE, DRAFT, Keys, LEASE, LEASE_KEY, LIVE, LOCK, Meta, PREFIX, REVISION, VERSION,
+};
+use crate::state::draft::Lock;
 use crate::state::live::Live;
 use crate::state::repair::{Loss, Repair};
+use crate::state::tables::deadlines::{self, deadline_of_id, id_of_deadline};
 use crate::state::types::EventKind;
 use flotilla_engine::{Change, EngineError};
 
@@ -17,10 +21,18 @@ pub(crate) fn repair(
     keys: Keys,
     meta: &mut Meta,
 ) -> Result<(), EngineError> {
-    if !repair.lacks_rows(keys, &[LIVE, VERSION, REVISION, LEASE, LEASE_KEY]) {
+    let (engine, snapshot) = (repair.engine, repair.engine.snapshot());
+    let lock = Lock::read(&snapshot, keys)?;
+    // Without the lock, a commit in the log fails instead of writing a part of its draft.
+    if repair.lacks_rows(keys, &[LOCK]) || (lock.is_some() && repair.lacks_rows(keys, &[DRAFT])) {
+        repair.set(&keys.first(LOCK), Change::Delete)?;
+        repair.lost.push(Loss::of(
+            "if a large transaction was the last write, it may be lost as a whole",
+        ));
+    }
+    if !repair.lacks_rows(keys, &[LIVE, VERSION, REVISION, LEASE, LEASE_KEY, DEADLINE]) {
         return Ok(());
     }
-    let (engine, snapshot) = (repair.engine, repair.engine.snapshot());
     let rows = |table| snapshot.scan(&keys.first(table), &keys.end(table));
     repair.list_holes(&keys.first(LIVE), &(keys.first(LIVE), keys.end(LIVE)));
     for pair in rows(LEASE_KEY) {
@@ -33,7 +45,12 @@ pub(crate) fn repair(
             repair.lost.push(Loss::of_key(key, "lost"));
             repair.set(&row, Change::Delete)?;
         } else if latest.lease != 0 {
-            repair.keep_lease(keys, latest.lease)?;
+            if deadline_of_id(latest.lease).is_some() {
+                let first = deadlines::record_of(&(id_of_deadline(0), Bytes::new()));
+                repair.set(&keys.first(DEADLINE), Change::Put(first))?;
+            } else {
+                repair.keep_lease(keys, latest.lease)?;
+            }
             repair.set(
                 &keys.lease_key(latest.lease, key),
                 Change::Put(Bytes::new()),

@@ -11,6 +11,7 @@ mod expiry;
 mod flat;
 mod import;
 mod large;
+mod library;
 mod lists;
 mod maintenance;
 mod numbers;

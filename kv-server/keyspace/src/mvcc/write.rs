@@ -1,5 +1,7 @@
 //! The keys of etcd's clients: how commands change them, with their leases and their history. Used by the state machine only.
 
+mod library;
+
 use std::cell::OnceCell;
 use std::sync::Arc;
 
@@ -19,7 +21,6 @@ use crate::state::batch::Batch;
 use crate::state::buffer::RowBuffer;
 use crate::state::codec::{self, LIVE, Latest, Meta, PREFIX, REVISION, Superseded, VERSION_BYTES};
 use crate::state::expiry::put_deletion;
-use crate::state::flat_txn::FlatTxn;
 use crate::state::live::{self, INLINE_BYTES_MAX, Live};
 use crate::state::log_entry::Action;
 use crate::state::lookups::Stored;
@@ -28,6 +29,8 @@ use crate::state::revisions::part_key;
 use crate::state::spill::{KEY_COST, Spill};
 use crate::state::store::Store;
 use crate::state::tables::Tables;
+use crate::state::tables::deadlines::deadline_of_id;
+use crate::state::tables::lock::changes_keys;
 use crate::state::tally::{Counted, Seen};
 use crate::state::types::{CommandResult, Event, EventKind, RevisionEvents};
 use flotilla_engine::EngineError;
@@ -196,6 +199,14 @@ impl Writer<'_> {
         let op = match action {
             Action::Op(op) => op,
             Action::FlatTxn(_) => return batch.spend(batch.limits.batch + 1),
+            Action::Txn(op, summary) => {
+                let checks_leases = false;
+                return Cost {
+                    batch,
+                    checks_leases,
+                }
+                .charge_txn(op, *summary);
+            }
         };
         let checks_leases = auth.is_enabled()
             && auth
@@ -331,7 +342,11 @@ impl Writer<'_> {
         let op = match action {
             Action::Op(op) => op,
             Action::FlatTxn(txn) => return self.flat_txn(&txn, caller, index),
+            Action::Txn(op, summary) => return self.txn_op((op, summary), caller, index),
         };
+        if changes_keys(&op) {
+            self.tables.lock.check_free()?;
+        }
         self.tables.alarms.check(&op)?;
         self.check_caller(&op, caller)?;
         if self.tables.consul.is_kept() && !is_shared(&op) {
@@ -525,12 +540,24 @@ impl Writer<'_> {
                 prev_kvs: Vec::new(),
             });
         }
+        self.delete_each(request, false)
+    }
+
+    /// Deletes a range key by key. With `spares_own` it keeps the keys that the revision in progress has written.
+    fn delete_each(
+        &mut self,
+        request: DeleteRangeRequest,
+        spares_own: bool,
+    ) -> Result<DeleteRangeResponse, Fail> {
         let (mut from, mut deleted, mut prev_kvs) = (request.key.clone(), 0, Vec::new());
         loop {
             let rows = self.view().live_rows(&from, &request.range_end);
             let rows = rows.take(DELETED_AT_ONCE).collect::<Result<Vec<_>, _>>()?;
             let next = rows.get(DELETED_AT_ONCE - 1).map(|(key, _)| behind(key));
             for (key, former) in rows {
+                if spares_own && former.latest.modified == self.next() {
+                    continue;
+                }
                 if request.prev_kv && self.respond(&[]) {
                     let previous = self
                         .view()
@@ -564,52 +591,6 @@ impl Writer<'_> {
         let mut response = self.run(request, &mut path.iter().copied())?;
         response.header = header(self.newest());
         Ok(response)
-    }
-
-    /// Makes the checks of [`Self::execute`] and [`Self::txn`] in the same order, and then runs one part at a time.
-    #[cold]
-    fn flat_txn(
-        &mut self,
-        txn: &FlatTxn,
-        caller: Option<&Caller>,
-        index: Index,
-    ) -> Result<CommandResult, Fail> {
-        // The alarms only ask whether it has a put.
-        let like = match txn.puts {
-            0 => Op::DeleteRange(DeleteRangeRequest::default()),
-            _ => Op::Put(PutRequest::default()),
-        };
-        self.tables.alarms.check(&like)?;
-        if self.tables.auth.state().is_enabled() {
-            (txn.parts()).try_for_each(|part| self.check_caller(&Op::Txn(part), caller))?;
-        }
-        if self.tables.consul.is_kept() {
-            return self.tables.execute_consul(like, index, &mut self.batch);
-        }
-        txn.check_duplicates()?;
-        let (view, mut responses) = (self.view(), Vec::new());
-        let mut holding = (txn.compares().flatten()).map(|compare| view.holds(&compare));
-        let failed = holding.find(|holds| !matches!(holds, Ok(true)));
-        let succeeded = failed.transpose()?.is_none();
-        drop(holding);
-        if succeeded && !txn.leases().all(|id| self.tables.leases.contains(id)) {
-            return Err(Error::LeaseNotFound.into());
-        }
-        self.counters.add(Seen::Txn, 1);
-        let is_awaited = self.store.awaits_responses(txn.puts + txn.deletes);
-        for part in txn.writes().take_while(|_| succeeded) {
-            let done = self.run(part, &mut [true].iter().copied())?;
-            if is_awaited {
-                responses.extend(done.responses);
-            }
-        }
-        let header = header(self.newest());
-        self.end_revision();
-        Ok(CommandResult::Txn(TxnResponse {
-            header,
-            succeeded,
-            responses,
-        }))
     }
 
     /// Everything that can fail is checked before anything changes.
@@ -702,6 +683,12 @@ impl Writer<'_> {
     }
 
     fn grant(&mut self, grant: &LeaseGrant, index: Index) -> Result<LeaseGrantResponse, Fail> {
+        if deadline_of_id(grant.id).is_some() && self.tables.deadlines.first.is_some() {
+            let first = lease_keys(&self.batch, self.batch.rows.keys, grant.id, b"").next();
+            if first.transpose()?.is_some() {
+                return Err(Error::LeaseExists.into());
+            }
+        }
         self.tables.leases.grant(grant, index, &mut self.batch)?;
         self.counters.add(Seen::LeaseGrant, 1);
         Ok(LeaseGrantResponse {

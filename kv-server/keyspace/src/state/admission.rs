@@ -14,10 +14,14 @@ use flotilla_proto::command::command::Op;
 use flotilla_proto::etcdserverpb::{DeleteRangeRequest, TxnRequest, request_op::Request};
 use prost::Message;
 
+use super::canonical;
 use super::claims::{FLOOR_BYTES, SHORT_BYTES, SpaceClaim, SpaceClaims};
-use super::log_entry::Proposed;
+use super::codec::DRAFT;
+use super::draft::DRAFT_PREFIX;
+use super::log_entry::{Action, Proposed};
 use super::opened::Opened;
 use super::store::Store;
+use super::txn_entry::{TxnOp, deletion};
 use crate::Error;
 use crate::consul::{KeyVerb, Op as ConsulOp, RestoreStep, Verb};
 use crate::mvcc::read::{Fail, Read};
@@ -348,7 +352,15 @@ impl Store {
     /// The same.
     pub fn claim_space_for(&self, command: &Bytes) -> Result<SpaceClaim, Error> {
         let command = Proposed::decode(command.clone()).map_err(Error::Internal)?;
-        self.claim_for_deletes(command.action.into_parts())
+        let commit = match command.action {
+            Action::Txn(TxnOp::Commit(commit), _) if commit.pieces > 0 => commit,
+            action => return self.claim_for_deletes(action.into_parts()),
+        };
+        // An overwrite costs as much history as a deletion. If a row is unreadable, the commit reports it.
+        let opened = self.open().map_err(Fail::Engine)?;
+        let rows = canonical::rows(&opened.snapshot, opened.keys, 0, DRAFT).map_while(Result::ok);
+        let written = rows.map(|(row, _)| deletion(row.slice(DRAFT_PREFIX..), Bytes::new()));
+        self.claim_for_deletes(commit.into_parts().chain(written.map(Op::DeleteRange)))
     }
 
     fn claim_for_deletes(
@@ -376,10 +388,37 @@ impl Store {
         Ok(claim)
     }
 
-    /// Whether a compaction or the engine is about to free disk space.
+    /// Checks that there is room to commit a draft, which no member could refuse once it is logged. If it has puts, [`Self::admit`] checks
+    /// this member's disk.
+    ///
+    /// # Errors
+    /// [`Error::Full`].
+    pub fn check_draft(&self, bytes: usize, has_puts: bool) -> Result<(), Error> {
+        let (room, is_of_peer) = match has_puts {
+            true => (self.claims().peer_room(), true),
+            false => self.room_for_deletes(),
+        };
+        if bytes as u64 <= room.saturating_sub(self.claims().claimed()) / 2 {
+            return Ok(());
+        }
+        let place = if is_of_peer { " at another member" } else { "" };
+        Err(Error::Full(format!(
+            "not enough disk space{place} for this transaction, so nothing was changed; free some space, or write and delete in parts"
+        )))
+    }
+
+    /// The bytes that the engine has for all keyspaces and drafts.
+    #[must_use]
+    pub fn engine_bytes(&self) -> u64 {
+        self.engine().data_bytes()
+    }
+
+    /// Whether a compaction, the end of a draft or the engine is about to free disk space.
     #[must_use]
     pub fn is_freeing_space(&self) -> bool {
         self.finished_compact_revision() < self.compact_revision()
+            || (self.write_lock().foreign()).is_some_and(|lock| lock.pieces > 0)
+            || !self.sweeps.counts().is_empty()
             || matches!(self.engine().is_reclaiming(), Ok(true))
     }
 

@@ -106,7 +106,7 @@ impl Backup {
         (self.cut.meta.index, self.cut.meta.term)
     }
 
-    /// Writes only the content, which needs no length.
+    /// Writes only the content, which needs no length. It includes the draft, because later log entries may commit it.
     #[doc(hidden)]
     pub fn write_content(&self, out: &mut dyn Write) -> io::Result<()> {
         self.cut.write(out)
@@ -118,7 +118,8 @@ impl Backup {
     /// Of reading the state.
     pub fn content_len(&self) -> io::Result<u64> {
         let mut count = Count(0);
-        self.cut.write(&mut count)?;
+        self.cut
+            .write_without(Some(TableKind::Transient), &mut count)?;
         Ok(count.0)
     }
 
@@ -137,7 +138,8 @@ impl Backup {
             hash: Sha256::new(),
         };
         out.write_all(&header(source, content_len, self.retention))?;
-        self.cut.write(&mut out)?;
+        self.cut
+            .write_without(Some(TableKind::Transient), &mut out)?;
         let padding = padded(content_len) - HEADER_LEN - content_len;
         let zeros = [0; BLOCK as usize];
         out.write_all(&zeros[..usize::try_from(padding).expect("less than a block")])?;
@@ -432,7 +434,7 @@ pub fn copy_restored(
 ) -> io::Result<()> {
     let (content, mut meta) = Content::open(from).map_err(io::Error::other)?;
     change.apply(&mut meta);
-    content.copy_without(TableKind::Cluster, Pairs::begin(&meta, out)?)
+    content.copy_restored(Pairs::begin(&meta, out)?)
 }
 
 fn count(from: impl Read, info: &mut BackupInfo) -> Result<(), EngineError> {

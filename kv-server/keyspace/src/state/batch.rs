@@ -108,6 +108,11 @@ impl<'a> Batch<'a> {
         !self.is_exceeded.get()
     }
 
+    /// The engine as it is now, without the batch.
+    pub(crate) fn stored(&self) -> Arc<dyn Snapshot> {
+        self.engine.snapshot()
+    }
+
     pub(crate) fn tombstones(&self, from: &[u8], to: &[u8]) -> usize {
         self.engine.tombstones(from, to) as usize
     }

@@ -10,7 +10,10 @@ use std::ops::ControlFlow;
 use bytes::{Bytes, BytesMut};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::codec::{self, Keys, LATEST, LIVE, Latest, PREFIX, REVISION, VERSION, Version, damaged};
+use super::codec::{
+    self, DRAFT, Keys, LATEST, LIVE, Latest, PREFIX, REVISION, VERSION, Version, damaged,
+};
+use super::draft::{DraftKeys, Lock};
 use super::expiry;
 use super::live::{self, Live, is_inline};
 use crate::mistakes::{Mistake, is_made};
@@ -34,6 +37,12 @@ pub(crate) fn rows(read: &dyn Read, keys: Keys, expired: u64, table: u8) -> Pair
             &keys.revision(expiry::first_record(expired)),
             &keys.end(table),
         );
+    }
+    if table == DRAFT && !is_made(Mistake::GarbageIsState) {
+        return match Lock::read(read, keys) {
+            Ok(Some(lock)) => read.scan(&DraftKeys(keys, lock.index).of(&[]), &keys.end(DRAFT)),
+            none => Box::new(none.err().map(Err).into_iter()),
+        };
     }
     if table != VERSION && table != LATEST {
         return stored(table);

@@ -29,6 +29,10 @@
 //! | 25 held keys | epoch u32 BE, session, key | empty |
 //! | 26 catalog | epoch u32 BE, kind u8, name | a row of Consul's kind, see `consul/item.rs` |
 //! | 27 live | user key, live keys only | the newest version, see `live.rs` |
+//! | 28 lock | nothing | the replicated write lock, see `draft.rs` |
+//! | 29 draft | index of the lock BE, user key | writes that an exclusive transaction has spilled |
+//! | 30 deadline | nothing | where the keys with a deadline begin in table 4, see `tables/deadlines.rs` |
+//! | 31 spent | lease BE | the milliseconds that have passed of the lease's checkpoint |
 //!
 //! Where the keyspace stands, a [`Meta`], is the record of the group's mark in the engine. Table 6 had it before.
 
@@ -42,6 +46,7 @@ use raft_node::core::Membership;
 pub(crate) use super::meta::{ConsulMeta, Meta};
 use super::types::{EventKind, LeaseInfo, RevisionEvents};
 use crate::consul::end_of_prefix;
+use crate::mistakes::{Mistake, is_made};
 use flotilla_engine::EngineError;
 
 pub(crate) const VERSION: u8 = 1;
@@ -62,6 +67,10 @@ pub(crate) const HELD: u8 = 25;
 pub(crate) const CATALOG: u8 = 26;
 /// Only in the engine: it is not one of the canonical [`TABLES`].
 pub(crate) const LIVE: u8 = 27;
+pub(crate) const LOCK: u8 = 28;
+pub(crate) const DRAFT: u8 = 29;
+pub(crate) const DEADLINE: u8 = 30;
+pub(crate) const SPENT: u8 = 31;
 
 /// Versions of keys of a range, the requests that it knows, what was written in the past that can be read, which of it has no decision, and
 /// attempts that write in other ranges as well.
@@ -91,10 +100,12 @@ pub(crate) enum TableKind {
     Access,
     /// The members of this cluster, and what they do for each other.
     Cluster,
+    /// Work in progress. A restore drops it.
+    Transient,
 }
 
 /// All tables, in the order in which a snapshot has them. `docs/internals/format.md` lists the numbers, of which none is given out twice.
-pub(crate) const TABLES: [(u8, TableKind); 16] = [
+pub(crate) const TABLES: [(u8, TableKind); 20] = [
     (VERSION, TableKind::History),
     (REVISION, TableKind::History),
     (LATEST, TableKind::Data),
@@ -111,6 +122,10 @@ pub(crate) const TABLES: [(u8, TableKind); 16] = [
     (ENTRY, TableKind::Data),
     (HELD, TableKind::Data),
     (CATALOG, TableKind::Data),
+    (LOCK, TableKind::Transient),
+    (DRAFT, TableKind::Transient),
+    (DEADLINE, TableKind::Data),
+    (SPENT, TableKind::Transient),
 ];
 
 /// The tables of a range's snapshot.
@@ -132,6 +147,15 @@ impl TableKind {
             .chain(&RANGE_TABLES)
             .find(|(number, _)| *number == table);
         known.map(|(_, kind)| *kind)
+    }
+
+    /// Whether a new cluster takes the rows out of a backup.
+    pub(crate) fn is_restored(self) -> bool {
+        match self {
+            Self::History | Self::Data | Self::Access => true,
+            Self::Cluster => false,
+            Self::Transient => is_made(Mistake::RestoreKeepsDraft),
+        }
     }
 
     /// Whether the rows count towards the quota.

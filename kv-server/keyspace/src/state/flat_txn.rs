@@ -20,7 +20,7 @@ use flotilla_proto::etcdserverpb::{
 /// A transaction stays encoded if it has more compares and operations than a batch of the host thread may have.
 pub(crate) const DECODED_ITEMS_MAX: usize = if cfg!(test) { 200 } else { 32_000 };
 /// It also does with more bytes, because a batch in memory holds several copies of each value.
-const DECODED_BYTES_MAX: usize = 8 << 20;
+pub(crate) const DECODED_BYTES_MAX: usize = 8 << 20;
 /// No item is shorter, so a short entry needs no look.
 const ITEM_BYTES_MIN: usize = 5;
 pub(super) const BYTES_MIN: usize = DECODED_ITEMS_MAX * ITEM_BYTES_MIN;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use prost::Message;
 
-use super::log_entry::split_flat_txn;
+use super::log_entry::{Action, Proposed, split_flat_txn};
 use crate::auth::sql::only_deletes;
 use crate::consul::{KeyVerb, Op as Remove, Operation, RestoreStep, Verb};
 use crate::mvcc::may_put;
@@ -49,6 +49,11 @@ pub fn passes_full_disk(payload: &Bytes) -> bool {
             Some(auth_command::Op::AssignToken(_)) => true,
             // `DROP DATABASE` ends by deleting the record of its owner and privileges.
             Some(auth_command::Op::UserChangePassword(request)) => only_deletes(&request),
+            _ => false,
+        },
+        Ok(None) => match Proposed::decode(payload.clone()).map(|command| command.action) {
+            // The proposer of a draft's commit has checked its size.
+            Ok(Action::Txn(_, summary)) => !summary.has_puts,
             _ => false,
         },
         Ok(_) => false,

@@ -1,15 +1,14 @@
 //! The state machine of a linear keyspace: the only writer. Driven by the host thread.
 
 mod large;
+mod snapshots;
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use multiraft::forward::{Origin, Outcomes};
-use multiraft::{Cut, InlineTasks, SnapshotState, Tasks};
-use raft_log::SnapshotRef;
+use multiraft::{InlineTasks, Tasks};
 use raft_node::core::Membership;
 use raft_node::{Applied, ApplyError, Entry, Index, Pause, StateMachine, TickContext};
 
@@ -27,7 +26,7 @@ use super::options::KvOptions;
 use super::prepared::{Prepared, is_plain};
 use super::retention::{Trimmer, skips_events};
 use super::size;
-use super::snapshot::{Generation, KvCut};
+use super::snapshot::Generation;
 use super::spill::KEY_COST;
 use super::state_check::{CheckSink, StateCut};
 use super::store::Store;
@@ -42,7 +41,7 @@ use crate::mvcc::read::Fail;
 use crate::mvcc::write::{Writer, Written};
 use crate::state::tables::table::Audience;
 use crate::testing::{Bug, bug};
-use flotilla_engine::{Change, Engine, EngineBatch, EngineError, Trouble};
+use flotilla_engine::{Engine, EngineError, Trouble};
 use flotilla_proto::command::KeyspaceKind;
 
 /// Ticks after which upkeep goes on that met a full disk, or no free descriptor.
@@ -209,15 +208,6 @@ impl LinearMachine {
         self.tasks = tasks;
     }
 
-    fn kv_cut(&self) -> KvCut {
-        KvCut {
-            _generation: self.audience.store.generation(),
-            snapshot: self.engine.snapshot(),
-            keys: self.keys,
-            meta: self.meta.clone(),
-        }
-    }
-
     /// Starts the walk to the floor, if it was not finished.
     fn schedule(&mut self) {
         // A job finishes the walk that it belongs to first.
@@ -228,11 +218,6 @@ impl LinearMachine {
                 self.compactor.as_ref(),
             ));
         }
-    }
-
-    fn write(&mut self, changes: BTreeMap<Bytes, Change>) -> Result<(), EngineError> {
-        let mark = Some(self.meta.mark(self.options.group));
-        self.engine.write(EngineBatch { changes, mark })
     }
 
     /// One bounded step of history compaction. One that fails has removed nothing, and can be repeated.
@@ -284,73 +269,6 @@ impl LinearMachine {
         super::admission::reclaim_if_short(self.engine.as_ref(), step.finished);
         self.audience.store.publish(&self.meta);
         Ok(step.finished)
-    }
-
-    /// One bounded step of removing what a snapshot replaced, or what an install left that was cut short.
-    fn sweep_step(&mut self) -> Result<(), EngineError> {
-        let Some(sweep) = self.sweep.as_mut().filter(|_| self.install.is_none()) else {
-            return Ok(());
-        };
-        let budget = self.options.compaction_step.max(1);
-        let deletes = sweep.step(
-            &self.engine,
-            &self.tasks,
-            self.keys,
-            &mut self.replaced,
-            budget,
-        )?;
-        match deletes {
-            Some(deletes) if deletes.is_empty() => Ok(()),
-            Some(deletes) => {
-                let deletes = deletes.into_iter().map(|key| (key, Change::Delete));
-                self.write(deletes.collect())
-            }
-            None => {
-                self.sweep = None;
-                Ok(())
-            }
-        }
-    }
-
-    /// Makes a snapshot that is written as a whole the state, in one engine batch, and tells everybody.
-    fn replace(&mut self, install: Install) -> Result<(), EngineError> {
-        let Install {
-            keys,
-            meta,
-            catalog,
-            ..
-        } = install;
-        let snapshot = self.engine.snapshot();
-        let duplicates = std::mem::take(&mut self.tables.duplicates);
-        self.tables.consul.prepare(catalog);
-        self.tables.load(&snapshot, keys, &meta)?;
-        if bug(Bug::InstallKeepsDuplicates) {
-            self.tables.duplicates = duplicates;
-        }
-        drop(snapshot);
-        let batch = EngineBatch {
-            changes: BTreeMap::new(),
-            mark: Some(meta.mark(self.options.group)),
-        };
-        let (store, engine) = (&self.audience.store, &self.engine);
-        let former = store.replace(&meta, || engine.write(batch))?;
-        self.replaced.push(former);
-        self.tables.publish(&self.audience, meta.index);
-        self.forget_backlog();
-        self.keys = keys;
-        let former_floor = self.meta.compact;
-        self.meta = meta;
-        (self.compactor, self.large.compaction) = (None, None);
-        self.schedule();
-        self.sweep = Some(Sweep::new());
-        if let Some(outcomes) = &self.outcomes {
-            outcomes.jumped(self.options.group);
-        }
-        if self.meta.compact > former_floor {
-            self.audience.sinks.events.compacted(self.meta.compact);
-        }
-        self.audience.sinks.events.jumped(self.meta.revision);
-        Ok(())
     }
 
     fn read_ahead(&self, entries: &[Decoded]) {
@@ -522,6 +440,10 @@ impl LinearMachine {
                 outcomes.applied(self.options.group, origin, &outputs[*output]);
             }
         }
+        if self.tables.lock.has_garbage {
+            self.sweep_drafts();
+        }
+        let store = &self.audience.store;
         // Before the events, so that nobody is sent one that came after the permission was lost.
         self.tables.publish(&self.audience, index);
         self.forget_backlog();
@@ -702,7 +624,8 @@ impl StateMachine for LinearMachine {
             leading,
             tick: context.tick - self.large.lease_lag,
         };
-        self.audience.sinks.leases.tick(for_leases, proposals);
+        let may_expire = &mut || self.audience.store.write_lock().allow_expiry();
+        (self.audience.sinks.leases).tick_if(for_leases, proposals, may_expire);
         let (store, events) = (&self.audience.store, &*self.audience.sinks.events);
         proposals.extend(
             self.trimmer
@@ -752,51 +675,5 @@ impl StateMachine for LinearMachine {
             .deadline(&self.audience.store, &*self.audience.sinks.events);
         let trim = trim.map(|due| due.max(self.last_tick + 1));
         lease.into_iter().chain(next).chain(trim).min()
-    }
-}
-
-impl SnapshotState for LinearMachine {
-    fn cut(&self) -> Box<dyn Cut> {
-        Box::new(self.kv_cut())
-    }
-
-    fn cut_for_stores(&self) -> Option<Box<dyn Cut>> {
-        Some(Box::new(super::snapshot::StoreCut(self.kv_cut())))
-    }
-
-    fn entry_for_stores(&self, payload: &mut Bytes) {
-        super::log_entry::reduce_for_stores(payload);
-    }
-
-    fn begin_install(
-        &mut self,
-        snapshot: &SnapshotRef,
-        content: Box<dyn std::io::Read + Send>,
-    ) -> Result<(), ApplyError> {
-        self.large.command = None;
-        let record_bytes = self.large.limits.record_bytes;
-        let begun = Install::begin(self.keys, &self.meta, snapshot, content, record_bytes);
-        self.install = Some(begun.map_err(|error| ApplyError(Box::new(error)))?);
-        Ok(())
-    }
-
-    fn install_step(&mut self) -> Result<bool, ApplyError> {
-        let mut step = || {
-            let Some(mut install) = self.install.take() else {
-                return Ok(true);
-            };
-            let is_dropping = self.sweep.as_ref().is_some_and(Sweep::is_dropping);
-            // Where tables are being dropped nothing new may be written.
-            if is_dropping || !install.step(self.engine.as_ref(), self.install_step_bytes)? {
-                self.install = Some(install);
-                return Ok(false);
-            }
-            self.replace(install).map(|()| true)
-        };
-        step().map_err(|error: EngineError| ApplyError(Box::new(error)))
-    }
-
-    fn install_waits(&self) -> bool {
-        self.install.is_some() && self.sweep.as_ref().is_some_and(Sweep::is_dropping)
     }
 }

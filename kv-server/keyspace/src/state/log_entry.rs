@@ -11,8 +11,10 @@ use raft_node::core::Membership;
 use raft_node::{ApplyError, Entry, EntryKind, Index};
 
 use super::flat_txn::{self, FlatTxn, split_field};
+use super::txn_entry::{Summary, TxnOp, deletion};
+use crate::mistakes::{Mistake, is_made};
 use flotilla_proto::command::{self, Called, Caller, Forwarded, MemberChange, command::Op};
-use flotilla_proto::etcdserverpb::PutRequest;
+use flotilla_proto::etcdserverpb::{LeaseRevokeRequest, PutRequest};
 
 /// Puts the caller in front of an encoded command.
 #[must_use]
@@ -55,6 +57,8 @@ struct Whole {
         tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 12, 13, 16, 17, 18"
     )]
     op: Option<Op>,
+    #[prost(oneof = "TxnOp", tags = "19, 20, 21, 22, 23, 24")]
+    txn: Option<TxnOp>,
 }
 
 /// Removes the secret from an entry that assigns a login token. Applying the result changes the state in the same way.
@@ -122,14 +126,33 @@ pub(crate) struct Proposed {
 pub(crate) enum Action {
     Op(Op),
     FlatTxn(FlatTxn),
+    Txn(TxnOp, Summary),
 }
 
 impl Action {
-    /// Commands of a bounded size that together name the same keys. They are for inspection, and not for execution.
+    /// Commands of a bounded size that together name the same keys. They are for inspection, and not for execution. A draft counts as
+    /// all keys, and the keys of an `Expire` are missing.
     pub(crate) fn into_parts(self) -> Box<dyn Iterator<Item = Op>> {
         match self {
             Self::Op(op) => Box::new(std::iter::once(op)),
             Self::FlatTxn(txn) => Box::new(txn.parts().map(Op::Txn)),
+            Self::Txn(TxnOp::Commit(commit), _)
+                if commit.pieces == 0 || is_made(Mistake::FootprintLacksDraft) =>
+            {
+                Box::new(commit.into_parts())
+            }
+            Self::Txn(TxnOp::Commit(_), _) => {
+                let all = deletion(Bytes::from_static(&[0]), Bytes::from_static(&[0]));
+                Box::new(std::iter::once(Op::DeleteRange(all)))
+            }
+            Self::Txn(TxnOp::Rests(rests), _) => {
+                let expired = rests.items.into_iter().filter(|rest| rest.ms == 0);
+                Box::new(expired.map(|rest| Op::LeaseRevoke(LeaseRevokeRequest { id: rest.id })))
+            }
+            Self::Txn(
+                TxnOp::Begin(_) | TxnOp::Piece(_) | TxnOp::Discard(_) | TxnOp::Expire(_),
+                _,
+            ) => Box::new(std::iter::empty()),
         }
     }
 }
@@ -177,16 +200,25 @@ impl Proposed {
             Some((before, txn)) => (before, Some(Action::FlatTxn(txn))),
             None => (payload, None),
         };
-        let Whole { origin, caller, op } =
-            Whole::decode(payload).map_err(|error| error.to_string())?;
+        let Whole {
+            origin,
+            caller,
+            op,
+            txn,
+        } = Whole::decode(payload).map_err(|error| error.to_string())?;
         let origin = origin.map(|origin| Origin {
             member: NodeId(origin.member),
             boot: origin.boot,
             sequence: origin.sequence,
             lowest_open: origin.lowest_open,
         });
-        let action =
-            (op.map(Action::Op).or(flat)).ok_or_else(|| "it has no operation".to_owned())?;
+        let action = match txn {
+            None => (op.map(Action::Op).or(flat)).ok_or("it has no operation")?,
+            Some(txn) => {
+                let summary = Summary::of(&txn).ok_or("its transaction is malformed")?;
+                Action::Txn(txn, summary)
+            }
+        };
         Ok(Self {
             origin,
             caller,

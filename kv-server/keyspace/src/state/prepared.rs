@@ -7,6 +7,7 @@ use raft_node::Entry;
 
 use super::codec::Meta;
 use super::log_entry::{Action, Content, Decoded, Proposed};
+use super::txn_entry::TxnOp;
 use super::types::CommandOutput;
 use crate::mistakes::{Mistake, is_made};
 use crate::mvcc::write::Written;
@@ -15,14 +16,22 @@ use flotilla_proto::command::command::Op;
 
 /// Whether executing an entry changes nothing but its batch.
 pub(super) fn is_plain(entry: &Decoded) -> bool {
-    matches!(
-        entry.content,
-        Content::Command(Proposed {
-            origin: None,
-            action: Action::Op(Op::Put(_) | Op::DeleteRange(_) | Op::Txn(_) | Op::Compact(_)),
-            ..
-        })
-    )
+    let Content::Command(Proposed {
+        origin: None,
+        action,
+        ..
+    }) = &entry.content
+    else {
+        return false;
+    };
+    match action {
+        Action::Op(op) => matches!(
+            op,
+            Op::Put(_) | Op::DeleteRange(_) | Op::Txn(_) | Op::Compact(_)
+        ),
+        Action::Txn(TxnOp::Commit(commit), summary) => commit.nonce == 0 && !summary.has_deadlines,
+        Action::Txn(..) | Action::FlatTxn(_) => false,
+    }
 }
 
 pub(super) struct Prepared {

@@ -41,6 +41,16 @@ pub(crate) struct KvCut {
 
 impl Cut for KvCut {
     fn write(&self, out: &mut dyn io::Write) -> io::Result<()> {
+        self.write_without(None, out)
+    }
+}
+
+impl KvCut {
+    pub(crate) fn write_without(
+        &self,
+        omitted: Option<TableKind>,
+        out: &mut dyn io::Write,
+    ) -> io::Result<()> {
         let read = Retained::new(&self.snapshot, self.keys, &self.meta);
         let meta = Meta {
             compact_finished: read.compacted,
@@ -48,8 +58,9 @@ impl Cut for KvCut {
         };
         let mut pairs = Pairs::begin(&meta, out)?;
         let expired = self.meta.expired();
-        for (table, _) in TABLES {
+        for (table, kind) in TABLES {
             match table {
+                _ if Some(kind) == omitted => {}
                 REVISION => pairs.add_revisions(&read, self.keys, expired)?,
                 _ => pairs.add_rows(&mut canonical::rows(&read, self.keys, expired, table))?,
             }
@@ -266,10 +277,10 @@ impl<R: io::Read> Content<R> {
         }
     }
 
-    /// Copies all pairs except those of one kind, without holding a long record in memory.
-    pub(crate) fn copy_without(mut self, kind: TableKind, mut to: Pairs<'_>) -> io::Result<()> {
+    /// Copies the pairs that a restore keeps, without holding a long record in memory.
+    pub(crate) fn copy_restored(mut self, mut to: Pairs<'_>) -> io::Result<()> {
         while let Some((table, key, mut left)) = self.next_head().map_err(io::Error::other)? {
-            let is_kept = TableKind::of(table) != Some(kind);
+            let is_kept = TableKind::of(table).is_some_and(TableKind::is_restored);
             if is_kept {
                 to.add_head(table, &key, left as usize)?;
             }

@@ -21,6 +21,7 @@ use super::size;
 use super::snapshot::{Generation, KvCut};
 use super::tally::{Counters, Tally};
 use super::types::{KeyspaceTable, LeaseInfo, LeaseNews, MemberTable};
+use super::write_lock::WriteLock;
 use crate::Error;
 use crate::auth::AuthState;
 use crate::consul::apply::Restores;
@@ -83,6 +84,12 @@ pub struct Store {
     responses_max: std::sync::atomic::AtomicUsize,
     counters: Counters,
     pub(crate) large_writes: Arc<super::activity::Activity>,
+    write_lock: Arc<WriteLock>,
+    /// No key has an earlier deadline; `u64::MAX` if none has any.
+    deadline_ms: AtomicU64,
+    /// The removals of old drafts.
+    pub(super) sweeps: Arc<super::activity::Activity>,
+    upkeep_wanted: OnceLock<Box<dyn Fn() + Send + Sync>>,
     pub(super) claims: OnceLock<Arc<SpaceClaims>>,
     pub(super) limits: OnceLock<std::sync::Weak<dyn SpaceLimits>>,
 }
@@ -143,6 +150,10 @@ impl Store {
             saved_retention: OnceLock::new(),
             responses_max: usize::MAX.into(),
             counters: Counters::default(),
+            write_lock: Arc::default(),
+            deadline_ms: u64::MAX.into(),
+            sweeps: Arc::default(),
+            upkeep_wanted: OnceLock::new(),
             claims: OnceLock::new(),
             limits: OnceLock::new(),
         }
@@ -192,6 +203,37 @@ impl Store {
         (self.saved_retention.get().copied()).unwrap_or(Retention::All)
     }
 
+    /// The lock that all writes of keys take.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn write_lock(&self) -> &Arc<WriteLock> {
+        &self.write_lock
+    }
+
+    /// A lower bound of the deadlines of keys, in milliseconds since 1970. None if no key has one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn next_deadline_ms(&self) -> Option<u64> {
+        Some(self.deadline_ms.load(Ordering::Acquire)).filter(|ms| *ms != u64::MAX)
+    }
+
+    pub(crate) fn publish_deadline(&self, ms: Option<u64>) {
+        (self.deadline_ms).store(ms.unwrap_or(u64::MAX), Ordering::Release);
+        self.request_upkeep();
+    }
+
+    /// Sets the function that [`Self::request_upkeep`] calls, which must not block. Only the first call counts.
+    #[doc(hidden)]
+    pub fn on_upkeep_wanted(&self, wanted: Box<dyn Fn() + Send + Sync>) {
+        drop(self.upkeep_wanted.set(wanted));
+    }
+
+    /// Says that the write lock or the next deadline may need the member's attention.
+    #[doc(hidden)]
+    pub fn request_upkeep(&self) {
+        self.upkeep_wanted.get().iter().for_each(|wanted| wanted());
+    }
+
     /// Counts of operations, for reads and the writer to add to.
     pub(crate) fn counters(&self) -> &Counters {
         &self.counters
@@ -223,6 +265,7 @@ impl Store {
                 LeaseNews::Revoked(id) => {
                     leases.remove(id);
                 }
+                LeaseNews::Spent(..) => {}
                 LeaseNews::Checkpointed(id, rest) => {
                     if let Some(lease) = leases.get_mut(id) {
                         lease.remaining_ttl = *rest;

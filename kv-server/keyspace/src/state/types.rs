@@ -116,6 +116,22 @@ pub trait LeaseSink: Send + Sync {
     /// of this call comes later in the log.
     fn tick(&self, context: TickContext, proposals: &mut Vec<Bytes>);
 
+    /// As [`LeaseSink::tick`]. It asks `may_expire` before it proposes expiries.
+    #[doc(hidden)]
+    fn tick_if(
+        &self,
+        context: TickContext,
+        proposals: &mut Vec<Bytes>,
+        may_expire: &mut dyn FnMut() -> bool,
+    ) {
+        let _ = may_expire;
+        self.tick(context, proposals);
+    }
+
+    /// So many milliseconds of a lease's checkpoint have passed already.
+    #[doc(hidden)]
+    fn spent(&self, _id: i64, _ms: u32) {}
+
     /// The next tick at which [`LeaseSink::tick`] has something to do.
     fn next_deadline(&self) -> Option<u64>;
 
@@ -132,6 +148,7 @@ pub(crate) enum LeaseNews {
     Granted(LeaseInfo),
     Revoked(i64),
     Checkpointed(i64, Option<i64>),
+    Spent(i64, u32),
 }
 
 /// Who hears of what was applied.

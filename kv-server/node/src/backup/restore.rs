@@ -103,7 +103,15 @@ impl Backups {
         });
         let stored =
             stored.map_err(|error| refused(format!("cannot store the keyspace {name:?}: {error}")));
-        let level = || block_on(self.ranges.require_level(Level::BACKUPS));
+        let has_deadlines = || {
+            self.context
+                .read_file(&partial)
+                .and_then(replay::has_deadlines)
+        };
+        let level = || match is_last && has_deadlines().map_err(|error| error.to_string())? {
+            true => block_on(self.ranges.require_level(Level::LIBRARY)),
+            false => block_on(self.ranges.require_level(Level::BACKUPS)),
+        };
         let is_ready = stored.and_then(|()| match upload.offset == 0 || is_last {
             true => {
                 level().map_err(|why| refused(format!("this restore needs all members: {why}")))

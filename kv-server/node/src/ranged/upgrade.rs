@@ -35,6 +35,16 @@ impl Ranges {
         })
     }
 
+    /// Makes the members record the level `LIBRARY`, unless this one has. The error says what prevents it.
+    #[doc(hidden)]
+    pub async fn require_library(&self) -> Result<(), String> {
+        if self.0.disk.member.has_level(Level::LIBRARY) {
+            return Ok(());
+        }
+        let settled = self.settle_level(Level::LIBRARY, Confirmers::Reachable);
+        settled.await.map(drop)
+    }
+
     /// Checks that the cluster may have so many more ranges.
     pub(super) async fn check_room(&self, map: &Map, more: usize) -> Result<(), RangedError> {
         map.check_room(more)?;

@@ -8,6 +8,7 @@
 
 mod compaction;
 mod consul;
+mod library;
 mod quota;
 mod repair;
 
@@ -35,6 +36,7 @@ use flotilla_keyspace::lease::Lessor;
 use flotilla_keyspace::mvcc::{CommandOutput, Store};
 use flotilla_keyspace::upkeep::{AutoCompaction, CompactionSchedule, QuotaWatch, Rebuild};
 use flotilla_proto::command::{Command, KeyspaceKind, command::Op};
+use library::InFlight;
 use repair::News;
 
 /// How long an outcome is waited for: longer than the host takes to give up what it passes on to a leader. A command that was
@@ -104,6 +106,7 @@ impl Upkeep {
     pub(super) fn look_after(&self, config: &UpkeepConfig, parts: Parts) {
         let group = parts.replica.group;
         parts.quota.on_refusal(self.changed(group));
+        parts.store.on_upkeep_wanted(self.changed(group));
         // That of the default keyspace tells others too, and was set before.
         parts.store.on_members_changed(self.changed(group));
         let auto_compaction = match parts.kind {
@@ -121,6 +124,8 @@ impl Upkeep {
             findings: Findings::default(),
             restores: Restores::default(),
             news: channel(),
+            discard: InFlight::default(),
+            expiry: InFlight::default(),
             proposals: Asking::new(PATIENCE),
             parts,
         };
@@ -211,6 +216,8 @@ struct Rounds {
     findings: Findings,
     restores: Restores,
     news: (Sender<News>, Receiver<News>),
+    discard: InFlight,
+    expiry: InFlight,
     proposals: Asking<Op, Result<CommandOutput, HostError>>,
     parts: Parts,
 }
@@ -222,6 +229,7 @@ impl Rounds {
         if let Some((Op::Compact(request), outcome)) = self.proposals.take_late() {
             self.compacted(request.revision, outcome);
         }
+        let of_library = [self.discard_abandoned_lock(), self.expire_keys()];
         self.watch_quota();
         self.look_after_datacenter();
         self.compare_states();
@@ -233,6 +241,7 @@ impl Rounds {
         let pauses = due.into_iter().chain(self.polls().then_some(PAUSE_MAX));
         let has_agents = self.parts.lessor.agents().has_agents();
         let pauses = pauses.chain(has_agents.then_some(PAUSE_WITH_AGENTS));
+        let pauses = pauses.chain(of_library.into_iter().flatten());
         pauses.min().map(|pause| pause.max(PAUSE_MIN))
     }
 

@@ -36,8 +36,8 @@ pub(crate) fn read_ahead(
         };
         let op = match &command.action {
             Action::Op(op) => op,
-            // It looks up its keys in chunks while it runs.
-            Action::FlatTxn(_) => continue,
+            // These look up their keys in chunks while they run.
+            Action::FlatTxn(_) | Action::Txn(..) => continue,
         };
         match op {
             Op::Put(put) => wanted.put(put),

@@ -35,16 +35,16 @@ pub(super) struct Case {
     pub(super) spills: bool,
 }
 
-struct Member {
-    fs: SimFs,
-    engine: Arc<LsmEngine>,
-    rig: Rig,
+pub(super) struct Member {
+    pub(super) fs: SimFs,
+    pub(super) engine: Arc<LsmEngine>,
+    pub(super) rig: Rig,
     queue: Arc<Queue>,
     tick: u64,
 }
 
 impl Member {
-    fn open(kind: KeyspaceKind, fs: SimFs, limits: Limits) -> Self {
+    pub(super) fn open(kind: KeyspaceKind, fs: SimFs, limits: Limits) -> Self {
         let (engine, queue) = (small_engine(&fs), Arc::<Queue>::default());
         let mut rig = Rig::through(kind, Arc::default(), engine.clone(), KvOptions::default());
         let KvStateMachine::Linear(machine) = &mut rig.machine else {
@@ -61,8 +61,27 @@ impl Member {
         }
     }
 
+    pub(super) fn install(kind: KeyspaceKind, from: &Rig) -> Self {
+        let (mut to, applied) = (
+            Self::open(kind, SimFs::new(2), TINY),
+            from.machine.applied(),
+        );
+        let snapshot = SnapshotRef {
+            index: applied.index,
+            term: applied.term,
+            number: 1,
+            content_len: 0,
+            content_crc: 0,
+            membership: Bytes::new(),
+        };
+        let content = Box::new(std::io::Cursor::new(content(from)));
+        to.rig.machine.begin_install(&snapshot, content).unwrap();
+        while !to.rig.machine.install_step().unwrap() {}
+        to
+    }
+
     /// Runs the waiting jobs, and lets time pass.
-    fn pass(&mut self) {
+    pub(super) fn pass(&mut self) {
         self.queue.run_all();
         self.tick += 50;
         let (tick, leading) = (self.tick, None);
@@ -71,7 +90,7 @@ impl Member {
     }
 
     /// Does what the host does in one turn.
-    fn turn(&mut self, entries: &[Entry]) -> Vec<CommandOutput> {
+    pub(super) fn turn(&mut self, entries: &[Entry]) -> Vec<CommandOutput> {
         let (machine, mut outputs) = (&mut self.rig.machine, Vec::new());
         let done = entries.partition_point(|entry| entry.index <= machine.applied().index);
         if machine.pause().is_none() && done < entries.len() {
@@ -103,13 +122,13 @@ impl Member {
     }
 }
 
-fn hash(rig: &Rig) -> u64 {
+pub(super) fn hash(rig: &Rig) -> u64 {
     let (counted, walked) = rig.store.count_bytes().unwrap();
     assert_eq!(counted, walked);
     rig.store.state_hash().unwrap()
 }
 
-fn content(rig: &Rig) -> Vec<u8> {
+pub(super) fn content(rig: &Rig) -> Vec<u8> {
     let mut content = Vec::new();
     rig.machine.cut().write(&mut content).unwrap();
     content
@@ -182,7 +201,7 @@ impl Case {
             vec![compact(revision)],
             vec![put("z", ""), compact(revision + 1)],
         ] {
-            members.push(self.install(&members[0].rig));
+            members.push(Member::install(self.kind, &members[0].rig));
             reference.apply(&ops);
             reference.tick_until_compacted();
             let expected = (hash(&reference), snapshot_rows(&reference));
@@ -199,25 +218,6 @@ impl Case {
                 break;
             }
         }
-    }
-
-    fn install(&self, from: &Rig) -> Member {
-        let (mut to, applied) = (
-            Member::open(self.kind, SimFs::new(2), TINY),
-            from.machine.applied(),
-        );
-        let snapshot = SnapshotRef {
-            index: applied.index,
-            term: applied.term,
-            number: 1,
-            content_len: 0,
-            content_crc: 0,
-            membership: Bytes::new(),
-        };
-        let content = Box::new(std::io::Cursor::new(content(from)));
-        to.rig.machine.begin_install(&snapshot, content).unwrap();
-        while !to.rig.machine.install_step().unwrap() {}
-        to
     }
 
     pub(super) fn check_crashes(&self) {
@@ -479,7 +479,7 @@ fn damage_in_compacted_history_does_not_block_a_snapshot() {
             (40..44).for_each(|at| damaged.fs.corrupt(&path, at, 0x55).unwrap());
             let is_written = damaged.rig.machine.cut().write(&mut Vec::new()).is_ok();
             if is_written && damaged.rig.store.count_bytes().is_err() {
-                let mut copy = case.install(&damaged.rig);
+                let mut copy = Member::install(case.kind, &damaged.rig);
                 copy.settle();
                 assert_eq!(
                     (hash(&copy.rig), snapshot_rows(&copy.rig)),

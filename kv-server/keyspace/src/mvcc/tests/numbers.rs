@@ -46,13 +46,17 @@ fn tables_have_the_numbers_that_are_listed_and_each_its_own() {
 #[test]
 fn commands_have_the_numbers_that_are_listed() {
     let is_command = |number: &u8| {
-        let mut bytes = Vec::new();
-        encode_key((*number).into(), WireType::LengthDelimited, &mut bytes);
-        bytes.push(0);
+        let field = |kind, body: &[u8]| {
+            let mut bytes = Vec::new();
+            encode_key((*number).into(), kind, &mut bytes);
+            [&bytes, body].concat()
+        };
+        let bytes = field(WireType::LengthDelimited, &[0]);
         let is_command = Command::decode(&bytes[..]).unwrap().op.is_some();
-        let is_read = Proposed::decode(bytes.into()).is_ok();
-        assert_eq!(is_read, is_command, "{number} from the log");
-        is_command
+        let is_read = [bytes, field(WireType::SixtyFourBit, &[0; 8])]
+            .map(|bytes| Proposed::decode(bytes.into()).is_ok());
+        assert!(is_read[0] || !is_command, "{number} from the log");
+        is_read.contains(&true)
     };
     let commands: Vec<_> = (1..=u8::MAX).filter(is_command).collect();
     assert_eq!(used(&listed("| command | what it does |")), commands);

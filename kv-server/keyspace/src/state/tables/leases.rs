@@ -3,16 +3,17 @@
 
 use std::collections::BTreeMap;
 
+use bytes::BufMut;
 use raft_log::Index;
 
 use super::table::{Audience, Table};
 use crate::Error;
 use crate::mvcc::read::Read;
 use crate::state::batch::{Batch, Rows};
-use crate::state::codec::{self, Keys, LEASE, LEASE_BYTES, Meta};
+use crate::state::codec::{self, Fields, Keys, LEASE, LEASE_BYTES, Meta, SPENT};
 use crate::state::types::{LeaseInfo, LeaseNews};
 use flotilla_engine::EngineError;
-use flotilla_proto::command::{LeaseCheckpoint, LeaseGrant};
+use flotilla_proto::command::{LeaseCheckpoint, LeaseGrant, lease_checkpoint};
 
 /// The table, as the state machine keeps it.
 #[derive(Clone, Debug, Default)]
@@ -20,6 +21,8 @@ pub(crate) struct Leases {
     known: BTreeMap<i64, LeaseInfo>,
     /// What happened since it was told.
     news: Vec<LeaseNews>,
+    /// Table 31 may have rows.
+    has_spent: bool,
 }
 
 impl Leases {
@@ -59,6 +62,7 @@ impl Leases {
     /// Removes a lease, to which nothing belongs any more.
     pub(crate) fn remove(&mut self, id: i64, batch: &mut Batch<'_>) {
         batch.remove(batch.rows.keys.lease(id), LEASE_BYTES);
+        self.forget_spent(id, &mut batch.rows);
         self.known.remove(&id);
         self.news.push(LeaseNews::Revoked(id));
     }
@@ -81,7 +85,33 @@ impl Leases {
                 rows.put(rows.keys.lease(lease.id), codec::encode_lease(lease));
                 let news = LeaseNews::Checkpointed(lease.id, lease.remaining_ttl);
                 self.news.push(news);
+                self.forget_spent(item.id, rows);
             }
+        }
+    }
+
+    /// Records a checkpoint in whole seconds, and how much of it has passed. The lease must exist.
+    pub(crate) fn checkpoint_exactly(&mut self, id: i64, ms: u64, rows: &mut Rows) {
+        let (seconds, granted_index) = (ms.div_ceil(1_000), self.known[&id].granted.0);
+        let items = vec![lease_checkpoint::Item {
+            id,
+            granted_index,
+            remaining_ttl: seconds.cast_signed(),
+        }];
+        self.checkpoint(&LeaseCheckpoint { items }, rows);
+        let (spent, mut record) = (((1_000 - ms % 1_000) % 1_000) as u32, codec::record(4));
+        record.put_u32_le(spent);
+        rows.put(
+            rows.keys.with_rest(SPENT, &id.to_be_bytes()),
+            record.freeze(),
+        );
+        self.news.push(LeaseNews::Spent(id, spent));
+        self.has_spent = true;
+    }
+
+    fn forget_spent(&self, id: i64, rows: &mut Rows) {
+        if self.has_spent {
+            rows.delete(rows.keys.with_rest(SPENT, &id.to_be_bytes()));
         }
     }
 }
@@ -95,6 +125,13 @@ impl Table for Leases {
             let lease = codec::decode_lease(&key, record)?;
             self.known.insert(lease.id, lease);
             self.news.push(LeaseNews::Granted(lease));
+        }
+        for pair in read.scan(&keys.first(SPENT), &keys.end(SPENT)) {
+            let (key, record) = pair?;
+            let id = key.last_chunk().map_or(0, |id| i64::from_be_bytes(*id));
+            self.news
+                .push(LeaseNews::Spent(id, Fields::of(record)?.u32()?));
+            self.has_spent = true;
         }
         Ok(())
     }
@@ -111,6 +148,7 @@ impl Table for Leases {
                 LeaseNews::Granted(lease) => lessor.granted(lease),
                 LeaseNews::Revoked(id) => lessor.revoked(id),
                 LeaseNews::Checkpointed(id, rest) => lessor.checkpointed(id, rest),
+                LeaseNews::Spent(id, ms) => lessor.spent(id, ms),
             }
         }
     }

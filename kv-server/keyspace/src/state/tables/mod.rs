@@ -2,9 +2,11 @@
 
 pub(crate) mod alarms;
 pub(crate) mod auth;
+pub(crate) mod deadlines;
 pub(crate) mod duplicates;
 pub(crate) mod keyspaces;
 pub(crate) mod leases;
+pub(crate) mod lock;
 pub(crate) mod members;
 pub(crate) mod table;
 
@@ -21,12 +23,14 @@ use crate::consul::apply::Consul;
 use crate::mvcc::read::{Fail, Read, header};
 use alarms::Alarms;
 use auth::Auth;
+use deadlines::Deadlines;
 use duplicates::Duplicates;
 use flotilla_engine::EngineError;
 use flotilla_proto::command::{CheckState, MemberChange, command::Op};
 use flotilla_proto::etcdserverpb::{AlarmResponse, AuthenticateResponse};
 use keyspaces::Keyspaces;
 use leases::Leases;
+use lock::LockTable;
 use members::Members;
 use table::{Audience, MembersChange, Table};
 
@@ -39,11 +43,13 @@ pub(crate) struct Tables {
     pub(crate) alarms: Alarms,
     pub(crate) auth: Auth,
     pub(crate) consul: Consul,
+    pub(crate) deadlines: Deadlines,
+    pub(crate) lock: LockTable,
 }
 
 impl Tables {
     /// All of them, in the order in which their changes are told.
-    fn all(&mut self) -> [&mut dyn Table; 7] {
+    fn all(&mut self) -> [&mut dyn Table; 9] {
         let Self {
             leases,
             duplicates,
@@ -52,8 +58,12 @@ impl Tables {
             alarms,
             auth,
             consul,
+            deadlines,
+            lock,
         } = self;
-        [leases, duplicates, members, keyspaces, alarms, auth, consul]
+        [
+            leases, duplicates, members, keyspaces, alarms, auth, consul, deadlines, lock,
+        ]
     }
 
     /// Reads all of them anew.
@@ -91,6 +101,11 @@ impl Tables {
             let op = match &command.action {
                 Action::Op(op) => op,
                 Action::FlatTxn(_) => continue,
+                Action::Txn(..) => {
+                    load(&mut self.deadlines)?;
+                    load(&mut self.lock)?;
+                    continue;
+                }
             };
             match op {
                 Op::SetAlarm(_) => load(&mut self.alarms)?,

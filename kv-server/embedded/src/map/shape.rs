@@ -1,32 +1,91 @@
-//! A hash of all that JSON can lose of a value: its structure, the types and variants in it, and the bits of its floats.
+//! Refuses a value that would not read back from its JSON or postcard.
 //!
-//! A table compares the hash of a value with that of the value that it would read back, because values need not implement `PartialEq`.
+//! Values need not implement `PartialEq`, so the check compares a hash of the value with that of the value that it would read back. The
+//! hash covers the structure, types, variants and contents. It leaves out the order of elements, because a `HashSet` has its own.
 //!
-//! JSON keeps integers, booleans, text and order exactly, so the hash leaves them out. They may differ between two serializations of one
-//! value: a `HashSet` has its own order, and an encrypted field a new nonce.
+//! Some values differ between two serializations, such as an encrypted field with its nonce. For those the hash leaves out integers,
+//! booleans and text, which both formats keep exactly.
 
-use serde::ser::{self, Serialize, Serializer};
-use serde_json::Error;
+use std::hash::{Hash, Hasher};
 
-pub(super) fn of<T: Serialize + ?Sized>(value: &T) -> Result<u64, Error> {
-    value.serialize(Shape)
+use serde::de::value::Error;
+use serde::ser::{self, Error as _, Serialize, Serializer};
+
+/// Compares a value with the copy that was decoded from its bytes.
+pub(super) fn check_same<T: Serialize>(value: &T, copy: &T) -> Result<(), Error> {
+    let hash = |value: &T, has_contents| value.serialize(Shape { has_contents });
+    let exact = hash(value, true)?;
+    if exact == hash(copy, true)?
+        || (exact != hash(value, true)? && hash(value, false)? == hash(copy, false)?)
+    {
+        return Ok(());
+    }
+    Err(Error::custom(
+        "it would read back as another value, as it does if serde skips a field only when it reads, or reads it under another name",
+    ))
 }
 
 /// For each `hash`, a different `word` gives a different result.
-fn mix(hash: u64, word: u64) -> u64 {
+const fn mix(hash: u64, word: u64) -> u64 {
     let mixed = (hash.rotate_left(23) ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     (mixed ^ mixed >> 32).wrapping_mul(0xd6e8_feb8_6659_fd93)
 }
 
-fn named(names: &[&str]) -> u64 {
-    let bytes = names.iter().flat_map(|name| name.bytes().chain([u8::MAX]));
-    bytes.fold(1, |hash, byte| mix(hash, byte.into()))
+/// Hashes eight bytes at a time.
+const fn mix_bytes(hash: u64, mut bytes: &[u8]) -> u64 {
+    let mut hash = mix(hash, bytes.len() as u64);
+    while let Some((word, rest)) = bytes.split_first_chunk() {
+        (hash, bytes) = (mix(hash, u64::from_le_bytes(*word)), rest);
+    }
+    let mut last = [0; 8];
+    last.split_at_mut(bytes.len()).0.copy_from_slice(bytes);
+    mix(hash, u64::from_le_bytes(last))
 }
 
-struct Shape;
+const fn named(mut names: &[&str]) -> u64 {
+    let mut hash = 1;
+    while let Some((name, rest)) = names.split_first() {
+        (hash, names) = (mix_bytes(hash, name.as_bytes()), rest);
+    }
+    hash
+}
+
+struct Mixer(u64);
+
+impl Hasher for Mixer {
+    fn write(&mut self, bytes: &[u8]) {
+        self.0 = mix_bytes(self.0, bytes);
+    }
+
+    fn finish(&self) -> u64 {
+        self.0
+    }
+}
+
+#[derive(Clone, Copy)]
+struct Shape {
+    has_contents: bool,
+}
+
+impl Shape {
+    fn of<T: Serialize + ?Sized>(self, value: &T) -> Result<u64, Error> {
+        value.serialize(self)
+    }
+
+    fn parts(self, names: &[&str]) -> Result<Parts, Error> {
+        let (shape, kind, sum, key) = (self, named(names), 0, 0);
+        Ok(Parts {
+            shape,
+            kind,
+            sum,
+            key,
+        })
+    }
+}
 
 /// A value with parts.
 struct Parts {
+    shape: Shape,
     kind: u64,
     sum: u64,
     /// The hash of the key of a map's next value.
@@ -34,21 +93,18 @@ struct Parts {
 }
 
 impl Parts {
-    fn of(names: &[&str]) -> Result<Self, Error> {
-        let (kind, sum, key) = (named(names), 0, 0);
-        Ok(Self { kind, sum, key })
-    }
-
     fn add<T: Serialize + ?Sized>(&mut self, key: u64, value: &T) -> Result<(), Error> {
-        self.sum = self.sum.wrapping_add(mix(key, of(value)?));
+        self.sum = self.sum.wrapping_add(mix(key, self.shape.of(value)?));
         Ok(())
     }
 }
 
 macro_rules! by_type {
     ($($method:ident($type:ty)),*) => {$(
-        fn $method(self, _: $type) -> Result<u64, Error> {
-            Ok(named(&[stringify!($type)]))
+        fn $method(self, value: $type) -> Result<u64, Error> {
+            let mut contents = Mixer(const { named(&[stringify!($type)]) });
+            self.has_contents.then_some(value).hash(&mut contents);
+            Ok(contents.finish())
         }
     )*};
 }
@@ -65,6 +121,11 @@ impl Serializer for Shape {
     type SerializeMap = Parts;
     type SerializeStruct = Parts;
     type SerializeStructVariant = Parts;
+
+    /// The compact form of a type such as `IpAddr` tells it from a string with the same text.
+    fn is_human_readable(&self) -> bool {
+        false
+    }
 
     by_type! {
         serialize_i8(i8), serialize_i16(i16), serialize_i32(i32), serialize_i64(i64), serialize_i128(i128),
@@ -105,7 +166,7 @@ impl Serializer for Shape {
         name: Name,
         value: &T,
     ) -> Result<u64, Error> {
-        Ok(mix(named(&[name]), of(value)?))
+        Ok(mix(named(&[name]), self.of(value)?))
     }
 
     fn serialize_newtype_variant<T: Serialize + ?Sized>(
@@ -115,19 +176,19 @@ impl Serializer for Shape {
         variant: Name,
         value: &T,
     ) -> Result<u64, Error> {
-        Ok(mix(named(&[name, variant]), of(value)?))
+        Ok(mix(named(&[name, variant]), self.of(value)?))
     }
 
     fn serialize_seq(self, _: Option<usize>) -> Result<Parts, Error> {
-        Parts::of(&["[]"])
+        self.parts(&["[]"])
     }
 
     fn serialize_tuple(self, _: usize) -> Result<Parts, Error> {
-        Parts::of(&["(,)"])
+        self.parts(&["(,)"])
     }
 
     fn serialize_tuple_struct(self, name: Name, _: usize) -> Result<Parts, Error> {
-        Parts::of(&[name])
+        self.parts(&[name])
     }
 
     fn serialize_tuple_variant(
@@ -137,15 +198,15 @@ impl Serializer for Shape {
         variant: Name,
         _: usize,
     ) -> Result<Parts, Error> {
-        Parts::of(&[name, variant])
+        self.parts(&[name, variant])
     }
 
     fn serialize_map(self, _: Option<usize>) -> Result<Parts, Error> {
-        Parts::of(&["{}"])
+        self.parts(&["{}"])
     }
 
     fn serialize_struct(self, name: Name, _: usize) -> Result<Parts, Error> {
-        Parts::of(&[name])
+        self.parts(&[name])
     }
 
     fn serialize_struct_variant(
@@ -155,7 +216,7 @@ impl Serializer for Shape {
         variant: Name,
         _: usize,
     ) -> Result<Parts, Error> {
-        Parts::of(&[name, variant])
+        self.parts(&[name, variant])
     }
 }
 
@@ -195,7 +256,7 @@ parts!(SerializeStruct, SerializeStructVariant => {
 
 parts!(SerializeMap {
     fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<(), Error> {
-        self.key = of(key)?;
+        self.key = self.shape.of(key)?;
         Ok(())
     }
 

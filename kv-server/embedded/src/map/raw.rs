@@ -1,0 +1,315 @@
+//! The calls of a map in terms of bytes, for the three places that it can be opened in.
+
+use std::cell::Cell;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use bytes::Bytes;
+use flotilla_keyspace::txn::Put;
+
+use crate::db::revision;
+use crate::handle::{Handle, commit};
+use crate::keys::{Keys, prefix};
+use crate::proposal::Write;
+use crate::{Db, Entries, Entry, Error, ErrorKind, Result, Snapshot, Txn, TxnEntries};
+
+/// A thread keeps a buffer of at most this size for the next key.
+const SCRATCH_BYTES_MAX: usize = 64 << 10;
+
+thread_local! {
+    static SCRATCH: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+}
+
+/// A buffer for one key and its value, which spares each call an allocation.
+pub(super) struct Scratch(pub(super) Vec<u8>);
+
+impl Drop for Scratch {
+    #[inline]
+    fn drop(&mut self) {
+        if self.0.capacity() <= SCRATCH_BYTES_MAX {
+            // The thread may be ending.
+            let _ = SCRATCH.try_with(|kept| kept.set(std::mem::take(&mut self.0)));
+        }
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum Source<'t> {
+    Db(Db),
+    Snapshot(Snapshot),
+    Txn(&'t Txn),
+}
+
+impl Source<'_> {
+    pub(super) fn entry(&self, key: &[u8]) -> Result<Option<Entry>> {
+        match self {
+            Self::Db(db) => db.entry(key),
+            Self::Snapshot(snapshot) => snapshot.entry(key),
+            Self::Txn(txn) => txn.entry(key),
+        }
+    }
+
+    pub(super) fn walk(&self, keys: Keys) -> Result<Walker> {
+        let snapshot = match self {
+            Self::Db(db) => db.snapshot_of(&keys)?,
+            Self::Snapshot(snapshot) => snapshot.clone(),
+            Self::Txn(txn) => return Ok(Walker::Txn(Box::new(txn.range(keys)))),
+        };
+        Ok(Walker::Plain(snapshot.range(keys), snapshot))
+    }
+
+    /// Changes whenever a map may have been dropped or replaced.
+    #[inline]
+    fn epoch(&self) -> u64 {
+        match self {
+            Self::Db(db) => db.keyspace_parts().map_drops.load(Relaxed),
+            Self::Snapshot(_) => 0,
+            Self::Txn(txn) => txn.rollbacks(),
+        }
+    }
+}
+
+/// Iterates over stored keys.
+#[derive(Debug)]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "a scan outside of a transaction should not allocate for it"
+)]
+pub(super) enum Walker {
+    /// Returns the error, if there is one, and ends.
+    Over(Option<Error>),
+    Plain(Entries, Snapshot),
+    Txn(Box<TxnEntries>),
+}
+
+impl Walker {
+    #[inline(always)]
+    pub(super) fn step(&mut self, is_back: bool) -> Option<Result<Entry>> {
+        match (self, is_back) {
+            (Self::Plain(entries, _), false) => entries.next(),
+            (Self::Plain(entries, _), true) => entries.next_back(),
+            (Self::Txn(entries), false) => entries.next(),
+            (Self::Txn(entries), true) => entries.next_back(),
+            (Self::Over(error), _) => error.take().map(Err),
+        }
+    }
+
+    pub(super) fn restart(&mut self, keys: Keys, wants_values: bool) {
+        match self {
+            Self::Plain(entries, snapshot) => *entries = snapshot.range(keys),
+            Self::Txn(entries) => entries.restart(keys),
+            Self::Over(_) => {}
+        }
+        if !wants_values {
+            self.skip_values();
+        }
+    }
+
+    pub(super) fn skip_values(&mut self) {
+        match self {
+            Self::Plain(entries, _) => entries.skip_values(),
+            Self::Txn(entries) => entries.skip_values(),
+            Self::Over(_) => {}
+        }
+    }
+}
+
+/// An open map.
+#[derive(Debug)]
+pub(super) struct Raw<'t> {
+    pub(super) source: Source<'t>,
+    pub(super) handle: Arc<Handle>,
+    /// The keys of its rows. Each is `rows.from`, followed by the encoded key.
+    pub(super) rows: Keys,
+    /// The source's epoch at which the map existed with the declared types.
+    checked: AtomicU64,
+}
+
+impl Clone for Raw<'_> {
+    fn clone(&self) -> Self {
+        let clone = self.on(self.source.clone());
+        clone.checked.store(self.checked.load(Relaxed), Relaxed);
+        clone
+    }
+}
+
+impl<'t> Raw<'t> {
+    /// The rows are at `suffix` below the descriptor's key.
+    pub(super) fn open(source: Source<'t>, name: &str, types: &str, suffix: &str) -> Result<Self> {
+        let keyspace = match &source {
+            Source::Db(db) => db.keyspace_parts().id,
+            Source::Txn(txn) => txn.db().keyspace_parts().id,
+            Source::Snapshot(_) => 0,
+        };
+        let handle = Handle::new(keyspace, name, types);
+        let raw = Self {
+            source,
+            rows: prefix([&handle.key, suffix.as_bytes()].concat()),
+            handle,
+            checked: u64::MAX.into(),
+        };
+        raw.exists().map(|_| raw)
+    }
+
+    /// The same map in another source.
+    pub(super) fn on<'s>(&self, source: Source<'s>) -> Raw<'s> {
+        Raw {
+            source,
+            handle: Arc::clone(&self.handle),
+            rows: self.rows.clone(),
+            checked: u64::MAX.into(),
+        }
+    }
+
+    /// A buffer that starts with the prefix of the rows.
+    #[inline]
+    pub(super) fn scratch(&self) -> Scratch {
+        let mut buffer = SCRATCH.try_with(Cell::take).unwrap_or_default();
+        buffer.clear();
+        buffer.extend_from_slice(&self.rows.from);
+        Scratch(buffer)
+    }
+
+    /// Whether the map exists. It fails if the map has other types.
+    #[inline]
+    pub(super) fn exists(&self) -> Result<bool> {
+        let epoch = self.source.epoch();
+        Ok(self.checked.load(Relaxed) == epoch || self.check(epoch)?)
+    }
+
+    #[cold]
+    fn check(&self, epoch: u64) -> Result<bool> {
+        let stored = self.source.entry(&self.handle.key)?;
+        let exists = match &self.source {
+            Source::Db(_) => self.handle.accept(stored)?,
+            Source::Snapshot(_) | Source::Txn(_) => self.handle.is_stored_as(stored.as_ref())?,
+        };
+        self.checked
+            .store(if exists { epoch } else { u64::MAX }, Relaxed);
+        Ok(exists)
+    }
+
+    #[inline]
+    pub(super) fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
+        match &self.source {
+            _ if !self.exists()? => Ok(None),
+            Source::Db(db) => db.get(key),
+            source => Ok(source.entry(key)?.map(|entry| entry.value)),
+        }
+    }
+
+    pub(super) fn len(&self) -> Result<u64> {
+        match &self.source {
+            _ if !self.exists()? => Ok(0),
+            Source::Db(db) => db.count(self.rows.clone()),
+            Source::Snapshot(snapshot) => snapshot.count(self.rows.clone()),
+            Source::Txn(txn) => Ok(txn.state()?.count(self.rows.clone().into_span(), true)?),
+        }
+    }
+
+    pub(super) fn walk(&self, keys: Keys) -> Result<Walker> {
+        match self.exists()? {
+            true => self.source.walk(keys),
+            false => Ok(Walker::Over(None)),
+        }
+    }
+
+    pub(super) fn scan(
+        &self,
+        keys: Keys,
+        mut see: impl FnMut(&[u8], &[u8]) -> ControlFlow<()>,
+    ) -> Result<()> {
+        let start = self.rows.from.len();
+        let mut walker = self.walk(keys.clone())?;
+        if let Walker::Plain(_, snapshot) = &walker {
+            return snapshot.scan(keys, |key, value| see(&key[start..], value));
+        }
+        while let Some(entry) = walker.step(false).transpose()?
+            && see(&entry.key[start..], &entry.value).is_continue()
+        {}
+        Ok(())
+    }
+
+    /// Runs `write` in the map's transaction, or in a new exclusive one.
+    pub(super) fn in_txn<T>(&self, write: impl FnOnce(&Raw<'_>, &Txn) -> Result<T>) -> Result<T> {
+        match &self.source {
+            Source::Txn(txn) => write(self, txn),
+            Source::Db(db) => db.update(|txn| {
+                let raw = self.on(Source::Txn(txn));
+                if !raw.exists()? {
+                    self.handle.check_never_seen()?;
+                }
+                write(&raw, txn)
+            }),
+            Source::Snapshot(_) => unreachable!("a snapshot has no writable handle"),
+        }
+    }
+
+    /// Precedes a write to a transaction. A put creates the map; returns false if a deletion has nothing to do.
+    #[inline]
+    fn prepare(&self, txn: &Txn, key: &[u8], put: Put<&[u8]>) -> Result<bool> {
+        Write::of(key, put).check()?;
+        if self.exists()? {
+            return Ok(true);
+        }
+        put.map_or(Ok(false), |_| txn.create_map(&self.handle).map(|()| true))
+    }
+
+    pub(super) fn write(&self, key: &[u8], put: Put<&[u8]>) -> Result<()> {
+        let db = match &self.source {
+            Source::Db(db) => db,
+            _ => {
+                return self.in_txn(|raw, txn| match raw.prepare(txn, key, put)? {
+                    true => txn.write(key, put),
+                    false => Ok(()),
+                });
+            }
+        };
+        if put.is_none() && !self.exists()? {
+            return db
+                .shared()
+                .check_writable()
+                .and(self.handle.check_never_seen());
+        }
+        loop {
+            let proposal = commit(db, std::slice::from_ref(&self.handle), &[(key, put)], &[])?;
+            match db.execute(&proposal) {
+                Err(error) if error.kind() == ErrorKind::Conflict => self.handle.refresh(db)?,
+                result => {
+                    return result.map(|done| self.handle.valid_at.store(revision(done), Relaxed));
+                }
+            }
+        }
+    }
+
+    pub(super) fn delete_keys(&self, keys: Keys) -> Result<()> {
+        self.in_txn(|raw, txn| {
+            if raw.exists()? {
+                txn.delete_keys(keys)
+            } else {
+                Ok(())
+            }
+        })
+    }
+
+    /// Writes a key in a transaction, and returns its former value as `decode` reads it. After an error the key is unchanged.
+    pub(super) fn replace<T>(
+        &self,
+        key: &[u8],
+        put: Put<&[u8]>,
+        decode: impl FnOnce(Bytes) -> Result<T>,
+    ) -> Result<Option<T>> {
+        self.in_txn(|raw, txn| {
+            if !raw.prepare(txn, key, put)? {
+                return Ok(None);
+            }
+            let mut state = txn.state()?;
+            let former = state.get(key)?.map(|kv| decode(kv.value)).transpose()?;
+            if former.is_some() || put.is_some() {
+                txn.write_to(&mut state, key, put)?;
+            }
+            Ok(former)
+        })
+    }
+}

@@ -1,0 +1,527 @@
+//! Transactions. `flotilla_keyspace::txn` has their state and their log entries; this module proposes those.
+//!
+//! A transaction that etcd's API can express commits as a command of that API, which members of every release understand.
+
+mod begin;
+mod exclusive;
+
+use std::fmt;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
+use std::time::SystemTime;
+
+use bytes::Bytes;
+use flotilla_keyspace::txn::{Cursor, Life, Put, Savepoint, Transaction, TxnOp, View, lock};
+use flotilla_proto::mvccpb::KeyValue;
+
+pub(crate) use self::begin::{conflict, until_committed};
+use self::exclusive::{BUFFER_BYTES, Exclusive, Slot, locked};
+use crate::db::committed;
+use crate::entry::Entry;
+use crate::handle::{Handle, MAGIC, descriptor_key, rows_of};
+use crate::keys::{KeyRange, Keys};
+use crate::lease::{Lease, until};
+use crate::options::BATCH_BYTES_MAX;
+use crate::proposal::{Proposal, Totals, Write};
+use crate::snapshot::Snapshot;
+use crate::{Db, Error, ErrorKind, Result};
+
+/// If the ranges that a transaction has read have more keys, it commits with one condition for each range instead of each key.
+const COMPARED_KEYS: usize = 128;
+/// Beyond so many deleted ranges, which stay in memory, a transaction that can spill deletes key by key.
+const DELETED_RANGES_MAX: usize = 4_096;
+
+/// A transaction: sees the database as it was at its beginning, and its own writes. When it is dropped nothing was written.
+///
+/// [`Db::update`] and [`Db::transact`] run one, and [`Txn::map`] opens a map in it. Its other calls are for plain keys.
+#[doc(alias = "WriteTransaction")]
+pub struct Txn {
+    state: Arc<Mutex<Transaction>>,
+    lock: Option<Arc<Slot>>,
+    may_spill: bool,
+    /// A write that could not report its error. All later calls fail with it.
+    failure: OnceLock<Error>,
+    rollbacks: AtomicU64,
+    drops_maps: bool,
+    snapshot: Snapshot,
+    db: Db,
+}
+
+impl fmt::Debug for Txn {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Txn")
+            .field("revision", &self.snapshot.revision())
+            .finish_non_exhaustive()
+    }
+}
+
+/// A state that a transaction can return to: see [`Txn::savepoint`]. Dropping it frees the old values that it keeps.
+#[derive(Clone, Debug)]
+pub struct TxnSavepoint {
+    state: Savepoint,
+    txn: Weak<Mutex<Transaction>>,
+}
+
+impl Txn {
+    /// The value of a key.
+    ///
+    /// # Errors
+    /// As for [`Db::get`].
+    pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Bytes>> {
+        Ok(self.entry(key)?.map(|entry| entry.value))
+    }
+
+    /// A key with its value, and where both come from: revisions are 0 for a key that this transaction wrote.
+    ///
+    /// # Errors
+    /// As for [`Db::get`].
+    pub fn entry(&self, key: impl AsRef<[u8]>) -> Result<Option<Entry>> {
+        Ok(self.state()?.get(key.as_ref())?.map(Entry::from))
+    }
+
+    /// The keys of a range in their order, or backwards. The iterator does not see later writes. The transaction depends on the range as
+    /// far as it is read.
+    pub fn range(&self, keys: impl KeyRange) -> TxnEntries {
+        TxnEntries {
+            refused: self.failure.get().map(Error::copy),
+            cursor: Some(Cursor::new(&self.state, keys.keys().into_span())),
+            snapshot: self.snapshot.clone(),
+        }
+    }
+
+    /// How many keys a range has.
+    ///
+    /// # Errors
+    /// As for [`Db::get`].
+    pub fn count(&self, keys: impl KeyRange) -> Result<u64> {
+        Ok(self.state()?.count(keys.keys().into_span(), false)?)
+    }
+
+    /// Writes a key. If that fails, the next read or the commit returns the error.
+    pub fn put(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> &mut Self {
+        self.set(key.as_ref(), Some((value.as_ref(), Life::Unlimited)))
+    }
+
+    /// Writes a key that is deleted when the lease ends.
+    pub fn put_leased(
+        &mut self,
+        key: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+        lease: &Lease,
+    ) -> &mut Self {
+        self.set(
+            key.as_ref(),
+            Some((value.as_ref(), Life::Lease(lease.id()))),
+        )
+    }
+
+    /// Writes a key that expires, as [`Db::put_until`] does.
+    ///
+    /// ```
+    /// use std::time::{Duration, SystemTime};
+    /// flotilla::Db::in_memory()?.update(|txn| {
+    ///     txn.put_until("session/7", "anna", SystemTime::now() + Duration::from_secs(60));
+    ///     Ok(())
+    /// })?;
+    /// # Ok::<(), flotilla::Error>(())
+    /// ```
+    pub fn put_until(
+        &mut self,
+        key: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+        end: SystemTime,
+    ) -> &mut Self {
+        self.set(key.as_ref(), Some((value.as_ref(), until(end))))
+    }
+
+    /// Deletes a key; one that does not exist is fine.
+    pub fn delete(&mut self, key: impl AsRef<[u8]>) -> &mut Self {
+        self.set(key.as_ref(), None)
+    }
+
+    /// Deletes all keys of a range, also those that the transaction has written so far.
+    ///
+    /// ```
+    /// let db = flotilla::Db::in_memory()?;
+    /// db.put("crew/anna", "")?;
+    /// db.update(|txn| {
+    ///     txn.delete_range(flotilla::prefix("crew/")).put("crew/bert", "");
+    ///     Ok(())
+    /// })?;
+    /// assert_eq!(db.count(..)?, 1);
+    /// # Ok::<(), flotilla::Error>(())
+    /// ```
+    pub fn delete_range(&mut self, keys: impl KeyRange) -> &mut Self {
+        drop(self.delete_keys(keys.keys()));
+        self
+    }
+
+    /// Deletes a map or a [`BlobMap`](crate::BlobMap) with all its rows, whatever its types are. Returns whether it existed.
+    ///
+    /// ```
+    /// let db = flotilla::Db::in_memory()?;
+    /// db.map(<flotilla::Map>::new("old"))?.put("a", "1")?;
+    /// assert!(db.update(|txn| txn.drop_map("old"))?);
+    /// # Ok::<(), flotilla::Error>(())
+    /// ```
+    ///
+    /// # Errors
+    /// As for [`Db::update`].
+    #[doc(alias = "delete_table", alias = "drop_tree")]
+    pub fn drop_map(&mut self, name: &str) -> Result<bool> {
+        let key = descriptor_key(name);
+        if !(self.get(&key)?).is_some_and(|descriptor| descriptor.starts_with(MAGIC.as_bytes())) {
+            return Ok(false);
+        }
+        self.drops_maps = true;
+        self.delete_keys(rows_of(key.as_bytes()))?;
+        self.write(key.as_bytes(), None).map(|()| true)
+    }
+
+    /// Marks the current state, so that [`Txn::roll_back_to`] can undo later writes. It costs almost nothing.
+    ///
+    /// ```
+    /// let db = flotilla::Db::in_memory()?;
+    /// db.update(|txn| {
+    ///     let before = txn.put("a", "1").savepoint();
+    ///     txn.put("a", "2").put("b", "2");
+    ///     txn.roll_back_to(&before)
+    /// })?;
+    /// assert_eq!((db.get("a")?, db.get("b")?), (Some("1".into()), None));
+    /// # Ok::<(), flotilla::Error>(())
+    /// ```
+    #[must_use]
+    pub fn savepoint(&self) -> TxnSavepoint {
+        TxnSavepoint {
+            state: lock(&self.state).savepoint(),
+            txn: Arc::downgrade(&self.state),
+        }
+    }
+
+    /// Undoes all writes since a savepoint. That savepoint stays usable, and later ones do not. [`Txn::savepoint`] has an example.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Invalid`] for such a later savepoint, and for one of another transaction.
+    #[doc(alias = "restore_savepoint")]
+    pub fn roll_back_to(&self, savepoint: &TxnSavepoint) -> Result<()> {
+        let mut state = self.state()?;
+        if savepoint.txn.as_ptr() != Arc::as_ptr(&self.state) || !state.roll_back(&savepoint.state)
+        {
+            let text = "the savepoint belongs to another transaction, or a rollback to an earlier one has ended it";
+            return Err(Error::new(ErrorKind::Invalid, text));
+        }
+        self.rollbacks.fetch_add(1, Relaxed);
+        Ok(())
+    }
+
+    /// Ends it without a change, as dropping it does.
+    #[doc(alias = "abort")]
+    pub fn cancel(self) {}
+
+    /// Writes all of it, if nothing that was read was changed since the beginning. Gives the revision that this made; for a
+    /// transaction that wrote nothing that of its beginning.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Conflict`] when something was changed; and as for [`Db::write`].
+    pub fn commit(self) -> Result<i64> {
+        let mut lock = self.lock.as_deref().and_then(|lock| locked(lock).take());
+        let proposal = match self.plan(lock.as_mut())? {
+            Plan::Nothing => return Ok(self.snapshot.revision()),
+            Plan::Ready(proposal) => proposal,
+            Plan::NeedsLevel(totals) => {
+                self.proposal(totals, lock.as_ref(), self.db.require_level())?
+            }
+        };
+        self.finish(match lock {
+            Some(lock) => lock.commit(&proposal),
+            None => self.db.commit(&proposal),
+        })
+    }
+
+    /// As [`Txn::commit`], without blocking. The commit of [`Db::begin_exclusive`] blocks all the same.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Conflict`] when something was changed; and as for [`Db::submit`].
+    pub async fn commit_async(self) -> Result<i64> {
+        if self.lock.is_some() {
+            return self.commit();
+        }
+        let proposal = match self.plan(None)? {
+            Plan::Nothing => return Ok(self.snapshot.revision()),
+            Plan::Ready(proposal) => proposal,
+            Plan::NeedsLevel(totals) => {
+                self.proposal(totals, None, self.db.settle_level().await)?
+            }
+        };
+        self.finish(self.db.propose(&proposal, committed)?.await)
+    }
+}
+
+enum Plan {
+    Nothing,
+    Ready(Proposal),
+    /// It should commit with an entry that older members do not know.
+    NeedsLevel(Totals),
+}
+
+/// The commit.
+impl Txn {
+    fn plan(&self, lock: Option<&mut Exclusive>) -> Result<Plan> {
+        let mut state = self.checked_state()?;
+        if state.is_empty() {
+            return Ok(Plan::Nothing);
+        }
+        let is_logged = lock.as_ref().is_some_and(|lock| lock.nonce() != 0);
+        // One long value may leave no room for the deleted ranges in its entry.
+        let is_long = state.buffered_bytes() > BUFFER_BYTES && state.deleted_ranges() > 0;
+        if let Some(lock) = lock.filter(|_| self.may_spill && state.buffered_bytes() > 0)
+            && (state.has_spilled() || is_long)
+        {
+            lock.spill(&mut state)?;
+        }
+        let mut totals = Totals::default();
+        totals.add_buffer(&state)?;
+        let plain = (!is_logged)
+            .then(|| plain(&state, totals, COMPARED_KEYS))
+            .transpose()?;
+        let fits = |plain: &Proposal| plain.command.len() <= self.db.shared().batch_bytes_max;
+        Ok(plain
+            .flatten()
+            .filter(fits)
+            .map_or(Plan::NeedsLevel(totals), Plan::Ready))
+    }
+
+    /// `level` says whether all members know the entry.
+    fn proposal(
+        &self,
+        totals: Totals,
+        lock: Option<&Exclusive>,
+        level: Result<()>,
+    ) -> Result<Proposal> {
+        let state = self.checked_state()?;
+        if let Err(error) = level {
+            return plain(&state, totals, usize::MAX)?.ok_or(error);
+        }
+        let mut commit = state.commit(lock.map_or(0, Exclusive::nonce))?;
+        if prost::Message::encoded_len(&commit) > self.db.shared().batch_bytes_max {
+            (commit.keys, commit.ranges, commit.reads_all) = (Bytes::new(), Bytes::new(), true);
+        }
+        let mut demand = totals.demand(&commit);
+        if let Some(lock) = lock.filter(|_| state.has_spilled()) {
+            (demand.adds, demand.deletes, demand.deletes_many) = (lock.demand()?.adds, 1, true);
+        }
+        let mut proposal = Proposal::of_txn(&TxnOp::Commit(commit), demand);
+        proposal.is_unlimited = self.may_spill;
+        Ok(proposal)
+    }
+
+    fn finish(&self, revision: Result<Option<i64>>) -> Result<i64> {
+        if self.drops_maps {
+            self.db.keyspace_parts().map_drops.fetch_add(1, Relaxed);
+        }
+        revision?.ok_or_else(conflict)
+    }
+}
+
+/// The transaction as a command of etcd's API. `None` if that cannot express it, or if its ranges have more than `keys_max` keys.
+fn plain(state: &Transaction, totals: Totals, keys_max: usize) -> Result<Option<Proposal>> {
+    if totals.has_deadlines || state.deleted_ranges() > 0 {
+        return Ok(None);
+    }
+    let Some(compares) = state.compares(keys_max)? else {
+        return Ok(None);
+    };
+    let mut writes = Vec::with_capacity(totals.puts + totals.deletes);
+    state.for_each_write(|key, put| writes.push(Write::of(key, put)));
+    Proposal::txn(&compares, &writes).map(Some)
+}
+
+/// The ground for maps and tables.
+impl Txn {
+    fn new(db: &Db, snapshot: Snapshot, lock: Option<Arc<Slot>>, is_exclusive: bool) -> Self {
+        let state = Transaction::new(snapshot.view().clone(), !is_exclusive);
+        Self {
+            state: Arc::new(Mutex::new(state)),
+            lock,
+            may_spill: is_exclusive,
+            failure: OnceLock::new(),
+            rollbacks: AtomicU64::new(0),
+            drops_maps: false,
+            snapshot,
+            db: db.clone(),
+        }
+    }
+
+    pub(crate) fn db(&self) -> &Db {
+        &self.db
+    }
+
+    /// Changes whenever a descriptor that it has written may be gone.
+    pub(crate) fn rollbacks(&self) -> u64 {
+        self.rollbacks.load(Relaxed)
+    }
+
+    fn checked_state(&self) -> Result<MutexGuard<'_, Transaction>> {
+        let state = lock(&self.state);
+        self.failure
+            .get()
+            .map_or(Ok(state), |failure| Err(failure.copy()))
+    }
+
+    pub(crate) fn state(&self) -> Result<MutexGuard<'_, Transaction>> {
+        self.snapshot.check()?;
+        self.checked_state()
+    }
+
+    /// Its current state, and what keeps the database open for that.
+    pub(crate) fn view(&self) -> Result<(View, Snapshot)> {
+        Ok((self.state()?.view().clone(), self.snapshot.clone()))
+    }
+
+    fn fail(&self, error: Error) -> Error {
+        self.failure.get_or_init(|| error.copy());
+        error
+    }
+
+    fn set(&mut self, key: &[u8], put: Put<&[u8]>) -> &mut Self {
+        if let Err(error) = self.write(key, put) {
+            self.fail(error);
+        }
+        self
+    }
+
+    pub(crate) fn write(&self, key: &[u8], put: Put<&[u8]>) -> Result<()> {
+        self.write_to(&mut *self.checked_state()?, key, put)
+    }
+
+    pub(crate) fn write_to(
+        &self,
+        state: &mut Transaction,
+        key: &[u8],
+        put: Put<&[u8]>,
+    ) -> Result<()> {
+        let bytes = key.len() + put.map_or(0, |put| put.0.len());
+        if bytes > BATCH_BYTES_MAX - 1_024 && (self.may_spill || key.len() > BATCH_BYTES_MAX) {
+            let text = format!(
+                "a key with its value has {bytes} bytes, which is more than 64 MiB; use a `BlobMap`"
+            );
+            return Err(Error::new(ErrorKind::TooLarge, text));
+        }
+        self.make_room(state, bytes)?;
+        state.write(key, put);
+        Ok(())
+    }
+
+    /// Spills the buffer if it has no room for so many bytes.
+    #[inline]
+    fn make_room(&self, state: &mut Transaction, bytes: usize) -> Result<()> {
+        if self.may_spill
+            && (1..).contains(&state.buffered_bytes())
+            && state.buffered_bytes() + bytes > BUFFER_BYTES
+            && let Some(lock) = self
+                .lock
+                .as_deref()
+                .map(locked)
+                .as_deref_mut()
+                .and_then(Option::as_mut)
+        {
+            lock.spill(state).map_err(|error| self.fail(error))?;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn delete_keys(&self, keys: Keys) -> Result<()> {
+        let mut state = self.checked_state()?;
+        if !self.may_spill || state.deleted_ranges() < DELETED_RANGES_MAX {
+            state.delete_range(keys.into_span(), None);
+            return Ok(());
+        }
+        drop(state);
+        let mut entries = self.range(keys);
+        entries.skip_values();
+        (entries.try_for_each(|entry| self.write(&entry?.key, None)))
+            .map_err(|error| self.fail(error))
+    }
+
+    /// Removes the first key of a range, or its last one, and returns it as `decode` reads it. After an error the key is unchanged.
+    pub(crate) fn pop<T>(
+        &self,
+        keys: &Keys,
+        is_back: bool,
+        decode: impl FnOnce(Entry) -> Result<T>,
+    ) -> Result<Option<T>> {
+        let (mut state, mut row) = (self.state()?, None);
+        let joins = state.deleted_ranges() < DELETED_RANGES_MAX;
+        self.make_room(&mut state, 0)?;
+        let accept = |kv: KeyValue| decode(kv.into()).map(|decoded| row = Some(decoded));
+        state.pop(&keys.clone().into_span(), (is_back, joins), accept)?;
+        Ok(row)
+    }
+
+    /// Writes a map's descriptor, unless it exists.
+    pub(crate) fn create_map(&self, map: &Handle) -> Result<()> {
+        if map.is_stored_as(self.entry(&map.key)?.as_ref())? {
+            return Ok(());
+        }
+        if self.range(rows_of(&map.key)).next().transpose()?.is_some() {
+            return Err(map.is_occupied());
+        }
+        Write::new(&map.key, Some((&[], 0))).check()?;
+        self.write(&map.key, Some((map.descriptor.as_bytes(), Life::Unlimited)))
+    }
+}
+
+/// The keys of a range as a transaction sees them: see [`Txn::range`].
+pub struct TxnEntries {
+    refused: Option<Error>,
+    /// `None` after an error.
+    cursor: Option<Cursor>,
+    /// The last to go.
+    snapshot: Snapshot,
+}
+
+impl fmt::Debug for TxnEntries {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("TxnEntries").finish_non_exhaustive()
+    }
+}
+
+impl TxnEntries {
+    /// Starts again with another range of the same state.
+    pub(crate) fn restart(&mut self, keys: Keys) {
+        self.cursor = (self.cursor.take()).map(|cursor| cursor.over(keys.into_span()));
+    }
+
+    /// From now on it may return empty values.
+    pub(crate) fn skip_values(&mut self) {
+        self.cursor.iter_mut().for_each(Cursor::skip_values);
+    }
+
+    fn step(&mut self, is_back: bool) -> Option<Result<Entry>> {
+        let cursor = self.cursor.as_mut()?;
+        let next = match self
+            .refused
+            .take()
+            .map_or_else(|| self.snapshot.check(), Err)
+        {
+            Ok(()) => cursor.step(is_back)?.map(Entry::from).map_err(Error::from),
+            Err(error) => Err(error),
+        };
+        self.cursor.take_if(|_| next.is_err());
+        Some(next)
+    }
+}
+
+impl Iterator for TxnEntries {
+    type Item = Result<Entry>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        self.step(false)
+    }
+}
+
+impl DoubleEndedIterator for TxnEntries {
+    fn next_back(&mut self) -> Option<Self::Item> {
+        self.step(true)
+    }
+}

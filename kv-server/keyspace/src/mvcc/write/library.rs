@@ -1,0 +1,401 @@
+//! Executes the commands that only the library proposes: large encoded transactions, and the entries of [`TxnOp`].
+
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+use raft_log::Index;
+
+use super::Writer;
+use crate::Error;
+use crate::auth::Identity;
+use crate::mistakes::{Mistake, is_made};
+use crate::mvcc::read::{Fail, Read, behind, continue_if, header, live_bounds};
+use crate::state::draft::{self, DRAFT_PREFIX, DraftKeys, Lock};
+use crate::state::flat_txn::FlatTxn;
+use crate::state::live;
+use crate::state::tables::deadlines::{self, id_of_deadline};
+use crate::state::tally::Seen;
+use crate::state::txn_entry::{
+    Commit, Expire, Life, PART_WRITES, Piece, Put, Rests, Span, Summary, TxnOp, deletion, spans,
+    writes,
+};
+use crate::state::types::CommandResult;
+use flotilla_engine::EngineError;
+use flotilla_proto::command::{Caller, command::Op};
+use flotilla_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, TxnResponse};
+
+/// A part of a draft ends when it has this many bytes.
+const PART_BYTES: usize = 1 << 20;
+
+type Part = Vec<(Bytes, Put<Bytes>)>;
+
+/// A command that the alarms treat alike. They only ask whether it has a put.
+fn like(has_puts: bool) -> Op {
+    match has_puts {
+        true => Op::Put(PutRequest::default()),
+        false => Op::DeleteRange(DeleteRangeRequest::default()),
+    }
+}
+
+impl Writer<'_> {
+    /// Makes the checks of [`Self::execute`] and [`Self::txn`] in the same order, and then runs one part at a time.
+    #[cold]
+    pub(super) fn flat_txn(
+        &mut self,
+        txn: &FlatTxn,
+        caller: Option<&Caller>,
+        index: Index,
+    ) -> Result<CommandResult, Fail> {
+        self.tables.lock.check_free()?;
+        let like = like(txn.puts > 0);
+        self.tables.alarms.check(&like)?;
+        if self.tables.auth.state().is_enabled() {
+            (txn.parts()).try_for_each(|part| self.check_caller(&Op::Txn(part), caller))?;
+        }
+        if self.tables.consul.is_kept() {
+            return self.tables.execute_consul(like, index, &mut self.batch);
+        }
+        txn.check_duplicates()?;
+        let (view, mut responses) = (self.view(), Vec::new());
+        let mut holding = (txn.compares().flatten()).map(|compare| view.holds(&compare));
+        let failed = holding.find(|holds| !matches!(holds, Ok(true)));
+        let succeeded = failed.transpose()?.is_none();
+        drop(holding);
+        if succeeded && !txn.leases().all(|id| self.tables.leases.contains(id)) {
+            return Err(Error::LeaseNotFound.into());
+        }
+        self.counters.add(Seen::Txn, 1);
+        let is_awaited = self.store.awaits_responses(txn.puts + txn.deletes);
+        for part in txn.writes().take_while(|_| succeeded) {
+            let done = self.run(part, &mut [true].iter().copied())?;
+            if is_awaited {
+                responses.extend(done.responses);
+            }
+        }
+        let header = header(self.newest());
+        self.end_revision();
+        Ok(CommandResult::Txn(TxnResponse {
+            header,
+            succeeded,
+            responses,
+        }))
+    }
+
+    /// Executes one entry. An error of the client has changed nothing.
+    pub(super) fn txn_op(
+        &mut self,
+        (op, summary): (TxnOp, Summary),
+        caller: Option<&Caller>,
+        index: Index,
+    ) -> Result<CommandResult, Fail> {
+        if self.tables.consul.is_kept() {
+            let text = "a Consul datacenter does not support the command".to_owned();
+            return Err(Error::Invalid(text).into());
+        }
+        match op {
+            TxnOp::Commit(commit) => return self.commit(&commit, summary, caller),
+            TxnOp::Begin(begin) => {
+                self.admit(is_made(Mistake::FullDiskStopsDeletes), caller)?;
+                (self.tables.lock).begin(begin, index, &mut self.batch.rows)?;
+            }
+            TxnOp::Piece(piece) => {
+                self.admit(summary.has_puts, caller)?;
+                self.add_piece(&piece, summary)?;
+            }
+            // A member proposes these by itself, and no alarm may keep a keyspace locked.
+            TxnOp::Discard(nonce) => {
+                if is_made(Mistake::AlarmKeepsLock) {
+                    self.admit(true, caller)?;
+                }
+                self.tables.lock.end(nonce, &mut self.batch.rows);
+            }
+            TxnOp::Rests(rests) => self.record_rests(&rests)?,
+            TxnOp::Expire(expire) => self.expire_keys(expire)?,
+        }
+        Ok(CommandResult::None)
+    }
+
+    /// Checks the alarms and the caller. The library is always root.
+    fn admit(&self, has_puts: bool, caller: Option<&Caller>) -> Result<(), Error> {
+        if is_made(Mistake::CommitIgnoresAlarms) {
+            return Ok(());
+        }
+        self.tables.alarms.check(&like(has_puts))?;
+        match self.tables.auth.state() {
+            auth if auth.is_enabled() => auth.check_root(caller.and_then(Identity::of).as_ref()),
+            _ => Ok(()),
+        }
+    }
+
+    fn add_piece(&mut self, piece: &Piece, summary: Summary) -> Result<(), Fail> {
+        let mut lock = self.tables.lock.held_by(piece.nonce)?;
+        // The proposer repeats a piece whose outcome it does not know.
+        if piece.number < lock.pieces && !is_made(Mistake::PieceAppliesTwice) {
+            return Ok(());
+        }
+        if piece.number > lock.pieces {
+            return Err(Error::Conflict.into());
+        }
+        let keys = DraftKeys(self.batch.rows.keys, lock.index);
+        let may_roll_back = !piece.savepoints.is_empty() && !is_made(Mistake::DraftLosesVersions);
+        self.batch
+            .rows
+            .changes
+            .reserve(piece.writes.len() + summary.items * (DRAFT_PREFIX + 4));
+        for (key, put) in writes(&piece.writes) {
+            let former = may_roll_back.then(|| self.batch.get(&keys.of(key)));
+            let former = former.transpose()?.flatten();
+            let kept = former.as_ref().map(|former| draft::kept(former, piece));
+            let kept = kept.transpose()?.unwrap_or_default();
+            self.batch.rows.changes.put_with(
+                |out| keys.put(out, key),
+                |out| draft::put_record(out, (piece.number, put), &kept),
+            );
+        }
+        lock.pieces += 1;
+        lock.has_puts |= summary.has_puts;
+        lock.has_leases |= summary.has_leases;
+        self.tables.lock.set(lock, &mut self.batch.rows);
+        Ok(())
+    }
+
+    fn commit(
+        &mut self,
+        commit: &Commit,
+        summary: Summary,
+        caller: Option<&Caller>,
+    ) -> Result<CommandResult, Fail> {
+        let lock = match commit.nonce {
+            0 => self.tables.lock.check_free().map(|()| None)?,
+            nonce => Some(self.tables.lock.held_by(nonce)?),
+        };
+        let draft = lock.filter(|lock| lock.pieces > 0);
+        self.admit(
+            summary.has_puts || draft.is_some_and(|draft| draft.has_puts),
+            caller,
+        )?;
+        let is_whole = commit.pieces == draft.map_or(0, |draft| draft.pieces);
+        if !(is_whole || is_made(Mistake::CommitLacksPieces)) || !self.holds(commit)? {
+            return Err(Error::Conflict.into());
+        }
+        if summary.has_leases || draft.is_some_and(|draft| draft.has_leases) {
+            self.for_each_part(commit, draft, &mut |writer, part| {
+                let is_gone = |(_, put): &(Bytes, Put<Bytes>)| {
+                    matches!(put, Some((_, Life::Lease(id))) if !writer.tables.leases.contains(*id))
+                };
+                match part.iter().any(is_gone) && !is_made(Mistake::CommitIgnoresLeases) {
+                    true => Err(Error::LeaseNotFound.into()),
+                    false => Ok(()),
+                }
+            })?;
+        }
+        self.counters.add(Seen::Txn, 1);
+        self.for_each_part(commit, draft, &mut Self::write_part)?;
+        for span in spans(&commit.deleted) {
+            let (key, end) = span.on_wire();
+            let spares_own = !is_made(Mistake::RangeDeletesLaterPut);
+            self.counters.add(Seen::Delete, 1);
+            self.delete_each(deletion(key, end), spares_own)?;
+        }
+        if lock.is_some() {
+            self.tables.lock.end(commit.nonce, &mut self.batch.rows);
+        }
+        let header = header(self.newest());
+        self.end_revision();
+        Ok(CommandResult::Txn(TxnResponse {
+            header,
+            succeeded: true,
+            responses: Vec::new(),
+        }))
+    }
+
+    /// Whether the reads of a transaction are still current. It needs no history, which members compact at different times.
+    fn holds(&self, commit: &Commit) -> Result<bool, EngineError> {
+        let (view, newest) = (self.view(), self.batch.meta.revision);
+        if commit.reads_all || newest == commit.revision {
+            // A salvage may replay the log with fewer revisions, which must not fail all later transactions.
+            return Ok(newest <= commit.revision || is_made(Mistake::LockReplacesCondition));
+        }
+        for read in spans(&commit.keys) {
+            let changed = view.latest(&read.from)?.map_or(0, |latest| latest.modified);
+            if changed.cast_unsigned() != read.number {
+                return Ok(false);
+            }
+        }
+        for read in spans(&commit.ranges) {
+            let (from, to) = live_bounds(view.keys, &read.from, read.to.as_deref());
+            let (mut count, mut is_old) = (0, true);
+            self.batch.visit(&from, &to, &mut |_, record| {
+                is_old = live::numbers(record)?.0.modified <= commit.revision
+                    || is_made(Mistake::RangeIgnoresRevisions);
+                count += 1;
+                Ok(continue_if(is_old))
+            })?;
+            if !is_old || (count != read.number && !is_made(Mistake::RangeIgnoresCount)) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Passes the writes of a commit to `each`, in the order of their keys.
+    fn for_each_part(
+        &mut self,
+        commit: &Commit,
+        draft: Option<Lock>,
+        each: &mut dyn FnMut(&mut Self, Part) -> Result<(), Fail>,
+    ) -> Result<(), Fail> {
+        let Some(draft) = draft else {
+            let list = &commit.writes;
+            let mut all = writes(list).map(|(key, put)| {
+                let put = put.map(|(value, life)| (list.slice_ref(value), life));
+                (list.slice_ref(key), put)
+            });
+            loop {
+                let part: Part = all.by_ref().take(PART_WRITES).collect();
+                if part.is_empty() {
+                    return Ok(());
+                }
+                each(self, part)?;
+            }
+        };
+        let deleted: Vec<_> = spans(&commit.deleted).collect();
+        let mut next = Some(Bytes::new());
+        while let Some(from) = next {
+            let part;
+            (part, next) = self.read_part(draft, &from, (&commit.undone, &deleted))?;
+            each(self, part)?;
+        }
+        Ok(())
+    }
+
+    /// The next writes of a draft that count, and the key to continue from. Each part has its own snapshot of the engine, because one for
+    /// the whole commit would keep memtables and replaced tables alive.
+    fn read_part(
+        &self,
+        draft: Lock,
+        from: &[u8],
+        (undone, deleted): (&[u32], &[Span]),
+    ) -> Result<(Part, Option<Bytes>), EngineError> {
+        let (from, to) = DraftKeys(self.batch.rows.keys, draft.index).bounds(from, None);
+        let undone = &undone[..if is_made(Mistake::UndoneCommits) {
+            0
+        } else {
+            undone.len()
+        }];
+        let (mut bytes, mut found, mut next) = (Vec::new(), Vec::new(), None);
+        self.batch.stored().visit(&from, &to, &mut |row, record| {
+            let key = &row[DRAFT_PREFIX..];
+            let covering = deleted.get(deleted.partition_point(|span| !span.reaches(key)));
+            let first_piece = covering
+                .filter(|span| span.from <= key)
+                .map_or(0, |span| span.number);
+            if let Some((piece, put)) = draft::newest(record, undone)?
+                && (u64::from(piece) >= first_piece || is_made(Mistake::RangeSparesDraft))
+            {
+                let (start, value) = (bytes.len(), put.map_or(&[][..], |put| put.0));
+                bytes.extend_from_slice(key);
+                bytes.extend_from_slice(value);
+                found.push((start, start + key.len(), bytes.len(), put.map(|put| put.1)));
+            }
+            if found.len() < PART_WRITES && bytes.len() < PART_BYTES {
+                return Ok(ControlFlow::Continue(()));
+            }
+            next = Some(behind(key));
+            Ok(ControlFlow::Break(()))
+        })?;
+        let bytes = Bytes::from(bytes);
+        let part = found.into_iter().map(|(start, middle, end, life)| {
+            let put = life.map(|life| (bytes.slice(middle..end), life));
+            (bytes.slice(start..middle), put)
+        });
+        Ok((part.collect(), next))
+    }
+
+    fn write_part(&mut self, part: Part) -> Result<(), Fail> {
+        if self.events.is_empty() && self.batch.spill.is_none() {
+            self.events.reserve_exact(part.len());
+        }
+        let (mut rest, mut lookups) = (part.into_iter(), self.batch.lookups());
+        while !rest.as_slice().is_empty() {
+            let stored = lookups.next(&mut rest.as_slice().iter().map(|(key, _)| Some(&key[..])));
+            let (key, put) = rest.next().expect("it is not empty");
+            let Some((value, life)) = put else {
+                self.counters.add(Seen::Delete, 1);
+                if let Some(former) = self.batch.live(&key, stored)? {
+                    self.delete(&key, &former)?;
+                }
+                continue;
+            };
+            let lease = match life {
+                Life::Unlimited => 0,
+                Life::Lease(id) => id,
+                Life::Until(ms) => {
+                    let is_taken = |id: &i64| {
+                        self.tables.leases.contains(*id) && !is_made(Mistake::DeadlineSharesLease)
+                    };
+                    let free = (id_of_deadline(ms)..).find(|id| !is_taken(id));
+                    let id = free.expect("leases are fewer than ids");
+                    self.tables.deadlines.cover(id, &mut self.batch);
+                    id
+                }
+            };
+            let put = PutRequest {
+                key,
+                value,
+                lease,
+                ..PutRequest::default()
+            };
+            self.put_checked(put, stored)?;
+        }
+        Ok(())
+    }
+
+    fn record_rests(&mut self, rests: &Rests) -> Result<(), Fail> {
+        for rest in &rests.items {
+            if !self.tables.leases.is_granted(rest.id, rest.granted_index) {
+                continue;
+            }
+            match rest.ms {
+                0 if self.tables.lock.check_free().is_ok() => {
+                    self.revoke(rest.id)?;
+                    self.counters.add(Seen::LeaseExpiry, 1);
+                }
+                ms => (self.tables.leases).checkpoint_exactly(
+                    rest.id,
+                    ms.max(1),
+                    &mut self.batch.rows,
+                ),
+            }
+        }
+        Ok(())
+    }
+
+    fn expire_keys(&mut self, expire: Expire) -> Result<(), Fail> {
+        self.tables.lock.check_free()?;
+        let Some(first) = &self.tables.deadlines.first else {
+            return Ok(());
+        };
+        let last = id_of_deadline(expire.now_ms + u64::from(is_made(Mistake::KeyExpiresEarly)));
+        let (mut due, mut next) = (Vec::new(), None);
+        for row in deadlines::from(&self.batch, self.batch.rows.keys, first) {
+            let (id, key) = row?;
+            if id > last || due.len() >= expire.keys_max as usize {
+                next = Some((id, Bytes::copy_from_slice(&key)));
+                break;
+            }
+            due.push((id, key));
+        }
+        for (id, key) in due {
+            if !self.tables.leases.contains(id)
+                && let Some(former) = self.view().live(&key)?
+            {
+                self.counters.add(Seen::Delete, 1);
+                self.delete(&key, &former)?;
+            }
+        }
+        self.tables.deadlines.set(next, &mut self.batch);
+        self.end_revision();
+        Ok(())
+    }
+}

@@ -1,0 +1,387 @@
+//! The log entries of the library's transactions. They are fields of the same message as the operations of `flotilla.Command`, and need
+//! the protocol level `LIBRARY`.
+//!
+//! Lists stay encoded, because a decoded item takes many times the bytes of a short key. Their numbers are varints:
+//!
+//! ```text
+//! write:  key length | key | change
+//! change: value length * 4 + kind | the lease or the deadline, for kinds 2 and 3 | value
+//! kind:   0 delete, 1 put, 2 put with a lease, 3 put with a deadline
+//! span:   number | length | first key | length | exclusive end, which is empty if there is no end
+//! ```
+
+use bytes::{BufMut, Bytes};
+use prost::encoding::{decode_varint, encode_varint};
+use prost::{Message, Oneof};
+
+use crate::mvcc::check::KEY_BYTES_MAX;
+use flotilla_proto::command::command::Op;
+use flotilla_proto::etcdserverpb::request_op::Request;
+use flotilla_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
+
+/// The writes that are decoded at a time.
+pub(crate) const PART_WRITES: usize = if cfg!(test) { 3 } else { 2_048 };
+
+/// An entry.
+#[derive(Clone, PartialEq, Oneof)]
+pub enum TxnOp {
+    /// Applies a transaction as one revision, and releases its lock.
+    #[prost(message, tag = "19")]
+    Commit(Commit),
+    /// Takes the write lock, and starts an empty draft.
+    #[prost(message, tag = "20")]
+    Begin(Begin),
+    /// Adds writes to the draft.
+    #[prost(message, tag = "21")]
+    Piece(Piece),
+    /// Releases the lock with this nonce, and removes its draft.
+    #[prost(fixed64, tag = "22")]
+    Discard(u64),
+    /// Checkpoints leases to the millisecond.
+    #[prost(message, tag = "23")]
+    Rests(Rests),
+    /// Deletes keys whose deadline has passed.
+    #[prost(message, tag = "24")]
+    Expire(Expire),
+}
+
+/// See [`TxnOp::Commit`].
+#[derive(Clone, PartialEq, Message)]
+pub struct Commit {
+    /// A revision at which the conditions held.
+    #[prost(int64, tag = "1")]
+    pub revision: i64,
+    /// The condition that no key has changed since.
+    #[prost(bool, tag = "2")]
+    pub reads_all: bool,
+    /// Spans without an end: each key must have the span's number as its mod revision, or be absent for 0.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub keys: Bytes,
+    /// Each span must have as many keys as its number says, and none newer than `revision`.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub ranges: Bytes,
+    /// Ascending, disjoint spans to delete. Each also hides the draft's writes in the pieces below its number.
+    #[prost(bytes = "bytes", tag = "5")]
+    pub deleted: Bytes,
+    /// Writes with ascending keys. A commit with a draft has none.
+    #[prost(bytes = "bytes", tag = "6")]
+    pub writes: Bytes,
+    /// The nonce of its lock; 0 if it has logged none.
+    #[prost(fixed64, tag = "7")]
+    pub nonce: u64,
+    /// The number of pieces that the draft must have.
+    #[prost(uint32, tag = "8")]
+    pub pieces: u32,
+    /// The pieces that were rolled back, as the ascending bounds of half-open intervals.
+    #[prost(uint32, repeated, tag = "9")]
+    pub undone: Vec<u32>,
+}
+
+/// See [`TxnOp::Begin`].
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct Begin {
+    /// A random number other than 0, by which later entries name the lock.
+    #[prost(fixed64, tag = "1")]
+    pub nonce: u64,
+    /// The member that runs the transaction.
+    #[prost(fixed64, tag = "2")]
+    pub member: u64,
+}
+
+/// See [`TxnOp::Piece`].
+#[derive(Clone, PartialEq, Message)]
+pub struct Piece {
+    /// The nonce of the lock.
+    #[prost(fixed64, tag = "1")]
+    pub nonce: u64,
+    /// Its position in the draft, from 0.
+    #[prost(uint32, tag = "2")]
+    pub number: u32,
+    /// Writes with ascending keys.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub writes: Bytes,
+    /// For each savepoint, the number of pieces that preceded it. The draft keeps the writes that a rollback would restore.
+    #[prost(uint32, repeated, tag = "4")]
+    pub savepoints: Vec<u32>,
+    /// As [`Commit::undone`].
+    #[prost(uint32, repeated, tag = "5")]
+    pub undone: Vec<u32>,
+}
+
+/// See [`TxnOp::Rests`].
+#[derive(Clone, PartialEq, Message)]
+pub struct Rests {
+    /// One for each lease.
+    #[prost(message, repeated, tag = "1")]
+    pub items: Vec<Rest>,
+}
+
+/// The remaining time of a lease.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct Rest {
+    /// The lease.
+    #[prost(int64, tag = "1")]
+    pub id: i64,
+    /// The index of the entry that granted it.
+    #[prost(uint64, tag = "2")]
+    pub granted_index: u64,
+    /// Milliseconds. With 0 the lease expires.
+    #[prost(uint64, tag = "3")]
+    pub ms: u64,
+}
+
+/// See [`TxnOp::Expire`].
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct Expire {
+    /// The proposer's clock, in milliseconds since 1970.
+    #[prost(uint64, tag = "1")]
+    pub now_ms: u64,
+    /// The most keys to delete; the earliest deadlines come first.
+    #[prost(uint32, tag = "2")]
+    pub keys_max: u32,
+}
+
+impl Expire {
+    /// The entry for this time since 1970.
+    #[must_use]
+    pub fn at(now: std::time::Duration) -> Self {
+        Self {
+            now_ms: now.as_millis().try_into().unwrap_or(u64::MAX),
+            keys_max: 2_000,
+        }
+    }
+}
+
+/// The end of a key that nobody deletes or overwrites.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Life {
+    /// It has none.
+    Unlimited,
+    /// That of this lease.
+    Lease(i64),
+    /// This time, in milliseconds since 1970.
+    Until(u64),
+}
+
+/// The value and the life of a put; `None` for a deletion.
+pub type Put<V> = Option<(V, Life)>;
+
+/// Appends a change.
+#[inline]
+pub(crate) fn put_change(out: &mut impl BufMut, put: Put<&[u8]>) {
+    let (value, kind, number) = match put {
+        None => (&[][..], 0, None),
+        Some((value, Life::Unlimited)) => (value, 1, None),
+        Some((value, Life::Lease(id))) => (value, 2, Some(id.cast_unsigned())),
+        Some((value, Life::Until(ms))) => (value, 3, Some(ms)),
+    };
+    encode_varint((value.len() as u64) << 2 | kind, out);
+    if let Some(number) = number {
+        encode_varint(number, out);
+    }
+    out.put_slice(value);
+}
+
+/// Takes a change off the front. The outer `None` means that it is malformed.
+#[inline]
+pub(crate) fn take_change<'a>(bytes: &mut &'a [u8]) -> Option<Put<&'a [u8]>> {
+    let head = decode_varint(bytes).ok()?;
+    let life = match head & 3 {
+        0 => return Some(None),
+        1 => Life::Unlimited,
+        2 => Life::Lease(decode_varint(bytes).ok()?.cast_signed()),
+        _ => Life::Until(decode_varint(bytes).ok()?),
+    };
+    Some(Some((
+        bytes.split_off(..usize::try_from(head >> 2).ok()?)?,
+        life,
+    )))
+}
+
+#[inline]
+pub(crate) fn put_key(out: &mut Vec<u8>, key: &[u8]) {
+    encode_varint(key.len() as u64, out);
+    out.extend_from_slice(key);
+}
+
+#[inline]
+fn take_key<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let len = usize::try_from(decode_varint(bytes).ok()?).ok()?;
+    bytes.split_off(..len)
+}
+
+/// Appends a write.
+#[inline]
+pub fn put_write(out: &mut Vec<u8>, key: &[u8], put: Put<&[u8]>) {
+    put_key(out, key);
+    put_change(out, put);
+}
+
+#[inline]
+pub(crate) fn take_write<'a>(bytes: &mut &'a [u8]) -> Option<(&'a [u8], Put<&'a [u8]>)> {
+    Some((take_key(bytes)?, take_change(bytes)?))
+}
+
+/// The writes of a list that [`Summary::of`] has accepted.
+pub(crate) fn writes(mut list: &[u8]) -> impl Iterator<Item = (&[u8], Put<&[u8]>)> {
+    std::iter::from_fn(move || take_write(&mut list))
+}
+
+/// The keys from `from` up to, but not including, `to`, with a number whose meaning depends on the list.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Span {
+    /// The first key.
+    pub from: Bytes,
+    /// `None` if there is no end.
+    pub to: Option<Bytes>,
+    /// See the list.
+    pub number: u64,
+}
+
+impl Span {
+    /// Appends it to a list.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        encode_varint(self.number, out);
+        put_key(out, &self.from);
+        put_key(out, self.to.as_deref().unwrap_or_default());
+    }
+
+    /// Whether it ends after this key.
+    #[inline]
+    pub(crate) fn reaches(&self, key: &[u8]) -> bool {
+        self.to.as_deref().is_none_or(|to| key < to)
+    }
+
+    /// Whether no key can lie in it. Keys are not empty, so none is below a zero byte.
+    pub(crate) fn is_empty(&self) -> bool {
+        !self.reaches(&self.from) || !self.reaches(&[0])
+    }
+
+    /// Its first key and its end as etcd's requests have them. It must not be empty.
+    pub(crate) fn on_wire(&self) -> (Bytes, Bytes) {
+        let zero = Bytes::from_static(&[0]);
+        let from = (&self.from).max(&zero).clone();
+        (from, self.to.clone().unwrap_or(zero))
+    }
+
+    fn take(list: &Bytes, rest: &mut &[u8]) -> Option<Self> {
+        let number = decode_varint(rest).ok()?;
+        let (from, to) = (take_key(rest)?, take_key(rest)?);
+        Some(Self {
+            from: list.slice_ref(from),
+            to: (!to.is_empty()).then(|| list.slice_ref(to)),
+            number,
+        })
+    }
+}
+
+/// The spans of a list that [`Summary::of`] has accepted.
+pub(crate) fn spans(list: &Bytes) -> impl Iterator<Item = Span> {
+    let mut rest = &list[..];
+    std::iter::from_fn(move || Span::take(list, &mut rest))
+}
+
+/// Whether a piece lies in one of the intervals of [`Commit::undone`].
+pub(crate) fn is_undone(undone: &[u32], piece: u32) -> bool {
+    undone.partition_point(|bound| *bound <= piece) % 2 == 1
+}
+
+/// Facts about the lists of an entry.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(crate) struct Summary {
+    /// Writes and spans.
+    pub(crate) items: usize,
+    pub(crate) has_puts: bool,
+    pub(crate) has_leases: bool,
+    pub(crate) has_deadlines: bool,
+}
+
+impl Summary {
+    /// Validates the lists. `None` if one is malformed, or if the writes have invalid or unsorted keys.
+    pub(crate) fn of(op: &TxnOp) -> Option<Self> {
+        let mut summary = Self::default();
+        let mut rest = match op {
+            TxnOp::Piece(piece) => &piece.writes[..],
+            TxnOp::Commit(commit) => {
+                for list in [&commit.keys, &commit.ranges, &commit.deleted] {
+                    let mut rest = &list[..];
+                    while !rest.is_empty() {
+                        Span::take(list, &mut rest).filter(|span| !span.is_empty())?;
+                        summary.items += 1;
+                    }
+                }
+                Some(&commit.writes[..]).filter(|own| own.is_empty() || commit.pieces == 0)?
+            }
+            TxnOp::Begin(_) | TxnOp::Discard(_) | TxnOp::Rests(_) | TxnOp::Expire(_) => &[],
+        };
+        let mut last = &[][..];
+        while !rest.is_empty() {
+            let (key, put) = take_write(&mut rest)?;
+            if key <= last || (put.is_some() && key.len() > KEY_BYTES_MAX) {
+                return None;
+            }
+            last = key;
+            summary.items += 1;
+            summary.has_puts |= put.is_some();
+            summary.has_leases |= matches!(put, Some((_, Life::Lease(_))));
+            summary.has_deadlines |= matches!(put, Some((_, Life::Until(_))));
+        }
+        Some(summary)
+    }
+}
+
+/// The deletion of a key, or of a range as etcd's requests have it.
+pub(crate) fn deletion(key: Bytes, range_end: Bytes) -> DeleteRangeRequest {
+    DeleteRangeRequest {
+        key,
+        range_end,
+        prev_kv: false,
+    }
+}
+
+impl TxnOp {
+    /// The command for the log.
+    #[must_use]
+    pub fn to_bytes(&self) -> Bytes {
+        let mut out = Vec::with_capacity(self.encoded_len());
+        self.encode(&mut out);
+        out.into()
+    }
+}
+
+impl Commit {
+    /// Transactions of a bounded size that name the keys of its deletions and its own writes. They are for inspection only.
+    pub(crate) fn into_parts(self) -> impl Iterator<Item = Op> {
+        let (mut deleted, mut list) = (self.deleted, self.writes);
+        let mut requests = std::iter::from_fn(move || {
+            let mut rest = &deleted[..];
+            if let Some(span) = Span::take(&deleted, &mut rest) {
+                deleted = deleted.slice_ref(rest);
+                let (key, end) = span.on_wire();
+                return Some(Request::RequestDeleteRange(deletion(key, end)));
+            }
+            let mut rest = &list[..];
+            let (key, put) = take_write(&mut rest)?;
+            let key = list.slice_ref(key);
+            let request = match put {
+                None => Request::RequestDeleteRange(deletion(key, Bytes::new())),
+                Some(_) => Request::RequestPut(PutRequest {
+                    key,
+                    ..PutRequest::default()
+                }),
+            };
+            list = list.slice_ref(rest);
+            Some(request)
+        });
+        std::iter::from_fn(move || {
+            let part = requests.by_ref().take(PART_WRITES).map(Some);
+            let success: Vec<_> = part.map(|request| RequestOp { request }).collect();
+            (!success.is_empty()).then(|| {
+                Op::Txn(TxnRequest {
+                    success,
+                    ..TxnRequest::default()
+                })
+            })
+        })
+    }
+}

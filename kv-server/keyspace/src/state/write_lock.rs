@@ -1,0 +1,281 @@
+//! A member's side of a keyspace's write lock. Ordinary writes share it until they have their outcome, and an exclusive transaction has
+//! it alone. Waiters get it in the order of their arrival.
+//!
+//! It also counts as taken while the replicated [`Lock`] exists, which is how a transaction stops the writes of other members.
+//!
+//! The lock only provides progress. Every commit carries a condition, so a write that bypasses the lock causes a conflict and no loss.
+
+use std::collections::VecDeque;
+use std::fmt;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use multiraft::{HostError, reply};
+
+use super::draft::Lock;
+
+/// The limits of the queue are those of a group's inbox.
+const WAITERS_MAX: usize = 16_384;
+const WAITING_BYTES_MAX: usize = 16 << 20;
+
+/// Gets the lock on any thread, and must not block. The errors are `Busy` for a full queue, and `Stopped`.
+pub type Waiter = Box<dyn FnOnce(Result<Guard, HostError>) + Send>;
+
+/// How a waiter asks for the lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Claim {
+    /// A write that holds this many bytes while it waits.
+    Shared(usize),
+    /// A write that the state machine has refused with `Locked`. Such writes go first, in the order of their numbers, and only after all
+    /// writes in flight have their outcome.
+    Again(u64),
+    /// An exclusive transaction.
+    Exclusive,
+}
+
+#[derive(Default)]
+struct State {
+    shared: usize,
+    is_exclusive: bool,
+    /// The nonce that the exclusive holder has logged, or is about to.
+    nonce: Option<u64>,
+    logged: Option<Lock>,
+    waiters: VecDeque<(Claim, Waiter)>,
+    waiting_bytes: usize,
+    /// A thread is calling a waiter, whose write must be proposed before any later one.
+    is_granting: bool,
+    /// A write was refused since the last time that none was in flight.
+    must_drain: bool,
+    is_closed: bool,
+    /// The lessor has expiries that it could not propose.
+    is_expiry_waiting: bool,
+    /// It has proposed some since the last exclusive transaction began.
+    has_expired: bool,
+}
+
+impl State {
+    fn admits(&self, claim: Claim) -> bool {
+        let needs_drain = claim == Claim::Exclusive || self.must_drain;
+        !self.is_exclusive && self.logged.is_none() && (self.shared == 0 || !needs_drain)
+    }
+
+    fn is_idle(&self) -> bool {
+        self.waiters.is_empty() && !self.is_granting
+    }
+}
+
+/// See the module.
+#[derive(Default)]
+pub struct WriteLock(Mutex<State>);
+
+impl fmt::Debug for WriteLock {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("WriteLock").finish_non_exhaustive()
+    }
+}
+
+/// Releases the lock when it is dropped.
+#[derive(Debug)]
+pub struct Guard {
+    lock: Arc<WriteLock>,
+    is_exclusive: bool,
+}
+
+impl WriteLock {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn take(self: &Arc<Self>, state: &mut State, claim: Claim) -> Guard {
+        let (lock, is_exclusive) = (Arc::clone(self), claim == Claim::Exclusive);
+        state.shared += usize::from(!is_exclusive);
+        (state.is_exclusive, state.must_drain) = (is_exclusive, false);
+        Guard { lock, is_exclusive }
+    }
+
+    /// Takes the lock if that needs no wait.
+    #[inline]
+    pub fn try_lock(self: &Arc<Self>, claim: Claim) -> Option<Guard> {
+        let mut state = self.state();
+        (state.is_idle() && state.admits(claim)).then(|| self.take(&mut state, claim))
+    }
+
+    /// Calls `waiter` with the lock, perhaps before it returns.
+    pub fn lock_with(self: &Arc<Self>, claim: Claim, waiter: Waiter) {
+        let (mut state, mut at) = (self.state(), None);
+        let refusal = match claim {
+            _ if state.is_closed => Some(HostError::Stopped),
+            Claim::Again(number) => {
+                let is_earlier =
+                    |(other, _): &(Claim, _)| matches!(other, Claim::Again(n) if *n <= number);
+                (at, state.must_drain) = (Some(state.waiters.partition_point(is_earlier)), true);
+                None
+            }
+            _ if state.waiters.len() >= WAITERS_MAX => Some(HostError::Busy),
+            Claim::Shared(1..) if state.waiting_bytes >= WAITING_BYTES_MAX => Some(HostError::Busy),
+            Claim::Shared(bytes) => {
+                state.waiting_bytes += bytes;
+                None
+            }
+            Claim::Exclusive => None,
+        };
+        if let Some(refusal) = refusal {
+            drop(state);
+            return waiter(Err(refusal));
+        }
+        let at = at.unwrap_or(state.waiters.len());
+        state.waiters.insert(at, (claim, waiter));
+        self.grant(state);
+    }
+
+    /// Waits for the lock. A future that is dropped releases the lock as soon as it gets it.
+    pub fn lock(
+        self: &Arc<Self>,
+        claim: Claim,
+    ) -> impl Future<Output = Result<Guard, HostError>> + use<> {
+        let (sender, receiver) = reply::channel();
+        self.lock_with(claim, Box::new(move |guard| sender.send(guard)));
+        async move { receiver.await.unwrap_or(Err(HostError::Stopped)) }
+    }
+
+    /// Passes the lock to the waiters that can have it now.
+    fn grant<'a>(self: &'a Arc<Self>, mut state: MutexGuard<'a, State>) {
+        while !state.is_granting
+            && (state.waiters.front()).is_some_and(|(claim, _)| state.admits(*claim))
+            && let Some((claim, waiter)) = state.waiters.pop_front()
+        {
+            if let Claim::Shared(bytes) = claim {
+                state.waiting_bytes -= bytes;
+            }
+            let guard = self.take(&mut state, claim);
+            state.is_granting = true;
+            drop(state);
+            waiter(Ok(guard));
+            state = self.state();
+            state.is_granting = false;
+        }
+    }
+
+    /// Fails all waiters, now and later.
+    pub fn close(&self) {
+        let mut state = self.state();
+        (state.is_closed, state.waiting_bytes) = (true, 0);
+        let waiters = std::mem::take(&mut state.waiters);
+        drop(state);
+        for (_, waiter) in waiters {
+            waiter(Err(HostError::Stopped));
+        }
+    }
+
+    /// Called by the state machine.
+    pub(crate) fn publish(self: &Arc<Self>, logged: Option<Lock>) {
+        let mut state = self.state();
+        state.logged = logged;
+        self.grant(state);
+    }
+
+    /// The replicated lock, unless a transaction of this process holds it.
+    #[must_use]
+    pub fn foreign(&self) -> Option<Lock> {
+        let state = self.state();
+        state.logged.filter(|lock| Some(lock.nonce) != state.nonce)
+    }
+
+    /// Whether the lessor may propose expiries. They cannot wait in the queue, because a renewal could overtake them there.
+    pub(crate) fn allow_expiry(&self) -> bool {
+        let mut state = self.state();
+        state.is_expiry_waiting = state.is_exclusive || state.logged.is_some();
+        state.has_expired |= !state.is_expiry_waiting;
+        !state.is_expiry_waiting
+    }
+
+    /// Whether the next exclusive transaction should leave the lock free until the lessor's next tick. With `gives_up`, the lessor has to
+    /// ask again.
+    #[must_use]
+    pub fn is_expiry_waiting(&self, gives_up: bool) -> bool {
+        let mut state = self.state();
+        state.is_expiry_waiting &= !gives_up;
+        state.is_expiry_waiting
+    }
+}
+
+impl Guard {
+    /// Precedes the proposal of `Begin`, so that the member does not take the lock for an abandoned one.
+    pub fn register(&self, nonce: u64) {
+        self.lock.state().nonce = Some(nonce);
+    }
+
+    /// Whether expiries may be in flight. They have no reply, so the holder must wait for an entry of its own.
+    #[must_use]
+    pub fn take_expiries(&self) -> bool {
+        std::mem::take(&mut self.lock.state().has_expired)
+    }
+}
+
+impl Drop for Guard {
+    #[inline]
+    fn drop(&mut self) {
+        let mut state = self.lock.state();
+        match self.is_exclusive {
+            true => (state.is_exclusive, state.nonce) = (false, None),
+            false => state.shared -= 1,
+        }
+        if !state.waiters.is_empty() {
+            self.lock.grant(state);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    type Granted = Arc<Mutex<Vec<(&'static str, Result<Guard, HostError>)>>>;
+
+    fn ask(lock: &Arc<WriteLock>, granted: &Granted, name: &'static str, claim: Claim) {
+        let granted = Arc::clone(granted);
+        let waiter = move |guard| granted.lock().unwrap().push((name, guard));
+        lock.lock_with(claim, Box::new(waiter));
+    }
+
+    /// The names of those that have the lock, which they then release.
+    fn release(granted: &Granted) -> Vec<&'static str> {
+        let all = std::mem::take(&mut *granted.lock().unwrap());
+        let names = all
+            .iter()
+            .map(|(name, guard)| guard.as_ref().map(|_| *name));
+        names.map(Result::unwrap).collect()
+    }
+
+    #[test]
+    fn waiters_get_the_lock_in_order_and_refused_writes_first() {
+        let (lock, granted) = (Arc::<WriteLock>::default(), Granted::default());
+        let in_flight = lock.try_lock(Claim::Shared(0)).unwrap();
+        ask(&lock, &granted, "update", Claim::Exclusive);
+        assert!(lock.try_lock(Claim::Shared(0)).is_none());
+        ask(&lock, &granted, "a", Claim::Shared(1));
+        ask(&lock, &granted, "b", Claim::Shared(1));
+        ask(&lock, &granted, "second", Claim::Again(2));
+        ask(&lock, &granted, "first", Claim::Again(1));
+        assert!(release(&granted).is_empty());
+        drop(in_flight);
+        assert_eq!(release(&granted), ["first", "second"]);
+        assert!(!lock.allow_expiry() && lock.is_expiry_waiting(false));
+        assert_eq!(release(&granted), ["update"]);
+        assert_eq!(release(&granted), ["a", "b"]);
+        assert!(lock.allow_expiry());
+        assert!(lock.try_lock(Claim::Exclusive).unwrap().take_expiries());
+    }
+
+    #[test]
+    fn full_queue_refuses_and_close_ends_all_waits() {
+        let (lock, granted) = (Arc::<WriteLock>::default(), Granted::default());
+        let _held = lock.try_lock(Claim::Exclusive).unwrap();
+        ask(&lock, &granted, "large", Claim::Shared(WAITING_BYTES_MAX));
+        ask(&lock, &granted, "refused", Claim::Shared(1));
+        lock.close();
+        ask(&lock, &granted, "late", Claim::Exclusive);
+        let granted = granted.lock().unwrap();
+        let errors = granted.iter().map(|(_, guard)| guard.as_ref().unwrap_err());
+        assert!(errors.eq([&HostError::Busy, &HostError::Stopped, &HostError::Stopped]));
+    }
+}

@@ -1,0 +1,30 @@
+//! The library's transactions on an etcd keyspace, without IO: the caller proposes the entries. This module is internal.
+//!
+//! A [`Transaction`] reads one snapshot and buffers its writes. An *optimistic* one tracks its reads, and commits them as conditions. An
+//! *exclusive* one holds the keyspace's [`WriteLock`], and commits on the condition that no key has changed.
+//!
+//! Only an exclusive transaction may outgrow its buffer. It then logs the lock with [`Begin`], and each full buffer as a [`Piece`] of its
+//! draft, which the engine sorts. Its [`Commit`] moves the draft into the keyspace as one revision. If the transaction fails, or its
+//! process dies, a member proposes `Discard`. In a cluster every exclusive transaction logs its lock, so that all members wait.
+//!
+//! `docs/internals/library.md` has the design.
+
+mod cursor;
+mod pop;
+mod reads;
+mod spans;
+mod transaction;
+mod tree;
+mod view;
+
+pub use crate::state::draft::Lock;
+pub use crate::state::tables::deadlines::{deadline_of_id, id_of_deadline};
+pub use crate::state::tables::lock::changes_keys;
+pub use crate::state::txn_entry::{
+    Begin, Commit, Expire, Life, Piece, Put, Rest, Rests, Span, TxnOp, put_write,
+};
+pub use crate::state::write_lock::{Claim, Guard, Waiter, WriteLock};
+pub use cursor::{Cursor, lock};
+pub use spans::Spans;
+pub use transaction::{Savepoint, Transaction};
+pub use view::View;

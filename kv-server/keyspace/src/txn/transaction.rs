@@ -1,0 +1,380 @@
+//! The state of one transaction in the process that runs it.
+
+use std::ops::Range;
+use std::sync::{Arc, Weak};
+
+use bytes::Bytes;
+
+use super::pop::Parked;
+use super::reads::Reads;
+use super::spans::Spans;
+use super::tree::Keyed;
+use super::view::{Draft, Row, View};
+use crate::Error;
+use crate::mistakes::{Mistake, is_made};
+use crate::mvcc::entries::StoreSnapshot;
+use crate::mvcc::read::{Fail, behind};
+use crate::state::draft::{DraftKeys, Lock};
+use crate::state::store::Store;
+use crate::state::txn_entry::{Commit, Piece, Put, Span};
+use flotilla_proto::etcdserverpb::Compare;
+use flotilla_proto::mvccpb::KeyValue;
+
+/// The memory of a buffered write beside its bytes.
+const ROW_BYTES: usize = 72;
+
+/// A state that a transaction can return to.
+#[derive(Clone, Debug)]
+pub struct Savepoint {
+    view: View,
+    buffered: usize,
+    pieces: u32,
+    number: u64,
+    /// Tells the transaction that its draft must keep the versions as of `pieces`.
+    _pin: Arc<()>,
+}
+
+/// See [the module](super).
+pub struct Transaction {
+    pub(super) view: View,
+    /// `None` for a transaction that depends on all keys.
+    pub(super) reads: Option<Reads>,
+    /// Counts the changes of `view`.
+    pub(super) changes: u64,
+    /// Spans in which `view` is known to have no key.
+    pub(super) empty: Spans,
+    pub(super) parked: Option<Box<Parked>>,
+    /// Disjoint spans with the number of their keys in `view`.
+    lengths: Spans,
+    /// The memory of the buffer.
+    buffered: usize,
+    scratch: Vec<u8>,
+    pieces: u32,
+    undone: Vec<u32>,
+    /// The pins of savepoints, by the number of pieces before them.
+    pins: Vec<(u32, Weak<()>)>,
+    savepoints: u64,
+    /// The numbers of the savepoints that rollbacks have invalidated, in order.
+    invalid: Vec<Range<u64>>,
+}
+
+impl std::fmt::Debug for Transaction {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Transaction").finish_non_exhaustive()
+    }
+}
+
+/// Reads.
+impl Transaction {
+    /// Without `tracks_reads`, the commit requires that no key has changed.
+    #[must_use]
+    pub fn new(snapshot: StoreSnapshot, tracks_reads: bool) -> Self {
+        Self {
+            view: View {
+                snapshot,
+                draft: None,
+                buffer: Default::default(),
+                deleted: Spans::default(),
+            },
+            reads: tracks_reads.then(Reads::default),
+            changes: 0,
+            empty: Spans::default(),
+            parked: None,
+            lengths: Spans::default(),
+            buffered: 0,
+            scratch: Vec::new(),
+            pieces: 0,
+            undone: Vec::new(),
+            pins: Vec::new(),
+            savepoints: 0,
+            invalid: Vec::new(),
+        }
+    }
+
+    pub(super) fn is_at(&self, changes: u64) -> bool {
+        self.changes == changes || is_made(Mistake::OldCursorMarksEmpty)
+    }
+
+    /// The current state. Reads through it are not tracked.
+    #[must_use]
+    pub fn view(&self) -> &View {
+        &self.view
+    }
+
+    /// A key, or `None` when there is no such key.
+    ///
+    /// # Errors
+    /// The engine's, as for all reads.
+    pub fn get(&mut self, key: &[u8]) -> Result<Option<KeyValue>, Error> {
+        if let Some(own) = self.view.own(key)? {
+            return Ok(own);
+        }
+        let found = self.view.snapshot.get(key)?;
+        // Nobody can write the empty key.
+        if let Some(reads) = self.reads.as_mut().filter(|_| !key.is_empty()) {
+            let changed = found.as_ref().map_or(0, |kv| kv.mod_revision);
+            reads.keys.insert(Bytes::copy_from_slice(key), changed);
+        }
+        Ok(found)
+    }
+
+    /// The number of keys in a range. With `maintains`, each later write to the range updates it with one lookup.
+    ///
+    /// # Errors
+    /// The engine's.
+    pub fn count(&mut self, mut range: Span, maintains: bool) -> Result<u64, Error> {
+        let known = self.lengths.first_in(&range);
+        if let Some(known) = known.filter(|it| (&it.from, &it.to) == (&range.from, &range.to)) {
+            return Ok(known.number);
+        }
+        let maintains = maintains && known.is_none() && !range.is_empty();
+        range.number = 0;
+        if let Some(reads) = &mut self.reads {
+            reads.ranges.insert(range.clone());
+        }
+        let number = self.view.count(&range)?;
+        if maintains {
+            self.lengths.set(Span { number, ..range });
+        }
+        Ok(number)
+    }
+}
+
+/// Writes.
+impl Transaction {
+    /// Puts or deletes a key, which must be shorter than 4 GiB. It cannot fail: a count that it cannot update is computed again.
+    pub fn write(&mut self, key: &[u8], put: Put<&[u8]>) {
+        let contains = |range: &Span| range.from <= key && range.reaches(key);
+        (self.parked).take_if(|it| contains(&it.range) && !is_made(Mistake::PopMissesWrite));
+        if let Some(mut length) = self.lengths.find(key).cloned() {
+            let existed = self.view.own(key).and_then(|own| match own {
+                Some(own) => Ok(own.is_some()),
+                None => self.view.snapshot.contains(key),
+            });
+            match existed {
+                Ok(existed) => {
+                    length.number = length.number + u64::from(put.is_some()) - u64::from(existed);
+                    self.lengths.set(length);
+                }
+                Err(_) => self.lengths.remove(&length),
+            }
+        }
+        if put.is_some() && self.empty.find(key).is_some() && !is_made(Mistake::PutStaysEmpty) {
+            let (from, to) = (Bytes::copy_from_slice(key), Some(behind(key)));
+            self.empty.cut(&Span {
+                from,
+                to,
+                number: 0,
+            });
+        }
+        let row = Row::new(key, put, &mut self.scratch);
+        self.buffered += row.write.len() + ROW_BYTES;
+        let replaced = self.view.buffer.insert(row);
+        self.buffered -= replaced.map_or(0, |row| row.write.len() + ROW_BYTES);
+        self.changes += 1;
+    }
+
+    /// Deletes the keys of a range. `known` is their number, if the caller has just seen them.
+    pub fn delete_range(&mut self, range: Span, known: Option<u64>) {
+        if range.is_empty() {
+            return;
+        }
+        self.parked = None;
+        let mut inside = None;
+        while let Some(mut length) = self.lengths.first_in(&range).cloned() {
+            self.lengths.remove(&length);
+            let contains = length.from <= range.from
+                && (length.to.as_deref()).is_none_or(|to| !range.reaches(to));
+            let count = || known.or_else(|| self.view.count(&range).ok());
+            if let Some(count) = contains.then(count).flatten() {
+                length.number -= count;
+                inside = Some(length);
+            }
+        }
+        inside
+            .into_iter()
+            .for_each(|length| self.lengths.set(length));
+        let buffer = &mut self.view.buffer;
+        while let Some(row) = buffer.seek(|key| *key < range.from, false)
+            && range.reaches(row.key())
+        {
+            let row = row.clone();
+            buffer.remove(row.key());
+            self.buffered -= row.write.len() + ROW_BYTES;
+        }
+        let number = self.pieces.into();
+        self.view.deleted.insert(Span { number, ..range });
+        self.changes += 1;
+    }
+
+    /// The number of deleted ranges, which stay in memory.
+    #[must_use]
+    pub fn deleted_ranges(&self) -> usize {
+        self.view.deleted.len()
+    }
+
+    /// Marks the current state.
+    pub fn savepoint(&mut self) -> Savepoint {
+        let last = self
+            .pins
+            .last()
+            .filter(|(pieces, _)| *pieces == self.pieces);
+        let pin = last.and_then(|(_, pin)| pin.upgrade()).unwrap_or_else(|| {
+            let pin = Arc::new(());
+            self.pins.retain(|(_, pin)| pin.strong_count() > 0);
+            self.pins.push((self.pieces, Arc::downgrade(&pin)));
+            pin
+        });
+        self.savepoints += 1;
+        Savepoint {
+            view: self.view.clone(),
+            buffered: self.buffered,
+            pieces: self.pieces,
+            number: self.savepoints,
+            _pin: pin,
+        }
+    }
+
+    /// Undoes all writes since a savepoint of this transaction. False, without a change, if a rollback to an earlier one has invalidated it.
+    #[must_use]
+    pub fn roll_back(&mut self, to: &Savepoint) -> bool {
+        let earlier = self.invalid.partition_point(|them| them.start <= to.number);
+        if self.invalid[..earlier]
+            .last()
+            .is_some_and(|them| them.contains(&to.number))
+        {
+            return false;
+        }
+        self.invalid.truncate(earlier);
+        if to.number < self.savepoints {
+            self.invalid.push(to.number + 1..self.savepoints + 1);
+        }
+        if to.pieces < self.pieces {
+            // If the savepoint directly follows undone pieces, their interval grows.
+            self.undone.retain(|bound| *bound < to.pieces);
+            if self.undone.len().is_multiple_of(2) {
+                self.undone.push(to.pieces);
+            }
+            self.undone.push(self.pieces);
+        }
+        (self.view, self.buffered) = (to.view.clone(), to.buffered);
+        if !is_made(Mistake::RollbackKeepsNotes) {
+            (self.empty, self.lengths, self.parked) = Default::default();
+        }
+        self.changes += 1;
+        true
+    }
+}
+
+/// Entries.
+impl Transaction {
+    /// The memory that the buffered writes take.
+    #[must_use]
+    pub fn buffered_bytes(&self) -> usize {
+        self.buffered
+    }
+
+    /// Whether it has logged a piece.
+    #[must_use]
+    pub fn has_spilled(&self) -> bool {
+        self.pieces > 0
+    }
+
+    /// Whether its commit would change nothing.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.view.buffer.is_empty() && self.view.deleted.is_empty() && self.view.draft.is_none()
+    }
+
+    /// Shows the buffered writes in the order of their keys.
+    pub fn for_each_write<'a>(&'a self, mut see: impl FnMut(&'a [u8], Put<&'a [u8]>)) {
+        self.view.buffer.for_each(|row| see(row.key(), row.put()));
+    }
+
+    fn writes(&self) -> Bytes {
+        let mut out = Vec::with_capacity(self.buffered);
+        self.view
+            .buffer
+            .for_each(|row| out.extend_from_slice(&row.write));
+        out.into()
+    }
+
+    /// The buffer as the next piece of the lock with this nonce. Call [`Self::spilled`] once it is applied.
+    #[must_use]
+    pub fn piece(&self, nonce: u64) -> Piece {
+        let pins = self.pins.iter();
+        let pins = pins.filter(|(pieces, pin)| *pieces > 0 && pin.strong_count() > 0);
+        Piece {
+            nonce,
+            number: self.pieces,
+            writes: self.writes(),
+            savepoints: pins.map(|(pieces, _)| *pieces).collect(),
+            undone: self.undone.clone(),
+        }
+    }
+
+    /// Empties the buffer, and reads its writes from the draft from now on.
+    ///
+    /// # Errors
+    /// [`Error::Conflict`] if the draft was discarded meanwhile, and the engine's.
+    pub fn spilled(&mut self, store: &Store, nonce: u64) -> Result<(), Error> {
+        let opened = store.open().map_err(Fail::Engine)?;
+        let lock = Lock::read(&opened.snapshot, opened.keys).map_err(Fail::Engine)?;
+        let lock = lock.filter(|lock| lock.nonce == nonce && lock.pieces == self.pieces + 1);
+        let lock = lock.map(|lock| lock.index);
+        let lock = lock.or(is_made(Mistake::DiscardedDraftReads).then_some(opened.meta.index));
+        let keys = DraftKeys(opened.keys, lock.ok_or(Error::Conflict)?);
+        let buffer = std::mem::take(&mut self.view.buffer);
+        let [first, last] = [false, true].map(|is_back| buffer.seek(|_| is_back, is_back));
+        let mut extent = Span {
+            from: first.map_or_else(Bytes::new, |row| Bytes::copy_from_slice(row.key())),
+            to: Some(last.map_or_else(Bytes::new, |row| behind(row.key()))),
+            number: 0,
+        };
+        if let Some(former) = &self.view.draft {
+            extent.from = extent.from.min(former.extent.from.clone());
+            extent.to = extent.to.max(former.extent.to.clone());
+        }
+        self.view.draft = Some(Arc::new(Draft {
+            opened,
+            keys,
+            undone: self.undone.clone(),
+            extent,
+        }));
+        (self.pieces, self.buffered, self.parked) = (self.pieces + 1, 0, None);
+        Ok(())
+    }
+
+    /// Its reads as etcd's compares. `None` if they cannot express them, or if its ranges have more than `keys_max` keys.
+    ///
+    /// # Errors
+    /// The engine's.
+    pub fn compares(&self, keys_max: usize) -> Result<Option<Vec<Compare>>, Error> {
+        (self.reads.as_ref()).map_or(Ok(None), |reads| {
+            reads.compares(&self.view.snapshot, keys_max)
+        })
+    }
+
+    /// The entry that commits it; `nonce` is that of its lock, or 0. If it has spilled, its buffer must be empty.
+    ///
+    /// # Errors
+    /// The engine's.
+    pub fn commit(&self, nonce: u64) -> Result<Commit, Error> {
+        let mut deleted = Vec::new();
+        (self.view.deleted.to_vec().iter()).for_each(|span| span.encode(&mut deleted));
+        let mut commit = Commit {
+            revision: self.view.snapshot.revision(),
+            reads_all: self.reads.is_none(),
+            deleted: deleted.into(),
+            writes: self.writes(),
+            nonce,
+            pieces: self.pieces,
+            undone: self.undone.clone(),
+            ..Commit::default()
+        };
+        if let Some(reads) = &self.reads {
+            reads.set(&mut commit, &self.view.snapshot)?;
+        }
+        Ok(commit)
+    }
+}

@@ -1,4 +1,4 @@
-//! What the tests of adapters on `raft-log` share.
+//! What several test programs share.
 
 use raft_log::vfs::sim::SimFs;
 use raft_log::{IoMode, Log, LogError, LogOptions, StoreId};
@@ -13,8 +13,9 @@ pub fn open_log(fs: &SimFs) -> Result<Log, LogError> {
     Ok(Log::open(fs.shared(), options)?.0)
 }
 
-/// Runs a test with `count` seeds, or only with `FLOTILLA_SEED`.
+/// Runs a test with `count` seeds, or with `FLOTILLA_SEEDS` of them, or only with `FLOTILLA_SEED`.
 pub fn for_seeds(count: u64, mut test: impl FnMut(u64)) {
+    let count = std::env::var("FLOTILLA_SEEDS").map_or(count, |count| count.parse().unwrap());
     let chosen = std::env::var("FLOTILLA_SEED").map(|seed| seed.parse().unwrap());
     for seed in chosen.map_or(0..count, |seed| seed..seed + 1) {
         let _report = ReportSeed(seed);

@@ -5,6 +5,8 @@ mod common;
 mod durability;
 mod memory_machine;
 mod node;
+#[path = "../common/raft_types.rs"]
+mod raft_types;
 
 use std::sync::Arc;
 
@@ -15,12 +17,8 @@ use openraft::type_config::TypeConfigExt;
 use openraft::{RaftTypeConfig, StorageError};
 use raft_log::vfs::RealFs;
 use raft_log::{GroupId, Log, LogOptions, StoreId};
+use raft_types::{OneLeaderPerTerm, Types};
 use tempfile::TempDir;
-
-openraft::declare_raft_types!(Types: R = ());
-openraft::declare_raft_types!(
-    OneLeaderPerTerm: R = (), LeaderId = openraft::impls::leader_id_std::LeaderId<u64, u64>
-);
 
 /// Builds stores on real files, with the log's default options.
 struct OnDisk;

@@ -6,6 +6,7 @@
 #[path = "../common/mod.rs"]
 #[expect(dead_code, reason = "this test opens no log")]
 mod common;
+mod conflicts;
 mod keys;
 mod maps;
 mod model;
@@ -324,6 +325,7 @@ impl Run {
             let dice = &mut self.dice;
             match dice.rng.u8(..100) {
                 0..45 => handle.write(dice, &model).unwrap(),
+                45 if self.is_large && dice.one_in(10) => handle.delete_many_ranges(dice, &model),
                 45..47 => {
                     let count_max = if dice.one_in(8) { 1_500 } else { 40 };
                     let count = dice.rng.usize(..count_max);

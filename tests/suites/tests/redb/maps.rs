@@ -1,9 +1,10 @@
 //! The maps of a run, with their types hidden, and random writes to them.
 
+use std::collections::BTreeSet;
 use std::ops::Bound::Included;
 
 use flotilla::{Batch, Db, Map, Result, RowsMut, Snapshot, Txn};
-use redb::ReadTransaction;
+use redb::{ReadTransaction, ReadableTable};
 
 use crate::keys::Key;
 use crate::model::{Dice, Model, Value, open_read};
@@ -36,6 +37,8 @@ pub trait Handle {
     fn write(&self, dice: &mut Dice, model: &Model) -> Result<()>;
     /// Makes so many writes of one kind.
     fn write_many(&self, dice: &mut Dice, model: &Model, count: usize) -> Result<()>;
+    /// Deletes more separate ranges than a transaction keeps in memory.
+    fn delete_many_ranges(&self, dice: &mut Dice, model: &Model);
     fn add_to(&self, batch: &mut Batch, dice: &mut Dice, model: &Model);
 }
 
@@ -181,6 +184,25 @@ impl<K: Key> Handle for Open<'_, K> {
             };
             self.compare(dice, model, write)
         })
+    }
+
+    fn delete_many_ranges(&self, dice: &mut Dice, model: &Model) {
+        let mut keys = BTreeSet::new();
+        while keys.len() < 5_000 {
+            keys.insert(K::draw(&mut dice.rng));
+        }
+        // Most rows stay, so that later reads find them between the ranges.
+        for key in keys {
+            let exists = model
+                .table::<K>(self.0)
+                .get(key.to_redb())
+                .unwrap()
+                .is_some();
+            if !exists || dice.one_in(4) {
+                let write = Write::DeleteRange((Included(key.clone()), Included(key)));
+                self.compare(dice, model, write).unwrap();
+            }
+        }
     }
 
     fn add_to(&self, batch: &mut Batch, dice: &mut Dice, model: &Model) {

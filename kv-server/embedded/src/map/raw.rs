@@ -235,13 +235,17 @@ impl<'t> Raw<'t> {
     pub(super) fn in_txn<T>(&self, write: impl FnOnce(&Raw<'_>, &Txn) -> Result<T>) -> Result<T> {
         match &self.source {
             Source::Txn(txn) => write(self, txn),
-            Source::Db(db) => db.update(|txn| {
-                let raw = self.on(Source::Txn(txn));
-                if !raw.exists()? {
-                    self.handle.check_never_seen()?;
-                }
-                write(&raw, txn)
-            }),
+            Source::Db(db) => {
+                let written = db.update(|txn| {
+                    let raw = self.on(Source::Txn(txn));
+                    if !raw.exists()? {
+                        self.handle.check_never_seen()?;
+                    }
+                    write(&raw, txn)
+                });
+                // The handle must notice a later drop of a map that it has just created. An error here cannot undo the commit.
+                written.inspect(|_| drop(self.exists()))
+            }
             Source::Snapshot(_) => unreachable!("a snapshot has no writable handle"),
         }
     }

@@ -14,7 +14,9 @@ mod reads;
 
 use std::rc::Rc;
 
-use flotilla::{Batch, Db, Error, ErrorKind, Keep, MapInfo, Result, Snapshot, Txn, TxnSavepoint};
+use flotilla::{
+    Batch, BlobMap, Db, Error, ErrorKind, Keep, Map, MapInfo, Result, Snapshot, Txn, TxnSavepoint,
+};
 use maps::{Handle, MAPS};
 use model::{Dice, Model, map_names};
 use reads::Walk;
@@ -37,10 +39,29 @@ fn random_calls_in_large_transactions_answer_as_redb_does() {
     common::for_seeds(10, |seed| Run::new(seed, true).run());
 }
 
+/// These writes run in a transaction of their own, which once hid the map from the handle.
+#[test]
+fn handle_whose_write_created_the_map_fails_after_a_drop() -> Result<()> {
+    let db = Db::in_memory()?;
+    let (rows, blobs) = (
+        db.map(<Map>::new("rows"))?,
+        db.blobs(<BlobMap>::new("blobs"))?,
+    );
+    rows.replace("a", "")?;
+    blobs.put_from("a", &b""[..])?;
+    assert!(db.drop_map("rows")? && db.drop_map("blobs")?);
+    let errors = [rows.put("a", "").err(), blobs.put_from("a", &b""[..]).err()];
+    assert_eq!(
+        errors.map(|error| error.map(|error| error.kind())),
+        [Some(ErrorKind::Missing); 2]
+    );
+    Ok(())
+}
+
 /// A handle from `Db::map`.
 struct Kept {
     handle: Box<dyn Handle>,
-    /// Whether the map existed when the handle was opened.
+    /// Whether the map existed when the handle was opened, or after one of its single writes.
     has_seen: bool,
     was_dropped: bool,
 }
@@ -188,11 +209,14 @@ impl Run {
         self.dice.long_bytes = if self.is_large { 6 << 20 } else { 0 };
         for _ in 0..self.dice.rng.usize(..30) {
             let at = self.any_map();
-            let kept = self.take_handle(at, &model);
+            let mut kept = self.take_handle(at, &model);
             let is_missing = !model.exists(MAPS[at].name());
             match self.dice.rng.u8(..5) {
                 0 | 1 => match kept.handle.write(&mut self.dice, &model) {
-                    Ok(()) => assert!(!(is_missing && kept.has_seen), "the map was dropped"),
+                    Ok(()) => {
+                        assert!(!(is_missing && kept.has_seen), "the map was dropped");
+                        kept.has_seen |= model.exists(MAPS[at].name());
+                    }
                     Err(error) => {
                         assert_eq!(error.kind(), ErrorKind::Missing, "{error}");
                         assert!(is_missing && kept.was_dropped, "{error}");

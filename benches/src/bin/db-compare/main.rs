@@ -15,6 +15,7 @@ mod children;
 mod data;
 mod deletes;
 mod history;
+mod maps;
 mod options;
 mod published;
 mod puts;
@@ -119,6 +120,8 @@ fn run() -> Result<(), Failure> {
         ("history", history::run),
         ("queue", deletes::queue),
         ("space", deletes::space),
+        ("maps", maps::calls),
+        ("transactions", maps::transactions),
         ("redb", published::run),
     ];
     for (_, run) in parts.into_iter().filter(|(part, _)| options.wants(part)) {

@@ -7,7 +7,7 @@ use benches::compare::Failure;
 
 use crate::stores::{NAMES, NO_HISTORY, OURS, is_built};
 
-const PARTS: [&str; 17] = [
+const PARTS: [&str; 19] = [
     "puts",
     "merges",
     "fill",
@@ -24,6 +24,8 @@ const PARTS: [&str; 17] = [
     "paths",
     "queue",
     "space",
+    "maps",
+    "transactions",
     "redb",
 ];
 
@@ -47,6 +49,8 @@ usage: db-compare [OPTION]...
       paths           fill and reads with paths as keys, without SQLite and sled
       queue           taking the first key of a queue
       space           the time until Flotilla frees the space of deleted keys
+      maps            Flotilla's maps against its plain calls
+      transactions    long transactions and blobs, against redb
       redb            the workload of redb's README
   --engines NAME,...  the databases beside flotilla: flotilla-none, redb, fjall, sqlite, sled, lmdb, rocksdb
                       [default: all that are built; the feature compare-system builds all]

@@ -263,3 +263,54 @@ fn backups_of_either_are_restored_by_the_other() {
     let refused = Db::restore(&b""[..], path("first")).unwrap_err();
     assert_eq!(refused.kind(), ErrorKind::Invalid, "{refused}");
 }
+
+#[test]
+fn clients_wait_for_an_update_and_the_tools_read_its_maps() {
+    const COUNTS: flotilla::Map<'_, String, String> = flotilla::Map::new("counts");
+    let dir = tempfile::tempdir().unwrap();
+    let db = Db::open(dir.path()).unwrap();
+    let served = db.serve("127.0.0.1:0").unwrap();
+    let client = Client::new(&format!("http://{}", served.address()), PATIENCE);
+    let next = |count: &str| (count.parse::<u32>().unwrap() + 1).to_string();
+    db.map(COUNTS).unwrap().put("all", "0").unwrap();
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            for _ in 0..50 {
+                let mut seen = String::from("0");
+                while client.swap(".m/counts/all", &seen, &next(&seen)).unwrap() != Some(seen) {
+                    seen = client.get(".m/counts/all", false).unwrap().unwrap();
+                }
+            }
+        });
+        for round in 0..50 {
+            db.update(|txn| {
+                let counts = txn.map(COUNTS)?;
+                counts.put("all", next(&counts.get("all")?.unwrap()))?;
+                let blob =
+                    std::io::Read::take(std::io::repeat(0), u64::from(round == 9) * 5_000_000);
+                txn.blobs(<flotilla::BlobMap<'_>>::new("files"))?
+                    .put_from("a", blob)
+            })
+            .unwrap();
+        }
+    });
+    assert_eq!(client.get(".m/counts/all", false).unwrap().unwrap(), "100");
+    drop(served);
+    db.close().unwrap();
+    let run = |arguments: &[&str]| {
+        let mut command = Command::new(binary());
+        let output = command.args(arguments).arg(dir.path()).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+    let listed = run(&["ls", ".m/", "--data-dir"]);
+    assert!(
+        listed.contains("counts/") && listed.contains("files/"),
+        "{listed}"
+    );
+    let log = run(&["log", "show"]);
+    assert!(
+        log.contains("commit of ") && !log.contains("no command"),
+        "{log}"
+    );
+}

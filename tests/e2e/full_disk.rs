@@ -485,3 +485,42 @@ fn logins_without_a_free_byte_leave_room_for_a_delete() {
     small.run("del", "greeting").with(0, "");
     small.compact();
 }
+
+#[test]
+fn update_that_does_not_fit_changes_nothing_and_frees_its_space() {
+    const ROWS: flotilla::Map<'_, String> = flotilla::Map::new("rows");
+    for value_bytes in
+        flotilla_effort::pick(&[20_000][..], &[20_000], &[16, 1_000, 20_000, 2_000_000])
+    {
+        let Some(disk) = SmallDisk::mount(128) else {
+            return;
+        };
+        let options = Db::options().history(flotilla::Keep::None);
+        let db = options.open(disk.path().join("data")).unwrap();
+        let (rows, value) = (db.map(ROWS).unwrap(), vec![7; *value_bytes]);
+        let write = |first: u64, megabytes: u64| {
+            let count = (megabytes << 20) / (*value_bytes as u64 + 50);
+            let written = db.update(|txn| {
+                let rows = txn.map(ROWS)?;
+                (first..first + count).try_for_each(|number| rows.put(key(number), &value))
+            });
+            if is_accepted(written) { count } else { 0 }
+        };
+        assert_eq!((write(0, 200), db.count(..).unwrap()), (0, 0));
+        let mut count = write(0, 20);
+        assert!(count > 0, "values of {value_bytes} bytes");
+        for megabytes in [40, 20, 10, 10, 5, 5, 5] {
+            count += write(count, megabytes);
+            assert_eq!(rows.len().unwrap(), count);
+        }
+        for _ in 0..10 {
+            let deleted = db.update(|txn| {
+                let rows = txn.map(ROWS)?;
+                (0..count.div_ceil(10)).try_for_each(|_| rows.pop_first().map(drop))
+            });
+            deleted.unwrap();
+        }
+        assert!(rows.is_empty().unwrap());
+        until("room for another transaction", || write(0, 20) > 0);
+    }
+}

@@ -3,6 +3,7 @@
 //! Each write of the program makes one revision, and its changes follow from that number. So the revision that is found afterwards says
 //! exactly which keys, values and history have to be there.
 
+mod drafts;
 mod escapes;
 
 use std::collections::BTreeMap;
@@ -290,6 +291,7 @@ impl<'a> Machine<'a> {
             cp.arg("-a").arg(self.path("data")).arg(copy.path());
             assert!(cp.status().unwrap().success());
         }
+        let judge = [judge, drafts::judge][usize::from(self.variant == drafts::VARIANT)];
         judge(&copy.path().join("data"), &self.returned)
     }
 }
@@ -311,6 +313,9 @@ fn kill_9_between_any_two_calls_keeps_what_returned_across_power_loss() {
     if let Some(dir) = env::var_os(CHILD) {
         return match number(escapes::ESCAPE) {
             Some(escape) => escapes::program(Path::new(&dir), escape as usize),
+            None if env::var(VARIANT).unwrap() == drafts::VARIANT => {
+                drafts::program(Path::new(&dir))
+            }
             None => write(Path::new(&dir)),
         };
     }

@@ -20,3 +20,8 @@ pub mod pki;
 pub mod process;
 #[cfg(feature = "processes")]
 pub mod symbols;
+
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/manual/library.md")]
+#[doc = include_str!("../../docs/manual/switch.md")]
+struct Manual;

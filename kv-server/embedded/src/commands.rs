@@ -181,7 +181,8 @@ impl Db {
             self.shared().check()?;
             let kind = match &reason {
                 _ if reason.contains("older version") => ErrorKind::Invalid,
-                _ if self.keyspace_parts().is_alone() => ErrorKind::NoSpace,
+                _ if reason.contains("space") => ErrorKind::NoSpace,
+                _ if self.keyspace_parts().is_alone() => ErrorKind::Busy,
                 _ => ErrorKind::NoLeader,
             };
             let text = format!(

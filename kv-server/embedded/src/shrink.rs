@@ -72,42 +72,43 @@ impl Db {
             }
             Ok(())
         };
-        let compact_log = || -> Result<()> {
-            let (sender, compacted) = reply::channel();
-            keyspace
-                .handle
-                .shrink_log(Box::new(move |done| sender.send(done)));
-            block_on(compacted)
-                .unwrap_or(Err(HostError::Stopped))
-                .map_err(|error| shared.explain(error))
-        };
-        let shrink_log = || -> Result<()> {
-            engine.try_persist().map_err(NodeError::Engine)?;
-            compact_log()?;
-            shared.log.shrink().map_err(NodeError::Log)?;
-            // This measures the free space again, with what the log has freed.
-            engine.room_for_writes();
-            Ok(())
-        };
         let rewritten = rewrite_tables();
         if rewritten
             .as_ref()
             .is_err_and(|error| error.kind() == ErrorKind::NoSpace)
         {
             // The log may hold the space that the rewrite lacks.
-            shrink_log()?;
+            self.release_log()?;
             rewrite_tables()?;
         } else {
             rewritten?;
         }
-        shrink_log()?;
-        // The host refuses writes until a turn starts with the space free, and the first of these may join a turn that has started.
-        compact_log()?;
-        compact_log()?;
+        self.release_log()?;
         if !is_complete {
             let text = "the files were shrunk, but the compaction of history has not finished; check the free disk space and `Db::health`, then try again";
             return Err(Error::new(ErrorKind::Busy, text));
         }
         Ok(())
+    }
+
+    /// Frees the disk space of the log entries that the engine has.
+    pub(crate) fn release_log(&self) -> Result<()> {
+        let shared = self.shared();
+        let engine = shared.with_node(|node| Ok(Arc::clone(&node.engine)))?;
+        let compact_log = || -> Result<()> {
+            let (sender, compacted) = reply::channel();
+            (self.keyspace_parts().handle).shrink_log(Box::new(move |done| sender.send(done)));
+            block_on(compacted)
+                .unwrap_or(Err(HostError::Stopped))
+                .map_err(|error| shared.explain(error))
+        };
+        engine.try_persist().map_err(NodeError::Engine)?;
+        compact_log()?;
+        shared.log.shrink().map_err(NodeError::Log)?;
+        // This measures the free space again, with what the log has freed.
+        engine.room_for_writes();
+        // The host refuses writes until a turn starts with the space free, and the first of these may join a turn that has started.
+        compact_log()?;
+        compact_log()
     }
 }

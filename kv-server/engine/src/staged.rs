@@ -17,6 +17,16 @@ pub trait Staged: Send {
     /// Adds changes, which replace earlier ones of the same keys.
     fn add(&mut self, changes: &BTreeMap<Bytes, Change>) -> Result<(), EngineError>;
 
+    /// The same for rows with strictly ascending keys. A row without a value is a deletion.
+    #[doc(hidden)]
+    fn add_rows<'a>(
+        &mut self,
+        rows: &mut dyn Iterator<Item = (&'a [u8], Option<&'a [u8]>)>,
+    ) -> Result<(), EngineError> {
+        let changes = rows.map(|(key, value)| (Bytes::copy_from_slice(key), Change::of(value)));
+        self.add(&changes.collect())
+    }
+
     /// Its change of a key.
     fn get(&mut self, key: &[u8]) -> Result<Option<Change>, EngineError>;
 

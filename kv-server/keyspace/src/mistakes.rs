@@ -80,6 +80,8 @@ pub(crate) enum Mistake {
     PieceAppliesTwice,
     /// A commit does not compare the number of pieces.
     CommitLacksPieces,
+    /// It reads former rows from the engine, although earlier entries of its batch may have changed them.
+    CommitIgnoresBatch,
     /// It does not check that its leases exist.
     CommitIgnoresLeases,
     /// It passes the NOSPACE alarm with puts.
@@ -102,6 +104,8 @@ pub(crate) enum Mistake {
     PutStaysEmpty,
     /// The removal of a first key continues its walk after a write to that range.
     PopMissesWrite,
+    /// A spill keeps the known ends of ranges.
+    SpillKeepsEnds,
     /// A rollback keeps the empty spans and the maintained counts.
     RollbackKeepsNotes,
     /// The footprint of a commit lacks its draft.

@@ -76,6 +76,7 @@ impl Level {
     /// The format that a data directory needs once all members have this level, so that older versions do not open it.
     pub(super) fn format(self) -> u32 {
         match self {
+            level if level >= Self::LIBRARY => 11,
             level if level >= Self::UPLOADS => 10,
             level if level >= Self::PARITY => 7,
             level if level >= Self::SQL => 6,

@@ -9,7 +9,7 @@ use std::thread;
 
 use flotilla_effort::skip;
 use flotilla_tests::cluster::{Client, Cluster, Load};
-use flotilla_tests::process::{PATIENCE, READY, Setup};
+use flotilla_tests::process::{PATIENCE, READY, Setup, free_port};
 use kv_server::pb::etcdserverpb::kv_client::KvClient;
 use kv_server::pb::etcdserverpb::{CompactionRequest, DeleteRangeRequest};
 
@@ -264,4 +264,47 @@ fn members_of_a_release_are_upgraded_one_after_the_other_and_nothing_is_lost() {
         assert!(!log.contains("refused a member"), "{log}");
     }
     settle(&cluster, load);
+}
+
+#[test]
+fn library_uses_its_new_entries_only_once_all_members_know_them() {
+    let Some(old) = release().filter(|old| newest_format(old) >= 10) else {
+        return;
+    };
+    let mut cluster = cluster_of(&old);
+    cluster.start_all();
+    let (dir, url) = (
+        tempfile::tempdir().unwrap(),
+        format!("http://127.0.0.1:{}", free_port()),
+    );
+    let first = cluster.client(0).members().unwrap().remove(0);
+    cluster.wait("a new member", || {
+        cluster.client(0).member_add(&url, true).is_ok()
+    });
+    let options = flotilla::Db::options()
+        .listen(&url)
+        .join(&first.peer_ur_ls[0]);
+    let (db, load) = (
+        options.open(&dir).unwrap(),
+        Load::start(&cluster.urls(), CLIENTS),
+    );
+    let write = |txn: &mut flotilla::Txn| {
+        txn.range(flotilla::prefix("mine/")).for_each(drop);
+        (0..300).for_each(|number| _ = txn.put(format!("mine/{number}"), [7; 20_000]));
+        Ok(())
+    };
+    for member in 0..3 {
+        cluster.wait("a transaction of the released kind", || {
+            db.transact(write).is_ok()
+        });
+        let refused = db.update(write).unwrap_err();
+        assert_eq!(refused.kind(), flotilla::ErrorKind::Invalid, "{refused}");
+        cluster.stop(member);
+        start_with(&mut cluster, member, binary());
+        load.wait_for_writes(100);
+    }
+    cluster.wait("an exclusive transaction", || db.update(write).is_ok());
+    load.wait_for_writes(100);
+    load.check(&cluster.urls());
+    wait_for_snapshots(&cluster, 0, 0);
 }

@@ -14,11 +14,12 @@ use flotilla_keyspace::txn::{Life, View};
 use super::codec::{Encode, Ordered, put_part};
 use super::raw::{Raw, Source};
 use super::rows::Rows;
-use crate::handle::rows_of;
-use crate::{Db, Error, ErrorKind, Result, Snapshot, Txn};
+use crate::handle::{descriptor_key, rows_of};
+use crate::{Change, Db, Error, ErrorKind, KeyRange, Keys, Result, Snapshot, Txn, prefix};
 
 /// Part of the stored format.
 const CHUNK_BYTES: u64 = 256 << 10;
+const SIZES: &str = "/s";
 
 /// Declares a named table whose values are streams of any size. Reads and writes hold only a small part of a value in memory.
 ///
@@ -53,6 +54,13 @@ impl<K> fmt::Debug for BlobMap<'_, K> {
     }
 }
 
+/// A watch sees the rows of [`Blobs::sizes`], of which each write of a blob changes one.
+impl<K> KeyRange for BlobMap<'_, K> {
+    fn keys(self) -> Keys {
+        prefix(descriptor_key(self.name) + SIZES)
+    }
+}
+
 impl<'a, K: Ordered> BlobMap<'a, K> {
     /// Any name will do. It shares its names with [`Map`](crate::Map).
     #[must_use]
@@ -63,12 +71,30 @@ impl<'a, K: Ordered> BlobMap<'a, K> {
         }
     }
 
+    /// Decodes a change that a watch has returned: the key, and the new length unless the blob was deleted.
+    ///
+    /// ```
+    /// const FILES: flotilla::BlobMap<String> = flotilla::BlobMap::new("files");
+    /// let db = flotilla::Db::in_memory()?;
+    /// let mut watch = db.watch(FILES)?;
+    /// db.blobs(FILES)?.put_from("note", "ahoy".as_bytes())?;
+    /// let changes = watch.next().expect("the database is open")?.changes;
+    /// assert_eq!(FILES.change(&changes[0])?, Some(("note".into(), Some(4))));
+    /// # Ok::<(), flotilla::Error>(())
+    /// ```
+    ///
+    /// # Errors
+    /// As for [`Map::change`](crate::Map::change).
+    pub fn change(self, change: &Change) -> Result<Option<(K::Item, Option<u64>)>> {
+        super::decode_change::<K, u64>(&self.keys(), change)
+    }
+
     fn open(self, source: Source<'_>) -> Result<Blobs<'_, K>> {
         let raw = Raw::open(
             source,
             self.name,
             &format!("key={} value=blob", K::name()),
-            "/s",
+            SIZES,
         );
         Ok(Blobs(Rows::new(raw?)))
     }

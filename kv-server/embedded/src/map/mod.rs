@@ -119,14 +119,7 @@ impl<'a, K: Ordered, V: Codec> Map<'a, K, V> {
     /// [`ErrorKind::Invalid`](crate::ErrorKind::Invalid) for a row that cannot be decoded.
     #[expect(clippy::type_complexity, reason = "an alias would hide the two parts")]
     pub fn change(self, change: &Change) -> Result<Option<(K::Item, Option<V::Item>)>> {
-        let Some(key) = change.key().strip_prefix(&self.keys().from[..]) else {
-            return Ok(None);
-        };
-        let value = match change {
-            Change::Put(entry) => Some(V::decode(entry.value.clone())?),
-            Change::Delete(_) => None,
-        };
-        Ok(Some((K::decode(change.key().slice_ref(key))?, value)))
+        decode_change::<K, V>(&self.keys(), change)
     }
 
     fn open(self, source: Source<'_>) -> Result<Rows<'_, K, V>> {
@@ -146,6 +139,21 @@ impl<'a, K: Ordered, V: Codec> Map<'a, K, V> {
         .concat();
         Raw::open(source, self.name, &types, "/").map(Rows::new)
     }
+}
+
+#[expect(clippy::type_complexity, reason = "an alias would hide the two parts")]
+fn decode_change<K: Codec, V: Codec>(
+    rows: &Keys,
+    change: &Change,
+) -> Result<Option<(K::Item, Option<V::Item>)>> {
+    let Some(key) = change.key().strip_prefix(&rows.from[..]) else {
+        return Ok(None);
+    };
+    let value = match change {
+        Change::Put(entry) => Some(V::decode(entry.value.clone())?),
+        Change::Delete(_) => None,
+    };
+    Ok(Some((K::decode(change.key().slice_ref(key))?, value)))
 }
 
 /// A map that exists: see [`Db::maps`].

@@ -4,9 +4,9 @@ use std::cell::RefCell;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
-use flotilla_keyspace::Error as Refusal;
 use flotilla_keyspace::mvcc::{CommandResult, Demand};
 use flotilla_keyspace::txn::{Begin, Claim, Guard, Transaction, TxnOp, WriteLock};
+use flotilla_keyspace::{Error as Refusal, reply};
 use flotilla_proto::command::{LeaseCheckpoint, command::Op};
 
 use crate::db::committed;
@@ -16,7 +16,8 @@ use crate::room::{PAUSE, sleep};
 use crate::wait::{block_on, block_within};
 use crate::{Db, Error, ErrorKind, Result};
 
-/// The memory for the writes of an exclusive transaction. The host thread applies each such piece at once.
+/// The memory for the writes of an exclusive transaction. The host thread applies each such piece at once. Later pieces have half the
+/// size, because the next one fills meanwhile.
 pub(super) const BUFFER_BYTES: usize = 4 << 20;
 /// A thread that holds one lock waits this long for another. Two threads may take them in opposite order.
 const NESTED_WAIT: Duration = Duration::from_secs(60);
@@ -48,6 +49,8 @@ pub(super) struct Exclusive {
     /// When it had the replicated lock, and how long that took.
     begun: Option<(Instant, Duration)>,
     spilled: Totals,
+    /// The piece that the host applies while the program fills the next one.
+    in_flight: Option<(Proposal, Option<reply::Receiver<bool>>)>,
 }
 
 /// Empty once the lock has yielded to other writers.
@@ -144,6 +147,7 @@ impl Exclusive {
                 nonce: 0,
                 begun: None,
                 spilled: Totals::default(),
+                in_flight: None,
             };
             let has_expiries = own.guard.take_expiries();
             if logs && !keyspace.is_alone() {
@@ -199,7 +203,7 @@ impl Exclusive {
     fn log(&self, proposal: &Proposal, is_idempotent: bool) -> Result<CommandResult> {
         let mut retries = 0..LEADER_RETRIES;
         loop {
-            let result = self.db.execute_locked(proposal);
+            let result = self.with_room(|| self.db.execute_locked(proposal));
             let may_retry = match result.as_ref().map_err(Error::kind) {
                 Err(ErrorKind::NoLeader) => true,
                 Err(ErrorKind::OutcomeUnknown) => is_idempotent,
@@ -209,6 +213,18 @@ impl Exclusive {
                 return result.map_err(explain_conflict);
             }
             sleep(LEADER_PAUSE);
+        }
+    }
+
+    /// Repeats a step that lacks disk space without the log's copy of earlier pieces, which may be those of another transaction.
+    fn with_room<T>(&self, step: impl Fn() -> Result<T>) -> Result<T> {
+        match step() {
+            Err(error) if error.kind() == ErrorKind::NoSpace && self.nonce != 0 => self
+                .db
+                .release_log()
+                .map_err(|_| error)
+                .and_then(|()| step()),
+            result => result,
         }
     }
 
@@ -222,12 +238,13 @@ impl Exclusive {
         // Overwrites of spilled keys count again, although the draft does not grow.
         let held = usize::try_from(2 * store.engine_bytes()).unwrap_or(usize::MAX);
         let bytes = spilled.stored_bytes.min(held.max(BUFFER_BYTES));
-        store.check_draft(bytes, spilled.puts > 0)?;
+        self.with_room(|| Ok(store.check_draft(bytes, spilled.puts > 0)?))?;
         Ok(Demand::adding(if spilled.puts > 0 { bytes } else { 0 }))
     }
 
-    /// Moves the buffer into the draft.
+    /// Starts to move the buffer into the draft. Only writes may follow before [`Self::settle`].
     pub(super) fn spill(&mut self, txn: &mut Transaction) -> Result<()> {
+        self.settle(txn)?;
         self.spilled.add_buffer(txn)?;
         if self.spilled.puts + self.spilled.deletes > WRITES_MAX {
             let text = format!("a transaction can have at most {WRITES_MAX} writes");
@@ -237,8 +254,33 @@ impl Exclusive {
         if self.nonce == 0 {
             self.begin()?;
         }
-        let piece = Proposal::of_txn(&TxnOp::Piece(txn.piece(self.nonce)), demand);
-        self.log(&piece.unlimited(), true)?;
+        let piece = Proposal::of_txn(&TxnOp::Piece(txn.seal(self.nonce)), demand).unlimited();
+        let admitted = self.db.payload(&piece, false).ok();
+        let is_applied = admitted
+            .filter(|_| !txn.maintains_counts())
+            .map(|(payload, _)| {
+                let (keyspace, (sender, is_applied)) = (self.db.keyspace_parts(), reply::channel());
+                let reply = move |output| sender.send(matches!(output, Ok(Ok(_))));
+                (keyspace.handle).propose(keyspace.group, payload, Box::new(reply));
+                is_applied
+            });
+        let must_settle = is_applied.is_none();
+        self.in_flight = Some((piece, is_applied));
+        if must_settle {
+            self.settle(txn)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Waits until the transaction can read its last piece. If that was refused or lost, it takes the path that waits and retries.
+    pub(super) fn settle(&mut self, txn: &mut Transaction) -> Result<()> {
+        let Some((piece, is_applied)) = self.in_flight.take() else {
+            return Ok(());
+        };
+        if is_applied.map(block_on) != Some(Ok(true)) {
+            self.log(&piece, true)?;
+        }
         (txn.spilled(self.db.store(), self.nonce)).map_err(|error| explain_conflict(error.into()))
     }
 

@@ -82,9 +82,10 @@ impl Txn {
     /// The keys of a range in their order, or backwards. The iterator does not see later writes. The transaction depends on the range as
     /// far as it is read.
     pub fn range(&self, keys: impl KeyRange) -> TxnEntries {
+        let (state, settled) = self.settled();
         TxnEntries {
-            refused: self.failure.get().map(Error::copy),
-            cursor: Some(Cursor::new(&self.state, keys.keys().into_span())),
+            refused: settled.err(),
+            cursor: Some(Cursor::new(&self.state, &state, keys.keys().into_span())),
             snapshot: self.snapshot.clone(),
         }
     }
@@ -193,7 +194,7 @@ impl Txn {
     #[must_use]
     pub fn savepoint(&self) -> TxnSavepoint {
         TxnSavepoint {
-            state: lock(&self.state).savepoint(),
+            state: self.settled().0.savepoint(),
             txn: Arc::downgrade(&self.state),
         }
     }
@@ -224,6 +225,7 @@ impl Txn {
     /// # Errors
     /// [`ErrorKind::Conflict`] when something was changed; and as for [`Db::write`].
     pub fn commit(self) -> Result<i64> {
+        drop(self.checked_state()?);
         let mut lock = self.lock.as_deref().and_then(|lock| locked(lock).take());
         let proposal = match self.plan(lock.as_mut())? {
             Plan::Nothing => return Ok(self.snapshot.revision()),
@@ -278,6 +280,7 @@ impl Txn {
             && (state.has_spilled() || is_long)
         {
             lock.spill(&mut state)?;
+            lock.settle(&mut state)?;
         }
         let mut totals = Totals::default();
         totals.add_buffer(&state)?;
@@ -361,11 +364,31 @@ impl Txn {
         self.rollbacks.load(Relaxed)
     }
 
+    fn check(&self) -> Result<()> {
+        (self.failure.get()).map_or(Ok(()), |failure| Err(failure.copy()))
+    }
+
+    /// Runs a step of its lock. An error fails the transaction.
+    #[cold]
+    fn with_lock(&self, step: impl FnOnce(&mut Exclusive) -> Result<()>) -> Result<()> {
+        let mut lock = self.lock.as_deref().map(locked);
+        let lock = lock.as_deref_mut().and_then(Option::as_mut);
+        lock.map_or(Ok(()), step).map_err(|error| self.fail(error))
+    }
+
+    /// Its state, which can be read unless there is an error.
+    #[inline]
+    fn settled(&self) -> (MutexGuard<'_, Transaction>, Result<()>) {
+        let (mut state, mut result) = (lock(&self.state), self.check());
+        if state.is_sealed() && result.is_ok() {
+            result = self.with_lock(|lock| lock.settle(&mut state));
+        }
+        (state, result)
+    }
+
     fn checked_state(&self) -> Result<MutexGuard<'_, Transaction>> {
-        let state = lock(&self.state);
-        self.failure
-            .get()
-            .map_or(Ok(state), |failure| Err(failure.copy()))
+        let (state, result) = self.settled();
+        result.map(|()| state)
     }
 
     pub(crate) fn state(&self) -> Result<MutexGuard<'_, Transaction>> {
@@ -391,7 +414,9 @@ impl Txn {
     }
 
     pub(crate) fn write(&self, key: &[u8], put: Put<&[u8]>) -> Result<()> {
-        self.write_to(&mut *self.checked_state()?, key, put)
+        let mut state = lock(&self.state);
+        self.check()?;
+        self.write_to(&mut state, key, put)
     }
 
     pub(crate) fn write_to(
@@ -415,19 +440,14 @@ impl Txn {
     /// Spills the buffer if it has no room for so many bytes.
     #[inline]
     fn make_room(&self, state: &mut Transaction, bytes: usize) -> Result<()> {
-        if self.may_spill
-            && (1..).contains(&state.buffered_bytes())
-            && state.buffered_bytes() + bytes > BUFFER_BYTES
-            && let Some(lock) = self
-                .lock
-                .as_deref()
-                .map(locked)
-                .as_deref_mut()
-                .and_then(Option::as_mut)
-        {
-            lock.spill(state).map_err(|error| self.fail(error))?;
+        let (buffered, limit) = (
+            state.buffered_bytes(),
+            BUFFER_BYTES >> u8::from(state.has_spilled()),
+        );
+        match self.may_spill && buffered > 0 && buffered + bytes > limit {
+            true => self.with_lock(|lock| lock.spill(state)),
+            false => Ok(()),
         }
-        Ok(())
     }
 
     pub(crate) fn delete_keys(&self, keys: Keys) -> Result<()> {
@@ -452,9 +472,9 @@ impl Txn {
     ) -> Result<Option<T>> {
         let (mut state, mut row) = (self.state()?, None);
         let joins = state.deleted_ranges() < DELETED_RANGES_MAX;
-        self.make_room(&mut state, 0)?;
         let accept = |kv: KeyValue| decode(kv.into()).map(|decoded| row = Some(decoded));
         state.pop(&keys.clone().into_span(), (is_back, joins), accept)?;
+        self.make_room(&mut state, 0)?;
         Ok(row)
     }
 

@@ -154,7 +154,15 @@ impl Staged for StagedTables {
     }
 
     fn add(&mut self, changes: &BTreeMap<Bytes, Change>) -> Result<(), EngineError> {
-        let mut rows = changes.iter().peekable();
+        self.add_rows(
+            &mut changes
+                .iter()
+                .map(|(key, change)| (&key[..], change.value())),
+        )
+    }
+
+    fn add_rows<'a>(&mut self, rows: &mut dyn Iterator<Item = Row<'a>>) -> Result<(), EngineError> {
+        let mut rows = rows.peekable();
         while let Some(&(first, _)) = rows.peek() {
             let lane = self.lanes.entry(first.first().copied());
             let lane = lane.or_insert_with(|| Lane {
@@ -162,18 +170,18 @@ impl Staged for StagedTables {
                 output: Output::new(&self.tables.shared.files),
                 open: None,
             });
-            if lane.open.as_ref().is_some_and(|(_, last)| first <= last) {
+            if lane.open.as_ref().is_some_and(|(_, last)| *first <= **last) {
                 lane.close(&mut self.tables)?;
             }
             let mut last = first;
             self.tables.write(&mut lane.output, |output, id| {
-                while let Some((key, change)) = rows.next_if(|row| row.0.first() == first.first()) {
-                    push(output, (key, change.value()), id)?;
-                    last = key;
+                while let Some(row) = rows.next_if(|row| row.0.first() == first.first()) {
+                    push(output, row, id)?;
+                    last = row.0;
                 }
                 Ok(())
             })?;
-            let first = lane.open.as_ref().map_or(first, |(first, _)| first);
+            let first = lane.open.as_ref().map_or(first, |(first, _)| &first[..]);
             lane.open = Some((Bytes::copy_from_slice(first), Bytes::copy_from_slice(last)));
         }
         Ok(())

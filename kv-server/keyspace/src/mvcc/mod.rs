@@ -55,6 +55,8 @@ pub use crate::state::tables::keyspaces::{
     first_members, group_of,
 };
 pub use crate::state::tally::Tally;
+#[doc(hidden)]
+pub use crate::state::txn_entry::describe as describe_txn;
 pub use crate::state::types::{
     CommandOutput, CommandResult, Event, EventKind, EventSink, KeyspaceTable, LeaseInfo, LeaseSink,
     MemberTable, RangePart, RevisionEvents, Sinks,

@@ -187,7 +187,7 @@ impl Writer<'_> {
         if spill.is_due(self.held) {
             self.record_part();
             self.held = 0;
-            spill.take(&mut std::mem::take(&mut self.batch.rows.changes).into_map())?;
+            spill.take_rows(&mut self.batch.rows.changes)?;
         }
         Ok(())
     }
@@ -301,8 +301,10 @@ impl Writer<'_> {
     }
 
     fn note(&mut self, key: &Bytes, lives: bool) {
-        let key = key.clone();
-        self.notes.push(Note { key, lives });
+        if !self.has_parts {
+            let key = key.clone();
+            self.notes.push(Note { key, lives });
+        }
     }
 
     /// Closes the revision in progress, if anything changed.
@@ -409,10 +411,15 @@ impl Writer<'_> {
         super::check::check_put(&request)?;
         self.check_lease(&request)?;
         self.check_previous(&request)?;
-        self.put_checked(request, Stored::Unknown)
+        let former = self.batch.live(&request.key, Stored::Unknown)?;
+        self.put_checked(request, former)
     }
 
-    fn put_checked(&mut self, request: PutRequest, stored: Stored) -> Result<PutResponse, Fail> {
+    fn put_checked(
+        &mut self,
+        request: PutRequest,
+        former: Option<Live>,
+    ) -> Result<PutResponse, Fail> {
         self.counters.add(Seen::Put, 1);
         let PutRequest {
             key,
@@ -423,7 +430,6 @@ impl Writer<'_> {
             ignore_lease,
         } = request;
         let keys = self.batch.rows.keys;
-        let former = self.batch.live(&key, stored)?;
         let before = former.as_ref().map(|former| former.latest);
         let mut previous: Option<KeyValue> = None;
         if let Some(former) = former {
@@ -651,7 +657,10 @@ impl Writer<'_> {
                     self.counters.add(Seen::Range, 1);
                     Response::ResponseRange(self.range(&range)?)
                 }
-                Request::RequestPut(put) => Response::ResponsePut(self.put_checked(put, stored)?),
+                Request::RequestPut(put) => {
+                    let former = self.batch.live(&put.key, stored)?;
+                    Response::ResponsePut(self.put_checked(put, former)?)
+                }
                 Request::RequestDeleteRange(delete) => {
                     Response::ResponseDeleteRange(self.delete_range(delete, stored)?)
                 }

@@ -79,6 +79,12 @@ impl RowBuffer {
         self.bytes.reserve(bytes);
     }
 
+    pub(crate) fn clear(&mut self) {
+        self.bytes.clear();
+        self.leaves.clear();
+        self.extracted = 0;
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.leaves.iter().map(|leaf| leaf.slots.len()).sum()
     }
@@ -164,6 +170,15 @@ impl RowBuffer {
         if is_below(last) {
             return Place::Absent(end - 1, last.slots.len());
         }
+        // A deletion adds two versions of its key, of which the second one sorts first.
+        if let [.., before, after] = last.slots[..]
+            && self.bytes[before.key()] < *key
+        {
+            return match self.bytes[after.key()] == *key {
+                true => Place::Found(end - 1, last.slots.len() - 1),
+                false => Place::Absent(end - 1, last.slots.len() - 1),
+            };
+        }
         let leaf = self.leaves[..end - 1].partition_point(is_below);
         match (self.leaves[leaf].slots).binary_search_by(|slot| self.bytes[slot.key()].cmp(key)) {
             Ok(at) => Place::Found(leaf, at),
@@ -186,7 +201,7 @@ impl RowBuffer {
         Some(record.map(Bytes::copy_from_slice))
     }
 
-    fn rows(&self) -> impl Iterator<Item = Row<'_>> + Clone {
+    pub(crate) fn rows(&self) -> impl Iterator<Item = Row<'_>> + Clone {
         let slots = self.leaves.iter().flat_map(|leaf| &leaf.slots);
         slots.map(|slot| self.row(*slot))
     }

@@ -1,6 +1,6 @@
 //! The limits of a batch, and the rows that a large command has moved from memory to disk.
 
-use std::cell::RefCell;
+use std::cell::{RefCell, RefMut};
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 
+use super::buffer::RowBuffer;
 use super::codec::LARGE_RECORD_BYTES;
 use flotilla_engine::{Change, EngineError, Staged, StagedRows};
 
@@ -72,11 +73,21 @@ impl Spill {
 
     /// Moves rows to disk.
     pub(crate) fn take(&self, changes: &mut Changes) -> Result<(), EngineError> {
+        self.staged()?.add(&std::mem::take(changes))
+    }
+
+    /// The same. The buffer keeps its memory.
+    pub(crate) fn take_rows(&self, rows: &mut RowBuffer) -> Result<(), EngineError> {
+        self.staged()?.add_rows(&mut rows.rows())?;
+        rows.clear();
+        Ok(())
+    }
+
+    fn staged(&self) -> Result<RefMut<'_, Box<dyn Staged>>, EngineError> {
         if self.is_cancelled.load(Ordering::Relaxed) {
             return Err(interrupted("its keyspace was closed or replaced"));
         }
-        let staged = self.staged.as_ref().expect("a spill was due");
-        staged.borrow_mut().add(&std::mem::take(changes))
+        Ok(self.staged.as_ref().expect("a spill was due").borrow_mut())
     }
 
     pub(crate) fn clear(&self) {

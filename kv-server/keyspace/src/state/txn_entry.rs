@@ -14,6 +14,7 @@ use bytes::{BufMut, Bytes};
 use prost::encoding::{decode_varint, encode_varint};
 use prost::{Message, Oneof};
 
+use super::log_entry::{Action, Proposed};
 use crate::mvcc::check::KEY_BYTES_MAX;
 use flotilla_proto::command::command::Op;
 use flotilla_proto::etcdserverpb::request_op::Request;
@@ -384,4 +385,34 @@ impl Commit {
             })
         })
     }
+}
+
+/// Describes such an entry for people; `None` for any other payload. `shown` formats a key.
+#[must_use]
+pub fn describe(payload: &Bytes, shown: fn(&[u8]) -> String) -> Option<String> {
+    let Action::Txn(op, summary) = Proposed::decode(payload.clone()).ok()?.action else {
+        return None;
+    };
+    Some(match op {
+        TxnOp::Commit(commit) => {
+            let first = writes(&commit.writes).next();
+            format!(
+                "commit of {} writes{}, {} deleted ranges and {} pieces",
+                writes(&commit.writes).count(),
+                first.map_or_else(String::new, |(key, _)| format!(" from {}", shown(key))),
+                spans(&commit.deleted).count(),
+                commit.pieces
+            )
+        }
+        TxnOp::Begin(Begin { nonce, member }) => {
+            format!("take write lock {nonce:x} for member {member:x}")
+        }
+        TxnOp::Piece(Piece { nonce, number, .. }) => format!(
+            "piece {number} of write lock {nonce:x}, with {} writes",
+            summary.items
+        ),
+        TxnOp::Discard(nonce) => format!("discard write lock {nonce:x}"),
+        TxnOp::Rests(rests) => format!("record the remaining time of {} leases", rests.items.len()),
+        TxnOp::Expire(expire) => format!("expire keys up to {} ms after 1970", expire.now_ms),
+    })
 }

@@ -59,10 +59,9 @@ impl std::fmt::Debug for Cursor {
 }
 
 impl Cursor {
-    /// Starts at both ends of a range.
+    /// Starts at both ends of a range. `state` is the content of `txn`.
     #[must_use]
-    pub fn new(txn: &Arc<Mutex<Transaction>>, range: Span) -> Self {
-        let state = lock(txn);
+    pub fn new(txn: &Arc<Mutex<Transaction>>, state: &Transaction, range: Span) -> Self {
         Self {
             txn: Arc::clone(txn),
             view: state.view.clone(),
@@ -132,7 +131,15 @@ impl Cursor {
     fn find(&mut self, is_back: bool) -> Result<Option<KeyValue>, Error> {
         let (own, mut skipped) = (usize::from(is_back), 0);
         if self.ends[own].walk.is_none() {
-            self.start(self.range.clone(), is_back, false);
+            let last = self.ends[own].last.as_ref();
+            if last.is_none()
+                && let Some(mut txn) = self.current()
+                && let Some(kv) = txn.buffered_end(&self.range, is_back)?
+            {
+                return Ok(Some(kv));
+            }
+            let rest = last.map_or(self.range.clone(), |key| beyond(&self.range, key, is_back));
+            self.start(rest, is_back, false);
         }
         let found = loop {
             let walk = self.ends[own].walk.as_mut().expect("it was started");

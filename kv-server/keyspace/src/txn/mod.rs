@@ -10,7 +10,7 @@
 //! `docs/internals/library.md` has the design.
 
 mod cursor;
-mod pop;
+mod ends;
 mod reads;
 mod spans;
 mod transaction;

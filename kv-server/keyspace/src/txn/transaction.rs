@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 
-use super::pop::Parked;
+use super::ends::{KnownEnd, Parked};
 use super::reads::Reads;
 use super::spans::Spans;
 use super::tree::Keyed;
@@ -44,12 +44,15 @@ pub struct Transaction {
     /// Spans in which `view` is known to have no key.
     pub(super) empty: Spans,
     pub(super) parked: Option<Box<Parked>>,
+    pub(super) ends: Vec<KnownEnd>,
     /// Disjoint spans with the number of their keys in `view`.
     lengths: Spans,
     /// The memory of the buffer.
     buffered: usize,
     scratch: Vec<u8>,
     pieces: u32,
+    /// The keys of the piece that is neither in the buffer nor in the draft.
+    sealed: Option<Span>,
     undone: Vec<u32>,
     /// The pins of savepoints, by the number of pieces before them.
     pins: Vec<(u32, Weak<()>)>,
@@ -80,10 +83,12 @@ impl Transaction {
             changes: 0,
             empty: Spans::default(),
             parked: None,
+            ends: Vec::new(),
             lengths: Spans::default(),
             buffered: 0,
             scratch: Vec::new(),
             pieces: 0,
+            sealed: None,
             undone: Vec::new(),
             pins: Vec::new(),
             savepoints: 0,
@@ -259,7 +264,7 @@ impl Transaction {
         }
         (self.view, self.buffered) = (to.view.clone(), to.buffered);
         if !is_made(Mistake::RollbackKeepsNotes) {
-            (self.empty, self.lengths, self.parked) = Default::default();
+            (self.empty, self.lengths, self.parked, self.ends) = Default::default();
         }
         self.changes += 1;
         true
@@ -299,38 +304,57 @@ impl Transaction {
         out.into()
     }
 
-    /// The buffer as the next piece of the lock with this nonce. Call [`Self::spilled`] once it is applied.
+    /// Empties the buffer into the next piece of the lock with this nonce. Until [`Self::spilled`], the caller may only call
+    /// [`Self::write`], and not even that if the transaction [maintains counts](Self::maintains_counts).
     #[must_use]
-    pub fn piece(&self, nonce: u64) -> Piece {
+    pub fn seal(&mut self, nonce: u64) -> Piece {
         let pins = self.pins.iter();
         let pins = pins.filter(|(pieces, pin)| *pieces > 0 && pin.strong_count() > 0);
-        Piece {
+        let piece = Piece {
             nonce,
             number: self.pieces,
             writes: self.writes(),
             savepoints: pins.map(|(pieces, _)| *pieces).collect(),
             undone: self.undone.clone(),
-        }
+        };
+        let buffer = std::mem::take(&mut self.view.buffer);
+        let [first, last] = [false, true].map(|is_back| buffer.seek(|_| is_back, is_back));
+        self.sealed = Some(Span {
+            from: first.map_or_else(Bytes::new, |row| Bytes::copy_from_slice(row.key())),
+            to: Some(last.map_or_else(Bytes::new, |row| behind(row.key()))),
+            number: 0,
+        });
+        (self.pieces, self.buffered, self.parked) = (self.pieces + 1, 0, None);
+        self.ends.retain(|_| is_made(Mistake::SpillKeepsEnds));
+        self.changes += 1;
+        piece
     }
 
-    /// Empties the buffer, and reads its writes from the draft from now on.
+    /// Whether it waits for [`Self::spilled`].
+    #[inline]
+    #[must_use]
+    pub fn is_sealed(&self) -> bool {
+        self.sealed.is_some()
+    }
+
+    /// Whether a write may have to read its key.
+    #[must_use]
+    pub fn maintains_counts(&self) -> bool {
+        !self.lengths.is_empty()
+    }
+
+    /// Reads the sealed piece from the draft from now on. The piece must be applied.
     ///
     /// # Errors
     /// [`Error::Conflict`] if the draft was discarded meanwhile, and the engine's.
     pub fn spilled(&mut self, store: &Store, nonce: u64) -> Result<(), Error> {
         let opened = store.open().map_err(Fail::Engine)?;
         let lock = Lock::read(&opened.snapshot, opened.keys).map_err(Fail::Engine)?;
-        let lock = lock.filter(|lock| lock.nonce == nonce && lock.pieces == self.pieces + 1);
+        let lock = lock.filter(|lock| lock.nonce == nonce && lock.pieces == self.pieces);
         let lock = lock.map(|lock| lock.index);
         let lock = lock.or(is_made(Mistake::DiscardedDraftReads).then_some(opened.meta.index));
         let keys = DraftKeys(opened.keys, lock.ok_or(Error::Conflict)?);
-        let buffer = std::mem::take(&mut self.view.buffer);
-        let [first, last] = [false, true].map(|is_back| buffer.seek(|_| is_back, is_back));
-        let mut extent = Span {
-            from: first.map_or_else(Bytes::new, |row| Bytes::copy_from_slice(row.key())),
-            to: Some(last.map_or_else(Bytes::new, |row| behind(row.key()))),
-            number: 0,
-        };
+        let mut extent = self.sealed.take().expect("a piece is sealed");
         if let Some(former) = &self.view.draft {
             extent.from = extent.from.min(former.extent.from.clone());
             extent.to = extent.to.max(former.extent.to.clone());
@@ -341,7 +365,6 @@ impl Transaction {
             undone: self.undone.clone(),
             extent,
         }));
-        (self.pieces, self.buffered, self.parked) = (self.pieces + 1, 0, None);
         Ok(())
     }
 

@@ -53,7 +53,7 @@ impl Row {
             .1
     }
 
-    fn to_own(&self) -> Own {
+    pub(super) fn to_own(&self) -> Own {
         let put = self
             .put()
             .map(|(value, life)| (self.write.slice_ref(value), life));
@@ -129,6 +129,15 @@ impl View {
         Ok(self.deleted.find(key).map(|_| None))
     }
 
+    /// The buffer's first write in a range, or its last one.
+    pub(super) fn first_buffered(&self, range: &Span, is_back: bool) -> Option<&Row> {
+        let first = match is_back {
+            true => self.buffer.seek(|key| range.reaches(key), true),
+            false => self.buffer.seek(|key| *key < range.from, false),
+        };
+        first.filter(|row| range.from <= row.key() && range.reaches(row.key()))
+    }
+
     /// The write in a row of the draft, unless a rollback or a range deletion has removed it.
     fn drafted(&self, draft: &Draft, (row, record): (Bytes, Bytes)) -> Result<Option<Own>, Error> {
         let key = row.slice(DRAFT_PREFIX..);
@@ -183,10 +192,6 @@ struct OwnWrites {
 
 impl OwnWrites {
     fn new(view: &View, range: &Span, is_back: bool) -> Self {
-        let first = match is_back {
-            true => view.buffer.seek(|key| range.reaches(key), true),
-            false => view.buffer.seek(|key| *key < range.from, false),
-        };
         let overlaps = |draft: &&Arc<Draft>| {
             range.reaches(&draft.extent.from)
                 && draft.extent.reaches(&range.from)
@@ -198,7 +203,7 @@ impl OwnWrites {
             draft.opened.snapshot.range(Included(&from), Excluded(&to))
         });
         Self {
-            buffered: Self::within(range, first),
+            buffered: view.first_buffered(range, is_back).map(Row::to_own),
             range: range.clone(),
             is_back,
             rows,

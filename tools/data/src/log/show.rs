@@ -338,7 +338,8 @@ fn payload(entry: &Entry) -> String {
         return "empty (a leader's first)".to_owned();
     }
     let described = match Command::decode(entry.payload.clone()) {
-        Ok(command) => command.op.as_ref().map(describe_op),
+        Ok(Command { op: Some(op) }) => Some(describe_op(&op)),
+        Ok(_) => kv_server::mvcc::describe_txn(&entry.payload, shown),
         // An entry of a range starts with a number in the place of a message.
         Err(_) => kv_server::mvcc::range::describe(&entry.payload, shown),
     };

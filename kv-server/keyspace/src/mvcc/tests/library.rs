@@ -14,6 +14,7 @@ use super::*;
 use crate::mistakes::{Mistake, assert_found};
 use crate::state::backup::{RestoreChange, copy_restored};
 use crate::state::snapshot::Content;
+use crate::state::spill::Limits;
 use crate::txn::{
     Begin, Cursor, Expire, Life, Put, Rest, Rests, Savepoint, Span, Transaction, TxnOp,
     deadline_of_id, id_of_deadline, lock,
@@ -384,7 +385,7 @@ impl World {
         }
         let (mut txn, mut has_puts, none) = (lock(&client.txn), false, Writes::new());
         txn.for_each_write(|_, put| has_puts |= put.is_some());
-        let piece = TxnOp::Piece(txn.piece(client.nonce)).to_bytes();
+        let piece = TxnOp::Piece(txn.seal(client.nonce)).to_bytes();
         let refusal = self.no_space(has_puts).or(self.lost(client.nonce));
         if !self.expect(piece.clone(), refusal, &none) {
             return false;
@@ -503,7 +504,8 @@ impl World {
             choice => {
                 if choice < 7 || client.cursors.is_empty() {
                     client.passed.extend(keys_in(&range));
-                    let (left, cursor) = (client.rows(&range), Cursor::new(&client.txn, range));
+                    let left = client.rows(&range);
+                    let cursor = Cursor::new(&client.txn, &lock(&client.txn), range);
                     client.cursors.push(OpenCursor { cursor, left });
                 }
                 let at = self.rng.random_range(0..client.cursors.len());
@@ -636,12 +638,17 @@ impl World {
     }
 }
 
+/// With the usual limits, several commits share a batch.
+fn limits(seed: u64) -> Limits {
+    [TINY, Limits::default()][seed as usize % 2]
+}
+
 /// Returns the number of commits with several pieces.
 fn run(seed: u64) -> usize {
     let mut world = World {
         rng: StdRng::seed_from_u64(seed),
         rig: Rig::new(),
-        follower: Member::open(KeyspaceKind::Etcd, SimFs::new(seed), TINY),
+        follower: Member::open(KeyspaceKind::Etcd, SimFs::new(seed), limits(seed)),
         log: Vec::new(),
         outputs: Vec::new(),
         keys: BTreeMap::new(),
@@ -712,6 +719,8 @@ fn each_mistake_is_found() {
         DiscardedDraftReads,
         OldCursorMarksEmpty,
         PutStaysEmpty,
+        SpillKeepsEnds,
+        CommitIgnoresBatch,
         PopMissesWrite,
         RollbackKeepsNotes,
         FootprintLacksDraft,

@@ -12,7 +12,8 @@ use crate::mistakes::{Mistake, is_made};
 use crate::mvcc::read::{Fail, Read, behind, continue_if, header, live_bounds};
 use crate::state::draft::{self, DRAFT_PREFIX, DraftKeys, Lock};
 use crate::state::flat_txn::FlatTxn;
-use crate::state::live;
+use crate::state::live::{self, Live};
+use crate::state::lookups::Stored;
 use crate::state::tables::deadlines::{self, id_of_deadline};
 use crate::state::tally::Seen;
 use crate::state::txn_entry::{
@@ -190,7 +191,10 @@ impl Writer<'_> {
             })?;
         }
         self.counters.add(Seen::Txn, 1);
-        self.for_each_part(commit, draft, &mut Self::write_part)?;
+        let is_first = self.batch.rows.changes.is_empty() || is_made(Mistake::CommitIgnoresBatch);
+        self.for_each_part(commit, draft, &mut |writer, part| {
+            writer.write_part(part, is_first)
+        })?;
         for span in spans(&commit.deleted) {
             let (key, end) = span.on_wire();
             let spares_own = !is_made(Mistake::RangeDeletesLaterPut);
@@ -312,7 +316,8 @@ impl Writer<'_> {
         Ok((part.collect(), next))
     }
 
-    fn write_part(&mut self, part: Part) -> Result<(), Fail> {
+    /// A commit writes each key once. So if it `is_first` in its batch, the engine has the former rows.
+    fn write_part(&mut self, part: Part, is_first: bool) -> Result<(), Fail> {
         if self.events.is_empty() && self.batch.spill.is_none() {
             self.events.reserve_exact(part.len());
         }
@@ -320,9 +325,13 @@ impl Writer<'_> {
         while !rest.as_slice().is_empty() {
             let stored = lookups.next(&mut rest.as_slice().iter().map(|(key, _)| Some(&key[..])));
             let (key, put) = rest.next().expect("it is not empty");
+            let former = match stored {
+                Stored::Known(record) if is_first => record.map(Live::decode).transpose()?,
+                stored => self.batch.live(&key, stored)?,
+            };
             let Some((value, life)) = put else {
                 self.counters.add(Seen::Delete, 1);
-                if let Some(former) = self.batch.live(&key, stored)? {
+                if let Some(former) = former {
                     self.delete(&key, &former)?;
                 }
                 continue;
@@ -346,7 +355,7 @@ impl Writer<'_> {
                 lease,
                 ..PutRequest::default()
             };
-            self.put_checked(put, stored)?;
+            self.put_checked(put, former)?;
         }
         Ok(())
     }

@@ -1,7 +1,11 @@
-//! Removes the first or the last key of a range, in constant time and memory for each.
+//! Reads and removes the first or the last key of a range again and again, as programs do with a queue. Neither opens an engine cursor
+//! each time.
+
+use bytes::Bytes;
 
 use super::transaction::Transaction;
-use super::view::{Step, View, Walk};
+use super::tree::Keyed;
+use super::view::{Step, View, Walk, is_ahead, to_key_value};
 use crate::Error;
 use crate::mvcc::read::behind;
 use crate::state::txn_entry::Span;
@@ -15,7 +19,50 @@ pub(super) struct Parked {
     walk: Walk,
 }
 
+/// A transaction remembers the ends of so many ranges.
+const ENDS_MAX: usize = 8;
+
+/// One end of a range in the snapshot and the draft: they have no key ahead of `key`, or none at all.
+pub(super) struct KnownEnd {
+    range: Span,
+    is_back: bool,
+    key: Option<Bytes>,
+}
+
 impl Transaction {
+    /// The first key of a range, or its last one, if it is in the buffer.
+    pub(super) fn buffered_end(
+        &mut self,
+        range: &Span,
+        is_back: bool,
+    ) -> Result<Option<KeyValue>, Error> {
+        let Some(row) = self.view.first_buffered(range, is_back) else {
+            return Ok(None);
+        };
+        let is_same = |end: &KnownEnd| end.is_back == is_back && end.range == *range;
+        let at = self.ends.iter().position(is_same);
+        let Some(end) = at.map(|at| &self.ends[at]) else {
+            let mut below = self.view.clone();
+            below.buffer = Default::default();
+            let key = match Walk::new(&below, range.clone(), is_back, false).step(&below)? {
+                Step::Found(KeyValue { key, .. }) | Step::Skipped(key) => Some(key),
+                Step::End => None,
+            };
+            self.ends.truncate(ENDS_MAX - 1);
+            self.ends.insert(
+                0,
+                KnownEnd {
+                    range: range.clone(),
+                    is_back,
+                    key,
+                },
+            );
+            return self.buffered_end(range, is_back);
+        };
+        let is_hidden = (end.key.as_ref()).is_some_and(|key| is_ahead(key, row.key(), is_back));
+        Ok((!is_hidden).then(|| to_key_value(row.to_own())).flatten())
+    }
+
     /// Removes the first key of a range, or its last one, unless `accept` fails for it. With `joins`, consecutive removals become one
     /// deleted range; without it, each is a buffered write.
     ///

@@ -156,6 +156,16 @@ impl StdError for Error {
 const NO_SPACE: &str = "there is no space left for the data: the disk is full, or `Options::quota` is reached; free disk space, or delete \
     keys and call `Db::compact`, then try again";
 
+/// For programs whose storage layer returns `io::Result`. The error stays available as the inner one.
+impl From<Error> for std::io::Error {
+    fn from(error: Error) -> Self {
+        match error.kind() {
+            ErrorKind::NoSpace => Self::new(std::io::ErrorKind::StorageFull, error),
+            _ => Self::other(error),
+        }
+    }
+}
+
 impl From<Refusal> for Error {
     fn from(refusal: Refusal) -> Self {
         let kind = match &refusal {

@@ -13,7 +13,7 @@ use crate::keys::{Keys, prefix};
 use crate::proposal::{Proposal, Totals};
 use crate::{Db, Entry, Error, ErrorKind, Result};
 
-pub(crate) const ROOT: &str = ".m/";
+pub(crate) const ROOT: &str = flotilla_keyspace::txn::MAP_ROOT;
 /// Tells a descriptor from a key that a program has written there by itself.
 pub(crate) const MAGIC: &str = "flotilla-map ";
 

@@ -63,8 +63,6 @@ pub(crate) struct Keyspace {
     pub(crate) waiting: crate::stuck::Waiting,
     pub(crate) submitted: Arc<SubmitOrder>,
     pub(crate) streak: Mutex<Streak>,
-    /// Counts the maps that this process has dropped. Handles compare the types of their map again when it changes.
-    pub(crate) map_drops: AtomicU64,
     /// The keys whose deadline passed while the database was closed are deleted.
     pub(crate) has_expired: AtomicBool,
 }
@@ -89,7 +87,6 @@ impl Keyspace {
             id: OPENED.fetch_add(1, Ordering::Relaxed),
             submitted: SubmitOrder::new(front.replica.clone(), Arc::clone(store.write_lock())),
             streak: Mutex::default(),
-            map_drops: AtomicU64::new(0),
             has_expired: AtomicBool::new(false),
             store,
             hub,

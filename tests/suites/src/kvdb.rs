@@ -22,7 +22,7 @@ impl Columns {
         let columns = (0..count).map(|column| db.map(Map::new(&name(column))));
         let columns = columns.collect::<Result<_, _>>();
         Ok(Self {
-            columns: columns.map_err(io::Error::other)?,
+            columns: columns?,
             db,
             stats: Mutex::new([IoStats::empty(), IoStats::empty()]),
         })
@@ -45,7 +45,7 @@ fn name(column: u32) -> String {
 
 impl KeyValueDB for Columns {
     fn get(&self, column: u32, key: &[u8]) -> io::Result<Option<DBValue>> {
-        let value = self.column(column)?.get(key).map_err(io::Error::other)?;
+        let value = self.column(column)?.get(key)?;
         self.count(|stats| {
             stats.reads += 1;
             stats.bytes_read += (key.len() + value.as_ref().map_or(0, Vec::len)) as u64;
@@ -73,14 +73,11 @@ impl KeyValueDB for Columns {
                 match op {
                     DBOp::Insert { value, .. } => column.put(key, value),
                     DBOp::Delete { .. } => column.delete(key),
-                    DBOp::DeletePrefix { .. } => match kvdb::end_prefix(key) {
-                        Some(end) => column.delete_range(key..&end[..]),
-                        None => column.delete_range(key..),
-                    },
+                    DBOp::DeletePrefix { .. } => column.delete_prefix(key),
                 }
             })
         });
-        written.map_err(io::Error::other)?;
+        written?;
         self.count(|stats| {
             stats.transactions += 1;
             stats.writes += transaction.ops.len() as u64;
@@ -100,7 +97,7 @@ impl KeyValueDB for Columns {
     ) -> Box<dyn Iterator<Item = io::Result<DBKeyValue>> + 'a> {
         match self.column(column) {
             Ok(column) => Box::new(column.prefix(prefix).map(|row| {
-                let (key, value) = row.map_err(io::Error::other)?;
+                let (key, value) = row?;
                 Ok((key.into(), value))
             })),
             Err(error) => Box::new(std::iter::once(Err(error))),

@@ -136,7 +136,7 @@ impl<K, V> fmt::Debug for Iter<K, V> {
 impl<K: Codec, V: Codec> Iter<K, V> {
     pub(super) fn new(raw: &Raw<'_>, keys: Result<Keys>) -> Self {
         let range = keys.as_ref().unwrap_or(&raw.rows).clone();
-        let walker = keys.and_then(|keys| raw.walk(keys));
+        let walker = keys.and_then(|keys| raw.walk(&keys));
         Self {
             walker: walker.unwrap_or_else(|error| Walker::Over(Some(error))),
             map: Arc::clone(&raw.handle),

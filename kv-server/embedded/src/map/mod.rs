@@ -89,6 +89,16 @@ impl<'a, K: Ordered, V: Codec> Map<'a, K, V> {
         }
     }
 
+    /// Its name, as [`Db::drop_map`] takes it.
+    ///
+    /// ```
+    /// assert_eq!(<flotilla::Map>::new("boats").name(), "boats");
+    /// ```
+    #[must_use]
+    pub const fn name(self) -> &'a str {
+        self.name
+    }
+
     /// Adds a text to the map's types, such as the name and version of a struct. Opening the map with another text fails, so a changed
     /// struct cannot misread old rows.
     ///

@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::ops::ControlFlow;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 
 use bytes::Bytes;
 use flotilla_keyspace::txn::Put;
@@ -16,6 +16,9 @@ use crate::{Db, Entries, Entry, Error, ErrorKind, Result, Snapshot, Txn, TxnEntr
 
 /// A thread keeps a buffer of at most this size for the next key.
 const SCRATCH_BYTES_MAX: usize = 64 << 10;
+
+/// Below every epoch.
+const NEVER: i64 = -1;
 
 thread_local! {
     static SCRATCH: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
@@ -59,11 +62,11 @@ impl Source<'_> {
         Ok(Walker::Plain(snapshot.range(keys), snapshot))
     }
 
-    /// Changes whenever a map may have been dropped or replaced.
+    /// Rises whenever a map may have been dropped or replaced. That of a database is a revision.
     #[inline]
-    fn epoch(&self) -> u64 {
+    fn epoch(&self) -> i64 {
         match self {
-            Self::Db(db) => db.keyspace_parts().map_drops.load(Relaxed),
+            Self::Db(db) => db.store().descriptors_changed(),
             Self::Snapshot(_) => 0,
             Self::Txn(txn) => txn.rollbacks(),
         }
@@ -123,7 +126,7 @@ pub(super) struct Raw<'t> {
     /// The keys of its rows. Each is `rows.from`, followed by the encoded key.
     pub(super) rows: Keys,
     /// The source's epoch at which the map existed with the declared types.
-    checked: AtomicU64,
+    checked: AtomicI64,
 }
 
 impl Clone for Raw<'_> {
@@ -147,7 +150,7 @@ impl<'t> Raw<'t> {
             source,
             rows: prefix([&handle.key, suffix.as_bytes()].concat()),
             handle,
-            checked: u64::MAX.into(),
+            checked: NEVER.into(),
         };
         raw.exists().map(|_| raw)
     }
@@ -158,7 +161,7 @@ impl<'t> Raw<'t> {
             source,
             handle: Arc::clone(&self.handle),
             rows: self.rows.clone(),
-            checked: u64::MAX.into(),
+            checked: NEVER.into(),
         }
     }
 
@@ -174,45 +177,65 @@ impl<'t> Raw<'t> {
     /// Whether the map exists. It fails if the map has other types.
     #[inline]
     pub(super) fn exists(&self) -> Result<bool> {
-        let epoch = self.source.epoch();
-        Ok(self.checked.load(Relaxed) == epoch || self.check(epoch)?)
+        Ok(self.checked.load(Relaxed) >= self.source.epoch() || self.check()?)
     }
 
     #[cold]
-    fn check(&self, epoch: u64) -> Result<bool> {
-        let stored = self.source.entry(&self.handle.key)?;
-        let exists = match &self.source {
-            Source::Db(_) => self.handle.accept(stored)?,
-            Source::Snapshot(_) | Source::Txn(_) => self.handle.is_stored_as(stored.as_ref())?,
+    fn check(&self) -> Result<bool> {
+        let read = || self.source.entry(&self.handle.key);
+        let (epoch, exists) = match &self.source {
+            Source::Db(db) => (db.store().revision(), self.handle.accept(read()?)?),
+            source => (source.epoch(), self.handle.is_stored_as(read()?.as_ref())?),
         };
-        self.checked
-            .store(if exists { epoch } else { u64::MAX }, Relaxed);
+        (self.checked).store(if exists { epoch } else { NEVER }, Relaxed);
         Ok(exists)
+    }
+
+    /// Reads rows that have the declared types. `None` if the map does not exist.
+    #[inline]
+    pub(super) fn read<T>(&self, read: impl Fn(&Source<'_>) -> Result<T>) -> Result<Option<T>> {
+        if !self.exists()? {
+            return Ok(None);
+        }
+        let (checked, found) = (self.checked.load(Relaxed), read(&self.source)?);
+        match &self.source {
+            Source::Db(db) if checked < self.source.epoch() => self.read_in_snapshot(db, &read),
+            _ => Ok(Some(found)),
+        }
+    }
+
+    /// Another thread is dropping some map.
+    #[cold]
+    fn read_in_snapshot<T>(
+        &self,
+        db: &Db,
+        read: &dyn Fn(&Source<'_>) -> Result<T>,
+    ) -> Result<Option<T>> {
+        let raw = self.on(Source::Snapshot(db.snapshot()?));
+        raw.exists()?.then(|| read(&raw.source)).transpose()
     }
 
     #[inline]
     pub(super) fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
-        match &self.source {
-            _ if !self.exists()? => Ok(None),
+        let value = self.read(|source| match source {
             Source::Db(db) => db.get(key),
             source => Ok(source.entry(key)?.map(|entry| entry.value)),
-        }
+        });
+        value.map(Option::flatten)
     }
 
     pub(super) fn len(&self) -> Result<u64> {
-        match &self.source {
-            _ if !self.exists()? => Ok(0),
+        let len = self.read(|source| match source {
             Source::Db(db) => db.count(self.rows.clone()),
             Source::Snapshot(snapshot) => snapshot.count(self.rows.clone()),
             Source::Txn(txn) => Ok(txn.state()?.count(self.rows.clone().into_span(), true)?),
-        }
+        });
+        len.map(Option::unwrap_or_default)
     }
 
-    pub(super) fn walk(&self, keys: Keys) -> Result<Walker> {
-        match self.exists()? {
-            true => self.source.walk(keys),
-            false => Ok(Walker::Over(None)),
-        }
+    pub(super) fn walk(&self, keys: &Keys) -> Result<Walker> {
+        let walker = self.read(|source| source.walk(keys.clone()))?;
+        Ok(walker.unwrap_or(Walker::Over(None)))
     }
 
     pub(super) fn scan(
@@ -221,7 +244,7 @@ impl<'t> Raw<'t> {
         mut see: impl FnMut(&[u8], &[u8]) -> ControlFlow<()>,
     ) -> Result<()> {
         let start = self.rows.from.len();
-        let mut walker = self.walk(keys.clone())?;
+        let mut walker = self.walk(&keys)?;
         if let Walker::Plain(_, snapshot) = &walker {
             return snapshot.scan(keys, |key, value| see(&key[start..], value));
         }

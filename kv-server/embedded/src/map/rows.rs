@@ -12,7 +12,7 @@ use super::codec::{Codec, Encode, Ordered, Tuple, put_part};
 use super::iter::{Iter, MapRange, decode, decode_row, in_map, keys_of};
 use super::raw::{Raw, Scratch};
 use crate::handle::name_of;
-use crate::keys::prefix;
+use crate::keys::{Keys, prefix};
 use crate::lease::until;
 use crate::{Batch, Entry, Lease, Result};
 
@@ -136,10 +136,8 @@ impl<K: Ordered, V: Codec> Rows<'_, K, V> {
     /// A row as it is stored, with its revisions, and its lease or deadline.
     #[doc = example!(r#"assert_eq!(seats.entry("Anna")?.map(|entry| entry.version), Some(1));"#)]
     pub fn entry(&self, key: impl Encode<K>) -> Result<Option<Entry>> {
-        match self.raw.exists()? {
-            true => self.raw.source.entry(&self.key(&key)?.0),
-            false => Ok(None),
-        }
+        let key = self.key(&key)?;
+        Ok(self.raw.read(|source| source.entry(&key.0))?.flatten())
     }
 
     /// The number of rows. The first call on a large map may have to count its keys.
@@ -216,11 +214,12 @@ impl<K: Tuple, V: Codec> Rows<'_, K, V> {
     /// ```
     #[doc(alias = "multimap")]
     pub fn under(&self, first: impl Encode<K::First>) -> Iter<K, V> {
+        Iter::new(&self.raw, self.keys_under(&first))
+    }
+
+    fn keys_under(&self, first: &impl Encode<K::First>) -> Result<Keys> {
         let mut start = self.raw.scratch();
-        Iter::new(
-            &self.raw,
-            put_part(&first, &mut start.0).map(|()| prefix(&start.0)),
-        )
+        put_part(first, &mut start.0).map(|()| prefix(&start.0))
     }
 }
 
@@ -319,6 +318,12 @@ impl<K: Ordered, V: Codec> RowsMut<'_, K, V> {
         self.raw.delete_keys(keys_of(&self.raw, keys)?)
     }
 
+    /// Deletes the rows that [`Rows::prefix`] returns.
+    #[doc = example!(r#"seats.delete_prefix("An")?;"#, "assert_eq!(seats.len()?, 1);")]
+    pub fn delete_prefix(&self, start: impl Encode<K>) -> Result<()> {
+        self.raw.delete_keys(prefix(&self.key(&start)?.0))
+    }
+
     /// Deletes all rows. The map keeps its types; [`Db::drop_map`](crate::Db::drop_map) removes those too.
     #[doc = example!("seats.clear()?;", "assert!(seats.is_empty()?);")]
     pub fn clear(&self) -> Result<()> {
@@ -326,8 +331,26 @@ impl<K: Ordered, V: Codec> RowsMut<'_, K, V> {
     }
 }
 
+impl<K: Tuple, V: Codec> RowsMut<'_, K, V> {
+    /// Deletes the rows that [`Rows::under`] returns.
+    ///
+    /// ```
+    /// let owned = flotilla::Db::in_memory()?.map(flotilla::Map::<(String, u64), ()>::new("boats by owner"))?;
+    /// owned.put(("Anna", 7), ())?;
+    /// owned.put(("Annabel", 8), ())?;
+    /// owned.delete_under("Anna")?;
+    /// assert_eq!(owned.len()?, 1);
+    /// # Ok::<(), flotilla::Error>(())
+    /// ```
+    #[doc(alias = "remove_all")]
+    pub fn delete_under(&self, first: impl Encode<K::First>) -> Result<()> {
+        self.raw.delete_keys(self.keys_under(&first)?)
+    }
+}
+
 impl Batch {
-    /// Writes a row of a map. The handle must come from the keyspace that the batch is written to.
+    /// Writes a row of a map. The handle must come from the keyspace that the batch is written to. If the map does not exist yet,
+    /// writing the batch first creates it, which blocks even in [`Db::submit`](crate::Db::submit).
     #[doc = example!(
         "let mut batch = flotilla::Batch::new();",
         r#"batch.put_in(&seats, "Clara", 2)?.delete_in(&seats, "Anna")?;"#,

@@ -6,7 +6,7 @@ mod begin;
 mod exclusive;
 
 use std::fmt;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::SystemTime;
 
@@ -41,8 +41,7 @@ pub struct Txn {
     may_spill: bool,
     /// A write that could not report its error. All later calls fail with it.
     failure: OnceLock<Error>,
-    rollbacks: AtomicU64,
-    drops_maps: bool,
+    rollbacks: AtomicI64,
     snapshot: Snapshot,
     db: Db,
 }
@@ -174,7 +173,6 @@ impl Txn {
         if !(self.get(&key)?).is_some_and(|descriptor| descriptor.starts_with(MAGIC.as_bytes())) {
             return Ok(false);
         }
-        self.drops_maps = true;
         self.delete_keys(rows_of(key.as_bytes()))?;
         self.write(key.as_bytes(), None).map(|()| true)
     }
@@ -234,10 +232,11 @@ impl Txn {
                 self.proposal(totals, lock.as_ref(), self.db.require_level())?
             }
         };
-        self.finish(match lock {
+        let revision = match lock {
             Some(lock) => lock.commit(&proposal),
             None => self.db.commit(&proposal),
-        })
+        };
+        revision?.ok_or_else(conflict)
     }
 
     /// As [`Txn::commit`], without blocking. The commit of [`Db::begin_exclusive`] blocks all the same.
@@ -255,7 +254,7 @@ impl Txn {
                 self.proposal(totals, None, self.db.settle_level().await)?
             }
         };
-        self.finish(self.db.propose(&proposal, committed)?.await)
+        (self.db.propose(&proposal, committed)?.await?).ok_or_else(conflict)
     }
 }
 
@@ -317,13 +316,6 @@ impl Txn {
         proposal.is_unlimited = self.may_spill;
         Ok(proposal)
     }
-
-    fn finish(&self, revision: Result<Option<i64>>) -> Result<i64> {
-        if self.drops_maps {
-            self.db.keyspace_parts().map_drops.fetch_add(1, Relaxed);
-        }
-        revision?.ok_or_else(conflict)
-    }
 }
 
 /// The transaction as a command of etcd's API. `None` if that cannot express it, or if its ranges have more than `keys_max` keys.
@@ -348,8 +340,7 @@ impl Txn {
             lock,
             may_spill: is_exclusive,
             failure: OnceLock::new(),
-            rollbacks: AtomicU64::new(0),
-            drops_maps: false,
+            rollbacks: AtomicI64::new(0),
             snapshot,
             db: db.clone(),
         }
@@ -360,7 +351,7 @@ impl Txn {
     }
 
     /// Changes whenever a descriptor that it has written may be gone.
-    pub(crate) fn rollbacks(&self) -> u64 {
+    pub(crate) fn rollbacks(&self) -> i64 {
         self.rollbacks.load(Relaxed)
     }
 

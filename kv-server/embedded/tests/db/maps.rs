@@ -339,3 +339,33 @@ fn databases_in_memory_are_separate_and_have_backups_and_keyspaces() {
         ErrorKind::Invalid
     );
 }
+
+#[test]
+fn handle_never_reads_rows_of_other_types_however_its_map_is_replaced() {
+    let db = Db::in_memory().unwrap();
+    let old = db.map(Map::<u8, u64>::new("numbers")).unwrap();
+    std::thread::scope(|scope| {
+        let writer = scope.spawn(|| {
+            for _ in 0..100 {
+                db.update(|txn| {
+                    txn.delete_range(..)
+                        .map(Map::<u8, u64>::new("numbers"))?
+                        .put(0, 7)
+                })?;
+                db.update(|txn| {
+                    txn.delete_range(..)
+                        .map(Map::<u8, i64>::new("numbers"))?
+                        .put(0, 7)
+                })?;
+            }
+            Ok::<_, flotilla::Error>(())
+        });
+        while !writer.is_finished() {
+            for read in [old.get(0), old.first().map(|row| row.map(|row| row.1))] {
+                assert!(matches!(read, Ok(None | Some(7)) | Err(_)), "{read:?}");
+            }
+        }
+        writer.join().unwrap().unwrap();
+    });
+    assert_eq!(kind(old.get(0)), ErrorKind::Invalid);
+}

@@ -290,6 +290,9 @@ impl Writer<'_> {
         before: Option<Latest>,
     ) -> Result<(), EngineError> {
         let superseded = before.map(Latest::superseded);
+        if before.is_some() {
+            self.store.note_change(&kv.key, kv.mod_revision);
+        }
         self.history_bytes += history_bytes(&kv.key, superseded);
         self.superseded.push(superseded);
         if self.events.is_empty() {

@@ -87,6 +87,8 @@ pub struct Store {
     write_lock: Arc<WriteLock>,
     /// No key has an earlier deadline; `u64::MAX` if none has any.
     deadline_ms: AtomicU64,
+    /// See [`Self::descriptors_changed`].
+    descriptors_changed: AtomicI64,
     /// The removals of old drafts.
     pub(super) sweeps: Arc<super::activity::Activity>,
     upkeep_wanted: OnceLock<Box<dyn Fn() + Send + Sync>>,
@@ -152,6 +154,7 @@ impl Store {
             counters: Counters::default(),
             write_lock: Arc::default(),
             deadline_ms: u64::MAX.into(),
+            descriptors_changed: AtomicI64::new(0),
             sweeps: Arc::default(),
             upkeep_wanted: OnceLock::new(),
             claims: OnceLock::new(),
@@ -208,6 +211,23 @@ impl Store {
     #[must_use]
     pub fn write_lock(&self) -> &Arc<WriteLock> {
         &self.write_lock
+    }
+
+    /// No descriptor of a map was overwritten or deleted after this revision. It rises before readers see such a change.
+    #[doc(hidden)]
+    #[inline]
+    #[must_use]
+    pub fn descriptors_changed(&self) -> i64 {
+        self.descriptors_changed.load(Ordering::Acquire)
+    }
+
+    /// Precedes the change of a key that exists.
+    #[inline]
+    pub(crate) fn note_change(&self, key: &[u8], revision: i64) {
+        let name = key.strip_prefix(crate::txn::MAP_ROOT.as_bytes());
+        if name.is_some_and(|name| !name.contains(&b'/')) {
+            (self.descriptors_changed).fetch_max(revision, Ordering::AcqRel);
+        }
     }
 
     /// A lower bound of the deadlines of keys, in milliseconds since 1970. None if no key has one.
@@ -446,6 +466,7 @@ impl Store {
             .generation
             .write()
             .unwrap_or_else(PoisonError::into_inner);
+        (self.descriptors_changed).fetch_max(meta.revision, Ordering::AcqRel);
         write()?;
         self.counting.forget();
         let former = std::mem::replace(&mut *generation, Arc::new(meta.generation));

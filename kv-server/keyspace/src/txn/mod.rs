@@ -28,3 +28,6 @@ pub use cursor::{Cursor, lock};
 pub use spans::Spans;
 pub use transaction::{Savepoint, Transaction};
 pub use view::View;
+
+/// The keys of the library's maps start with this. A map's descriptor has no further `/`.
+pub const MAP_ROOT: &str = ".m/";

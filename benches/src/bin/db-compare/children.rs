@@ -40,6 +40,9 @@ pub(crate) fn child(args: &[String]) -> Result<(), Failure> {
     match args {
         [task, name, dir, keys] if task == "get" => get(name, Path::new(dir), keys.parse()?),
         [task, name, dir, run] if task == "put" => put(name, Path::new(dir), run.parse()?),
+        [task, name, dir, keys] if task == "cold" => {
+            crate::cold::child(name, Path::new(dir), keys.parse()?)
+        }
         [task, name, dir, count] => crate::maps::child(task, name, Path::new(dir), count.parse()?),
         _ => Err("wrong arguments for a child process".into()),
     }

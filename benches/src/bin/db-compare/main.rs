@@ -12,10 +12,12 @@
 mod bare;
 mod batches;
 mod children;
+mod cold;
 mod data;
 mod deletes;
 mod history;
 mod maps;
+mod mixed;
 mod options;
 mod published;
 mod puts;
@@ -122,6 +124,9 @@ fn run() -> Result<(), Failure> {
         ("space", deletes::space),
         ("maps", maps::calls),
         ("transactions", maps::transactions),
+        ("mixed", mixed::run),
+        ("tiny", mixed::tiny),
+        ("cold", cold::run),
         ("redb", published::run),
     ];
     for (_, run) in parts.into_iter().filter(|(part, _)| options.wants(part)) {

@@ -7,7 +7,7 @@ use benches::compare::Failure;
 
 use crate::stores::{NAMES, NO_HISTORY, OURS, is_built};
 
-const PARTS: [&str; 19] = [
+const PARTS: [&str; 22] = [
     "puts",
     "merges",
     "fill",
@@ -26,13 +26,16 @@ const PARTS: [&str; 19] = [
     "space",
     "maps",
     "transactions",
+    "mixed",
+    "tiny",
+    "cold",
     "redb",
 ];
 
 const USAGE: &str = "\
 usage: db-compare [OPTION]...
 
-  --only PART,...     the parts to run                                  [default: all but redb]
+  --only PART,...     the parts to run                                  [default: all but cold and redb]
       puts            durable puts by 1 and 16 threads
       merges          puts while tables are merged
       fill            a fill in durable batches
@@ -51,7 +54,11 @@ usage: db-compare [OPTION]...
       space           the time until Flotilla frees the space of deleted keys
       maps            Flotilla's maps against its plain calls
       transactions    long transactions and blobs, against redb
+      mixed           YCSB, small transactions, counters, iterators, time series and many tables
+      tiny            opening and closing small databases
+      cold            30 times the keys, with a cold page cache
       redb            the workload of redb's README
+  --rows TEXT,...     only the rows of the part mixed whose names contain such a text
   --engines NAME,...  the databases beside flotilla: flotilla-none, redb, fjall, sqlite, sled, lmdb, rocksdb
                       [default: all that are built; the feature compare-system builds all]
   --keys N            keys of a database, and jobs of a queue           [default: 1000000]
@@ -66,6 +73,7 @@ usage: db-compare [OPTION]...
 
 pub(crate) struct Options {
     parts: Vec<&'static str>,
+    rows: Vec<String>,
     /// The databases to measure, ours first.
     pub(crate) engines: Vec<&'static str>,
     /// The selected databases that this build does not include.
@@ -94,9 +102,13 @@ fn select(list: &str, known: &[&'static str]) -> Result<Vec<&'static str>, Failu
 
 impl Options {
     pub(crate) fn parse() -> Result<Self, Failure> {
-        let usual: Vec<_> = PARTS.into_iter().filter(|part| *part != "redb").collect();
+        let usual: Vec<_> = PARTS
+            .into_iter()
+            .filter(|part| !matches!(*part, "cold" | "redb"))
+            .collect();
         let mut found = Self {
             parts: usual.clone(),
+            rows: Vec::new(),
             engines: Vec::new(),
             left_out: Vec::new(),
             has_no_history: false,
@@ -115,6 +127,7 @@ impl Options {
             let mut value = || args.next().ok_or(format!("{name} needs a value\n{USAGE}"));
             match name.as_str() {
                 "--only" => found.parts = select(&value()?, &PARTS)?,
+                "--rows" => found.rows = value()?.split(',').map(Into::into).collect(),
                 "--engines" => engines = select(&value()?, &NAMES)?,
                 "--keys" => found.keys = value()?.parse::<u64>()?.max(10_000),
                 "--values" => {
@@ -141,13 +154,21 @@ impl Options {
             .into_iter()
             .filter(|name| *name == OURS || engines.contains(name));
         (found.engines, found.left_out) = selected.partition(|name| is_built(name));
-        if found.write.is_none() && found.parts == usual && found.engines == NAMES {
+        if found.write.is_none()
+            && found.parts == usual
+            && found.rows.is_empty()
+            && found.engines == NAMES
+        {
             found.write = Some("benches/results/library.md".into());
         }
         found.write.take_if(|path| path.as_os_str().is_empty());
         found.has_no_history = found.engines.contains(&NO_HISTORY);
         found.engines.retain(|name| *name != NO_HISTORY);
         Ok(found)
+    }
+
+    pub(crate) fn wants_row(&self, name: &str) -> bool {
+        self.rows.is_empty() || self.rows.iter().any(|text| name.contains(text))
     }
 
     pub(crate) fn wants(&self, part: &str) -> bool {

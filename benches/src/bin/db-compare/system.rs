@@ -1,5 +1,6 @@
 //! The kernel's counters for this process and its files.
 
+use std::fs::File;
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -56,15 +57,34 @@ pub(crate) fn bytes_in(dir: &Path) -> Result<u64, Failure> {
     Ok(sum)
 }
 
-/// Reads the files of a closed database into the page cache. Some kernels drop idle pages.
-pub(crate) fn warm(dir: &Path) -> Result<(), Failure> {
+fn for_each_file(dir: &Path, act: &dyn Fn(File) -> std::io::Result<()>) -> Result<(), Failure> {
     for entry in std::fs::read_dir(dir)? {
         let path = entry?.path();
         if path.is_dir() {
-            warm(&path)?;
+            for_each_file(&path, act)?;
         } else {
-            std::io::copy(&mut std::fs::File::open(path)?, &mut std::io::sink())?;
+            act(File::open(path)?)?;
         }
     }
     Ok(())
+}
+
+/// Reads the files of a closed database into the page cache. Some kernels drop idle pages.
+pub(crate) fn warm(dir: &Path) -> Result<(), Failure> {
+    for_each_file(dir, &|mut file| {
+        std::io::copy(&mut file, &mut std::io::sink()).map(drop)
+    })
+}
+
+/// Drops the files of an idle database from the page cache.
+pub(crate) fn evict(dir: &Path) -> Result<(), Failure> {
+    for_each_file(dir, &|file| {
+        file.sync_data()?;
+        Ok(rustix::fs::fadvise(
+            file,
+            0,
+            None,
+            rustix::fs::Advice::DontNeed,
+        )?)
+    })
 }

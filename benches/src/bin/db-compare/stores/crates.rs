@@ -1,58 +1,122 @@
 //! The adapters for redb and fjall.
 
 use std::path::Path;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
 use benches::compare::Failure;
 use redb::{ReadableDatabase, ReadableTable};
 
-use super::{Change, Mode, Store, Tally, digest, write_buffer_bytes};
+use super::{Change, Mode, Store, Tally, digest, modified, write_buffer_bytes};
 
-const TABLE: redb::TableDefinition<'_, &[u8], &[u8]> = redb::TableDefinition::new("a");
+type Definition<'a> = redb::TableDefinition<'a, &'static [u8], &'static [u8]>;
+type Table<'a> = redb::Table<'a, &'static [u8], &'static [u8]>;
 
-pub(super) struct Redb(redb::Database);
+#[derive(Clone)]
+pub(super) struct Redb {
+    db: Arc<redb::Database>,
+    name: String,
+    /// Without a sync for each write: the time of the next one.
+    sync_at: Option<Arc<Mutex<Instant>>>,
+}
 
 impl Redb {
-    pub(super) fn open(dir: &Path, memory: u64) -> Result<Self, Failure> {
-        let path = dir.join("redb");
-        let is_new = !path.exists();
+    pub(super) fn open(dir: &Path, memory: u64, mode: Mode) -> Result<Self, Failure> {
         let mut builder = redb::Database::builder();
-        let db = Self(builder.set_cache_size(memory as usize).create(path)?);
-        if is_new {
-            // Creates the table.
-            db.write(&[])?;
+        let db = builder
+            .set_cache_size(memory as usize)
+            .create(dir.join("redb"))?;
+        let db = Self {
+            db: Arc::new(db),
+            name: String::new(),
+            sync_at: (mode == Mode::Unsynced).then(|| Arc::new(Mutex::new(Instant::now()))),
+        };
+        db.with_table("a")
+    }
+
+    fn with_table(&self, name: &str) -> Result<Self, Failure> {
+        let table = Self {
+            name: name.to_owned(),
+            ..self.clone()
+        };
+        if table.read().is_err() {
+            table.write(&[])?;
         }
-        Ok(db)
+        Ok(table)
+    }
+
+    fn read(&self) -> Result<redb::ReadOnlyTable<&'static [u8], &'static [u8]>, Failure> {
+        Ok(self
+            .db
+            .begin_read()?
+            .open_table(Definition::new(&self.name))?)
+    }
+
+    fn transact(
+        &self,
+        run: impl FnOnce(&mut Table<'_>) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        let mut txn = self.db.begin_write()?;
+        if let Some(Ok(mut at)) = self.sync_at.as_ref().map(|at| at.lock()) {
+            match Instant::now() {
+                now if now < *at => txn.set_durability(redb::Durability::None)?,
+                now => *at = now + Duration::from_secs(1),
+            }
+        }
+        run(&mut txn.open_table(Definition::new(&self.name))?)?;
+        Ok(txn.commit()?)
     }
 }
 
 impl Store for Redb {
     fn write(&self, changes: &[Change]) -> Result<(), Failure> {
-        let txn = self.0.begin_write()?;
-        let mut table = txn.open_table(TABLE)?;
-        for (key, value) in changes {
-            match value {
-                Some(value) => table.insert(key.as_slice(), value.as_slice())?,
-                None => table.remove(key.as_slice())?,
-            };
-        }
-        drop(table);
-        Ok(txn.commit()?)
+        self.transact(|table| {
+            for (key, value) in changes {
+                match value {
+                    Some(value) => table.insert(key.as_slice(), value.as_slice())?,
+                    None => table.remove(key.as_slice())?,
+                };
+            }
+            Ok(())
+        })
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<u64>, Failure> {
-        let table = self.0.begin_read()?.open_table(TABLE)?;
-        Ok(table.get(key)?.map(|value| digest(value.value())))
+        Ok(self.read()?.get(key)?.map(|value| digest(value.value())))
     }
 
     fn scan(&self, from: &[u8], tally: &mut Tally) -> Result<(), Failure> {
-        let table = self.0.begin_read()?.open_table(TABLE)?;
-        for entry in table.range(from..)? {
+        for entry in self.read()?.range(from..)? {
             let (key, value) = entry?;
             if !tally.add(key.value(), value.value()) {
                 break;
             }
         }
         Ok(())
+    }
+
+    fn range_back(&self, last: &[u8], tally: &mut Tally) -> Result<(), Failure> {
+        for entry in self.read()?.range(..=last)?.rev() {
+            let (key, value) = entry?;
+            if !tally.add(key.value(), value.value()) {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn modify(&self, keys: &[Vec<u8>], _: bool) -> Result<(), Failure> {
+        self.transact(|table| {
+            for key in keys {
+                let value = modified(table.get(&key[..])?.as_ref().map(|value| value.value()))?;
+                table.insert(&key[..], &value[..])?;
+            }
+            Ok(())
+        })
+    }
+
+    fn table(&self, name: &str) -> Result<Box<dyn Store>, Failure> {
+        Ok(Box::new(self.with_table(name)?))
     }
 }
 
@@ -109,13 +173,21 @@ impl Store for Fjall {
     }
 
     fn scan(&self, from: &[u8], tally: &mut Tally) -> Result<(), Failure> {
-        for entry in self.keys.range(from..) {
-            let (key, value) = entry.into_inner()?;
-            if !tally.add(&key, &value) {
-                break;
-            }
-        }
-        Ok(())
+        tally.add_all(self.keys.range(from..).map(fjall::Guard::into_inner))
+    }
+
+    fn range_back(&self, last: &[u8], tally: &mut Tally) -> Result<(), Failure> {
+        tally.add_all(self.keys.range(..=last).rev().map(fjall::Guard::into_inner))
+    }
+
+    fn value(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Failure> {
+        Ok(self.keys.get(key)?.map(|value| value.to_vec()))
+    }
+
+    fn table(&self, name: &str) -> Result<Box<dyn Store>, Failure> {
+        let (db, persist) = (self.db.clone(), self.persist);
+        let keys = db.keyspace(name, fjall::KeyspaceCreateOptions::default)?;
+        Ok(Box::new(Self { keys, db, persist }))
     }
 
     fn compact(&self) -> Result<(), Failure> {

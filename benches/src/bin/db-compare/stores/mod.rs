@@ -20,12 +20,15 @@ mod sqlite;
 
 use std::hint::black_box;
 use std::path::Path;
+use std::sync::Mutex;
 
 use benches::compare::Failure;
 
 pub(crate) const OURS: &str = "flotilla";
 /// Flotilla with `Keep::None`. It takes part only in fills, overwrites and removals.
 pub(crate) const NO_HISTORY: &str = "flotilla-none";
+/// Flotilla through a map. It takes part only in the parts `mixed`, `tiny` and `cold`.
+pub(crate) const MAPS: &str = "flotilla-map";
 /// All databases, ours first.
 pub(crate) const NAMES: [&str; 8] = [
     OURS, NO_HISTORY, "redb", "fjall", "SQLite", "sled", "LMDB", "RocksDB",
@@ -46,7 +49,7 @@ pub(crate) type Change = (Vec<u8>, Option<Vec<u8>>);
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Mode {
     Usual,
-    /// A write returns once the kernel has it. Flotilla syncs every second, and the others never sync their logs.
+    /// A write returns once the kernel has it. Flotilla and redb sync every second, and the others never sync their logs.
     Unsynced,
     /// Tables use LZ4.
     Compressed,
@@ -73,6 +76,37 @@ pub(crate) trait Store: Send + Sync {
         self.scan(from, tally)
     }
 
+    /// Like [`Store::range`], from a key backwards.
+    fn range_back(&self, _last: &[u8], _: &mut Tally) -> Result<(), Failure> {
+        Err("the adapter cannot read backwards".into())
+    }
+
+    /// Reads existing keys and writes each with [`modified`], in one transaction. `is_hot` says that threads contend for the keys.
+    ///
+    /// By default a mutex is the transaction, as in fjall's single-writer mode.
+    fn modify(&self, keys: &[Vec<u8>], _is_hot: bool) -> Result<(), Failure> {
+        static WRITER: Mutex<()> = Mutex::new(());
+        let _writer = WRITER.lock();
+        let change =
+            |key: &Vec<u8>| Ok((key.clone(), Some(modified(self.value(key)?.as_deref())?)));
+        self.write(
+            &keys
+                .iter()
+                .map(change)
+                .collect::<Result<Vec<_>, Failure>>()?,
+        )
+    }
+
+    /// A copy of a key's value, for the default of [`Store::modify`].
+    fn value(&self, _key: &[u8]) -> Result<Option<Vec<u8>>, Failure> {
+        Err("the adapter has no transactions".into())
+    }
+
+    /// Opens or creates another table of the same database.
+    fn table(&self, _name: &str) -> Result<Box<dyn Store>, Failure> {
+        Err("the adapter has no tables".into())
+    }
+
     /// Merges all tables of an LSM tree that has a command for it, so that its reads are as fast as they can be.
     fn compact(&self) -> Result<(), Failure> {
         Ok(())
@@ -82,6 +116,13 @@ pub(crate) trait Store: Send + Sync {
     fn second_reader(&self) -> Result<Option<Box<dyn Store>>, Failure> {
         Ok(None)
     }
+}
+
+/// Another value with the same digest.
+fn modified(value: Option<&[u8]>) -> Result<Vec<u8>, Failure> {
+    let mut value = value.ok_or("a row is missing")?.to_vec();
+    value[8] = value[8].wrapping_add(1);
+    Ok(value)
 }
 
 /// Reads both ends of a value, and combines its first eight bytes with its length.
@@ -123,6 +164,19 @@ impl Tally {
         self.count += 1;
         self.count < self.limit
     }
+
+    fn add_all<K: AsRef<[u8]>, V: AsRef<[u8]>, E: Into<Failure>>(
+        &mut self,
+        rows: impl Iterator<Item = Result<(K, V), E>>,
+    ) -> Result<(), Failure> {
+        for row in rows {
+            let (key, value) = row.map_err(Into::into)?;
+            if !self.add(key.as_ref(), value.as_ref()) {
+                break;
+            }
+        }
+        Ok(())
+    }
 }
 
 /// Whether this build includes the database.
@@ -137,7 +191,7 @@ pub(crate) fn is_built(name: &str) -> bool {
 
 /// Whether the database is an LSM tree. The others take many times as long for batches of random keys.
 pub(crate) fn is_lsm(name: &str) -> bool {
-    matches!(name, OURS | NO_HISTORY | "fjall" | "RocksDB")
+    matches!(name, OURS | NO_HISTORY | MAPS | "fjall" | "RocksDB")
 }
 
 /// A quarter of the budget, and at most the default of fjall and RocksDB.
@@ -159,7 +213,11 @@ pub(crate) fn open_as(
     std::fs::create_dir_all(dir)?;
     Ok(match name {
         OURS | NO_HISTORY => Box::new(ours::open(name, dir, memory, mode)?),
-        "redb" => Box::new(crates::Redb::open(dir, memory)?),
+        MAPS => Box::new(ours::Mapped::new(
+            ours::open(name, dir, memory, mode)?,
+            "a",
+        )?),
+        "redb" => Box::new(crates::Redb::open(dir, memory, mode)?),
         "fjall" => Box::new(crates::Fjall::open(dir, memory, mode)?),
         #[cfg(feature = "compare")]
         "SQLite" => Box::new(sqlite::Sqlite::open(dir, memory)?),

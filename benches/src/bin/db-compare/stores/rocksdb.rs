@@ -154,6 +154,23 @@ impl RocksDb {
     }
 }
 
+impl RocksDb {
+    fn get_with<T>(&self, key: &[u8], see: fn(&[u8]) -> T) -> Result<Option<T>, Failure> {
+        let mut error = null_mut();
+        // SAFETY: the database is open, and the value is read before it is unpinned.
+        unsafe {
+            let pinned =
+                rocksdb_get_pinned(self.db, self.read, key.as_ptr(), key.len(), &mut error);
+            if pinned.is_null() {
+                return check(error).map(|()| None);
+            }
+            let found = see(bytes(pinned, rocksdb_pinnableslice_value));
+            rocksdb_pinnableslice_destroy(pinned);
+            Ok(Some(found))
+        }
+    }
+}
+
 impl Drop for RocksDb {
     fn drop(&mut self) {
         // SAFETY: no iterator or pinned value outlives the method that created it, and the handles are not used again.
@@ -187,18 +204,11 @@ impl Store for RocksDb {
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<u64>, Failure> {
-        let mut error = null_mut();
-        // SAFETY: the database is open, and the value is read before it is unpinned.
-        unsafe {
-            let pinned =
-                rocksdb_get_pinned(self.db, self.read, key.as_ptr(), key.len(), &mut error);
-            if pinned.is_null() {
-                return check(error).map(|()| None);
-            }
-            let found = digest(bytes(pinned, rocksdb_pinnableslice_value));
-            rocksdb_pinnableslice_destroy(pinned);
-            Ok(Some(found))
-        }
+        self.get_with(key, digest)
+    }
+
+    fn value(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Failure> {
+        self.get_with(key, <[u8]>::to_vec)
     }
 
     fn scan(&self, from: &[u8], tally: &mut Tally) -> Result<(), Failure> {

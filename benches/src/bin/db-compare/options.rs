@@ -58,7 +58,7 @@ usage: db-compare [OPTION]...
       tiny            opening and closing small databases
       cold            30 times the keys, with a cold page cache
       redb            the workload of redb's README
-  --rows TEXT,...     only the rows of the part mixed whose names contain such a text
+  --rows TEXT,...     only the rows of the part mixed whose names contain such a text; $ is the end of a name
   --engines NAME,...  the databases beside flotilla: flotilla-none, redb, fjall, sqlite, sled, lmdb, rocksdb
                       [default: all that are built; the feature compare-system builds all]
   --keys N            keys of a database, and jobs of a queue           [default: 1000000]
@@ -168,7 +168,11 @@ impl Options {
     }
 
     pub(crate) fn wants_row(&self, name: &str) -> bool {
-        self.rows.is_empty() || self.rows.iter().any(|text| name.contains(text))
+        self.rows.is_empty()
+            || self
+                .rows
+                .iter()
+                .any(|text| [name, "$"].concat().contains(text))
     }
 
     pub(crate) fn wants(&self, part: &str) -> bool {

@@ -303,6 +303,7 @@ impl Keyspaces {
         for keyspace in self.lock().open.values() {
             keyspace.hub.close();
             keyspace.store.write_lock().close();
+            keyspace.store.request_upkeep();
         }
     }
 }

@@ -287,6 +287,7 @@ impl Keyspace {
     pub(super) fn close_watches(&self) {
         self.hub.close();
         self.store.write_lock().close();
+        self.store.request_upkeep();
         self.store.changes().close();
     }
 

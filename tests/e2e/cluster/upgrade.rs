@@ -271,40 +271,34 @@ fn library_uses_its_new_entries_only_once_all_members_know_them() {
     let Some(old) = release().filter(|old| newest_format(old) >= 10) else {
         return;
     };
-    let mut cluster = cluster_of(&old);
-    cluster.start_all();
-    let (dir, url) = (
-        tempfile::tempdir().unwrap(),
-        format!("http://127.0.0.1:{}", free_port()),
-    );
-    let first = cluster.client(0).members().unwrap().remove(0);
-    cluster.wait("a new member", || {
-        cluster.client(0).member_add(&url, true).is_ok()
-    });
-    let options = flotilla::Db::options()
-        .listen(&url)
-        .join(&first.peer_ur_ls[0]);
-    let (db, load) = (
-        options.open(&dir).unwrap(),
-        Load::start(&cluster.urls(), CLIENTS),
-    );
+    // The proxies of `Cluster` serve only its own processes.
+    let dir = tempfile::tempdir().unwrap();
+    let mut setup = Setup::new(&old, &dir.path().join("server"));
+    let [theirs, ours] =
+        [setup.peer_port, free_port()].map(|port| format!("http://127.0.0.1:{port}"));
+    let mut server = setup.start();
+    Client::new(server.url(), PATIENCE)
+        .member_add(&ours, true)
+        .unwrap();
+    let options = flotilla::Db::options().listen(&ours).join(&theirs);
+    let db = options.open(dir.path().join("library")).unwrap();
     let write = |txn: &mut flotilla::Txn| {
-        txn.range(flotilla::prefix("mine/")).for_each(drop);
-        (0..300).for_each(|number| _ = txn.put(format!("mine/{number}"), [7; 20_000]));
+        txn.range(..).for_each(drop);
+        (0..300).for_each(|number| _ = txn.put(number.to_string(), [7; 20_000]));
         Ok(())
     };
-    for member in 0..3 {
-        cluster.wait("a transaction of the released kind", || {
-            db.transact(write).is_ok()
-        });
-        let refused = db.update(write).unwrap_err();
-        assert_eq!(refused.kind(), flotilla::ErrorKind::Invalid, "{refused}");
-        cluster.stop(member);
-        start_with(&mut cluster, member, binary());
-        load.wait_for_writes(100);
-    }
-    cluster.wait("an exclusive transaction", || db.update(write).is_ok());
-    load.wait_for_writes(100);
-    load.check(&cluster.urls());
-    wait_for_snapshots(&cluster, 0, 0);
+    // The second one would rather have one condition for its range.
+    db.transact(write)
+        .and_then(|()| db.transact(write))
+        .unwrap();
+    let refused = db.update(write).unwrap_err();
+    assert_eq!(refused.kind(), flotilla::ErrorKind::Invalid, "{refused}");
+
+    server.terminate();
+    assert_eq!(server.wait_exit().code(), Some(0), "{server}");
+    binary().clone_into(&mut setup.program[0]);
+    let server = setup.start();
+    consul::until("an exclusive transaction", || db.update(write).is_ok());
+    let value = Client::new(server.url(), PATIENCE).get("299", false);
+    assert_eq!(value.unwrap().unwrap().len(), 20_000);
 }

@@ -27,7 +27,8 @@ impl Db {
     /// transaction, and must not wait for a thread that writes. Many threads with small writes are faster with [`Db::transact`] or
     /// [`Db::write`], which share their disk syncs.
     ///
-    /// Writes beyond 4 MiB move to disk, so the transaction needs little memory, and about three times its size in free disk space.
+    /// Writes beyond 4 MiB move to disk, so the transaction needs little memory, and free disk space of about four times its size
+    /// plus 100 bytes for each row.
     ///
     /// ```
     /// use flotilla::{Db, Map};

@@ -12,7 +12,7 @@ use flotilla_proto::command::{LeaseCheckpoint, command::Op};
 use crate::db::committed;
 use crate::keyspaces::Streak;
 use crate::proposal::{Proposal, Totals};
-use crate::room::{PAUSE, sleep};
+use crate::room::sleep;
 use crate::wait::{block_on, block_within};
 use crate::{Db, Error, ErrorKind, Result};
 
@@ -21,8 +21,6 @@ use crate::{Db, Error, ErrorKind, Result};
 pub(super) const BUFFER_BYTES: usize = 4 << 20;
 /// A thread that holds one lock waits this long for another. Two threads may take them in opposite order.
 const NESTED_WAIT: Duration = Duration::from_secs(60);
-/// The pauses for which a transaction lets the lessor go first. It needs one tick.
-const EXPIRY_PAUSES: usize = 20;
 /// After it has held the lock for this long, a member of a cluster leaves it free for two round trips, and for a tick of the lessor.
 const STREAK: Duration = Duration::from_millis(100);
 const STREAK_PAUSE_MIN: Duration = Duration::from_millis(12);
@@ -132,15 +130,8 @@ impl Db {
 impl Exclusive {
     /// Waits for the lock. Without `logs`, it does not stop the other members of a cluster.
     pub(super) fn take(db: &Db, logs: bool) -> Result<Self> {
-        let (keyspace, lock) = (db.keyspace_parts(), db.store().write_lock());
+        let keyspace = db.keyspace_parts();
         loop {
-            for pause in 0..=EXPIRY_PAUSES {
-                if lock.is_expiry_waiting(pause == EXPIRY_PAUSES) {
-                    sleep(PAUSE);
-                } else {
-                    break;
-                }
-            }
             let mut own = Self {
                 db: db.clone(),
                 guard: db.lock(Claim::Exclusive)?,

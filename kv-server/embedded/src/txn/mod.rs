@@ -191,8 +191,16 @@ impl Txn {
     /// ```
     #[must_use]
     pub fn savepoint(&self) -> TxnSavepoint {
+        let (mut state, settled) = self.settled();
+        if settled.is_ok() && self.may_spill && state.buffered_bytes() > buffer_bytes(&state) {
+            // Rollbacks could otherwise raise the buffer's limit again and again.
+            drop(self.with_lock(|lock| {
+                lock.spill(&mut state)
+                    .and_then(|()| lock.settle(&mut state))
+            }));
+        }
         TxnSavepoint {
-            state: self.settled().0.savepoint(),
+            state: state.savepoint(),
             txn: Arc::downgrade(&self.state),
         }
     }
@@ -318,6 +326,10 @@ impl Txn {
     }
 }
 
+fn buffer_bytes(state: &Transaction) -> usize {
+    BUFFER_BYTES >> u8::from(state.has_spilled())
+}
+
 /// The transaction as a command of etcd's API. `None` if that cannot express it, or if its ranges have more than `keys_max` keys.
 fn plain(state: &Transaction, totals: Totals, keys_max: usize) -> Result<Option<Proposal>> {
     if totals.has_deadlines || state.deleted_ranges() > 0 {
@@ -431,11 +443,7 @@ impl Txn {
     /// Spills the buffer if it has no room for so many bytes.
     #[inline]
     fn make_room(&self, state: &mut Transaction, bytes: usize) -> Result<()> {
-        let (buffered, limit) = (
-            state.buffered_bytes(),
-            BUFFER_BYTES >> u8::from(state.has_spilled()),
-        );
-        match self.may_spill && buffered > 0 && buffered + bytes > limit {
+        match self.may_spill && state.is_full(bytes, buffer_bytes(state)) {
             true => self.with_lock(|lock| lock.spill(state)),
             false => Ok(()),
         }

@@ -78,3 +78,19 @@ fn lease_counts_short_runs_and_can_be_found_again() {
     db.find_lease(id).unwrap().unwrap().revoke().unwrap();
     assert!(db.find_lease(id).unwrap().is_none() && all(&db).is_empty());
 }
+
+#[test]
+fn one_turn_between_two_updates_expires_all_keys_that_are_due() {
+    let db = Db::temporary().unwrap();
+    db.update(|txn| {
+        (0..7_000_u32)
+            .for_each(|key| _ = txn.put_until(key.to_be_bytes(), "", SystemTime::UNIX_EPOCH));
+        Ok(())
+    })
+    .unwrap();
+    super::until("the keys expire", || {
+        let left = db.update(|txn| txn.count(..)).unwrap();
+        assert!([0, 7_000].contains(&left), "{left} keys are left");
+        left == 0
+    });
+}

@@ -101,6 +101,29 @@ fn lock_of_a_member_that_has_stopped_is_discarded() {
     }
 }
 
+#[cfg(feature = "cluster")]
+#[test]
+fn writes_do_not_wait_for_a_lock_without_a_majority() {
+    // This test waits for timeouts of the product in real time.
+    if flotilla_effort::effort() < flotilla_effort::Effort::Ci {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let members = super::clusters::members(dir.path(), 4);
+    let (_txn, db) = (members[0].0.begin_exclusive().unwrap(), &members[1].0);
+    // The read waits until this member has the lock.
+    db.get("a").unwrap();
+    (members[2..].iter()).for_each(|member| member.0.clone().close().unwrap());
+    let pending = db.submit(Batch::new().put("a", "").clone());
+    for failed in [
+        db.put("a", "").map(drop),
+        db.update(count),
+        pending.wait().map(drop),
+    ] {
+        assert_eq!(failed.unwrap_err().kind(), ErrorKind::NoLeader);
+    }
+}
+
 #[test]
 fn long_transact_finishes_beside_a_steady_writer() {
     let (db, is_done) = (Db::temporary().unwrap(), AtomicBool::new(false));
@@ -157,7 +180,7 @@ fn inside_update_only_writes_of_its_own_keyspace_are_refused() {
 }
 
 #[test]
-fn leases_and_deadlines_wait_for_an_update_and_end_after_it() {
+fn leases_and_deadlines_end_between_updates_and_never_during_one() {
     let db = Db::temporary().unwrap();
     let mut batch = Batch::new();
     batch.put_leased("leased", "", &db.lease(Duration::from_secs(1)).unwrap());
@@ -167,15 +190,15 @@ fn leases_and_deadlines_wait_for_an_update_and_end_after_it() {
         std::time::SystemTime::now() + Duration::from_secs(1),
     );
     db.write(batch).unwrap();
-    db.update(|txn| {
-        thread::park_timeout(Duration::from_millis(1_700));
-        count(txn)
-    })
-    .unwrap();
-    // A stream of transactions does not keep them from ending.
-    until("both end", || {
-        db.update(count).unwrap();
-        db.count("a"..).unwrap() == 0
+    let slow = |txn: &mut Txn| {
+        thread::park_timeout(Duration::from_millis(300));
+        count(txn).and_then(|()| txn.count("a"..))
+    };
+    // Some transaction always waits for the lock.
+    thread::scope(|scope| {
+        for _ in 0..3 {
+            scope.spawn(|| until("both end", || db.update(slow).unwrap() == 0));
+        }
     });
 }
 
@@ -322,4 +345,42 @@ fn transaction_depends_on_a_long_range_with_one_condition() {
         let conflict = txn.commit().err().map(|error| error.kind());
         assert_eq!(conflict, (!commits).then_some(ErrorKind::Conflict));
     }
+}
+
+#[test]
+fn attempts_that_are_rolled_back_do_not_spill_the_same_writes_again() {
+    for rows in [30, 48, 63, 90] {
+        let db = Db::temporary().unwrap();
+        db.update(|txn| {
+            fill(txn, rows, 1)?;
+            let (first, syncs) = (txn.savepoint(), db.stats()?.syncs);
+            for attempt in 0..60 {
+                let before = if rows == 48 {
+                    first.clone()
+                } else {
+                    txn.savepoint()
+                };
+                let rows = if attempt == 0 { 40 } else { 2 };
+                (0..rows).try_for_each(|row| txn.map(ROWS)?.put(1_000 + row, vec![2; 64 << 10]))?;
+                txn.roll_back_to(&before)?;
+            }
+            assert!(db.stats()?.syncs < syncs + 30, "{rows} rows");
+            Ok(())
+        })
+        .unwrap();
+        assert_eq!(bytes(&db), vec![1; rows as usize]);
+    }
+}
+
+#[test]
+fn deleted_ranges_with_long_keys_have_no_limit() {
+    let db = Db::in_memory().unwrap();
+    let key = |n: u32| [&n.to_be_bytes()[..], &[0; 9_000]].concat();
+    db.put(key(8_000), "").unwrap();
+    db.update(|txn| {
+        (0..4_100).for_each(|n| _ = txn.delete_range(key(2 * n)..key(2 * n + 1)));
+        Ok(())
+    })
+    .unwrap();
+    assert_eq!(db.count(..).unwrap(), 0);
 }

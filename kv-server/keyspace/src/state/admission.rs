@@ -181,6 +181,13 @@ pub fn reclaim_if_short(engine: &dyn Engine, is_last: bool) {
     }
 }
 
+fn no_room_for_draft(is_of_peer: bool) -> Error {
+    let place = if is_of_peer { " at another member" } else { "" };
+    Error::Full(format!(
+        "not enough disk space{place} for this transaction, so nothing was changed; free some space, or write and delete in parts"
+    ))
+}
+
 /// Keys that a command deletes.
 #[derive(Clone, Copy)]
 enum Target<'a> {
@@ -360,7 +367,11 @@ impl Store {
         let opened = self.open().map_err(Fail::Engine)?;
         let rows = canonical::rows(&opened.snapshot, opened.keys, 0, DRAFT).map_while(Result::ok);
         let written = rows.map(|(row, _)| deletion(row.slice(DRAFT_PREFIX..), Bytes::new()));
-        self.claim_for_deletes(commit.into_parts().chain(written.map(Op::DeleteRange)))
+        let claim = self.claim_for_deletes(commit.into_parts().chain(written.map(Op::DeleteRange)));
+        claim.map_err(|error| match error {
+            Error::Full(_) => no_room_for_draft(self.room_for_deletes().1),
+            error => error,
+        })
     }
 
     fn claim_for_deletes(
@@ -401,10 +412,7 @@ impl Store {
         if bytes as u64 <= room.saturating_sub(self.claims().claimed()) / 2 {
             return Ok(());
         }
-        let place = if is_of_peer { " at another member" } else { "" };
-        Err(Error::Full(format!(
-            "not enough disk space{place} for this transaction, so nothing was changed; free some space, or write and delete in parts"
-        )))
+        Err(no_room_for_draft(is_of_peer))
     }
 
     /// The bytes that the engine has for all keyspaces and drafts.

@@ -81,6 +81,8 @@ pub struct LinearMachine {
     tasks: Arc<dyn Tasks>,
     large: Large,
     last_tick: u64,
+    /// The write lock kept the lessor from proposing in the last tick.
+    is_expiry_refused: bool,
     /// The tick from which on history is compacted and replaced states are removed.
     upkeep_from: u64,
     failure: Option<EngineError>,
@@ -168,6 +170,7 @@ impl LinearMachine {
             tasks: Arc::new(InlineTasks),
             large: Large::new(),
             last_tick: 0,
+            is_expiry_refused: false,
             upkeep_from: 0,
             failure: None,
         };
@@ -624,8 +627,14 @@ impl StateMachine for LinearMachine {
             leading,
             tick: context.tick - self.large.lease_lag,
         };
-        let may_expire = &mut || self.audience.store.write_lock().allow_expiry();
-        (self.audience.sinks.leases).tick_if(for_leases, proposals, may_expire);
+        let (lock, mut is_refused) = (self.audience.store.write_lock(), false);
+        (self.audience.sinks.leases).tick_if(for_leases, proposals, &mut || {
+            is_refused = !lock.allow_expiry();
+            !is_refused
+        });
+        if std::mem::replace(&mut self.is_expiry_refused, is_refused) && !is_refused {
+            lock.forget_expiry();
+        }
         let (store, events) = (&self.audience.store, &*self.audience.sinks.events);
         proposals.extend(
             self.trimmer
@@ -666,6 +675,9 @@ impl StateMachine for LinearMachine {
     }
 
     fn next_deadline(&self) -> Option<u64> {
+        if self.is_expiry_refused {
+            return Some(self.last_tick + 1);
+        }
         let lease = self.audience.sinks.leases.next_deadline();
         let lease = lease.map(|at| at.saturating_add(self.large.lease_lag));
         let works = self.compactor.is_some() || self.sweep.is_some();

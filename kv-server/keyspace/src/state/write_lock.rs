@@ -17,7 +17,7 @@ use super::draft::Lock;
 const WAITERS_MAX: usize = 16_384;
 const WAITING_BYTES_MAX: usize = 16 << 20;
 
-/// Gets the lock on any thread, and must not block. The errors are `Busy` for a full queue, and `Stopped`.
+/// Gets the lock on any thread, and must not block. The errors are `Busy` for a full queue, `Timeout` and `Stopped`.
 pub type Waiter = Box<dyn FnOnce(Result<Guard, HostError>) + Send>;
 
 /// How a waiter asks for the lock.
@@ -46,7 +46,7 @@ struct State {
     /// A write was refused since the last time that none was in flight.
     must_drain: bool,
     is_closed: bool,
-    /// The lessor has expiries that it could not propose.
+    /// The lessor has expiries that it could not propose. The next exclusive transaction waits for its next tick.
     is_expiry_waiting: bool,
     /// It has proposed some since the last exclusive transaction began.
     has_expired: bool,
@@ -55,7 +55,8 @@ struct State {
 impl State {
     fn admits(&self, claim: Claim) -> bool {
         let needs_drain = claim == Claim::Exclusive || self.must_drain;
-        !self.is_exclusive && self.logged.is_none() && (self.shared == 0 || !needs_drain)
+        let yields = claim == Claim::Exclusive && self.is_expiry_waiting;
+        !self.is_exclusive && self.logged.is_none() && (self.shared == 0 || !needs_drain) && !yields
     }
 
     fn is_idle(&self) -> bool {
@@ -155,14 +156,22 @@ impl WriteLock {
         }
     }
 
-    /// Fails all waiters, now and later.
+    /// Fails all waiters, now and later. The replicated lock of an open transaction counts as abandoned from now on.
     pub fn close(&self) {
         let mut state = self.state();
-        (state.is_closed, state.waiting_bytes) = (true, 0);
+        (state.is_closed, state.nonce) = (true, None);
+        drop(state);
+        self.refuse_waiters(&HostError::Stopped);
+    }
+
+    /// Fails those that wait now.
+    pub fn refuse_waiters(&self, error: &HostError) {
+        let mut state = self.state();
+        state.waiting_bytes = 0;
         let waiters = std::mem::take(&mut state.waiters);
         drop(state);
         for (_, waiter) in waiters {
-            waiter(Err(HostError::Stopped));
+            waiter(Err(error.clone()));
         }
     }
 
@@ -181,20 +190,20 @@ impl WriteLock {
     }
 
     /// Whether the lessor may propose expiries. They cannot wait in the queue, because a renewal could overtake them there.
-    pub(crate) fn allow_expiry(&self) -> bool {
+    /// After a refusal it must ask again in its next tick, or call [`Self::forget_expiry`].
+    pub(crate) fn allow_expiry(self: &Arc<Self>) -> bool {
         let mut state = self.state();
-        state.is_expiry_waiting = state.is_exclusive || state.logged.is_some();
-        state.has_expired |= !state.is_expiry_waiting;
-        !state.is_expiry_waiting
+        let is_allowed = !state.is_exclusive && state.logged.is_none();
+        state.is_expiry_waiting = !is_allowed;
+        state.has_expired |= is_allowed;
+        self.grant(state);
+        is_allowed
     }
 
-    /// Whether the next exclusive transaction should leave the lock free until the lessor's next tick. With `gives_up`, the lessor has to
-    /// ask again.
-    #[must_use]
-    pub fn is_expiry_waiting(&self, gives_up: bool) -> bool {
+    pub(crate) fn forget_expiry(self: &Arc<Self>) {
         let mut state = self.state();
-        state.is_expiry_waiting &= !gives_up;
-        state.is_expiry_waiting
+        state.is_expiry_waiting = false;
+        self.grant(state);
     }
 }
 
@@ -259,10 +268,13 @@ mod tests {
         assert!(release(&granted).is_empty());
         drop(in_flight);
         assert_eq!(release(&granted), ["first", "second"]);
-        assert!(!lock.allow_expiry() && lock.is_expiry_waiting(false));
+        assert!(!lock.allow_expiry());
+        ask(&lock, &granted, "next", Claim::Exclusive);
         assert_eq!(release(&granted), ["update"]);
         assert_eq!(release(&granted), ["a", "b"]);
+        assert!(release(&granted).is_empty());
         assert!(lock.allow_expiry());
+        assert_eq!(release(&granted), ["next"]);
         assert!(lock.try_lock(Claim::Exclusive).unwrap().take_expiries());
     }
 

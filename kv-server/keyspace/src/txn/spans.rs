@@ -15,18 +15,23 @@ impl Keyed for Span {
 #[derive(Clone, Debug, Default)]
 pub struct Spans {
     tree: Tree<Span>,
-    len: usize,
+    /// One for each span, and one more for each 4 KiB of its keys.
+    weight: usize,
+}
+
+fn weight(span: &Span) -> usize {
+    1 + (span.from.len() + span.to.as_ref().map_or(0, Bytes::len)) / 4_096
 }
 
 impl Spans {
     /// Whether it has no span.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.len == 0
+        self.weight == 0
     }
 
-    pub(super) fn len(&self) -> usize {
-        self.len
+    pub(super) fn weight(&self) -> usize {
+        self.weight
     }
 
     /// The span that contains a key.
@@ -49,12 +54,14 @@ impl Spans {
 
     /// Replaces the span with the same first key.
     pub(super) fn set(&mut self, span: Span) {
-        self.len += usize::from(self.tree.insert(span).is_none());
+        self.weight += weight(&span);
+        self.weight -= self.tree.insert(span).as_ref().map_or(0, weight);
     }
 
+    /// The span must be one of its own.
     pub(super) fn remove(&mut self, span: &Span) {
         self.tree.remove(&span.from);
-        self.len -= 1;
+        self.weight -= weight(span);
     }
 
     /// Removes the keys of a range from all spans.
@@ -124,7 +131,7 @@ impl Spans {
     /// The spans in order.
     #[must_use]
     pub fn to_vec(&self) -> Vec<&Span> {
-        let mut all = Vec::with_capacity(self.len);
+        let mut all = Vec::with_capacity(self.weight);
         self.tree.for_each(|span| all.push(span));
         all
     }

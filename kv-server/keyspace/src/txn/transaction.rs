@@ -27,6 +27,8 @@ const ROW_BYTES: usize = 72;
 #[derive(Clone, Debug)]
 pub struct Savepoint {
     view: View,
+    /// The empty spans and the maintained counts of that view.
+    notes: (Spans, Spans),
     buffered: usize,
     pieces: u32,
     number: u64,
@@ -49,6 +51,8 @@ pub struct Transaction {
     lengths: Spans,
     /// The memory of the buffer.
     buffered: usize,
+    /// The part of it that a rollback has taken back from the draft.
+    restored: usize,
     scratch: Vec<u8>,
     pieces: u32,
     /// The keys of the piece that is neither in the buffer nor in the draft.
@@ -86,6 +90,7 @@ impl Transaction {
             ends: Vec::new(),
             lengths: Spans::default(),
             buffered: 0,
+            restored: 0,
             scratch: Vec::new(),
             pieces: 0,
             sealed: None,
@@ -212,10 +217,10 @@ impl Transaction {
         self.changes += 1;
     }
 
-    /// The number of deleted ranges, which stay in memory.
+    /// The number of deleted ranges, which stay in memory. One with long keys counts several times.
     #[must_use]
     pub fn deleted_ranges(&self) -> usize {
-        self.view.deleted.len()
+        self.view.deleted.weight()
     }
 
     /// Marks the current state.
@@ -233,6 +238,7 @@ impl Transaction {
         self.savepoints += 1;
         Savepoint {
             view: self.view.clone(),
+            notes: (self.empty.clone(), self.lengths.clone()),
             buffered: self.buffered,
             pieces: self.pieces,
             number: self.savepoints,
@@ -254,7 +260,9 @@ impl Transaction {
         if to.number < self.savepoints {
             self.invalid.push(to.number + 1..self.savepoints + 1);
         }
+        let is_same_below = to.view.has_lower_layers_of(&self.view);
         if to.pieces < self.pieces {
+            self.restored = to.buffered;
             // If the savepoint directly follows undone pieces, their interval grows.
             self.undone.retain(|bound| *bound < to.pieces);
             if self.undone.len().is_multiple_of(2) {
@@ -264,7 +272,9 @@ impl Transaction {
         }
         (self.view, self.buffered) = (to.view.clone(), to.buffered);
         if !is_made(Mistake::RollbackKeepsNotes) {
-            (self.empty, self.lengths, self.parked, self.ends) = Default::default();
+            (self.empty, self.lengths) = to.notes.clone();
+            self.parked = None;
+            (self.ends).retain(|_| is_same_below);
         }
         self.changes += 1;
         true
@@ -277,6 +287,14 @@ impl Transaction {
     #[must_use]
     pub fn buffered_bytes(&self) -> usize {
         self.buffered
+    }
+
+    /// Whether the buffer should become a piece before it takes more bytes. After a rollback it may exceed its limit, or each further
+    /// attempt would spill the same writes again.
+    #[inline]
+    #[must_use]
+    pub fn is_full(&self, more: usize, limit: usize) -> bool {
+        self.buffered > 0 && self.buffered + more > limit.max(self.restored + limit / 2)
     }
 
     /// Whether it has logged a piece.
@@ -326,6 +344,7 @@ impl Transaction {
         });
         (self.pieces, self.buffered, self.parked) = (self.pieces + 1, 0, None);
         self.ends.retain(|_| is_made(Mistake::SpillKeepsEnds));
+        self.restored = 0;
         self.changes += 1;
         piece
     }

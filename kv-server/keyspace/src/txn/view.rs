@@ -129,6 +129,13 @@ impl View {
         Ok(self.deleted.find(key).map(|_| None))
     }
 
+    /// Whether both have the same draft and no deleted range.
+    pub(super) fn has_lower_layers_of(&self, other: &Self) -> bool {
+        self.draft.as_ref().map(Arc::as_ptr) == other.draft.as_ref().map(Arc::as_ptr)
+            && self.deleted.is_empty()
+            && other.deleted.is_empty()
+    }
+
     /// The buffer's first write in a range, or its last one.
     pub(super) fn first_buffered(&self, range: &Span, is_back: bool) -> Option<&Row> {
         let first = match is_back {

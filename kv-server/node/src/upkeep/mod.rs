@@ -126,6 +126,7 @@ impl Upkeep {
             news: channel(),
             discard: InFlight::default(),
             expiry: InFlight::default(),
+            locked_without_leader: None,
             proposals: Asking::new(PATIENCE),
             parts,
         };
@@ -218,6 +219,7 @@ struct Rounds {
     news: (Sender<News>, Receiver<News>),
     discard: InFlight,
     expiry: InFlight,
+    locked_without_leader: Option<std::time::Instant>,
     proposals: Asking<Op, Result<CommandOutput, HostError>>,
     parts: Parts,
 }

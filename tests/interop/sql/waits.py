@@ -85,7 +85,7 @@ class Generator:
         kind = self.random.randrange(14)
         if kind == 0:
             self.may_restart = True
-            move = f"UPDATE t SET id = id + 10 WHERE {rows} AND id < 9"
+            move = f"UPDATE t SET id = id + 10 WHERE {rows} AND id < 9 AND id + 10 NOT IN (SELECT id FROM t)"
             reuse = f"{move}; INSERT INTO t SELECT id - 10, g, v FROM t WHERE id > 10 ON CONFLICT DO NOTHING"
             swap = "UPDATE t SET id = -id WHERE id <= 2; UPDATE t SET id = 3 + id WHERE id < 0"
             return self.pick([move, reuse, swap])

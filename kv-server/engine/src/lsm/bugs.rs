@@ -26,6 +26,12 @@ pub(super) enum Bug {
     RequestLostBehindFlush,
     /// The reserve does not grow with the memtables of a burst.
     ReserveIgnoresBurst,
+    /// A memtable is sealed without the rows of its tail.
+    SealWithoutTail,
+    /// A scan lacks the rows of the tail.
+    ScanWithoutTail,
+    /// A view has the same number with and without the rows of its tail.
+    TailSharesNumber,
     /// `drop_range` leaves the active memtable as it is.
     DropWithoutFlush,
     /// A merge step continues after `drop_range` has removed some of its input.

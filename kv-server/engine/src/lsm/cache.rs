@@ -15,7 +15,8 @@ use std::sync::{Arc, Mutex, OnceLock, Weak};
 use arc_swap::{ArcSwap, Guard};
 
 use super::files::lock;
-use super::table::{Block, Section, Table};
+use super::section::Section;
+use super::table::{Block, Table};
 
 /// Once the cache is full, a page enters at this miss. A scan or a uniform load then evicts little.
 const MISSES: u8 = 32;
@@ -315,7 +316,7 @@ impl Cache {
         self.section_bytes.fetch_add(bytes, Relaxed);
     }
 
-    /// Makes a section that a table has cached evictable.
+    /// Makes the part of a section that a table has cached evictable.
     pub(super) fn add_section(&self, table: &Arc<Table>, at: usize) {
         let mut rings = lock(&self.rings);
         rings.1.push(table, at);

@@ -38,7 +38,7 @@ impl Corrections {
                 by_parity.or_else(|| search(bytes, block.checksum))
             });
         }
-        let flips = known.get(&block.offset).and_then(Option::as_ref);
+        let flips = known.get(&{ block.offset }).and_then(Option::as_ref);
         flips.is_some_and(|flips| {
             flip(bytes, flips);
             xxh3_64(bytes) == block.checksum

@@ -13,7 +13,8 @@ use super::files::Files;
 use super::manifest::{Contents, Root, decode_edits, encode_edit, split_edits};
 use super::options::LsmOptions;
 use super::page::Page;
-use super::table::{Directory, MAGIC, Section};
+use super::section::{Section, SectionFilter};
+use super::table::{Directory, MAGIC};
 use super::tree::file_bytes;
 
 /// The offset of the index or directory: all blocks that it lists must end before it.
@@ -81,15 +82,16 @@ fn page(data: &[u8]) -> bool {
 }
 
 fn index(data: &[u8], files: &Files) -> bool {
-    let Some(section) = Section::decode(data, LIMIT, &files.cache) else {
+    let section = Section::decode(data, LIMIT, &files.cache);
+    let Some((section, filter)) = section.zip(SectionFilter::decode(data, &files.cache)) else {
         return false;
     };
     assert!(section.pages.is_sorted_by(|a, b| a.end() <= b.offset));
     for key in probes(data) {
         assert!(section.pages[section.fences.interval(key)].end() <= LIMIT);
-        std::hint::black_box(section.filter.may_contain(xxh3_64(key)));
+        std::hint::black_box(filter.bits.may_contain(xxh3_64(key)));
     }
-    drop(section);
+    drop((section, filter));
     assert_eq!(files.cache.bytes(), 0);
     true
 }
@@ -100,7 +102,12 @@ fn directory(data: &[u8]) -> bool {
         return false;
     };
     for key in probes(data) {
-        assert!(directory.sections[directory.fences.interval(key)].0.end() <= LIMIT);
+        assert!(
+            directory.sections[directory.fences.interval(key)]
+                .block
+                .end()
+                <= LIMIT
+        );
     }
     true
 }
@@ -194,7 +201,7 @@ mod tests {
         .concat();
         [
             bytes(table.page_of(b"k000").unwrap()),
-            bytes(table.directory().unwrap().sections[0].0),
+            bytes(table.directory().unwrap().sections[0].block),
             directory,
             fs.read_file(files.dir.join(ROOT)).unwrap()[..48].to_vec(),
             edits,

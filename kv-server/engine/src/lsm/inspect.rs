@@ -212,7 +212,7 @@ fn read_current(
 /// Finds damage outside of the blocks. It costs no row, but prevents corrections.
 fn verify_parity(table: &Arc<Table>, offset: &mut u64) -> Result<(), EngineError> {
     let last_index = table.directory()?.sections.last();
-    *offset = last_index.expect("a table has a section").0.end();
+    *offset = last_index.expect("a table has a section").block.end();
     let (path, has_parity) = (table.path(), *offset < table.directory_block.offset);
     if !has_parity || (table.read_parity().map_err(failed("read", &path))?).is_zero() {
         return Ok(());
@@ -227,8 +227,9 @@ pub(super) fn verify_table(table: &Arc<Table>, offset: &mut u64) -> Result<(), E
     let directory = table.directory()?;
     let mut buffer = Buffer::default();
     let mut last: Option<Vec<u8>> = None;
-    for (section_at, (index, _)) in directory.sections.iter().enumerate() {
-        *offset = index.offset;
+    for (section_at, slot) in directory.sections.iter().enumerate() {
+        *offset = slot.block.offset;
+        let filter = table.read_filter(section_at)?;
         let section = Arc::clone(table.section(section_at)?.get());
         for (page_at, block) in section.pages.iter().enumerate() {
             *offset = block.offset;
@@ -241,7 +242,7 @@ pub(super) fn verify_table(table: &Arc<Table>, offset: &mut u64) -> Result<(), E
                     || section.fences.interval(&key) != page_at
                 {
                     "lies outside its fences"
-                } else if !section.filter.may_contain(xxh3_64(&key)) {
+                } else if !filter.bits.may_contain(xxh3_64(&key)) {
                     "is missing from its filter"
                 } else if page.search(&key) != Ok(row) {
                     "is not found by a search of the page"

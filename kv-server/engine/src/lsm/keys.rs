@@ -94,7 +94,7 @@ pub(super) struct Fences {
     prefix: Box<[u8]>,
     heads: Box<[u64]>,
     /// Where each key starts in `rests`, and where the last one ends.
-    starts: Box<[usize]>,
+    starts: Box<[u32]>,
     rests: Box<[u8]>,
 }
 
@@ -111,7 +111,7 @@ impl Fences {
         starts.push(0);
         for key in keys {
             rests.extend_from_slice(&key[prefix.len()..]);
-            starts.push(rests.len());
+            starts.push(u32::try_from(rests.len()).expect("a block is shorter than 4 GiB"));
         }
         Self {
             prefix: prefix.into(),
@@ -122,13 +122,18 @@ impl Fences {
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
-        self.prefix.len() + 16 * self.heads.len() + self.rests.len()
+        self.prefix.len() + 12 * self.heads.len() + self.rests.len()
     }
 
     /// The fence between the intervals `at` and `at + 1`.
     pub(super) fn get(&self, at: usize) -> Option<Bytes> {
-        let rest = &self.rests[*self.starts.get(at)?..*self.starts.get(at + 1)?];
-        Some([&self.prefix[..], rest].concat().into())
+        (at < self.heads.len()).then(|| [&self.prefix[..], self.rests(at, at + 1)].concat().into())
+    }
+
+    /// The rests of the keys from `first` up to, but not including, `end`.
+    #[inline]
+    fn rests(&self, first: usize, end: usize) -> &[u8] {
+        &self.rests[self.starts[first] as usize..self.starts[end] as usize]
     }
 
     /// The interval of a key: the number of fences at or below it.
@@ -147,13 +152,13 @@ impl Fences {
         let mut low = wanted
             .checked_sub(1)
             .map_or(0, |below| count_up_to(&self.heads, below));
-        let ties = &self.rests[self.starts[low]..self.starts[high]];
+        let ties = self.rests(low, high);
         if ties.len() <= PREFETCHED_BYTES_MAX {
             prefetch(ties);
         }
         while low < high {
             let middle = low.midpoint(high);
-            let fence = &self.rests[self.starts[middle]..self.starts[middle + 1]];
+            let fence = self.rests(middle, middle + 1);
             if compare(fence, rest).is_le() {
                 low = middle + 1;
             } else {

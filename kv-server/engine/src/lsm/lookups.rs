@@ -8,6 +8,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::files::Buffer;
 use super::memtable::Memtable;
 use super::page::Page;
+use super::section::Probed;
 use super::tree::{Extent, Run, Runs};
 use crate::EngineError;
 
@@ -91,11 +92,21 @@ fn search_section(
     all_bytes: u64,
     see: See<'_>,
 ) -> Result<(), EngineError> {
-    let section = table.section(section)?;
+    let section = table.section_if(section, |filter| {
+        let mut passed = 0;
+        for one in wanted.iter_mut() {
+            one.is_hit = filter.may_contain(one.hash);
+            passed += usize::from(one.is_hit);
+        }
+        Probed {
+            passes_any: passed > 0,
+            excludes_any: passed < wanted.len(),
+        }
+    })?;
+    let Some(section) = section else {
+        return Ok(());
+    };
     let (section, cache) = (section.get(), &table.files.cache);
-    for one in wanted.iter_mut() {
-        one.is_hit = section.filter.may_contain(one.hash);
-    }
     let hits = wanted.iter_mut().filter(|one| one.is_hit);
     let mut hits = hits
         .map(|one| (section.fences.interval(one.key), one))

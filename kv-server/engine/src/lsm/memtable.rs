@@ -2,24 +2,31 @@
 //!
 //! Each batch is copied into one buffer, which never changes. Sorted lists point at the newest row of each key. A batch adds a list, which is
 //! merged with the lists before it unless they are several times as long. Lists never change either, so a clone of a [`Memtable`] is a
-//! snapshot, and rows need no sequence numbers.
+//! snapshot, and rows need no sequence numbers. Small batches share a list: until then they are in the `tail`.
 
 use std::cmp::Ordering;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+use bytes::{Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::bugs::{Bug, bug};
 use super::digest::{Digest, Lesson, Spaces, space_of};
 use super::files::Files;
 use super::filter::GrowingFilter;
 use super::keys::compare;
+use super::tail::{Place, TAIL_ROWS, Tail};
 use crate::encoded::{Encoded, HEADER_BYTES, decode_row};
 
 /// What a row costs beside its bytes: a slot in a list, and half of one in the list that a merge of lists replaces.
 const ROW_OVERHEAD: u64 = 48;
 const BATCH_OVERHEAD: u64 = 32;
+/// Small batches share allocations of this size. Freeing them one by one after a flush would hold up the writer's allocator.
+const CHUNK_BYTES: usize = 16 << 10;
+/// After a scan so many batches get lists at once, because more scans are likely.
+const BATCHES_WITHOUT_TAIL: u8 = if cfg!(test) { 1 } else { 64 };
 /// The filter is sized for rows of this size.
 const TYPICAL_ROW_BYTES: u64 = 128;
 /// How many times longer a list is than the next one, at least. With four, a row is merged about ten times, and there are three lists.
@@ -42,7 +49,7 @@ pub(super) type List = Arc<Vec<Slot>>;
 
 /// What all clones of a memtable share.
 pub(super) struct Rows {
-    batches: boxcar::Vec<Box<[u8]>>,
+    batches: boxcar::Vec<Bytes>,
     filter: GrowingFilter,
     /// What scans have lost here, as in an extent.
     debt: AtomicU64,
@@ -52,7 +59,16 @@ pub(super) struct Rows {
 impl Rows {
     #[inline]
     pub(super) fn row(&self, slot: Slot) -> (&[u8], Option<&[u8]>) {
-        decode_row(&self.batches[slot.batch as usize][slot.start as usize..])
+        self.row_at((slot.batch, slot.start))
+    }
+
+    #[inline]
+    fn row_at(&self, (batch, start): Place) -> (&[u8], Option<&[u8]>) {
+        decode_row(&self.batches[batch as usize][start as usize..])
+    }
+
+    fn compare(&self, a: &Slot, b: &Slot) -> Ordering {
+        (a.digest.order(b.digest)).unwrap_or_else(|| compare(self.row(*a).0, self.row(*b).0))
     }
 
     /// A flush costs its rows, a commit, and the merge of a further run.
@@ -74,6 +90,18 @@ impl Rows {
 
     fn below(&self, slots: &[Slot], (digest, key): (Digest, &[u8])) -> usize {
         slots.partition_point(|slot| self.order(*slot, digest, key).is_lt())
+    }
+
+    /// Sorts the rows of successive batches, and keeps the newest of each key. A large batch is sorted already, and costs one pass.
+    fn sort(&self, list: &mut Vec<Slot>) {
+        list.sort_by(|a, b| self.compare(a, b));
+        list.dedup_by(|newer, kept| {
+            let is_same = self.compare(newer, kept).is_eq();
+            if is_same {
+                *kept = *newer;
+            }
+            is_same
+        });
     }
 
     /// Of two rows with the same key, the newer one stays.
@@ -102,8 +130,7 @@ impl Rows {
         for new in newer {
             while let Some(slot) = older.get(old) {
                 if !slot.digest.is_clearly_below(new.digest) {
-                    let order = (slot.digest.order(new.digest))
-                        .unwrap_or_else(|| compare(self.row(*slot).0, self.row(*new).0));
+                    let order = self.compare(slot, new);
                     if order.is_ge() {
                         old += usize::from(order.is_eq());
                         break;
@@ -146,9 +173,26 @@ impl Memtable {
     /// The newest row of a key: its value, or `None` for a tombstone.
     #[inline]
     pub(super) fn get(&self, key: &[u8], hash: u64) -> Option<Option<&[u8]>> {
-        if self.lists.is_empty() || !self.rows.filter.may_contain(hash) {
+        (!self.lists.is_empty() && self.may_contain(hash)).then(|| self.search(key))?
+    }
+
+    /// The same with the first rows of a tail on top.
+    #[inline]
+    pub(super) fn get_below(
+        &self,
+        (tail, len): (&Tail, usize),
+        key: &[u8],
+        hash: u64,
+    ) -> Option<Option<&[u8]>> {
+        if (self.lists.is_empty() && len == 0) || !self.may_contain(hash) {
             return None;
         }
+        let mut rows = tail.candidates(len, hash).map(|at| self.rows.row_at(at));
+        let newest = rows.find(|row| row.0 == key).map(|row| row.1);
+        newest.or_else(|| self.search(key))
+    }
+
+    fn search(&self, key: &[u8]) -> Option<Option<&[u8]>> {
         let digest = self.spaces.digest(key);
         self.lists.iter().rev().find_map(|(list, _)| {
             let at = list.binary_search_by(|slot| self.rows.order(*slot, digest, key));
@@ -182,6 +226,21 @@ impl Memtable {
         self.rows.below(slots, (self.spaces.bound(key), key))
     }
 
+    /// A copy with the first rows of a tail as a further list, for the view with this number.
+    pub(super) fn with_tail(&self, tail: &Tail, len: usize, view: u64) -> Self {
+        let slots = (0..len)
+            .map(|at| tail.place(at))
+            .map(|(batch, start)| Slot {
+                digest: self.spaces.digest(self.rows.row_at((batch, start)).0),
+                batch,
+                start,
+            });
+        let (mut list, mut copy) = (slots.collect(), self.clone());
+        self.rows.sort(&mut list);
+        copy.lists.push((Arc::new(list), view));
+        copy
+    }
+
     /// The same rows in one list, for a flush.
     pub(super) fn merged(&self) -> Self {
         let mut all = Vec::new();
@@ -198,6 +257,13 @@ impl Memtable {
 /// The memtable that takes writes.
 pub(super) struct Active {
     pub(super) memtable: Memtable,
+    pub(super) tail: Arc<Tail>,
+    /// The rows that are in no list yet, and the number of their batches.
+    pending: Vec<Slot>,
+    pending_batches: usize,
+    /// How many more batches bypass the tail.
+    without_tail: u8,
+    chunk: BytesMut,
     /// What its keys have in common.
     lesson: Lesson,
     rows: usize,
@@ -228,6 +294,11 @@ impl Active {
                 batches: 0,
                 bytes: 0,
             },
+            tail: Arc::default(),
+            pending: Vec::new(),
+            pending_batches: 0,
+            without_tail: 0,
+            chunk: BytesMut::new(),
             lesson: Lesson::default(),
             rows: 0,
             undigested: 0,
@@ -235,19 +306,47 @@ impl Active {
         }
     }
 
-    /// Starts an empty memtable, and returns the former one.
-    pub(super) fn seal(&mut self) -> Memtable {
+    /// Starts an empty memtable, and returns the former one. `view` is the number of the next view.
+    pub(super) fn seal(&mut self, view: u64) -> Memtable {
+        if !bug(Bug::SealWithoutTail) {
+            self.fold(view);
+        }
         let next = Self::with(&self.memtable.rows.files, self.lesson.spaces());
         std::mem::replace(self, next).memtable
     }
 
-    /// `view` is the number of the view that will show the batch.
-    pub(super) fn add(&mut self, batch: Encoded, view: u64) {
+    /// Decides whether the next batch joins the tail.
+    pub(super) fn uses_tail(&mut self, batch: &Encoded) -> bool {
+        self.notice_scans();
+        let bypasses = self.without_tail > 0;
+        self.without_tail -= u8::from(bypasses);
+        !bypasses && self.pending.len() + batch.rows <= TAIL_ROWS
+    }
+
+    pub(super) fn notice_scans(&mut self) {
+        if self.tail.is_scanned.load(Relaxed) {
+            self.tail.is_scanned.store(false, Relaxed);
+            self.without_tail = BATCHES_WITHOUT_TAIL;
+        }
+    }
+
+    /// Shows readers of the tail the rows that [`Self::add`] has put there.
+    pub(super) fn publish_tail(&self) {
+        self.tail.publish(self.pending.len());
+    }
+
+    /// Adds a batch that no reader sees yet. Unless it is `for_tail`, only [`Self::fold`] can show it.
+    pub(super) fn add(&mut self, batch: Encoded, for_tail: bool) {
         if batch.rows == 0 {
             return;
         }
-        let memtable = &mut self.memtable;
-        let mut list = Vec::with_capacity(batch.rows);
+        let (memtable, list) = (&mut self.memtable, &mut self.pending);
+        let before = list.len();
+        list.reserve_exact(if for_tail {
+            TAIL_ROWS - before
+        } else {
+            batch.rows
+        });
         // Keys enter the filter in groups, so that their loads from main memory overlap.
         let (mut start, mut hashes) = (0, [0; 32]);
         while start < batch.bytes.len() {
@@ -260,9 +359,12 @@ impl Active {
                     break;
                 }
                 (last, longest) = (key, key.len().max(longest));
-                let nth = list.len() % hashes.len();
+                let nth = (list.len() - before) % hashes.len();
                 hashes[nth] = xxh3_64(key);
-                if nth + 1 == hashes.len() || list.len() + 1 == batch.rows {
+                if for_tail {
+                    (self.tail).set(list.len(), hashes[nth], (memtable.batches, start as u32));
+                }
+                if nth + 1 == hashes.len() || list.len() + 1 == before + batch.rows {
                     for hash in &hashes[..=nth] {
                         memtable.rows.filter.add(*hash);
                     }
@@ -281,10 +383,33 @@ impl Active {
         self.rows += batch.rows;
         memtable.bytes +=
             batch.bytes.len() as u64 + BATCH_OVERHEAD + ROW_OVERHEAD * batch.rows as u64;
-        let at = memtable.rows.batches.push(batch.bytes);
+        let bytes = if batch.bytes.len() <= CHUNK_BYTES / 16 {
+            if self.chunk.capacity() < batch.bytes.len() {
+                self.chunk = BytesMut::with_capacity(CHUNK_BYTES);
+            }
+            self.chunk.extend_from_slice(&batch.bytes);
+            self.chunk.split().freeze()
+        } else {
+            batch.bytes.into()
+        };
+        let at = memtable.rows.batches.push(bytes);
         assert_eq!(at, memtable.batches as usize, "one thread adds batches");
         memtable.batches += 1;
+        self.pending_batches += 1;
+    }
 
+    /// Moves the pending rows into a list. `view` is the number of the view that will show it.
+    pub(super) fn fold(&mut self, view: u64) {
+        let (memtable, mut list) = (&mut self.memtable, std::mem::take(&mut self.pending));
+        if list.is_empty() {
+            return;
+        }
+        if self.tail.len() > 0 {
+            self.tail = Arc::default();
+        }
+        if std::mem::take(&mut self.pending_batches) > 1 {
+            memtable.rows.sort(&mut list);
+        }
         // The threshold doubles each time, so a row gets a new digest about twice.
         let relearns =
             self.undigested >= SHORT_LIST.max(self.rows / 8) && self.rows >= 2 * self.relearned_at;

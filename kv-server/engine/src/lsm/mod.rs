@@ -8,9 +8,9 @@
 //!
 //! | modules | job |
 //! |---|---|
-//! | `page`, `compression`, `filter`, `table`, `output` | the format of tables; reading and writing them |
+//! | `page`, `compression`, `filter`, `section`, `table`, `output` | the format of tables; reading and writing them |
 //! | `tree`, `history`, `manifest`, `directory` | runs and extents; their commit; the open and the migration |
-//! | `memtable`, `view`, `lookups`, `cursor`, `notes`, `cache` | reads |
+//! | `memtable`, `tail`, `view`, `lookups`, `cursor`, `notes`, `cache` | reads |
 //! | `staged` | batches that do not fit into memory |
 //! | `worker`, `planner`, `sample`, `pacing`, `copy`, `reaper`, `space`, `reserve` | background work |
 //!
@@ -66,10 +66,12 @@ mod run_cursor;
 #[doc(hidden)]
 pub mod salvage;
 mod sample;
+mod section;
 mod shared;
 mod space;
 mod staged;
 mod table;
+mod tail;
 #[cfg(test)]
 mod tests;
 mod tree;
@@ -99,7 +101,6 @@ use self::files::{Files, lock};
 use self::pacing::Pacer;
 use self::shared::{Phase, SEALED_MAX, Shared, State, disk_full};
 use self::tree::{Extent, extents};
-use self::view::LsmSnapshot;
 use self::worker::{Stepped, Worker};
 use super::expiry::IntervalsOf;
 use super::{Encoded, Engine, EngineBatch, EngineError, Mark, Patience, Snapshot, Staged, Trouble};
@@ -426,11 +427,13 @@ impl Engine for LsmEngine {
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        self.shared.view.load().get(key)
+        let view = self.shared.view.load();
+        view.get(view.tail.len(), key)
     }
 
     fn get_with(&self, key: &[u8], see: &mut dyn FnMut(&[u8])) -> Result<bool, EngineError> {
-        self.shared.view.load().get_with(key, see)
+        let view = self.shared.view.load();
+        view.get_with(view.tail.len(), key, see)
     }
 
     fn get_long(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
@@ -438,15 +441,12 @@ impl Engine for LsmEngine {
     }
 
     fn snapshot(&self) -> Arc<dyn Snapshot> {
-        Arc::new(LsmSnapshot(self.shared.view.load_full()))
+        Arc::new(self.shared.snapshot(None).0)
     }
 
     fn snapshot_of(&self, group: GroupId) -> (Arc<dyn Snapshot>, Option<Bytes>) {
-        let marks = lock(&self.shared.marks);
-        let record = marks.get(&group).map(|mark| mark.record.clone());
-        let view = self.shared.view.load_full();
-        drop(marks);
-        (Arc::new(LsmSnapshot(view)), record)
+        let (snapshot, record) = self.shared.snapshot(Some(group));
+        (Arc::new(snapshot), record)
     }
 
     fn marks(&self) -> Vec<Mark> {

@@ -10,6 +10,10 @@ use super::shared::{SEALED_MAX, Shared, State};
 const PAUSE: Duration = Duration::from_millis(1);
 /// The most pauses after one step. They bound how slow the work gets under a trickle of writes.
 const PAUSES_MAX: usize = 8;
+/// The same for a merge while there are fewer runs than this. Small durable writes would otherwise share the disk with a hundred times
+/// their bytes.
+const MERGE_PAUSES_MAX: usize = 32;
+const FEW_RUNS: usize = 12;
 /// Bytes that the worker copies for each byte of writes, beside one for every two main runs.
 const PACE_MIN: u64 = 2;
 
@@ -27,10 +31,15 @@ impl Pacer {
         reason = "only the engine's own thread is paced"
     )]
     pub(super) fn pause(&mut self, shared: &Shared, copied: u64) {
-        for _ in 0..PAUSES_MAX {
-            if !self.is_ahead(&shared.lock(), copied) {
+        for pauses in 0..MERGE_PAUSES_MAX {
+            let state = shared.lock();
+            let can_wait = state.sealed.is_empty()
+                && state.base.main().len() < FEW_RUNS
+                && !state.space.is_tight();
+            if (pauses >= PAUSES_MAX && !can_wait) || !self.is_ahead(&state, copied) {
                 break;
             }
+            drop(state);
             std::thread::sleep(PAUSE);
         }
         self.resumed_at = self.seen;

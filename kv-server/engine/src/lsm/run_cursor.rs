@@ -6,7 +6,8 @@ use std::sync::Arc;
 use super::files::Buffer;
 use super::keys::{compare, prefetch, strip};
 use super::page::{PAGE_BYTES_MAX, Page};
-use super::table::{Section, Table};
+use super::section::Section;
+use super::table::Table;
 use super::tree::{Extent, Run};
 use crate::EngineError;
 

@@ -18,7 +18,8 @@ use super::manifest::{self, Contents, Manifest};
 use super::options::LsmOptions;
 use super::output::Output;
 use super::page::Page;
-use super::table::{Section, Table};
+use super::section::{Section, SectionFilter};
+use super::table::Table;
 use super::tree::Run;
 use crate::{EngineError, Trouble};
 
@@ -86,7 +87,7 @@ struct Part {
 enum Kind {
     Directory,
     Index(usize),
-    Page(Arc<Section>, usize),
+    Page(Arc<Section>, Arc<SectionFilter>, usize),
 }
 
 /// Reads one run. It knows all holes before its next row.
@@ -142,10 +143,11 @@ impl Reader {
             }
             Kind::Index(at) => {
                 let section = Arc::clone(table.section(*at)?.get());
-                let page = |at| Kind::Page(Arc::clone(&section), at);
+                let filter = Arc::new(table.read_filter(*at)?);
+                let page = |at| Kind::Page(Arc::clone(&section), Arc::clone(&filter), at);
                 self.divide(part, &section.fences, section.pages.len(), &page);
             }
-            Kind::Page(section, at) => {
+            Kind::Page(section, _, at) => {
                 let mut buffer = Buffer::default();
                 let bytes = table.read_page(section.pages[*at], &mut buffer)?;
                 let page = Page::new(bytes);
@@ -183,7 +185,7 @@ impl Reader {
             .get(self.lost.partition_point(|part| part.to <= key));
         part.filter(|part| part.from <= key)
             .is_some_and(|part| match &part.block {
-                Kind::Page(section, _) => section.filter.may_contain(xxh3_64(key)),
+                Kind::Page(_, filter, _) => filter.bits.may_contain(xxh3_64(key)),
                 Kind::Directory | Kind::Index(_) => true,
             })
     }

@@ -24,7 +24,8 @@ impl Sample {
         for at in fences.interval(&extent.from)..=fences.interval(&extent.to) {
             let section = table.section(at)?;
             let all = section.get().pages.iter().copied();
-            pages.extend(all.filter(|page| (first.offset..=last.offset).contains(&page.offset)));
+            pages
+                .extend(all.filter(|page| (first.offset..=last.offset).contains(&{ page.offset })));
         }
         let (mut rows, mut expiring, mut buffer) = (0, Vec::new(), Buffer::default());
         for block in pages.iter().step_by(pages.len().div_ceil(PAGES).max(1)) {

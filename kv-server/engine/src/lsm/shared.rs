@@ -2,7 +2,7 @@
 //!
 //! Readers load the newest view without a lock. The lock on [`State`] is never held during IO.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
@@ -17,7 +17,7 @@ use super::manifest::{Contents, Marks};
 use super::memtable::{Active, Memtable};
 use super::space::{Space, Usage};
 use super::tree::{Run, Size, extents, file_bytes};
-use super::view::{Base, View};
+use super::view::{Base, LsmSnapshot, View};
 use crate::{Encoded, EngineError, Mark};
 
 /// Sealed memtables that may wait for their flush. While there are so many, the active one grows beyond its size.
@@ -63,12 +63,12 @@ impl Reclaims {
 
 pub(super) struct State {
     pub(super) active: Active,
-    /// As [`Sealed::marks`], of the active memtable.
-    pub(super) marks: Marks,
+    /// The groups whose marks the active memtable has moved.
+    moved: BTreeSet<GroupId>,
     /// The oldest first.
     pub(super) sealed: VecDeque<Arc<Sealed>>,
     pub(super) base: Arc<Base>,
-    /// The number of the newest view.
+    /// The number of the newest view, plus the rows of its tail.
     pub(super) view_number: u64,
     /// Memtables that were sealed, and flushed, since the open.
     pub(super) sealed_count: u64,
@@ -110,7 +110,7 @@ impl State {
 
     /// Whether the active memtable has something to flush.
     pub(super) fn is_dirty(&self) -> bool {
-        self.active.memtable.batches > 0 || !self.marks.is_empty()
+        self.active.memtable.batches > 0 || !self.moved.is_empty()
     }
 
     pub(super) fn memtable_bytes(&self) -> u64 {
@@ -148,12 +148,13 @@ impl Shared {
         let view = View {
             number: 0,
             active: active.memtable.clone(),
+            tail: Arc::clone(&active.tail),
             base: Arc::clone(&base),
         };
         let durable = contents.marks.values().map(|mark| (mark.group, mark.index));
         let state = State {
             active,
-            marks: Marks::new(),
+            moved: BTreeSet::new(),
             sealed: VecDeque::new(),
             base,
             view_number: 0,
@@ -232,19 +233,45 @@ impl Shared {
     /// Shows readers what the state holds, together with a new mark.
     fn publish(&self, state: &mut State, mark: Option<Mark>) {
         state.view_number += 1;
+        state.active.fold(state.view_number);
         let view = Arc::new(View {
             number: state.view_number,
             active: state.active.memtable.clone(),
+            tail: Arc::clone(&state.active.tail),
             base: Arc::clone(&state.base),
         });
-        let marks = mark.map(|mark| {
+        drop(self.with_mark(mark, || self.view.swap(view)));
+        self.files.cache.set_memtable_bytes(state.memtable_bytes());
+    }
+
+    /// Makes a batch visible in one step with its mark.
+    fn with_mark<T>(&self, mark: Option<Mark>, show: impl FnOnce() -> T) -> T {
+        let _marks = mark.map(|mark| {
             let mut marks = lock(&self.marks);
             marks.insert(mark.group, mark);
             marks
         });
-        let old = self.view.swap(view);
-        drop((marks, old));
-        self.files.cache.set_memtable_bytes(state.memtable_bytes());
+        show()
+    }
+
+    /// All batches so far, with the record of a group's mark at that point.
+    pub(super) fn snapshot(&self, group: Option<GroupId>) -> (LsmSnapshot, Option<Bytes>) {
+        loop {
+            let marks = group.map(|group| (lock(&self.marks), group));
+            let snapshot = LsmSnapshot::new(self.view.load_full());
+            // A view hands an empty tail on to the next one, so these rows may follow a batch that it lacks.
+            if !snapshot.is_tail_of(&self.view) {
+                continue;
+            }
+            if !snapshot.has_scanned_tail() {
+                let mark = marks.as_ref().and_then(|(marks, group)| marks.get(group));
+                return (snapshot, mark.map(|mark| mark.record.clone()));
+            }
+            drop(marks);
+            let mut state = self.lock();
+            state.active.notice_scans();
+            self.publish(&mut state, None);
+        }
     }
 
     /// Shows readers the sealed memtables of the state, over these runs.
@@ -263,11 +290,16 @@ impl Shared {
     pub(super) fn add(&self, state: &mut State, batch: Encoded, mark: Option<Mark>) {
         let was_dirty = state.is_dirty();
         state.written_bytes += batch.bytes.len() as u64;
-        state.active.add(batch, state.view_number + 1);
-        state
-            .marks
-            .extend(mark.clone().map(|mark| (mark.group, mark)));
-        self.publish(state, mark);
+        let for_tail = state.active.uses_tail(&batch);
+        state.view_number += if for_tail { batch.rows as u64 } else { 0 };
+        state.active.add(batch, for_tail);
+        state.moved.extend(mark.as_ref().map(|mark| mark.group));
+        if for_tail {
+            self.with_mark(mark, || state.active.publish_tail());
+            self.files.cache.set_memtable_bytes(state.memtable_bytes());
+        } else {
+            self.publish(state, mark);
+        }
         if state.written_bytes >= state.space.measure_at {
             self.measure_space(state);
         }
@@ -288,9 +320,16 @@ impl Shared {
             state.base.sealed.clone(),
             [&staged[..], &state.base.runs].concat(),
         ));
-        state.marks.insert(mark.group, mark.clone());
+        state.moved.insert(mark.group);
         self.publish(state, Some(mark));
         self.seal_with(state, None, staged);
+    }
+
+    /// As [`Sealed::marks`], of the active memtable.
+    pub(super) fn active_marks(&self, state: &State) -> Marks {
+        let marks = lock(&self.marks);
+        let moved = state.moved.iter();
+        moved.map(|group| (*group, marks[group].clone())).collect()
     }
 
     /// Hands the active memtable to the worker.
@@ -302,12 +341,13 @@ impl Shared {
         let sealed = Sealed {
             memtable: match bug(Bug::DropWithoutFlush) && dropped.is_some() {
                 true => Active::new(&self.files).memtable,
-                false => state.active.seal(),
+                false => state.active.seal(state.view_number + 1),
             },
-            marks: std::mem::take(&mut state.marks),
+            marks: self.active_marks(state),
             dropped,
             staged,
         };
+        state.moved.clear();
         state.sealed.push_back(Arc::new(sealed));
         state.sealed_count += 1;
         (state.wants_flush, state.wants_seal) = (false, false);

@@ -13,7 +13,7 @@
 use std::io;
 use std::ops::Range;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::{ArcSwapOption, Guard};
@@ -22,7 +22,6 @@ use raft_log::vfs::{OpenMode, VfsFile, is_out_of_files};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::bugs::{Bug, bug};
-use super::cache::{Cache, Misses, PageSlots};
 use super::codec::Reader;
 use super::compression::{decompress, decompressed_len};
 use super::correction::Corrections;
@@ -31,17 +30,16 @@ use super::filter::Filter;
 use super::keys::Fences;
 use super::page::Page;
 use super::parity::Parity;
+use super::section::{Probed, Section, SectionFilter, SectionSlot, decode_blocks, touch};
 use crate::trouble::TableDamage;
 use crate::{EngineError, Patience, Trouble};
 
 pub(super) const MAGIC: &[u8; 8] = b"FLOTTAB4";
 const PAGE: &str = "page";
-/// After so many gets in a row have found their keys in a section, the next one skips the filter, which would cost it a load from main
-/// memory. So at most one get in 17 reads a page that the filter would have saved.
-const HITS_WITHOUT_FILTER: u8 = 16;
 
 /// A range of a file, and its checksum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(C, packed(4))]
 pub(super) struct Block {
     pub(super) offset: u64,
     pub(super) len: u32,
@@ -64,85 +62,10 @@ impl Block {
     }
 }
 
-/// Reads `count` blocks in ascending order, of which there is at least one, and the fences between them.
-fn decode_blocks(
-    reader: &mut Reader<'_>,
-    mut start: u64,
-    limit: u64,
-) -> Option<(Vec<Block>, Fences)> {
-    let count = reader.count()?;
-    let mut blocks = Vec::with_capacity(count);
-    for _ in 0..count {
-        let block = Block::decode(reader, start, limit)?;
-        start = block.end();
-        blocks.push(block);
-    }
-    let mut fences = Vec::with_capacity(count);
-    for _ in 0..count.checked_sub(1)? {
-        fences.push(reader.bytes()?);
-    }
-    Some((blocks, Fences::new(&fences)))
-}
-
-/// The decoded index of a section.
-pub(super) struct Section {
-    pub(super) fences: Fences,
-    pub(super) pages: Box<[Block]>,
-    pub(super) slots: PageSlots,
-    pub(super) filter: Filter,
-    is_used: AtomicBool,
-    /// The gets in a row that have found a row here, up to [`HITS_WITHOUT_FILTER`].
-    hits: AtomicU8,
-    cache: Arc<Cache>,
-}
-
-impl Section {
-    /// `limit` is the offset of the index.
-    pub(super) fn decode(bytes: &[u8], limit: u64, cache: &Arc<Cache>) -> Option<Self> {
-        let mut reader = Reader(bytes);
-        let start = reader.number()?;
-        let (blocks, fences) = decode_blocks(&mut reader, start, limit)?;
-        let section = Self {
-            filter: Filter::decode(reader.0)?,
-            fences,
-            slots: PageSlots::new(&blocks),
-            pages: blocks.into(),
-            is_used: AtomicBool::new(true),
-            hits: AtomicU8::new(0),
-            cache: Arc::clone(cache),
-        };
-        cache.count_section(section.memory_bytes());
-        Some(section)
-    }
-
-    fn memory_bytes(&self) -> u64 {
-        let parts = self.fences.memory_bytes() + self.filter.memory_bytes();
-        let pages = self.pages.len() * (size_of::<Block>() + size_of::<Misses>());
-        // The allocator rounds each of the parts up to a size class.
-        (size_of::<Self>() + pages + parts) as u64 * 9 / 8
-    }
-
-    /// Counts the outcome of a get, and returns it. While all gets hit or all miss, this writes nothing.
-    #[inline]
-    fn count(&self, hits: u8, row: Option<bool>) -> Option<bool> {
-        let next = row.map_or(0, |_| HITS_WITHOUT_FILTER.min(hits + 1));
-        if next != hits {
-            self.hits.store(next, Relaxed);
-        }
-        row
-    }
-}
-
-impl Drop for Section {
-    fn drop(&mut self) {
-        self.cache.forget(self.memory_bytes(), self.slots.bytes());
-    }
-}
-
 /// The decoded directory of a table. It has 16 entries for 8 MiB, and is never evicted.
 pub(super) struct Directory {
     pub(super) fences: Fences,
-    pub(super) sections: Box<[(Block, ArcSwapOption<Section>)]>,
+    pub(super) sections: Box<[SectionSlot]>,
 }
 
 impl Directory {
@@ -152,8 +75,7 @@ impl Directory {
         reader.number().filter(|found| *found == id)?;
         let (blocks, fences) = decode_blocks(&mut reader, 0, limit)?;
         reader.end()?;
-        let entry = |block| (block, ArcSwapOption::empty());
-        let sections = blocks.into_iter().map(entry).collect();
+        let sections = blocks.into_iter().map(SectionSlot::new).collect();
         Some(Self { fences, sections })
     }
 }
@@ -284,7 +206,7 @@ impl Table {
 
     #[cold]
     fn malformed(&self, what: &str, block: Block) -> EngineError {
-        let text = format!("the {what} at offset {} is malformed", block.offset);
+        let text = format!("the {what} at offset {} is malformed", { block.offset });
         self.damaged(text)
     }
 
@@ -391,40 +313,88 @@ impl Table {
 
     #[inline]
     pub(super) fn section(self: &Arc<Self>, at: usize) -> Result<SectionGuard, EngineError> {
-        let cached = self.directory()?.sections[at].1.load();
+        let cached = self.directory()?.sections[at].index.load();
         let Some(section) = &*cached else {
             return self.load_section(at);
         };
-        // A store at every read would move the cache line between the readers' cores.
-        if !section.is_used.load(Relaxed) {
-            section.is_used.store(true, Relaxed);
-        }
+        touch(&section.is_used);
         Ok(SectionGuard(cached))
     }
 
     #[inline(never)]
     fn load_section(self: &Arc<Self>, at: usize) -> Result<SectionGuard, EngineError> {
-        let (block, slot) = &self.directory()?.sections[at];
-        let cache = &self.files.cache;
-        let decode = |bytes: &[u8]| Section::decode(bytes, block.offset, cache);
-        let section = Some(Arc::new(self.read_block("index", *block, decode)?));
-        if slot.swap(section.clone()).is_none() {
-            cache.add_section(self, at);
+        let block = self.directory()?.sections[at].block;
+        let decode = |bytes: &[u8]| Section::decode(bytes, block.offset, &self.files.cache);
+        self.cache_section(at, self.read_block("index", block, decode)?)
+    }
+
+    fn cache_section(
+        self: &Arc<Self>,
+        at: usize,
+        section: Section,
+    ) -> Result<SectionGuard, EngineError> {
+        let section = Some(Arc::new(section));
+        if (self.directory()?.sections[at].index.swap(section.clone())).is_none() {
+            self.files.cache.add_section(self, 2 * at);
         }
         Ok(SectionGuard(Guard::from_inner(section)))
     }
 
-    /// For the cache's clock: evicts a section unless it was used since the last call.
-    pub(super) fn keeps_section(&self, at: usize) -> bool {
-        let Some(directory) = self.directory.get() else {
-            return false;
+    /// Reads the filter of a section, without the cache.
+    pub(super) fn read_filter(self: &Arc<Self>, at: usize) -> Result<SectionFilter, EngineError> {
+        let decode = |bytes: &[u8]| SectionFilter::decode(bytes, &self.files.cache);
+        self.read_block("index", self.directory()?.sections[at].block, decode)
+    }
+
+    /// The index of a section, unless `probe` finds that its filter excludes all wanted keys.
+    #[inline]
+    pub(super) fn section_if(
+        self: &Arc<Self>,
+        at: usize,
+        mut probe: impl FnMut(&Filter) -> Probed,
+    ) -> Result<Option<SectionGuard>, EngineError> {
+        let cached = self.directory()?.sections[at].filter.load();
+        let Some(filter) = &*cached else {
+            return self.load_for(at, &mut probe);
         };
-        let slot = &directory.sections[at].1;
-        let is_used = (slot.load().as_ref()).is_some_and(|one| one.is_used.swap(false, Relaxed));
-        if !is_used {
-            slot.store(None);
+        let probed = probe(&filter.bits);
+        if probed.excludes_any {
+            touch(&filter.is_used);
         }
-        is_used
+        probed.passes_any.then(|| self.section(at)).transpose()
+    }
+
+    /// Reads a section's block once, and caches the parts that were of use. While there is room, the filter stays in any case.
+    #[inline(never)]
+    fn load_for(
+        self: &Arc<Self>,
+        at: usize,
+        probe: &mut dyn FnMut(&Filter) -> Probed,
+    ) -> Result<Option<SectionGuard>, EngineError> {
+        let (slot, cache) = (&self.directory()?.sections[at], &self.files.cache);
+        let (filter, probed, section) = self.read_block("index", slot.block, |bytes| {
+            let filter = SectionFilter::decode(bytes, cache)?;
+            let probed = probe(&filter.bits);
+            let section = match probed.passes_any && slot.index.load().is_none() {
+                true => Some(Section::decode(bytes, slot.block.offset, cache)?),
+                false => None,
+            };
+            Some((filter, probed, section))
+        })?;
+        let filter = Some(filter).filter(|_| probed.excludes_any || cache.has_room_for_sections());
+        if filter.is_some_and(|filter| slot.filter.swap(Some(Arc::new(filter))).is_none()) {
+            cache.add_section(self, 2 * at + 1);
+        }
+        match section {
+            Some(section) => self.cache_section(at, section).map(Some),
+            None => probed.passes_any.then(|| self.section(at)).transpose(),
+        }
+    }
+
+    /// For the cache's clock. Each section has two parts: its index, and then its filter.
+    pub(super) fn keeps_section(&self, part: usize) -> bool {
+        (self.directory.get())
+            .is_some_and(|directory| directory.sections[part / 2].keeps(part % 2 == 1))
     }
 
     /// Looks up a key, and shows its value to `see`. The result is `None` if the table has no row for the key, and `Some(false)` for a
@@ -436,12 +406,23 @@ impl Table {
         hash: u64,
         see: &mut dyn FnMut(&[u8]),
     ) -> Result<Option<bool>, EngineError> {
-        let section = self.section(self.directory()?.fences.interval(key))?;
-        let section = section.get();
-        let hits = section.hits.load(Relaxed);
-        if hits < HITS_WITHOUT_FILTER && !section.filter.may_contain(hash) {
-            return Ok(section.count(hits, None));
-        }
+        let directory = self.directory()?;
+        let at = directory.fences.interval(key);
+        let slot = &directory.sections[at];
+        let probe = |filter: &Filter| {
+            let passes_any = filter.may_contain(hash);
+            Probed {
+                passes_any,
+                excludes_any: !passes_any,
+            }
+        };
+        let section = match slot.skips_filter() {
+            true => Some(self.section(at)?),
+            false => self.section_if(at, probe)?,
+        };
+        let Some(section) = section.as_ref().map(SectionGuard::get) else {
+            return Ok(slot.count(None));
+        };
         // An atomic exchange waits for earlier loads, so it comes before those that miss the processor's cache. These then overlap.
         let slots = section.slots.load();
         let at = section.fences.interval(key);
@@ -452,13 +433,13 @@ impl Table {
             Some(value.map(|value| see(&bytes[value])).is_some())
         };
         if let Some(bytes) = slots.read(at) {
-            return Ok(section.count(hits, find(bytes)));
+            return Ok(slot.count(find(bytes)));
         }
         drop(slots);
         let mut buffer = Buffer::default();
         let bytes = self.read_page(block, &mut buffer)?;
         self.files.cache.offer_page(section, at, bytes, true);
-        Ok(section.count(hits, find(bytes)))
+        Ok(slot.count(find(bytes)))
     }
 
     /// The value of a key, if it is the only row of a cached page.
@@ -485,10 +466,21 @@ impl Table {
     ) -> Result<bool, EngineError> {
         let directory = self.directory()?;
         let at = directory.fences.interval(key);
-        if directory.sections[at].1.load().is_none() && !self.files.cache.has_room_for_sections() {
+        if directory.sections[at].filter.load().is_none()
+            && !self.files.cache.has_room_for_sections()
+        {
             return Ok(true);
         }
-        Ok(self.section(at)?.get().filter.may_contain(hash))
+        let mut passes = true;
+        self.section_if(at, |filter| {
+            passes = filter.may_contain(hash);
+            // The caller reads no page.
+            Probed {
+                passes_any: false,
+                excludes_any: true,
+            }
+        })?;
+        Ok(passes)
     }
 
     /// The page in which a key is, or would be.

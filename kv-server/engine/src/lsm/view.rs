@@ -1,12 +1,14 @@
 //! What readers see: the memtables and the runs as of one batch.
 
 use std::ops::Bound;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, OnceLock};
 
+use arc_swap::ArcSwap;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::bugs::{Bug, bug};
 use super::cursor::Cursor;
 use super::history;
 use super::keys::compare;
@@ -15,6 +17,8 @@ use super::memtable::Memtable;
 use super::notes::NoteGuard;
 use super::pairs::Pairs;
 use super::run_cursor::Scope;
+use super::section::touch;
+use super::tail::Tail;
 use super::tree::{Extent, Run, Runs};
 use crate::{EngineError, PairIter, Seeker, Snapshot};
 
@@ -25,11 +29,14 @@ const BURST_PROBE_COST: u64 = 8;
 /// One key in so many is charged, for all of them.
 const PROBE_SAMPLE: u64 = 16;
 
-/// Immutable. Every batch makes a new one.
+/// Immutable but for its tail.
+#[derive(Clone)]
 pub(super) struct View {
     /// A later view has a greater number, also if only its runs differ. The first one after the open has zero.
     pub(super) number: u64,
     pub(super) active: Memtable,
+    /// The batches that have followed.
+    pub(super) tail: Arc<Tail>,
     pub(super) base: Arc<Base>,
 }
 
@@ -79,17 +86,24 @@ impl View {
         std::iter::once(&self.active).chain(&self.base.sealed)
     }
 
+    /// The newest row of a key in the memtables.
+    #[inline]
+    fn in_memory(&self, tail_rows: usize, key: &[u8], hash: u64) -> Option<Option<&[u8]>> {
+        let sealed = || (self.base.sealed.iter()).find_map(|memtable| memtable.get(key, hash));
+        self.active
+            .get_below((&self.tail, tail_rows), key, hash)
+            .or_else(sealed)
+    }
+
     /// Shows the value of a key to `see`; false if there is none.
     pub(super) fn get_with(
         &self,
+        tail_rows: usize,
         key: &[u8],
         see: &mut dyn FnMut(&[u8]),
     ) -> Result<bool, EngineError> {
         let hash = xxh3_64(key);
-        if let Some(row) = self
-            .memtables()
-            .find_map(|memtable| memtable.get(key, hash))
-        {
+        if let Some(row) = self.in_memory(tail_rows, key, hash) {
             return Ok(row.map(see).is_some());
         }
         let (mut last, mut newer, mut row): (Option<&Extent>, u64, _) = (None, 0, None);
@@ -121,9 +135,9 @@ impl View {
         Ok(row == Some(true))
     }
 
-    pub(super) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+    pub(super) fn get(&self, tail_rows: usize, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         let mut found = None;
-        self.get_with(key, &mut |value| {
+        self.get_with(tail_rows, key, &mut |value| {
             found = Some(Bytes::copy_from_slice(value))
         })?;
         Ok(found)
@@ -131,11 +145,8 @@ impl View {
 
     /// As [`View::get`], without a copy if the first table that may have the key has it alone in a cached page.
     pub(super) fn get_long(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        let hash = xxh3_64(key);
-        if self
-            .memtables()
-            .all(|memtable| memtable.get(key, hash).is_none())
-        {
+        let (hash, tail_rows) = (xxh3_64(key), self.tail.len());
+        if self.in_memory(tail_rows, key, hash).is_none() {
             for extent in self.base.main().iter().filter_map(|run| run.find(key)) {
                 if extent.table.may_contain(key, hash)? {
                     match extent.table.shared_value(key)? {
@@ -145,7 +156,7 @@ impl View {
                 }
             }
         }
-        self.get(key)
+        self.get(tail_rows, key)
     }
 
     pub(super) fn cursor(&self, from: &[u8], to: Option<&[u8]>, is_backward: bool) -> Cursor {
@@ -164,37 +175,79 @@ impl View {
     }
 }
 
-pub(super) struct LsmSnapshot(pub(super) Arc<View>);
+pub(super) struct LsmSnapshot {
+    view: Arc<View>,
+    tail_rows: usize,
+    /// A view with those rows in a list, once a read has needed it.
+    sorted: OnceLock<Arc<View>>,
+}
+
+impl LsmSnapshot {
+    pub(super) fn new(view: Arc<View>) -> Self {
+        Self {
+            tail_rows: view.tail.len(),
+            view,
+            sorted: OnceLock::new(),
+        }
+    }
+
+    /// Whether its rows of the tail, if it has any, directly follow its view.
+    pub(super) fn is_tail_of(&self, newest: &ArcSwap<View>) -> bool {
+        self.tail_rows == 0 || Arc::ptr_eq(&self.view, &newest.load())
+    }
+
+    /// Whether an earlier snapshot had to sort rows that this one would sort again.
+    pub(super) fn has_scanned_tail(&self) -> bool {
+        self.tail_rows > 0 && self.view.tail.is_scanned.load(Relaxed)
+    }
+
+    /// A view with all its rows in lists.
+    pub(super) fn sorted(&self) -> &Arc<View> {
+        let view = &self.view;
+        touch(&view.tail.is_scanned);
+        if self.tail_rows == 0 || bug(Bug::ScanWithoutTail) {
+            return view;
+        }
+        self.sorted.get_or_init(|| {
+            let number =
+                view.number + self.tail_rows as u64 * u64::from(!bug(Bug::TailSharesNumber));
+            Arc::new(View {
+                number,
+                active: view.active.with_tail(&view.tail, self.tail_rows, number),
+                ..View::clone(view)
+            })
+        })
+    }
+}
 
 impl Snapshot for LsmSnapshot {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        self.0.get(key)
+        self.view.get(self.tail_rows, key)
     }
 
     fn without_history(&self, from: &[u8], to: &[u8], until: u64) -> Option<Arc<dyn Snapshot>> {
-        let View {
-            number,
-            active,
-            base,
-        } = &*self.0;
+        let base = &self.view.base;
         let needed = (from < to).then(|| history::needed(&base.runs, from, to, until))??;
         let base = Base {
             is_partial: true,
             ..Base::new(base.sealed.clone(), base.runs[..needed].to_vec())
         };
-        Some(Arc::new(Self(Arc::new(View {
-            number: *number,
-            active: active.clone(),
-            base: Arc::new(base),
-        }))))
+        Some(Arc::new(Self {
+            view: Arc::new(View {
+                base: Arc::new(base),
+                ..View::clone(&self.view)
+            }),
+            tail_rows: self.tail_rows,
+            sorted: OnceLock::new(),
+        }))
     }
 
     fn range(&self, from: Bound<&[u8]>, to: Bound<&[u8]>) -> PairIter<'static> {
-        Box::new(Pairs::new(Arc::clone(&self.0), from, to))
+        Box::new(Pairs::new(Arc::clone(self.sorted()), from, to))
     }
 
     fn get_with(&self, key: &[u8], see: &mut dyn FnMut(&[u8])) -> Result<bool, EngineError> {
-        self.0.get_with(key, see)
+        self.view.get_with(self.tail_rows, key, see)
     }
 
     fn get_many(
@@ -202,21 +255,20 @@ impl Snapshot for LsmSnapshot {
         keys: &[&[u8]],
         see: &mut dyn FnMut(usize, &[u8]),
     ) -> Result<(), EngineError> {
-        let runs = self
-            .0
-            .base
-            .runs_from(keys.iter().min().copied().unwrap_or_default());
-        lookups::get_many(&mut self.0.memtables(), runs, keys, see)
+        let view = self.sorted();
+        let runs = (view.base).runs_from(keys.iter().min().copied().unwrap_or_default());
+        lookups::get_many(&mut view.memtables(), runs, keys, see)
     }
 
     fn cursor(&self, from: &[u8], to: &[u8], is_backward: bool) -> Box<dyn crate::Cursor> {
-        Box::new(self.0.cursor(from, Some(to), is_backward))
+        Box::new(self.sorted().cursor(from, Some(to), is_backward))
     }
 
     fn seeker(&self, from: &[u8], to: &[u8]) -> Box<dyn Seeker + '_> {
+        let view = self.sorted();
         Box::new(LsmSeeker {
-            view: &self.0,
-            cursor: self.0.cursor(from, Some(to), false),
+            view,
+            cursor: view.cursor(from, Some(to), false),
             debt: 0,
             gets: 0,
         })
@@ -243,7 +295,7 @@ impl Seeker for LsmSeeker<'_> {
     fn get(&mut self, key: &[u8], see: &mut dyn FnMut(&[u8])) -> Result<bool, EngineError> {
         if self.gets > 0 {
             self.gets -= 1;
-            return self.view.get_with(key, see);
+            return self.view.get_with(0, key, see);
         }
         self.debt = self.debt.saturating_sub(1) + Self::JUMP_DEBT * self.cursor.seek(key)?;
         if self.debt > Self::DEBT_MAX {

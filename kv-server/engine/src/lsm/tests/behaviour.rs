@@ -600,9 +600,83 @@ fn full_cache_admits_a_working_set_that_fits_and_resists_one_that_does_not() {
     assert!(hits[0] < 50 && hits[3] > 180, "{hits:?}");
     let hits = [(); 2].map(|()| read(9_000..9_100));
     assert!(
-        hits[0] < 5 && hits[1] > 15,
+        hits[0] < 15 && hits[1] == 20,
         "the next set enters at once: {hits:?}"
     );
+}
+
+#[test]
+fn cache_that_is_too_small_for_both_holds_the_filters_or_the_indexes() {
+    let options = |cache_bytes| LsmOptions {
+        cache_bytes,
+        table_bytes: 1 << 20,
+        ..small()
+    };
+    let (fs, engine) = fresh(options(64 << 20));
+    flush(&engine, puts((0..12_000).map(|n| 2 * n), 0));
+    let (mut parts, mut both) = (Vec::new(), 0);
+    for table in tables(&runs(&engine)).into_values() {
+        for at in 0..table.directory().unwrap().sections.len() {
+            let before = engine.shared.files.cache.bytes();
+            drop(table.section(at).unwrap());
+            parts.push(table.read_filter(at).unwrap());
+            both += engine.shared.files.cache.bytes() - before;
+        }
+    }
+    drop((parts, engine));
+    let engine = open(&fs, options(both - small().unpersisted_bytes_max)).unwrap();
+    for is_absent in [false, true, false] {
+        let mut rng = Rng::new(1);
+        for _ in 0..20_000 {
+            let key = key(2 * rng.below(12_000) + u64::from(is_absent));
+            assert_eq!(engine.get(&key).unwrap().is_none(), is_absent);
+        }
+        let tables = tables(&runs(&engine));
+        let slots = tables
+            .values()
+            .flat_map(|table| &table.directory().unwrap().sections);
+        let cached: Vec<_> = slots
+            .map(|slot| [slot.index.load().is_some(), slot.filter.load().is_some()])
+            .collect();
+        let share =
+            |part: usize| 100 * cached.iter().filter(|slot| slot[part]).count() / cached.len();
+        let (wanted, other) = (share(is_absent.into()), share((!is_absent).into()));
+        assert!(
+            wanted >= 95 && other < 95,
+            "{is_absent}: {wanted} and {other} %"
+        );
+    }
+}
+
+/// Long batches get views of their own, and short ones join the tail.
+#[test]
+fn snapshots_beside_a_writer_have_whole_batches_without_a_gap() {
+    let (_fs, engine) = fresh(LsmOptions::default());
+    let number = |value: Option<Bytes>| {
+        value.map_or(0, |it| str::from_utf8(&it).unwrap().parse::<u64>().unwrap())
+    };
+    std::thread::scope(|threads| {
+        let writer = threads.spawn(|| {
+            for round in 1..=flotilla_effort::pick(2_000, 5_000, 5_000) {
+                write(&engine, puts(0..10, round));
+                write(&engine, puts(10..12, round));
+            }
+        });
+        for nth in (0..).take_while(|_| !writer.is_finished()) {
+            let snapshot = engine.snapshot();
+            let [long, short, same] = [0, 10, 11].map(|n| number(snapshot.get(&key(n)).unwrap()));
+            assert!(
+                short == same && (short..=short + 1).contains(&long),
+                "{long}, {short}, {same}"
+            );
+            if nth % 16 == 0 {
+                assert_eq!(
+                    number(contents(&*snapshot).unwrap().remove(&key(10))),
+                    short
+                );
+            }
+        }
+    });
 }
 
 #[test]

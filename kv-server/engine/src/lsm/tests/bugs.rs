@@ -20,6 +20,7 @@ const EXPIRY: Check = expiry::check_seed;
 const HISTORY: Check = history::check_seed;
 const CRASH: Check = crash::check_call;
 const FAILED_SYNC: Check = |nth| _ = faults::fail_once(Fault::Sync, Errno::IO, nth);
+const TAIL: Check = |_| queues::snapshot_ignores_what_a_scan_of_the_later_tail_has_found_empty();
 const DROP: Check = |_| faults::drop_range_at_any_step_of_a_merge_removes_its_keys_for_good();
 const RESERVE: Check =
     |_| faults::reserve_holds_both_memtables_when_the_disk_fills_during_a_burst();
@@ -28,7 +29,10 @@ const MIGRATION: Check =
     |_| migration::claim_that_fails_leaves_the_old_files_and_their_later_changes_are_copied();
 
 /// Each bug, with its check and the first seed that finds it.
-const BUGS: [(Bug, Check, u64); 25] = [
+const BUGS: [(Bug, Check, u64); 28] = [
+    (Bug::SealWithoutTail, MODEL, 0),
+    (Bug::ScanWithoutTail, MODEL, 0),
+    (Bug::TailSharesNumber, TAIL, 0),
     (Bug::TombstoneDroppedAbove, MODEL, 0),
     (Bug::HistoryBelowOlderRow, HISTORY, 0),
     (Bug::HistoryNotCommitted, HISTORY, 0),

@@ -45,7 +45,7 @@ impl Queues {
     }
 
     fn view(&self) -> Arc<View> {
-        self.0.shared.view.load_full()
+        Arc::clone(self.0.shared.snapshot(None).0.sorted())
     }
 
     fn write(&self, changes: impl IntoIterator<Item = (Bytes, Change)>) {
@@ -151,6 +151,18 @@ fn view_before_a_dropped_range_ignores_later_notes() {
     queues.0.drop_range(&key(1, 0), &key(1, 1)).unwrap();
     assert_eq!(peek(&queues.view(), 1, false).0, Some(key(1, 99)));
     assert_eq!(peek(&before, 1, false).0, Some(key(1, 0)));
+}
+
+#[test]
+pub(super) fn snapshot_ignores_what_a_scan_of_the_later_tail_has_found_empty() {
+    let queues = Queues::new(1 << 20);
+    queues.put(1, 0..100);
+    queues.write((0..20).map(|job| (key(1, job), Change::Delete)));
+    let before = queues.0.shared.snapshot(None).0;
+    queues.write([(key(1, 20), Change::Delete)]);
+    assert_eq!(queues.0.shared.view.load().tail.len(), 1);
+    assert_eq!(peek(&queues.view(), 1, false).0, Some(key(1, 21)));
+    assert_eq!(peek(before.sorted(), 1, false).0, Some(key(1, 20)));
 }
 
 /// Jobs are added anywhere and taken from both ends, while the worker runs and older views are read.

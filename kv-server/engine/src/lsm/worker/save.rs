@@ -52,7 +52,7 @@ impl Worker {
         let mut copier = Copier::new(&self.files, cursor, Purpose::Flush, &self.runs, u64::MAX);
         let mut marks = sealed.marks.clone();
         if bug(Bug::FloorNotDurable) {
-            marks.extend(self.shared.lock().marks.clone());
+            marks.extend(self.shared.active_marks(&self.shared.lock()));
         }
         copier.floors = self.floors_with(&marks);
         self.save = Some(Save {

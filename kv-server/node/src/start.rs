@@ -194,9 +194,14 @@ impl<'a> Start<'a> {
                     .to_owned(),
             ));
         }
+        let mut for_log = log_options(&config, identity.store, options.shares().log);
+        if options.is_alone() {
+            // Twice what a closed log keeps for a start on a full disk.
+            for_log.segment_bytes_min = 512 << 10;
+        }
         Ok(Self {
             options,
-            for_log: log_options(&config, identity.store, options.shares().log),
+            for_log,
             config,
             retention,
             identity,

@@ -202,7 +202,7 @@ impl Manifest {
     ) -> Result<(), LogError> {
         let temporary = dir.join("MANIFEST.tmp");
         let failed = |error| LogError::io("cannot write the manifest", &temporary, error);
-        let prepared = segment::prepare(&**vfs, &temporary, 0)?;
+        let prepared = segment::create(&**vfs, &temporary)?;
         let block = encode(store, &contents);
         let written = prepared.file.write_all_at(&[block, block].concat(), 0);
         if let Err(error) = written.and_then(|()| prepared.file.sync_data()) {

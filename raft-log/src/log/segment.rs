@@ -75,18 +75,8 @@ pub(super) fn segment_id(name: &str) -> Option<u64> {
         .flatten()
 }
 
-/// Makes a zero-filled file of `size` bytes under a temporary name, and syncs it.
-pub(super) fn prepare(vfs: &dyn Vfs, path: &Path, size: u64) -> Result<Prepared, LogError> {
-    prepare_with(vfs, path, size, true)
-}
-
-/// As [`prepare`]. Without `zeros` it only allocates the space.
-pub(super) fn prepare_with(
-    vfs: &dyn Vfs,
-    path: &Path,
-    size: u64,
-    zeros: bool,
-) -> Result<Prepared, LogError> {
+/// Makes an empty file under a temporary name. The caller writes and syncs it.
+pub(super) fn create(vfs: &dyn Vfs, path: &Path) -> Result<Prepared, LogError> {
     match vfs.remove(path) {
         Ok(()) => {}
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
@@ -95,16 +85,35 @@ pub(super) fn prepare_with(
     let file = vfs
         .open(path, OpenMode::CreateNew)
         .map_err(|error| LogError::io("cannot create a segment", path, error))?;
-    let filled = if zeros { size } else { 0 };
-    let mut prepared = Prepared {
+    Ok(Prepared {
         path: path.to_owned(),
         file: Arc::from(file),
-        size: filled,
-        filled,
-    };
+        size: 0,
+        filled: 0,
+    })
+}
+
+/// Makes a file of `size` bytes under a temporary name, and syncs it. It writes only so many `zeros`, and allocates the rest.
+pub(super) fn prepare(
+    vfs: &dyn Vfs,
+    path: &Path,
+    size: u64,
+    zeros: u64,
+) -> Result<Prepared, LogError> {
+    let mut prepared = create(vfs, path)?;
+    (prepared.size, prepared.filled) = (zeros.min(size), zeros.min(size));
     let made = match zeros {
-        true => fill(&*prepared.file, path, 0, size),
-        false => prepared.extend(size),
+        0 if size > 0 => prepared.extend(size),
+        _ if zeros >= size => fill(&*prepared.file, path, 0, size),
+        _ => (prepared.file.write_all_at(&vec![0; zeros as usize], 0))
+            .map_err(|error| {
+                LogError::io(
+                    &format!("cannot fill a segment of {size} bytes"),
+                    path,
+                    error,
+                )
+            })
+            .and_then(|()| prepared.extend(size)),
     };
     if let Err(error) = made {
         drop(prepared);

@@ -207,9 +207,9 @@ impl Shared {
         }
     }
 
-    /// Allocates the next segment ahead of its use: twice as long as the one at hand, within a quarter of what the disk has left,
-    /// which others need as well. A large checkpoint overrides both: the file holds it three to eight times, as space allows.
-    /// A full disk shows in `space`. Later calls write zeros into it, if syncs are small.
+    /// Allocates the next segment ahead of its use: twice as long as the one at hand unless that is the first, within a quarter of
+    /// what the disk has left, which others need as well. A large checkpoint overrides both: the file holds it three to eight times, as
+    /// space allows. A full disk shows in `space`. Later calls write zeros into it, if syncs are small.
     pub(super) fn prepare_next(&self) {
         let mut ready = self
             .next
@@ -262,11 +262,13 @@ impl Shared {
             let error = LogError::io(&what, dir, io::ErrorKind::StorageFull.into());
             return core.disk.has_no_next(error);
         }
-        let wanted = core.limited(core.size * 2).min(available / 4);
+        // Most runs of a small database never fill their first segment.
+        let is_first = core.syncs_before_segment == 0 && floor > KEPT_BYTES;
+        let wanted = (core.limited(core.size << u8::from(!is_first))).min(available / 4);
         drop(core);
         *ready = None;
         let size = segment_size(&self.options, wanted, 0, 0).max(least.next_multiple_of(4096));
-        let made = segment::prepare_with(&*self.vfs, &dir.join("next.tmp"), size, false);
+        let made = segment::prepare(&*self.vfs, &dir.join("next.tmp"), size, 0);
         let mut core = self.core();
         match made {
             Ok(prepared) => {
@@ -514,6 +516,10 @@ mod tests {
     fn shrink_ends_in_a_small_segment_behind_a_planned_one() {
         let log = open(&SimFs::new(1));
         let shared = &log.0.0;
+        // The second segment is as small as the first.
+        shared.plan_segment(&mut shared.core(), 0);
+        log.write(batch()).unwrap();
+        shared.prepare_next();
         shared.plan_segment(&mut shared.core(), 0);
         log.enqueue(batch()).unwrap();
         let planned = shared.core().size;

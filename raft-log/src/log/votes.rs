@@ -226,7 +226,7 @@ impl Votes {
         slots: &[Slot],
     ) -> Result<Self, LogError> {
         let (path, temporary) = (dir.join("votes"), dir.join("votes.tmp"));
-        let prepared = super::segment::prepare(&**vfs, &temporary, 0)?;
+        let prepared = super::segment::create(&**vfs, &temporary)?;
         let mut places = BTreeMap::new();
         for (number, slot) in slots.iter().enumerate() {
             places.insert(slot.group, (number as u64, 2));

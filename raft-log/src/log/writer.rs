@@ -376,7 +376,12 @@ impl Writer {
         }
         let mut ready = next.ready.lock().unwrap_or_else(PoisonError::into_inner);
         if ready.is_none() {
-            let made = segment::prepare_with(&*self.vfs, &self.dir.join("next.tmp"), *size, *zeros);
+            let made = segment::prepare(
+                &*self.vfs,
+                &self.dir.join("next.tmp"),
+                *size,
+                if *zeros { *size } else { 0 },
+            );
             *ready = Some(made.map_err(LogError::or_waits)?);
         }
         let prepared = ready.as_mut().expect("made above");

@@ -65,16 +65,16 @@ fn zeros_are_written_only_for_small_syncs_or_without_allocation() {
     let zeros = |allocates, total, len| {
         let (fs, log) = create(allocates);
         write(&log, total, len);
-        fs.1.load(Ordering::Relaxed) as u64 / SEGMENT
+        fs.1.load(Ordering::Relaxed) as u64 / (SEGMENT / 4)
     };
     assert_eq!(
         zeros(true, 4_000, 4_000),
         1,
-        "a short run fills only its first segment"
+        "a short run fills only the start of its first segment"
     );
-    assert_eq!(zeros(true, 600_000, 4_000), 1 + 2 + 4);
+    assert_eq!(zeros(true, 600_000, 4_000), 1 + 8 + 16);
     assert_eq!(zeros(true, 600_000, 100_000), 1);
-    assert_eq!(zeros(false, 600_000, 100_000), 1 + 2 + 4);
+    assert_eq!(zeros(false, 600_000, 100_000), 4 + 8 + 16);
 }
 
 #[test]

@@ -19,6 +19,10 @@ use crate::{ErrorKind, LogError};
 /// Bytes of a new manifest, beside the old one.
 const MANIFEST_BYTES: u64 = 2 * super::super::manifest::BLOCK as u64;
 
+/// A log with a smaller first segment is that of a program which may run briefly. Its start writes few zeros, and allocates the rest.
+const FILLED_SEGMENT_BYTES: u64 = 1 << 20;
+const FIRST_ZEROS: u64 = 64 << 10;
+
 /// The zeros behind the last batch of the last segment, in bytes of its file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Idle {
@@ -217,9 +221,13 @@ fn prepare_both(
     sizes: &[u64],
 ) -> Result<Prepared, LogError> {
     let (dir, mut failure) = (&options.dir, None);
+    let zeros = match options.segment_bytes_min < FILLED_SEGMENT_BYTES {
+        true => FIRST_ZEROS,
+        false => u64::MAX,
+    };
     for size in sizes {
         let path = dir.join("next.tmp");
-        let made = prepare(&**vfs, &path, *size).and_then(|prepared| {
+        let made = prepare(&**vfs, &path, *size, zeros).and_then(|prepared| {
             let named = Manifest::prepare(vfs, dir, options.store_id, contents);
             named.map(|()| prepared)
         });

@@ -37,7 +37,7 @@ impl<S: StateMachine> Proposer<S> {
     pub fn propose(&self, group: GroupId, payload: Bytes) -> Result<S::Output, HostError> {
         let seat = &*self.0;
         let is_open = seat.is_open();
-        if is_open && let Some(held) = seat.take() {
+        if is_open && let Some(held) = seat.take_to_propose() {
             return seat.serve_solo(held, group, payload);
         }
         let caller = Caller::new();

@@ -3,8 +3,9 @@
 //! Mostly that is the host's own thread. While this member is the only voter, a thread that waits for its write takes the seat
 //! too, and with it the write to the disk: to wake another thread and to be woken by it takes half as long as a sync.
 //!
-//! Nobody waits for the seat. A thread that finds it taken leaves its request in the inbox, and stands in a list; a thread that
-//! leaves the seat calls the first of that list who still has no answer, or else the host's thread if anything is left to do.
+//! A thread that finds the seat taken leaves its request in the inbox, and stands in a list; a thread that leaves the seat calls
+//! the first of that list who still has no answer, or else the host's thread if anything is left to do. Only while the log defers
+//! its syncs does a caller wait for the seat, because there is no sync to share.
 //!
 //! A thread keeps the seat during its sync. Applying one batch while the next is synced halves the writes per sync, which costs as much as
 //! the overlap saves.
@@ -50,6 +51,8 @@ pub(crate) struct Seat<S: StateMachine> {
     held: Mutex<Held<S>>,
     /// Callers may take the seat. Only the thread that has it changes this.
     is_open: AtomicBool,
+    /// The log deferred its syncs when a caller last ran turns. Callers that keep the seat busy do so in every tick.
+    is_deferring: AtomicBool,
     /// Counts the calls of [`Self::queue`].
     queued: AtomicU64,
     callers: Mutex<VecDeque<Arc<Caller<S::Output>>>>,
@@ -76,6 +79,7 @@ impl<S: StateMachine> Seat<S> {
             start,
             held: Mutex::new(held),
             is_open: AtomicBool::new(false),
+            is_deferring: AtomicBool::new(false),
             queued: AtomicU64::new(0),
             callers: Mutex::default(),
         }
@@ -112,6 +116,12 @@ impl<S: StateMachine> Seat<S> {
         }
     }
 
+    /// Takes the seat for a proposal. It waits for it while writes need no sync.
+    pub(crate) fn take_to_propose(&self) -> Option<MutexGuard<'_, Held<S>>> {
+        self.take()
+            .or_else(|| (self.is_deferring.load(Ordering::Relaxed)).then(|| lock(&self.held)))
+    }
+
     /// Writes and syncs up to a batch on this thread, and prepares its entries meanwhile. False when the log waits for space.
     ///
     /// # Errors
@@ -139,6 +149,7 @@ impl<S: StateMachine> Seat<S> {
     /// Runs turns on the thread of a caller whose proposal is in the inbox: until it has its answer, or cannot get it in this way.
     pub(crate) fn serve(&self, mut held: MutexGuard<'_, Held<S>>, caller: &Caller<S::Output>) {
         caller.had_seat.store(true, Ordering::SeqCst);
+        (self.is_deferring).store(self.log.is_deferring(), Ordering::Relaxed);
         let Held {
             core, due, gather, ..
         } = &mut *held;

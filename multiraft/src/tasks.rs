@@ -7,6 +7,7 @@ use std::fmt;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
+use std::sync::{Mutex, PoisonError};
 use std::thread::JoinHandle;
 
 /// Tasks that wait for the thread; more are refused.
@@ -36,10 +37,7 @@ impl Tasks for InlineTasks {
 }
 
 /// Runs tasks one after the other on a thread of its own. Dropped, it finishes those that wait.
-pub struct TaskThread {
-    sender: Option<SyncSender<Task>>,
-    thread: Option<JoinHandle<()>>,
-}
+pub struct TaskThread(Mutex<Option<(SyncSender<Task>, JoinHandle<()>)>>);
 
 impl fmt::Debug for TaskThread {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -48,32 +46,38 @@ impl fmt::Debug for TaskThread {
 }
 
 impl TaskThread {
-    /// Starts the thread.
+    /// The thread starts with the first task. If the system refuses it then, [`Tasks::run`] gives that task back.
     ///
     /// # Errors
-    /// When there are no more threads.
+    /// None today.
     pub fn start() -> io::Result<Self> {
-        let (sender, receiver) = sync_channel::<Task>(WAITING_MAX);
-        let thread = std::thread::Builder::new()
-            .name("flotilla-tasks".to_owned())
-            .spawn(move || {
-                for task in receiver {
-                    // What a task captured tells its owner that it did not end well.
-                    if catch_unwind(AssertUnwindSafe(task)).is_err() {
-                        tracing::error!("a background task panicked");
-                    }
-                }
-            })?;
-        Ok(Self {
-            sender: Some(sender),
-            thread: Some(thread),
-        })
+        Ok(Self(Mutex::new(None)))
     }
+}
+
+fn spawn() -> io::Result<(SyncSender<Task>, JoinHandle<()>)> {
+    let (sender, receiver) = sync_channel::<Task>(WAITING_MAX);
+    let thread = std::thread::Builder::new()
+        .name("flotilla-tasks".to_owned())
+        .spawn(move || {
+            for task in receiver {
+                // What a task captured tells its owner that it did not end well.
+                if catch_unwind(AssertUnwindSafe(task)).is_err() {
+                    tracing::error!("a background task panicked");
+                }
+            }
+        })?;
+    Ok((sender, thread))
 }
 
 impl Tasks for TaskThread {
     fn run(&self, task: Task) -> Result<(), Task> {
-        let Some(sender) = &self.sender else {
+        let mut started = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if started.is_none() {
+            let warn = |error: &io::Error| tracing::warn!(%error, "cannot start the thread for background tasks");
+            *started = spawn().inspect_err(warn).ok();
+        }
+        let Some((sender, _)) = &*started else {
             return Err(task);
         };
         sender.try_send(task).map_err(|refused| match refused {
@@ -84,13 +88,13 @@ impl Tasks for TaskThread {
 
 impl Drop for TaskThread {
     fn drop(&mut self) {
-        self.sender = None;
-        let own = self.thread.take().filter(|thread| {
+        let started = self.0.get_mut().unwrap_or_else(PoisonError::into_inner);
+        if let Some((sender, thread)) = started.take() {
+            drop(sender);
             // The last handle may be dropped by a task.
-            thread.thread().id() != std::thread::current().id()
-        });
-        if let Some(thread) = own {
-            drop(thread.join());
+            if thread.thread().id() != std::thread::current().id() {
+                drop(thread.join());
+            }
         }
     }
 }

@@ -65,7 +65,7 @@ impl<S: StateMachine> Host<S> {
         let wake = Box::new(move || for_inbox.wake());
         let (mut core, handle) = HostCore::new(log.clone(), groups, options, outbox, wake);
         setup(&mut core, &handle);
-        let writer = Writer::start(log.clone())?;
+        let writer = Writer::new(log.clone());
         let seat = Seat::new(core, handle, log, waker, Instant::now());
         let seat = Arc::new(seat);
         let own = Arc::clone(&seat);

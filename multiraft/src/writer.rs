@@ -4,7 +4,6 @@
 //! likes: measured with three members on one disk, up to a second in which nothing else was written. Whoever waits for a
 //! ticket writes on its own thread, so this thread waits for tickets.
 
-use std::io;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 
@@ -30,8 +29,9 @@ impl Shared {
     }
 }
 
-/// The thread. Dropped, it finishes the ticket at hand.
+/// The thread, which starts with the first ticket. Dropped, it finishes the ticket at hand.
 pub(crate) struct Writer {
+    log: Log,
     shared: Arc<Shared>,
     /// The newest ticket that was handed over.
     given: Option<Ticket>,
@@ -39,21 +39,26 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    pub(crate) fn start(log: Log) -> io::Result<Self> {
-        let shared = Arc::<Shared>::default();
-        let own = Arc::clone(&shared);
-        let thread = std::thread::Builder::new()
-            .name("flotilla-writer".to_owned())
-            .spawn(move || run(&own, &log))?;
-        Ok(Self {
-            shared,
+    pub(crate) fn new(log: Log) -> Self {
+        Self {
+            log,
+            shared: Arc::default(),
             given: None,
-            thread: Some(thread),
-        })
+            thread: None,
+        }
     }
 
     /// Lets everything up to a ticket become durable; the log says when it is.
     pub(crate) fn write(&mut self, ticket: Ticket) {
+        if self.thread.is_none() {
+            let (shared, log) = (Arc::clone(&self.shared), self.log.clone());
+            let thread = std::thread::Builder::new().name("flotilla-writer".to_owned());
+            match thread.spawn(move || run(&shared, &log)) {
+                Ok(thread) => self.thread = Some(thread),
+                // The log's own thread can write it too.
+                Err(_) => return self.log.wake(),
+            }
+        }
         if self.given.replace(ticket) != Some(ticket) {
             self.shared.lock().wanted = Some(ticket);
             self.shared.changed.notify_one();
@@ -116,7 +121,7 @@ mod tests {
             // The test may be over.
             let _ = sender.lock().unwrap().send(());
         }));
-        let mut writer = Writer::start(log.clone()).unwrap();
+        let mut writer = Writer::new(log.clone());
         for group in 1..=20 {
             let mut batch = WriteBatch::new();
             let base = Base {

@@ -316,11 +316,6 @@ impl<S: StateMachine> Slot<S> {
         }
     }
 
-    /// Whether a turn of this tick has told the group the time, and has scheduled its housekeeping.
-    pub(super) fn is_current(&self, now: u64) -> bool {
-        self.ticked_at == now && self.is_dirty
-    }
-
     /// Whether the timer of a resting group still fires in time.
     pub(super) fn may_keep_resting(&self, now: u64) -> bool {
         let wanted = self.group.next_deadline(now);
@@ -333,7 +328,8 @@ impl<S: StateMachine> Slot<S> {
         waits.then(|| self.group.applied())
     }
 
-    fn pass(&mut self, now: u64) {
+    /// Tells the group the time.
+    pub(super) fn pass(&mut self, now: u64) {
         let elapsed = now.saturating_sub(self.ticked_at);
         if elapsed > 0 {
             self.ticked_at = now;

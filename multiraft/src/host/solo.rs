@@ -13,7 +13,7 @@ use crate::Promise;
 
 /// How far the short path got.
 pub(crate) enum Solo<O> {
-    /// Nothing has changed.
+    /// Nothing was proposed.
     Declined(Bytes),
     /// Turns have to finish the proposal, after [`HostCore::adopt_solo`].
     Started,
@@ -30,8 +30,10 @@ impl<S: StateMachine> HostCore<S> {
         waited: &mut dyn FnMut(),
     ) -> Result<Solo<S::Output>, GroupError> {
         let token = self.token();
-        let place = self.slots.place(group).filter(|at| {
-            self.slots.at(*at).is_current(now)
+        let place = self.slots.place(group).filter(|_| {
+            self.slots.now() == now
+                // Then that turn has scheduled the housekeeping.
+                && self.slots.is_dirty()
                 && self.slots.awake_len() == 0
                 && self.inflight.is_empty()
                 && self.pauses.deadline().is_none()
@@ -42,10 +44,16 @@ impl<S: StateMachine> HostCore<S> {
         let Some(at) = place else {
             return Ok(Solo::Declined(payload));
         };
+        self.slots.keep_dirty(at);
         let slot = self.slots.at(at);
+        slot.pass(now);
         let (id, ticket, is_complete) = match slot.group.propose_solo(token, payload) {
             Ok(proposed) => proposed,
-            Err(payload) => return Ok(Solo::Declined(payload)),
+            Err(payload) => {
+                // The tick may have given it work.
+                self.slots.wake_at(at);
+                return Ok(Solo::Declined(payload));
+            }
         };
         if !is_complete {
             match self.log.wait_while(ticket, &mut || slot.group.prepare()) {

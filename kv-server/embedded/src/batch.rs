@@ -217,15 +217,18 @@ impl Batch {
         order.iter().map(write).collect()
     }
 
-    /// The command for all of it; none without a change. It is one of etcd's where that suffices.
-    pub(crate) fn to_proposal(&self, db: &Db) -> Result<Option<Proposal>> {
+    /// The command for all of it; none without a change. Older members get one of etcd's where that suffices.
+    pub(crate) fn to_proposal(&self, db: &Db, may_block: bool) -> Result<Option<Proposal>> {
         let (sorted, ranges) = (self.sorted(), self.ranges.to_vec());
         let needs_commit = |(key, put): &(&[u8], Put<&[u8]>)| {
             put.is_some_and(|(_, life)| {
                 matches!(life, Life::Until(_)) || self.ranges.find(key).is_some()
             })
         };
-        if !self.maps.is_empty() || sorted.iter().any(needs_commit) {
+        if !self.maps.is_empty()
+            || (sorted.len() > 1 && db.prefers_commit(may_block))
+            || sorted.iter().any(needs_commit)
+        {
             return commit(db, &self.maps, &sorted, &ranges).map(Some);
         }
         let ends = ranges.into_iter().map(|range| {

@@ -162,6 +162,13 @@ impl Db {
         Ok(Pending::waiting(Arc::clone(self.shared()), answer, finish))
     }
 
+    /// Whether all members know the entry `Commit`, which costs less than a transaction of etcd's API. With `may_block`, the only member
+    /// records that.
+    pub(crate) fn prefers_commit(&self, may_block: bool) -> bool {
+        self.shared().has_level.load(Relaxed)
+            || (may_block && self.keyspace_parts().is_alone() && self.require_level().is_ok())
+    }
+
     /// Precedes an entry that older members do not know.
     pub(crate) fn require_level(&self) -> Result<()> {
         match self.shared().has_level.load(Relaxed) {

@@ -486,7 +486,7 @@ impl Db {
     /// As for [`Db::put`]; [`ErrorKind::TooLarge`] for more than [`Options::batch_bytes_max`].
     pub fn write(&self, batch: Batch) -> Result<i64> {
         loop {
-            let Some(proposal) = batch.to_proposal(self)? else {
+            let Some(proposal) = batch.to_proposal(self, true)? else {
                 self.shared.check()?;
                 return Ok(self.store().revision());
             };
@@ -521,7 +521,7 @@ impl Db {
         let known = |result| Pending::known(Arc::clone(&self.shared), result);
         let submit = || {
             self.shared.check()?;
-            match batch.to_proposal(self)? {
+            match batch.to_proposal(self, false)? {
                 Some(proposal) => self.propose(&proposal, revision).map(Pending::of_batch),
                 None => Ok(known(Ok(self.store().revision()))),
             }

@@ -44,6 +44,7 @@ impl Entry {
 }
 
 impl From<KeyValue> for Entry {
+    #[inline]
     fn from(kv: KeyValue) -> Self {
         Self {
             key: kv.key,

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 
 use bytes::Bytes;
-use flotilla_keyspace::txn::{Commit, Put, Span, TxnOp, put_write};
+use flotilla_keyspace::txn::{Commit, Put, Span, TxnOp, put_span, put_write};
 
 use crate::keys::{Keys, prefix};
 use crate::proposal::{Proposal, Totals};
@@ -18,7 +18,10 @@ pub(crate) const ROOT: &str = flotilla_keyspace::txn::MAP_ROOT;
 pub(crate) const MAGIC: &str = "flotilla-map ";
 
 pub(crate) fn descriptor_key(name: &str) -> String {
-    [ROOT, &name.replace('%', "%25").replace('/', "%2F")].concat()
+    match name.contains(['%', '/']) {
+        true => [ROOT, &name.replace('%', "%25").replace('/', "%2F")].concat(),
+        false => [ROOT, name].concat(),
+    }
 }
 
 pub(crate) fn name_of(descriptor_key: &[u8]) -> String {
@@ -151,13 +154,12 @@ pub(crate) fn commit(
         if map.seen.load(Relaxed) == 0 {
             map.refresh(db)?;
         }
-        let (from, number) = (map.key.clone(), map.seen.load(Relaxed).cast_unsigned());
-        Span {
-            from,
-            to: None,
-            number,
-        }
-        .encode(&mut lists);
+        put_span(
+            &mut lists,
+            map.seen.load(Relaxed).cast_unsigned(),
+            &map.key,
+            &[],
+        );
         revision *= i64::from(map.valid_at.load(Relaxed) == revision);
     }
     let keys_end = lists.len();

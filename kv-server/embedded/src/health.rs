@@ -12,20 +12,26 @@ pub use flotilla_node::health::{
 };
 
 use crate::{Db, Result};
+use flotilla_keyspace::mvcc::Retention;
+
+/// Less history is not worth an alert.
+const HISTORY_ALERT_BYTES: u64 = 64 << 20;
 
 impl Db {
     /// The verdict on the database, and on its cluster where it has one.
+    ///
+    /// The alerts include `history-large` if this keyspace's history exceeds both its data and 64 MiB, unless it is limited in bytes. That
+    /// alert leaves the verdict unchanged.
     ///
     /// ```
     /// # let dir = tempfile::tempdir().unwrap();
     /// use flotilla::{Db, health::Overall};
     /// let db = Db::open(dir.path())?;
     /// let health = db.health()?;
-    /// if health.overall != Overall::Healthy {
-    ///     for alert in &health.active_alerts {
-    ///         eprintln!("{}; {}: {}", alert.what, alert.effect, alert.advice);
-    ///     }
+    /// for alert in &health.active_alerts {
+    ///     eprintln!("{}; {}: {}", alert.what, alert.effect, alert.advice);
     /// }
+    /// println!("healthy: {}", health.overall == Overall::Healthy);
     /// # Ok::<(), flotilla::Error>(())
     /// ```
     ///
@@ -33,7 +39,16 @@ impl Db {
     /// When the database is closed or has failed.
     pub fn health(&self) -> Result<Health> {
         let monitor = (self.shared()).with_node(|node| Ok(Arc::clone(node.monitor())))?;
-        Ok((*monitor.health()).clone())
+        let (mut health, store) = ((*monitor.health()).clone(), self.store());
+        if store.bytes() > HISTORY_ALERT_BYTES && !matches!(store.retention(), Retention::Bytes(_))
+        {
+            let history = store.history_size();
+            let data = store.bytes().saturating_sub(history);
+            if history > data.max(HISTORY_ALERT_BYTES) {
+                (health.active_alerts).push(Alert::of_history(history, data));
+            }
+        }
+        Ok(health)
     }
 
     /// What happened after a moment, the oldest first: starts, leaders, alerts, backups. The newest 1,000 events are kept, also over a

@@ -150,10 +150,15 @@ impl Shared {
 
     /// Refuses everything once the database is closed, or has failed.
     pub(crate) fn check(&self) -> Result<()> {
-        match self.is_closed.load(Ordering::Acquire) || self.failing.first.get().is_some() {
-            true => Err(self.ended()),
-            false => Ok(()),
+        match self.is_open() {
+            true => Ok(()),
+            false => Err(self.ended()),
         }
+    }
+
+    #[inline]
+    pub(crate) fn is_open(&self) -> bool {
+        !self.is_closed.load(Ordering::Acquire) && self.failing.first.get().is_none()
     }
 
     /// Refuses a change to a database that is open read-only.

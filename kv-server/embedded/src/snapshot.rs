@@ -153,20 +153,24 @@ impl Entries {
     }
 
     #[inline(always)]
-    fn step(
-        &mut self,
-        take: impl FnOnce(
-            &mut StoreEntries,
-        ) -> Option<
-            std::result::Result<flotilla_proto::mvccpb::KeyValue, flotilla_keyspace::Error>,
-        >,
-    ) -> Option<Result<Entry>> {
+    pub(crate) fn step(&mut self, is_back: bool) -> Option<Result<Entry>> {
+        if let (Some(found), Some(hold)) = (&mut self.found, &self.hold)
+            && hold.shared.is_open()
+            && let Some(kv) = found.next_copied(is_back)
+        {
+            return Some(Ok(kv.into()));
+        }
+        self.read(is_back)
+    }
+
+    fn read(&mut self, is_back: bool) -> Option<Result<Entry>> {
         if let Some(error) = self.refused.take() {
             return Some(Err(error));
         }
         let found = self.found.as_mut()?;
         let next = match self.hold.as_ref()?.shared.check() {
-            Ok(()) => take(found)?.map(Entry::from).map_err(Error::from),
+            Ok(()) if is_back => found.next_back()?.map(Entry::from).map_err(Error::from),
+            Ok(()) => found.next()?.map(Entry::from).map_err(Error::from),
             Err(closed) => Err(closed),
         };
         if next.is_err() {
@@ -179,14 +183,15 @@ impl Entries {
 impl Iterator for Entries {
     type Item = Result<Entry>;
 
-    #[inline]
+    #[inline(always)]
     fn next(&mut self) -> Option<Self::Item> {
-        self.step(Iterator::next)
+        self.step(false)
     }
 }
 
 impl DoubleEndedIterator for Entries {
+    #[inline(always)]
     fn next_back(&mut self) -> Option<Self::Item> {
-        self.step(DoubleEndedIterator::next_back)
+        self.step(true)
     }
 }

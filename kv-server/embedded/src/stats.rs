@@ -16,6 +16,9 @@ pub struct Stats {
     pub keys: u64,
     /// Bytes of keys and values with their history.
     pub bytes: u64,
+    /// The part of `bytes` that is history, to within 256 KiB. If it is the larger part, pass [`Keep::Bytes`](crate::Keep::Bytes) or
+    /// [`Keep::None`](crate::Keep::None) to [`Options::history`](crate::Options::history).
+    pub history_bytes: u64,
     /// Bytes that the tables of all databases of the directory take on disk, without the log.
     pub disk_bytes: u64,
     /// Bytes in the caches of the directory, and in memory on their way to its tables: see [`Options::memory`](crate::Options::memory).
@@ -55,6 +58,7 @@ impl Db {
             compacted: self.store().compact_revision().max(0),
             keys: self.count(..)?,
             bytes: size.in_use,
+            history_bytes: self.store().history_size(),
             disk_bytes,
             memory_bytes,
             oldest_snapshot,

@@ -37,6 +37,8 @@ const READS: u64 = 64;
 pub struct KeyReaders {
     threads: Option<ScanPool>,
     took: Arc<Took>,
+    /// Counts the calls of [`Self::here`], which times only some while they are fast.
+    reads: AtomicU64,
 }
 
 impl KeyReaders {
@@ -48,6 +50,7 @@ impl KeyReaders {
                 mean: AtomicU64::new(0),
                 reads_clock: true,
             }),
+            reads: AtomicU64::new(0),
         })
     }
 
@@ -59,6 +62,7 @@ impl KeyReaders {
         Self {
             threads,
             took: Arc::new(took),
+            reads: AtomicU64::new(0),
         }
     }
 
@@ -69,7 +73,13 @@ impl KeyReaders {
 
     /// Reads a key on this thread.
     pub(crate) fn here<T>(&self, read: impl FnOnce() -> T) -> T {
-        self.took.by(1, read)
+        // Two readings of the clock cost a third of a get from memory.
+        let reads = self.reads.load(Ordering::Relaxed);
+        self.reads.store(reads.wrapping_add(1), Ordering::Relaxed);
+        match self.took.mean() >= HAND_OFF / 16 || reads.is_multiple_of(4) {
+            true => self.took.by(1, read),
+            false => read(),
+        }
     }
 
     /// Reads so many keys on this thread.

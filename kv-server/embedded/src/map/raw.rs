@@ -75,10 +75,6 @@ impl Source<'_> {
 
 /// Iterates over stored keys.
 #[derive(Debug)]
-#[expect(
-    clippy::large_enum_variant,
-    reason = "a scan outside of a transaction should not allocate for it"
-)]
 pub(super) enum Walker {
     /// Returns the error, if there is one, and ends.
     Over(Option<Error>),
@@ -90,8 +86,7 @@ impl Walker {
     #[inline(always)]
     pub(super) fn step(&mut self, is_back: bool) -> Option<Result<Entry>> {
         match (self, is_back) {
-            (Self::Plain(entries, _), false) => entries.next(),
-            (Self::Plain(entries, _), true) => entries.next_back(),
+            (Self::Plain(entries, _), _) => entries.step(is_back),
             (Self::Txn(entries), false) => entries.next(),
             (Self::Txn(entries), true) => entries.next_back(),
             (Self::Over(error), _) => error.take().map(Err),

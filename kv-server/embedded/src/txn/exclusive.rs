@@ -21,6 +21,9 @@ use crate::{Db, Error, ErrorKind, Result};
 pub(super) const BUFFER_BYTES: usize = 4 << 20;
 /// A thread that holds one lock waits this long for another. Two threads may take them in opposite order.
 const NESTED_WAIT: Duration = Duration::from_secs(60);
+/// A transaction that finds another one running tries again a few times before it queues. A queue would switch threads after each
+/// transaction, which takes longer than a short one.
+const POLL_MICROS: [u64; 6] = [50, 200, 500, 1_000, 2_000, 4_000];
 /// After it has held the lock for this long, a member of a cluster leaves it free for two round trips, and for a tick of the lessor.
 const STREAK: Duration = Duration::from_millis(100);
 const STREAK_PAUSE_MIN: Duration = Duration::from_millis(12);
@@ -116,7 +119,17 @@ impl Db {
         self.shared().check()?;
         self.shared().check_writable()?;
         let holds_another = self.prevent_deadlock()?;
-        let waiting = self.store().write_lock().lock(claim);
+        let lock = self.store().write_lock();
+        for micros in POLL_MICROS
+            .into_iter()
+            .take_while(|_| claim == Claim::Exclusive && lock.is_exclusive())
+        {
+            sleep(Duration::from_micros(micros));
+            if let Some(guard) = lock.try_lock(claim) {
+                return Ok(guard);
+            }
+        }
+        let waiting = lock.lock(claim);
         let guard = match holds_another {
             true => block_within(waiting, NESTED_WAIT),
             false => Some(block_on(waiting)),

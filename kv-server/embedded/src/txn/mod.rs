@@ -1,6 +1,6 @@
 //! Transactions. `flotilla_keyspace::txn` has their state and their log entries; this module proposes those.
 //!
-//! A transaction that etcd's API can express commits as a command of that API, which members of every release understand.
+//! Until all members know those entries, a transaction that etcd's API can express commits as a command of that API.
 
 mod begin;
 mod exclusive;
@@ -233,7 +233,7 @@ impl Txn {
     pub fn commit(self) -> Result<i64> {
         drop(self.checked_state()?);
         let mut lock = self.lock.as_deref().and_then(|lock| locked(lock).take());
-        let proposal = match self.plan(lock.as_mut())? {
+        let proposal = match self.plan(lock.as_mut(), true)? {
             Plan::Nothing => return Ok(self.snapshot.revision()),
             Plan::Ready(proposal) => proposal,
             Plan::NeedsLevel(totals) => {
@@ -255,7 +255,7 @@ impl Txn {
         if self.lock.is_some() {
             return self.commit();
         }
-        let proposal = match self.plan(None)? {
+        let proposal = match self.plan(None, false)? {
             Plan::Nothing => return Ok(self.snapshot.revision()),
             Plan::Ready(proposal) => proposal,
             Plan::NeedsLevel(totals) => {
@@ -275,7 +275,7 @@ enum Plan {
 
 /// The commit.
 impl Txn {
-    fn plan(&self, lock: Option<&mut Exclusive>) -> Result<Plan> {
+    fn plan(&self, lock: Option<&mut Exclusive>, may_block: bool) -> Result<Plan> {
         let mut state = self.checked_state()?;
         if state.is_empty() {
             return Ok(Plan::Nothing);
@@ -291,7 +291,7 @@ impl Txn {
         }
         let mut totals = Totals::default();
         totals.add_buffer(&state)?;
-        let plain = (!is_logged)
+        let plain = (!is_logged && !self.db.prefers_commit(may_block))
             .then(|| plain(&state, totals, COMPARED_KEYS))
             .transpose()?;
         let fits = |plain: &Proposal| plain.command.len() <= self.db.shared().batch_bytes_max;

@@ -10,6 +10,7 @@ mod async_transactions;
 mod catalog;
 #[cfg(feature = "cluster")]
 mod clusters;
+mod costs;
 mod crashes;
 mod damage;
 mod deferred;

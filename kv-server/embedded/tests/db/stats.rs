@@ -66,3 +66,19 @@ fn compression_shrinks_the_tables_and_they_open_without_it() {
     });
     assert!(compressed < plain / 2, "{compressed} of {plain} bytes");
 }
+
+#[test]
+fn history_that_exceeds_the_data_is_counted_and_reported() {
+    let db = Db::in_memory().unwrap();
+    let has_alert =
+        || (db.health().unwrap().active_alerts.iter()).any(|it| it.name == "history-large");
+    let mut revisions = Vec::new();
+    for round in 0..10 {
+        revisions.push(db.put("large", vec![0; 8 << 20]).unwrap());
+        assert_eq!(db.stats().unwrap().history_bytes >> 20, 8 * round);
+        assert_eq!(has_alert(), round >= 8);
+    }
+    db.compact(revisions[7]).unwrap();
+    assert_eq!(db.stats().unwrap().history_bytes >> 20, 16);
+    assert!(!has_alert());
+}

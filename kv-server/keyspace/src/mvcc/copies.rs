@@ -3,6 +3,7 @@
 //! The first buffers hold few keys, so that a reader of one key reads no further.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use bytes::Bytes;
 
@@ -25,6 +26,8 @@ pub(super) struct Copies {
     buffer: Bytes,
     /// Where the next key starts in the buffer.
     start: usize,
+    /// The key that it has returned last.
+    last: Range<usize>,
     /// The keys that are left in it, each with its end, and that of its value unless the value is stored apart.
     rows: VecDeque<(Latest, usize, Option<usize>)>,
     /// The error that follows them.
@@ -40,7 +43,8 @@ impl Copies {
             long_values,
             buffer: Bytes::new(),
             start: 0,
-            rows: VecDeque::new(),
+            last: 0..0,
+            rows: VecDeque::with_capacity(10),
             failure: None,
             wanted: 1,
         }
@@ -76,29 +80,46 @@ impl Copies {
         (self.buffer, self.start) = (buffer.into(), 0);
         let goes_on = visited.map_err(|error| self.failure = Some(error)) == Ok(true);
         self.wanted = match goes_on && self.failure.is_none() {
-            true => KEYS_MAX.min(3 * wanted),
+            true => KEYS_MAX.min(10 * wanted),
             false => 0,
         };
     }
 
+    /// The key that it has returned last. It must not have reached its end.
+    pub(super) fn last(&self) -> &[u8] {
+        &self.buffer[self.last.clone()]
+    }
+
+    /// The next key, if it and its value are in the buffer.
     #[inline(always)]
+    pub(super) fn next_copied(&mut self) -> Option<KeyValue> {
+        let (latest, key_end, Some(end)) = *self.rows.front()? else {
+            return None;
+        };
+        self.rows.pop_front();
+        self.last = std::mem::replace(&mut self.start, end)..key_end;
+        let (key, value) = (
+            self.buffer.slice(self.last.clone()),
+            self.buffer.slice(key_end..end),
+        );
+        Some(with_value(key, latest, value))
+    }
+
     pub(super) fn next(&mut self, opened: &Opened) -> Result<Option<KeyValue>, EngineError> {
         if self.rows.is_empty() && self.wanted > 0 {
             self.fill();
         }
-        let Some((latest, key_end, value_end)) = self.rows.pop_front() else {
+        if let Some(kv) = self.next_copied() {
+            return Ok(Some(kv));
+        }
+        let Some((latest, key_end, _)) = self.rows.pop_front() else {
             return self.failure.take().map_or(Ok(None), Err);
         };
-        let key = self.buffer.slice(self.start..key_end);
-        self.start = value_end.unwrap_or(key_end);
-        match (value_end, &mut self.long_values) {
-            (_, None) => Ok(Some(with_value(key, latest, Bytes::new()))),
-            (Some(end), _) => Ok(Some(with_value(
-                key,
-                latest,
-                self.buffer.slice(key_end..end),
-            ))),
-            (None, Some(long_values)) => long_values.read(&opened.snapshot, key, latest).map(Some),
+        self.last = std::mem::replace(&mut self.start, key_end)..key_end;
+        let key = self.buffer.slice(self.last.clone());
+        match &mut self.long_values {
+            None => Ok(Some(with_value(key, latest, Bytes::new()))),
+            Some(long_values) => long_values.read(&opened.snapshot, key, latest).map(Some),
         }
     }
 }

@@ -182,7 +182,6 @@ impl StoreSnapshot {
             from: from.to_vec(),
             to: to.map(<[u8]>::to_vec),
             ends: [None, None],
-            last: Default::default(),
             is_over: false,
             wants_values: true,
         }
@@ -231,21 +230,17 @@ impl StoreSnapshot {
         if self.old_revision().is_none() {
             let (from, to) = live_bounds(self.opened.keys, bounds.0, bounds.1);
             let cursor = self.opened.snapshot.cursor(&from, &to, is_backward);
-            return End::Newest(Copies::new(
+            return End::Newest(Box::new(Copies::new(
                 cursor,
                 wants_values.then(|| LongValues::new(self.opened.keys, is_backward)),
-            ));
+            )));
         }
         let source = Owned {
             snapshot: Arc::clone(&self.opened.snapshot),
             is_backward,
         };
-        End::Old(Walk::new(
-            source,
-            self.opened.keys,
-            bounds,
-            self.old_revision(),
-        ))
+        let walk = Walk::new(source, self.opened.keys, bounds, self.old_revision());
+        End::Old(Box::new(walk), Bytes::new())
     }
 
     /// None if it is of the newest revision.
@@ -255,8 +250,18 @@ impl StoreSnapshot {
 }
 
 enum End {
-    Newest(Copies),
-    Old(Walk<Owned>),
+    Newest(Box<Copies>),
+    /// With the key that it has returned last.
+    Old(Box<Walk<Owned>>, Bytes),
+}
+
+impl End {
+    fn last(&self) -> &[u8] {
+        match self {
+            Self::Newest(copies) => copies.last(),
+            Self::Old(_, last) => last,
+        }
+    }
 }
 
 /// The keys of a range as of one revision, in order. It ends with the first error.
@@ -264,9 +269,8 @@ pub struct Entries {
     snapshot: StoreSnapshot,
     from: Vec<u8>,
     to: Option<Vec<u8>>,
-    /// The walks from the front and from the back, each from its first use, and the key that each returned last.
+    /// The walks from the front and from the back, each from its first use.
     ends: [Option<End>; 2],
-    last: [Vec<u8>; 2],
     is_over: bool,
     wants_values: bool,
 }
@@ -290,7 +294,17 @@ impl Entries {
         }
     }
 
+    /// The next key at one end, if that needs neither a read nor a look at the other end. Otherwise use [`Iterator::next`].
+    #[doc(hidden)]
     #[inline(always)]
+    pub fn next_copied(&mut self, is_backward: bool) -> Option<KeyValue> {
+        match (&mut self.ends, is_backward, self.is_over) {
+            ([Some(End::Newest(own)), None], false, false)
+            | ([None, Some(End::Newest(own))], true, false) => own.next_copied(),
+            _ => None,
+        }
+    }
+
     fn step(&mut self, is_backward: bool) -> Option<Result<KeyValue, Error>> {
         if self.is_over {
             return None;
@@ -306,13 +320,14 @@ impl Entries {
         };
         let next = match walk {
             End::Newest(copies) => copies.next(&self.snapshot.opened),
-            End::Old(walk) => walk.next(),
+            End::Old(walk, last) => walk
+                .next()
+                .inspect(|kv| kv.iter().for_each(|kv| last.clone_from(&kv.key))),
         };
         match next {
-            // No key is empty.
-            Ok(Some(kv)) if kv.key != self.last[1 - own] => {
-                self.last[own].clear();
-                self.last[own].extend_from_slice(&kv.key);
+            Ok(Some(kv))
+                if (self.ends[1 - own].as_ref()).is_none_or(|other| kv.key != other.last()) =>
+            {
                 Some(Ok(kv))
             }
             ended => {
@@ -326,12 +341,14 @@ impl Entries {
 impl Iterator for Entries {
     type Item = Result<KeyValue, Error>;
 
+    #[inline]
     fn next(&mut self) -> Option<Self::Item> {
         self.step(false)
     }
 }
 
 impl DoubleEndedIterator for Entries {
+    #[inline]
     fn next_back(&mut self) -> Option<Self::Item> {
         self.step(true)
     }

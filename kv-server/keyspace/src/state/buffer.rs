@@ -11,6 +11,9 @@ use bytes::{Bytes, BytesMut};
 use flotilla_engine::{Change, Encoded, Engine, EngineError, Mark};
 
 const LEAF_SLOTS: usize = if cfg!(test) { 8 } else { 256 };
+/// What a keyspace keeps between its batches.
+const SPARE_LEAVES: usize = 4;
+const SPARE_BYTES: usize = 4 << 10;
 /// In place of a record's length.
 const DELETED: u32 = u32::MAX;
 
@@ -64,6 +67,8 @@ pub(crate) struct RowBuffer {
     leaves: Vec<Leaf>,
     /// The bytes of rows that [`Self::extract`] has removed.
     extracted: usize,
+    /// Empty lists of slots for new leaves.
+    spare: Vec<Vec<Slot>>,
 }
 
 fn table_of(key: &[u8]) -> u8 {
@@ -79,9 +84,21 @@ impl RowBuffer {
         self.bytes.reserve(bytes);
     }
 
+    /// An empty buffer for the next batch, with this one's memory unless that is much.
+    pub(crate) fn recycle(mut self) -> Self {
+        self.clear();
+        if self.bytes.capacity() <= SPARE_BYTES {
+            self
+        } else {
+            Self::new()
+        }
+    }
+
     pub(crate) fn clear(&mut self) {
         self.bytes.clear();
-        self.leaves.clear();
+        let reused = self.leaves.drain(..).map(|leaf| leaf.slots);
+        (self.spare).extend(reused.take(SPARE_LEAVES - self.spare.len()));
+        self.spare.iter_mut().for_each(Vec::clear);
         self.extracted = 0;
     }
 
@@ -139,7 +156,11 @@ impl RowBuffer {
         let key = &self.bytes[key];
         let table = table_of(key);
         let (leaf, slots) = match self.find(key) {
-            Place::NewLeaf(leaf) => (leaf, vec![slot]),
+            Place::NewLeaf(leaf) => {
+                let mut slots = self.spare.pop().unwrap_or_default();
+                slots.push(slot);
+                (leaf, slots)
+            }
             Place::Found(leaf, at) => {
                 self.leaves[leaf].slots[at] = slot;
                 return slot;
@@ -244,11 +265,11 @@ impl RowBuffer {
         moved
     }
 
-    pub(crate) fn encode(self) -> Result<Encoded, EngineError> {
+    pub(crate) fn encode(&self) -> Result<Encoded, EngineError> {
         Encoded::from_rows(self.rows())
     }
 
-    pub(crate) fn write(self, engine: &dyn Engine, mark: Option<Mark>) -> Result<(), EngineError> {
+    pub(crate) fn write(&self, engine: &dyn Engine, mark: Option<Mark>) -> Result<(), EngineError> {
         engine.write_encoded(self.encode()?, mark)
     }
 

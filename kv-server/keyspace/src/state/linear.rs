@@ -14,6 +14,7 @@ use raft_node::{Applied, ApplyError, Entry, Index, Pause, StateMachine, TickCont
 
 use self::large::Large;
 use super::batch::Batch;
+use super::buffer::RowBuffer;
 use super::canonical;
 use super::codec::{Keys, Meta, damaged};
 use super::damage;
@@ -81,6 +82,7 @@ pub struct LinearMachine {
     tasks: Arc<dyn Tasks>,
     large: Large,
     last_tick: u64,
+    spare_rows: RowBuffer,
     /// The write lock kept the lessor from proposing in the last tick.
     is_expiry_refused: bool,
     /// The tick from which on history is compacted and replaced states are removed.
@@ -170,6 +172,7 @@ impl LinearMachine {
             tasks: Arc::new(InlineTasks),
             large: Large::new(),
             last_tick: 0,
+            spare_rows: RowBuffer::new(),
             is_expiry_refused: false,
             upkeep_from: 0,
             failure: None,
@@ -314,6 +317,7 @@ impl LinearMachine {
         let (engine, meta) = (self.engine.as_ref(), self.meta.clone());
         let mut batch = Batch::new(engine, &self.readers, self.keys, meta, &self.large.limits);
         batch.is_prepared = is_prepared;
+        batch.rows.changes = std::mem::take(&mut self.spare_rows);
         let (tables, store) = (&mut self.tables, &self.audience.store);
         let room = room_bytes(entries.as_slice());
         let mut writer = Writer::new(batch, tables, store, room);
@@ -382,14 +386,13 @@ impl LinearMachine {
         let mut rest = decode(entries)?.into_iter();
         self.read_ahead(rest.as_slice());
         while !rest.as_slice().is_empty() && cost <= self.large.limits.batch {
-            let (mut written, forwarded) = self.execute(&mut rest, membership, outputs, false)?;
+            let (written, forwarded) = self.execute(&mut rest, membership, outputs, false)?;
             cost += written.cost;
             if written.meta.index == self.meta.index {
                 break;
             }
-            let changes = std::mem::take(&mut written.changes);
             let mark = Some(written.meta.mark(self.options.group));
-            changes.write(self.engine.as_ref(), mark).map_err(failed)?;
+            (written.changes.write(self.engine.as_ref(), mark)).map_err(failed)?;
             self.commit(written, &forwarded, outputs).map_err(failed)?;
         }
         Ok(cost)
@@ -404,7 +407,7 @@ impl LinearMachine {
     ) -> Result<(), EngineError> {
         let Written {
             meta,
-            changes: _,
+            changes,
             is_cut,
             notes,
             mut revisions,
@@ -414,6 +417,7 @@ impl LinearMachine {
             compacted,
             counted,
         } = written;
+        self.spare_rows = changes.recycle();
         self.trimmer.added += history_bytes;
         if self.compactor.is_some() {
             self.compaction_debt += revisions.iter().map(|one| one.events.len()).sum::<usize>();

@@ -46,7 +46,7 @@ fn split(record: &[u8]) -> Option<(&[u8], Option<&[u8]>)> {
 
 /// Faster than prost's decoder, which takes its slow path near the end of a slice.
 #[inline(always)]
-fn varint(bytes: &mut &[u8]) -> Option<u64> {
+pub(super) fn varint(bytes: &mut &[u8]) -> Option<u64> {
     let mut number = 0;
     for shift in (0..64).step_by(7) {
         let byte = *bytes.split_off_first()?;

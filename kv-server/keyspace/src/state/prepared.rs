@@ -46,13 +46,13 @@ pub(super) struct Prepared {
 impl Prepared {
     pub(super) fn new(
         base: &Meta,
-        mut written: Written,
+        written: Written,
         outputs: Vec<CommandOutput>,
         group: GroupId,
     ) -> Option<Self> {
         Some(Self {
             base: base.clone(),
-            changes: std::mem::take(&mut written.changes).encode().ok()?,
+            changes: written.changes.encode().ok()?,
             mark: written.meta.mark(group),
             written,
             outputs,

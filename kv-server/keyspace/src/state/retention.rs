@@ -14,8 +14,8 @@ use super::store::{Retention, Store};
 use super::types::EventSink;
 use crate::Error;
 use crate::mistakes::{Mistake, is_made};
-use crate::mvcc::read::Fail;
-use flotilla_engine::EngineError;
+use crate::mvcc::read::{Fail, Read};
+use flotilla_engine::{EngineError, lsm::BulkRead};
 use flotilla_proto::command::{Command, command::Op};
 use flotilla_proto::etcdserverpb::CompactionRequest;
 
@@ -118,8 +118,45 @@ fn sum_up_to(record: Bytes, enough: u64) -> Result<(u64, i64), EngineError> {
     Ok((bytes, last))
 }
 
+/// The bytes of history in spans of revisions, each with its last revision. A span ends once it has this many.
+pub(super) type HistorySums = std::collections::VecDeque<(i64, u64)>;
+const SUM_BYTES: u64 = if cfg!(test) { 1 } else { 256 << 10 };
+
 #[doc(hidden)]
 impl Store {
+    /// The bytes that a compaction to the newest revision would free, and up to 256 KiB more. Each call reads the revision records that
+    /// no call has read before. It counts up to the first damaged one.
+    #[must_use]
+    pub fn history_size(&self) -> u64 {
+        let mut sums =
+            (self.history_sums.lock()).unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut count = || {
+            let (state, _bulk) = (self.open()?, BulkRead::start());
+            sums.retain(|(last, _)| *last > state.meta.compact);
+            let known = sums.back().map_or(state.meta.compact, |sum| sum.0);
+            for row in
+                (state.snapshot).scan(&state.keys.revision(known + 1), &state.keys.end(REVISION))
+            {
+                let mut record = Record::of(row?.1)?;
+                while let Some((revision, change)) = record.next()? {
+                    let bytes = history_bytes(&change.key, change.superseded);
+                    match sums.back_mut() {
+                        _ if revision <= known => {}
+                        Some(sum) if sum.0 == revision || sum.1 + bytes <= SUM_BYTES => {
+                            *sum = (revision, sum.1 + bytes)
+                        }
+                        _ => sums.push_back((revision, bytes)),
+                    }
+                }
+            }
+            Ok::<_, EngineError>(())
+        };
+        if let Err(error) = count() {
+            tracing::warn!(%error, "cannot measure all history");
+        }
+        sums.iter().map(|sum| sum.1).sum::<u64>().min(self.bytes())
+    }
+
     /// The revision up to which its retention allows a compaction; not positive if there is none. A limit in bytes costs a read of
     /// the retained revision records.
     ///

@@ -89,6 +89,7 @@ pub struct Store {
     deadline_ms: AtomicU64,
     /// See [`Self::descriptors_changed`].
     descriptors_changed: AtomicI64,
+    pub(super) history_sums: std::sync::Mutex<super::retention::HistorySums>,
     /// The removals of old drafts.
     pub(super) sweeps: Arc<super::activity::Activity>,
     upkeep_wanted: OnceLock<Box<dyn Fn() + Send + Sync>>,
@@ -155,6 +156,7 @@ impl Store {
             write_lock: Arc::default(),
             deadline_ms: u64::MAX.into(),
             descriptors_changed: AtomicI64::new(0),
+            history_sums: Default::default(),
             sweeps: Arc::default(),
             upkeep_wanted: OnceLock::new(),
             claims: OnceLock::new(),

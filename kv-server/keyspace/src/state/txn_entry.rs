@@ -11,9 +11,10 @@
 //! ```
 
 use bytes::{BufMut, Bytes};
-use prost::encoding::{decode_varint, encode_varint};
+use prost::encoding::encode_varint;
 use prost::{Message, Oneof};
 
+use super::live::varint;
 use super::log_entry::{Action, Proposed};
 use crate::mvcc::check::KEY_BYTES_MAX;
 use flotilla_proto::command::command::Op;
@@ -186,12 +187,12 @@ pub(crate) fn put_change(out: &mut impl BufMut, put: Put<&[u8]>) {
 /// Takes a change off the front. The outer `None` means that it is malformed.
 #[inline]
 pub(crate) fn take_change<'a>(bytes: &mut &'a [u8]) -> Option<Put<&'a [u8]>> {
-    let head = decode_varint(bytes).ok()?;
+    let head = varint(bytes)?;
     let life = match head & 3 {
         0 => return Some(None),
         1 => Life::Unlimited,
-        2 => Life::Lease(decode_varint(bytes).ok()?.cast_signed()),
-        _ => Life::Until(decode_varint(bytes).ok()?),
+        2 => Life::Lease(varint(bytes)?.cast_signed()),
+        _ => Life::Until(varint(bytes)?),
     };
     Some(Some((
         bytes.split_off(..usize::try_from(head >> 2).ok()?)?,
@@ -207,13 +208,14 @@ pub(crate) fn put_key(out: &mut Vec<u8>, key: &[u8]) {
 
 #[inline]
 fn take_key<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
-    let len = usize::try_from(decode_varint(bytes).ok()?).ok()?;
+    let len = usize::try_from(varint(bytes)?).ok()?;
     bytes.split_off(..len)
 }
 
 /// Appends a write.
 #[inline]
 pub fn put_write(out: &mut Vec<u8>, key: &[u8], put: Put<&[u8]>) {
+    out.reserve(key.len() + put.map_or(0, |put| put.0.len()) + 4);
     put_key(out, key);
     put_change(out, put);
 }
@@ -242,9 +244,8 @@ pub struct Span {
 impl Span {
     /// Appends it to a list.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        encode_varint(self.number, out);
-        put_key(out, &self.from);
-        put_key(out, self.to.as_deref().unwrap_or_default());
+        let to = self.to.as_deref().unwrap_or_default();
+        put_span(out, self.number, &self.from, to);
     }
 
     /// Whether it ends after this key.
@@ -266,7 +267,7 @@ impl Span {
     }
 
     fn take(list: &Bytes, rest: &mut &[u8]) -> Option<Self> {
-        let number = decode_varint(rest).ok()?;
+        let number = varint(rest)?;
         let (from, to) = (take_key(rest)?, take_key(rest)?);
         Some(Self {
             from: list.slice_ref(from),
@@ -274,6 +275,14 @@ impl Span {
             number,
         })
     }
+}
+
+/// Appends a span. An empty `to` means that it has no end.
+#[inline]
+pub fn put_span(out: &mut Vec<u8>, number: u64, from: &[u8], to: &[u8]) {
+    encode_varint(number, out);
+    put_key(out, from);
+    put_key(out, to);
 }
 
 /// The spans of a list that [`Summary::of`] has accepted.

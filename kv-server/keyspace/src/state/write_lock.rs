@@ -100,6 +100,12 @@ impl WriteLock {
         (state.is_idle() && state.admits(claim)).then(|| self.take(&mut state, claim))
     }
 
+    /// Whether a transaction of this process holds it.
+    #[must_use]
+    pub fn is_exclusive(&self) -> bool {
+        self.state().is_exclusive
+    }
+
     /// Calls `waiter` with the lock, perhaps before it returns.
     pub fn lock_with(self: &Arc<Self>, claim: Claim, waiter: Waiter) {
         let (mut state, mut at) = (self.state(), None);

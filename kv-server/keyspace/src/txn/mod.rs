@@ -21,7 +21,7 @@ pub use crate::state::draft::Lock;
 pub use crate::state::tables::deadlines::{deadline_of_id, id_of_deadline};
 pub use crate::state::tables::lock::changes_keys;
 pub use crate::state::txn_entry::{
-    Begin, Commit, Expire, Life, Piece, Put, Rest, Rests, Span, TxnOp, put_write,
+    Begin, Commit, Expire, Life, Piece, Put, Rest, Rests, Span, TxnOp, put_span, put_write,
 };
 pub use crate::state::write_lock::{Claim, Guard, Waiter, WriteLock};
 pub use cursor::{Cursor, lock};

@@ -8,7 +8,7 @@ use super::spans::Spans;
 use crate::Error;
 use crate::mvcc::entries::StoreSnapshot;
 use crate::mvcc::read::behind;
-use crate::state::txn_entry::{Commit, Span};
+use crate::state::txn_entry::{Commit, Span, put_span};
 use flotilla_proto::etcdserverpb::Compare;
 use flotilla_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 
@@ -109,9 +109,9 @@ impl Reads {
     /// Sets the conditions of a commit. A range counts the snapshot's keys, also those that the transaction's writes hide.
     pub(super) fn set(&self, commit: &mut Commit, snapshot: &StoreSnapshot) -> Result<(), Error> {
         let (mut keys, mut ranges, all) = (Vec::new(), Vec::new(), self.all_ranges());
+        keys.reserve(self.keys.keys().map(|key| key.len() + 8).sum());
         for (key, changed) in self.keys.iter().filter(|(key, _)| all.find(key).is_none()) {
-            let (from, to, number) = (key.clone(), None, changed.cast_unsigned());
-            Span { from, to, number }.encode(&mut keys);
+            put_span(&mut keys, changed.cast_unsigned(), key, &[]);
         }
         for range in all.to_vec() {
             let mut range = range.clone();

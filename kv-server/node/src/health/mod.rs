@@ -121,6 +121,26 @@ pub struct Alert {
     pub command: &'static str,
 }
 
+impl Alert {
+    /// The library's alert about a keyspace whose history exceeds its data.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_history(history_bytes: u64, data_bytes: u64) -> Self {
+        let (history, data) = (history_bytes >> 20, data_bytes >> 20);
+        Self {
+            name: "history-large",
+            title: "History takes more space than the data",
+            severity: Severity::Warning,
+            since: SystemTime::UNIX_EPOCH + crate::clock::today(),
+            subject: String::new(),
+            what: format!("replaced and deleted values take {history} MiB, and the data takes {data} MiB"),
+            effect: "the directory is larger than it needs to be, unless the program reads the past or resumes watches".to_owned(),
+            advice: "open the database with `Options::history(Keep::None)` or `Keep::Bytes`, and call `Db::shrink`".to_owned(),
+            command: "",
+        }
+    }
+}
+
 /// What a cluster does.
 #[derive(Clone, Debug, Default, PartialEq)]
 #[non_exhaustive]

@@ -109,7 +109,7 @@ const SYNCED: [bool; 2] = [false, true];
 const BOTH: [bool; 2] = [true, true];
 
 #[rustfmt::skip]
-const GROUPS: [Group; 5] = [
+const GROUPS: [Group; 6] = [
     Group { shape: Shape::Sized(200), share: 500, has_tables: false, rows: &[
         ("YCSB C: gets", 1, READS, |it, random| it.read_or_write(random, 0)),
         ("YCSB A: 50 % overwrites", 1, BOTH, |it, random| it.read_or_write(random, 50)),
@@ -143,9 +143,11 @@ const GROUPS: [Group; 5] = [
         ("overwrite", 1, BOTH, |it, random| it.overwrite(random % it.keys, random)),
         ("insert", 1, BOTH, |it, _| it.insert()),
         ("insert, 16 threads", 16, BOTH, |it, _| it.insert()),
-        ("1,000 removals", 1, SYNCED, |it, _| {
-            let first = it.removed.fetch_add(BATCH as u64, Relaxed);
-            it.store.write(&(first..).take(BATCH).map(|n| it.shape.delete(n)).collect::<Vec<_>>())
+    ] },
+    Group { shape: Shape::Short, share: 1_000, has_tables: false, rows: &[
+        ("1,000 removals", 1, SYNCED, |it, _| match it.removed.fetch_add(BATCH as u64, Relaxed) {
+            first if first >= it.keys => Err("all keys are removed: raise --keys, or lower --slice-ms".into()),
+            first => it.store.write(&(first..).take(BATCH).map(|n| it.shape.delete(n)).collect::<Vec<_>>()),
         }),
     ] },
     Group { shape: Shape::Ascending, share: 500, has_tables: false, rows: &[

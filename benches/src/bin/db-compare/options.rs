@@ -35,7 +35,7 @@ const PARTS: [&str; 22] = [
 const USAGE: &str = "\
 usage: db-compare [OPTION]...
 
-  --only PART,...     the parts to run                                  [default: all but cold and redb]
+  --only PART,...     the parts to run                                  [default: from puts to space]
       puts            durable puts by 1 and 16 threads
       merges          puts while tables are merged
       fill            a fill in durable batches
@@ -58,7 +58,7 @@ usage: db-compare [OPTION]...
       tiny            opening and closing small databases
       cold            30 times the keys, with a cold page cache
       redb            the workload of redb's README
-  --rows TEXT,...     only the rows of the part mixed whose names contain such a text; $ is the end of a name
+  --rows TEXT|...     only the rows of the part mixed whose names contain such a text; $ is the end of a name
   --engines NAME,...  the databases beside flotilla: flotilla-none, redb, fjall, sqlite, sled, lmdb, rocksdb
                       [default: all that are built; the feature compare-system builds all]
   --keys N            keys of a database, and jobs of a queue           [default: 1000000]
@@ -104,7 +104,7 @@ impl Options {
     pub(crate) fn parse() -> Result<Self, Failure> {
         let usual: Vec<_> = PARTS
             .into_iter()
-            .filter(|part| !matches!(*part, "cold" | "redb"))
+            .take_while(|part| *part != "maps")
             .collect();
         let mut found = Self {
             parts: usual.clone(),
@@ -127,7 +127,7 @@ impl Options {
             let mut value = || args.next().ok_or(format!("{name} needs a value\n{USAGE}"));
             match name.as_str() {
                 "--only" => found.parts = select(&value()?, &PARTS)?,
-                "--rows" => found.rows = value()?.split(',').map(Into::into).collect(),
+                "--rows" => found.rows = value()?.split('|').map(Into::into).collect(),
                 "--engines" => engines = select(&value()?, &NAMES)?,
                 "--keys" => found.keys = value()?.parse::<u64>()?.max(10_000),
                 "--values" => {

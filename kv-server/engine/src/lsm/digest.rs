@@ -23,11 +23,14 @@ const TELLING_BYTES: usize = BYTES - RANK_BYTES - 1;
 /// In place of a number of bytes: there are more than these.
 const CUT: u8 = u8::MAX;
 
-type Space = [u8; SPACE_BYTES];
+/// Those bytes as a number, which compares faster.
+type Space = u128;
 
 #[inline]
-pub(super) fn space_of(key: &[u8]) -> Option<&Space> {
-    key.first_chunk()
+pub(super) fn space_of(key: &[u8]) -> Option<Space> {
+    let (high, low) = (key.first_chunk()?, key.get(..SPACE_BYTES)?.last_chunk()?);
+    // The two words overlap, which changes no order.
+    Some(u128::from(u64::from_be_bytes(*high)) << 64 | u128::from(u64::from_be_bytes(*low)))
 }
 
 /// Sorts as its key does, where both keys have one.
@@ -108,7 +111,7 @@ impl Spaces {
     /// Makes the digests of the keys that are in the same space as this one.
     #[inline]
     pub(super) fn digester<'a>(&'a self, key: &[u8]) -> impl Fn(&[u8]) -> Digest + use<'a> {
-        let common = space_of(key).and_then(|space| self.0.get(space));
+        let common = space_of(key).and_then(|space| self.0.get(&space));
         move |key| common.map_or(Digest::NONE, |common| common.digest(key))
     }
 
@@ -117,6 +120,7 @@ impl Spaces {
         let mut space = [0; SPACE_BYTES];
         let known = key.len().min(SPACE_BYTES);
         space[..known].copy_from_slice(&key[..known]);
+        let space = space_of(&space).expect("it has the length of one");
         for common in self.0.range(space..).map(|(_, common)| common) {
             if key.starts_with(&common.bytes) {
                 return common.digest(key);
@@ -141,7 +145,7 @@ impl Lesson {
         };
         let (shared, longest) = self
             .0
-            .entry(*space)
+            .entry(space)
             .or_insert_with(|| (Bytes::copy_from_slice(first), len));
         *longest = len.max(*longest);
         shared.truncate(common(shared, first).min(common(shared, last)));

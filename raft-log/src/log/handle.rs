@@ -68,6 +68,7 @@ impl Log {
             segment: found.segment,
             first_seq: found.first_seq,
             size: found.size,
+            filled: super::segment::first_zeros(&options),
             file: found.file,
             chain: found.chain,
             written_seq: found.seq,

@@ -22,7 +22,7 @@ pub struct LogOptions {
     /// The store that the log must belong to.
     pub store_id: StoreId,
     /// Size of the first segment in bytes, at least 16 KiB. Default 1 MiB. Each start fills a new segment with zeros, which
-    /// takes 2 ms for 1 MiB and 130 ms for 64 MiB. Below 1 MiB it fills only the first 64 KiB.
+    /// takes 2 ms for 1 MiB and 130 ms for 64 MiB. Below 1 MiB the log fills 64 KiB at a time.
     pub segment_bytes_min: u64,
     /// Size up to which segments double, in bytes. Default 64 MiB.
     pub segment_bytes_max: u64,

@@ -6,6 +6,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use super::LogOptions;
 use crate::LogError;
 use crate::testing::{Bug, bug};
 use crate::vfs::{OpenMode, Vfs, VfsFile, is_out_of_space};
@@ -14,6 +15,28 @@ use crate::vfs::{OpenMode, Vfs, VfsFile, is_out_of_space};
 const FILL_STEP: u64 = 256 << 10;
 /// Linux caches a longer write in larger units, and each small append then dirties a whole unit.
 const PAGE: usize = 4096;
+
+/// The zeros that a small log writes at a time into its first segment.
+const FIRST_ZEROS: u64 = 64 << 10;
+
+/// The zeros that a start writes. A log with a first segment below 1 MiB is that of a program which may run briefly.
+pub(super) fn first_zeros(options: &LogOptions) -> u64 {
+    match options.segment_bytes_min < 1 << 20 {
+        true => FIRST_ZEROS,
+        false => u64::MAX,
+    }
+}
+
+/// Writes further zeros into the unused part of such a segment, and returns their end. A large write would make a large page in the
+/// kernel's cache, which slows each later sync.
+pub(super) fn fill_ahead(file: &dyn VfsFile, from: u64, size: u64) -> std::io::Result<u64> {
+    let from = from.next_multiple_of(PAGE as u64);
+    let to = (from + FIRST_ZEROS).min(size - size % PAGE as u64);
+    let mut pages = (from..to).step_by(PAGE);
+    pages
+        .try_for_each(|at| file.write_all_at(&[0; PAGE], at))
+        .map(|()| to.max(from))
+}
 
 /// A synced file that reads as zeros and waits to become a segment.
 #[derive(Debug)]

@@ -18,6 +18,9 @@ use crate::testing::{Bug, bug};
 use crate::vfs::{OpenMode, SharedVfs, VfsFile, is_out_of_files, is_out_of_space};
 use crate::{GroupId, LogError, StoreId};
 
+/// Larger writes gain too little from zeros ahead of them.
+const SMALL_WRITE_BYTES: usize = 16 << 10;
+
 /// Work for the writing thread, between a write and its sync.
 pub(super) type Meanwhile<'a> = Option<&'a mut dyn FnMut()>;
 
@@ -107,6 +110,8 @@ pub(super) struct Writer {
     /// The segment's first sequence and length in bytes.
     pub(super) first_seq: u64,
     pub(super) size: u64,
+    /// The end of the written zeros, in a first segment that has few. Otherwise `u64::MAX`.
+    pub(super) filled: u64,
     pub(super) file: Arc<dyn VfsFile>,
     pub(super) chain: u32,
     pub(super) written_seq: u64,
@@ -251,8 +256,13 @@ impl Writer {
         let at = first.expect("the front is a batch");
         self.write_buffer(at)?;
         if !is_deferred {
+            let end = at + self.buffer.len() as u64;
+            if end > self.filled && self.buffer.len() < SMALL_WRITE_BYTES {
+                // The zeros only make later syncs cheaper. A failing disk fails this sync too.
+                self.filled = segment::fill_ahead(&*self.file, end, self.size).unwrap_or(u64::MAX);
+            }
             if let Some(work) = meanwhile.take() {
-                self.file.start_writeback(at, at + self.buffer.len() as u64);
+                self.file.start_writeback(at, end);
                 work();
             }
             self.sync(last)?;
@@ -428,7 +438,7 @@ impl Writer {
         let new = self.unnamed.take().expect("the caller has published it");
         (self.segment, self.file, self.chain) = (segment, new.file, new.chain);
         (self.first_seq, self.proven_seq) = (seq + 1, seq);
-        self.has_announced = new.defers;
+        (self.has_announced, self.filled) = (new.defers, u64::MAX);
         self.syncs += 3;
         self.backlog.pop_front();
         Ok(())

@@ -7,6 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use raft_log::vfs::sim::CrashKind;
 use raft_log::vfs::{Hooks, SimFs, Vfs, VfsFile};
 use raft_log::{Base, GroupId, IoMode, Log, LogOptions, Record, Space, StoreId, WriteBatch};
 
@@ -75,6 +76,22 @@ fn zeros_are_written_only_for_small_syncs_or_without_allocation() {
     assert_eq!(zeros(true, 600_000, 4_000), 1 + 8 + 16);
     assert_eq!(zeros(true, 600_000, 100_000), 1);
     assert_eq!(zeros(false, 600_000, 100_000), 4 + 8 + 16);
+}
+
+#[test]
+fn small_syncs_get_zeros_ahead_of_them_in_a_short_first_segment() {
+    let writes = |total| {
+        let (fs, log) = create(true);
+        let before = fs.0.op_count();
+        write(&log, total, 2_000);
+        let last = log.group(GROUP).unwrap().last_index;
+        let calls = fs.0.op_count() - before - 2 * total as u64 / 2_000;
+        fs.0.crash(CrashKind::Power);
+        drop(log);
+        assert_eq!(open(&fs).group(GROUP).unwrap().last_index, last);
+        calls
+    };
+    assert_eq!(writes(80_000) - writes(40_000), 16);
 }
 
 #[test]

@@ -8,7 +8,7 @@ use super::super::LogOptions;
 use super::super::footer::{FOOTER, FOOTER_GAP};
 use super::super::format::{SEGMENT_DATA, SegmentHeader};
 use super::super::manifest::{Contents, Manifest};
-use super::super::segment::{Prepared, prepare, segment_path};
+use super::super::segment::{Prepared, first_zeros, prepare, segment_path};
 use super::super::size::{segment_size, smallest_size};
 use super::super::votes::{Slot, Votes};
 use super::super::writer::publish;
@@ -18,10 +18,6 @@ use crate::{ErrorKind, LogError};
 
 /// Bytes of a new manifest, beside the old one.
 const MANIFEST_BYTES: u64 = 2 * super::super::manifest::BLOCK as u64;
-
-/// A log with a smaller first segment is that of a program which may run briefly. Its start writes few zeros, and allocates the rest.
-const FILLED_SEGMENT_BYTES: u64 = 1 << 20;
-const FIRST_ZEROS: u64 = 64 << 10;
 
 /// The zeros behind the last batch of the last segment, in bytes of its file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -221,10 +217,7 @@ fn prepare_both(
     sizes: &[u64],
 ) -> Result<Prepared, LogError> {
     let (dir, mut failure) = (&options.dir, None);
-    let zeros = match options.segment_bytes_min < FILLED_SEGMENT_BYTES {
-        true => FIRST_ZEROS,
-        false => u64::MAX,
-    };
+    let zeros = first_zeros(options);
     for size in sizes {
         let path = dir.join("next.tmp");
         let made = prepare(&**vfs, &path, *size, zeros).and_then(|prepared| {

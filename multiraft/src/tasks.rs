@@ -46,7 +46,7 @@ impl fmt::Debug for TaskThread {
 }
 
 impl TaskThread {
-    /// The thread starts with the first task. If the system refuses it then, [`Tasks::run`] gives that task back.
+    /// The thread starts with the first task. If the system refuses it then, that task runs on its caller's thread.
     ///
     /// # Errors
     /// None today.
@@ -74,11 +74,13 @@ impl Tasks for TaskThread {
     fn run(&self, task: Task) -> Result<(), Task> {
         let mut started = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if started.is_none() {
-            let warn = |error: &io::Error| tracing::warn!(%error, "cannot start the thread for background tasks");
+            let warn = |error: &io::Error| tracing::warn!(%error, "cannot start the thread for background tasks; writes wait for this one");
             *started = spawn().inspect_err(warn).ok();
         }
         let Some((sender, _)) = &*started else {
-            return Err(task);
+            // A refusal would make the caller offer it again without end.
+            drop(started);
+            return InlineTasks.run(task);
         };
         sender.try_send(task).map_err(|refused| match refused {
             TrySendError::Full(task) | TrySendError::Disconnected(task) => task,

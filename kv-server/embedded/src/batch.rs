@@ -225,8 +225,10 @@ impl Batch {
                 matches!(life, Life::Until(_)) || self.ranges.find(key).is_some()
             })
         };
+        let puts = sorted.iter().filter(|(_, put)| put.is_some()).count();
+        let is_mixed = (1..sorted.len()).contains(&puts);
         if !self.maps.is_empty()
-            || (sorted.len() > 1 && db.prefers_commit(may_block))
+            || (sorted.len() > 1 && !is_mixed && db.prefers_commit(may_block))
             || sorted.iter().any(needs_commit)
         {
             return commit(db, &self.maps, &sorted, &ranges).map(Some);

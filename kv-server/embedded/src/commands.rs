@@ -163,7 +163,7 @@ impl Db {
     }
 
     /// Whether all members know the entry `Commit`, which costs less than a transaction of etcd's API. With `may_block`, the only member
-    /// records that.
+    /// records that. Released calls that mix puts and deletions must not ask: their watchers get the puts first, and `Commit` sorts by key.
     pub(crate) fn prefers_commit(&self, may_block: bool) -> bool {
         self.shared().has_level.load(Relaxed)
             || (may_block && self.keyspace_parts().is_alone() && self.require_level().is_ok())

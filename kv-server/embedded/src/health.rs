@@ -16,12 +16,14 @@ use flotilla_keyspace::mvcc::Retention;
 
 /// Less history is not worth an alert.
 const HISTORY_ALERT_BYTES: u64 = 64 << 20;
+/// One call measures so many further changes, in about 20 ms.
+const HISTORY_CHANGES_MAX: u64 = 1 << 20;
 
 impl Db {
     /// The verdict on the database, and on its cluster where it has one.
     ///
     /// The alerts include `history-large` if this keyspace's history exceeds both its data and 64 MiB, unless it is limited in bytes. That
-    /// alert leaves the verdict unchanged.
+    /// alert leaves the verdict unchanged. Each call measures at most a million further changes, so it may come with a later call.
     ///
     /// ```
     /// # let dir = tempfile::tempdir().unwrap();
@@ -42,7 +44,7 @@ impl Db {
         let (mut health, store) = ((*monitor.health()).clone(), self.store());
         if store.bytes() > HISTORY_ALERT_BYTES && !matches!(store.retention(), Retention::Bytes(_))
         {
-            let history = store.history_size();
+            let history = store.history_size(HISTORY_CHANGES_MAX);
             let data = store.bytes().saturating_sub(history);
             if history > data.max(HISTORY_ALERT_BYTES) {
                 (health.active_alerts).push(Alert::of_history(history, data));

@@ -58,7 +58,7 @@ impl Db {
             compacted: self.store().compact_revision().max(0),
             keys: self.count(..)?,
             bytes: size.in_use,
-            history_bytes: self.store().history_size(),
+            history_bytes: self.store().history_size(u64::MAX),
             disk_bytes,
             memory_bytes,
             oldest_snapshot,

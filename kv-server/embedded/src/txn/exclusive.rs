@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use flotilla_keyspace::mvcc::{CommandResult, Demand};
@@ -21,9 +22,8 @@ use crate::{Db, Error, ErrorKind, Result};
 pub(super) const BUFFER_BYTES: usize = 4 << 20;
 /// A thread that holds one lock waits this long for another. Two threads may take them in opposite order.
 const NESTED_WAIT: Duration = Duration::from_secs(60);
-/// A transaction that finds another one running tries again a few times before it queues. A queue would switch threads after each
-/// transaction, which takes longer than a short one.
-const POLL_MICROS: [u64; 6] = [50, 200, 500, 1_000, 2_000, 4_000];
+/// The next transaction in the queue keeps its core busy for this long. Waking it would take a third of a sync.
+const SPIN: Duration = Duration::from_micros(200);
 /// After it has held the lock for this long, a member of a cluster leaves it free for two round trips, and for a tick of the lessor.
 const STREAK: Duration = Duration::from_millis(100);
 const STREAK_PAUSE_MIN: Duration = Duration::from_millis(12);
@@ -39,6 +39,22 @@ const WRITES_MAX: usize = 1 << 31;
 )]
 pub(super) fn now() -> Instant {
     Instant::now()
+}
+
+/// After a wake-up without a result, polls the future for a while before it lets the thread sleep.
+fn spinning<F: Future>(future: F) -> impl Future<Output = F::Output> {
+    let (mut future, mut is_woken) = (Box::pin(future), false);
+    std::future::poll_fn(move |context| {
+        let until = std::mem::replace(&mut is_woken, true).then(|| now() + SPIN);
+        loop {
+            match future.as_mut().poll(context) {
+                Poll::Pending if until.is_some_and(|until| now() < until) => {
+                    std::thread::yield_now()
+                }
+                polled => return polled,
+            }
+        }
+    })
 }
 
 /// The write lock of one transaction. Dropping it discards what the transaction has logged.
@@ -119,20 +135,10 @@ impl Db {
         self.shared().check()?;
         self.shared().check_writable()?;
         let holds_another = self.prevent_deadlock()?;
-        let lock = self.store().write_lock();
-        for micros in POLL_MICROS
-            .into_iter()
-            .take_while(|_| claim == Claim::Exclusive && lock.is_exclusive())
-        {
-            sleep(Duration::from_micros(micros));
-            if let Some(guard) = lock.try_lock(claim) {
-                return Ok(guard);
-            }
-        }
-        let waiting = lock.lock(claim);
+        let waiting = self.store().write_lock().lock(claim);
         let guard = match holds_another {
             true => block_within(waiting, NESTED_WAIT),
-            false => Some(block_on(waiting)),
+            false => Some(block_on(spinning(waiting))),
         };
         let text = "waited a minute for a keyspace inside `Db::update` of another one; lock keyspaces in the same order on all threads";
         let guard = guard.ok_or_else(|| Error::new(ErrorKind::Busy, text))?;

@@ -291,7 +291,8 @@ impl Txn {
         }
         let mut totals = Totals::default();
         totals.add_buffer(&state)?;
-        let plain = (!is_logged && !self.db.prefers_commit(may_block))
+        let is_mixed = totals.puts > 0 && totals.deletes > 0;
+        let plain = (!is_logged && (is_mixed || !self.db.prefers_commit(may_block)))
             .then(|| plain(&state, totals, COMPARED_KEYS))
             .transpose()?;
         let fits = |plain: &Proposal| plain.command.len() <= self.db.shared().batch_bytes_max;

@@ -142,3 +142,31 @@ fn deletion_of_20_000_keys_arrives_whole_and_in_order() {
         assert!(found[0].changes == expected);
     }
 }
+
+#[test]
+fn puts_of_a_batch_or_transaction_arrive_before_its_deletions() {
+    let db = Db::in_memory().unwrap();
+    let rename = || {
+        let mut batch = Batch::new();
+        batch.delete("a").put("b", "");
+        batch
+    };
+    let transact = |txn: &mut flotilla::Txn| {
+        txn.delete("a").put("b", "");
+        Ok(())
+    };
+    let ways: [&dyn Fn(); 3] = [
+        &|| _ = db.write(rename()).unwrap(),
+        &|| _ = db.submit(rename()).wait().unwrap(),
+        &|| db.transact(transact).unwrap(),
+    ];
+    for way in ways {
+        let mut both = Batch::new();
+        both.put("a", "").put("b", "");
+        db.write(both).unwrap();
+        let mut watch = db.watch(..).unwrap();
+        way();
+        let changes = watch.next().unwrap().unwrap().changes;
+        assert!(matches!(changes[..], [Change::Put(_), Change::Delete(_)]));
+    }
+}

@@ -125,9 +125,9 @@ const SUM_BYTES: u64 = if cfg!(test) { 1 } else { 256 << 10 };
 #[doc(hidden)]
 impl Store {
     /// The bytes that a compaction to the newest revision would free, and up to 256 KiB more. Each call reads the revision records that
-    /// no call has read before. It counts up to the first damaged one.
+    /// no call has read before. It counts up to the first damaged one, and stops at the end of a revision after `changes_max` changes.
     #[must_use]
-    pub fn history_size(&self) -> u64 {
+    pub fn history_size(&self, mut changes_max: u64) -> u64 {
         let mut sums =
             (self.history_sums.lock()).unwrap_or_else(std::sync::PoisonError::into_inner);
         let mut count = || {
@@ -140,8 +140,10 @@ impl Store {
                 let mut record = Record::of(row?.1)?;
                 while let Some((revision, change)) = record.next()? {
                     let bytes = history_bytes(&change.key, change.superseded);
+                    changes_max = changes_max.saturating_sub(1);
                     match sums.back_mut() {
                         _ if revision <= known => {}
+                        Some(sum) if sum.0 < revision && changes_max == 0 => return Ok(()),
                         Some(sum) if sum.0 == revision || sum.1 + bytes <= SUM_BYTES => {
                             *sum = (revision, sum.1 + bytes)
                         }

@@ -8,6 +8,7 @@
 use std::collections::VecDeque;
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread::Thread;
 
 use multiraft::{HostError, reply};
 
@@ -39,7 +40,8 @@ struct State {
     /// The nonce that the exclusive holder has logged, or is about to.
     nonce: Option<u64>,
     logged: Option<Lock>,
-    waiters: VecDeque<(Claim, Waiter)>,
+    /// With the thread to unpark when its turn is next.
+    waiters: VecDeque<(Claim, Waiter, Option<Thread>)>,
     waiting_bytes: usize,
     /// A thread is calling a waiter, whose write must be proposed before any later one.
     is_granting: bool,
@@ -100,20 +102,18 @@ impl WriteLock {
         (state.is_idle() && state.admits(claim)).then(|| self.take(&mut state, claim))
     }
 
-    /// Whether a transaction of this process holds it.
-    #[must_use]
-    pub fn is_exclusive(&self) -> bool {
-        self.state().is_exclusive
-    }
-
     /// Calls `waiter` with the lock, perhaps before it returns.
     pub fn lock_with(self: &Arc<Self>, claim: Claim, waiter: Waiter) {
+        self.enqueue(claim, waiter, None);
+    }
+
+    fn enqueue(self: &Arc<Self>, claim: Claim, waiter: Waiter, thread: Option<Thread>) {
         let (mut state, mut at) = (self.state(), None);
         let refusal = match claim {
             _ if state.is_closed => Some(HostError::Stopped),
             Claim::Again(number) => {
                 let is_earlier =
-                    |(other, _): &(Claim, _)| matches!(other, Claim::Again(n) if *n <= number);
+                    |(other, ..): &(Claim, _, _)| matches!(other, Claim::Again(n) if *n <= number);
                 (at, state.must_drain) = (Some(state.waiters.partition_point(is_earlier)), true);
                 None
             }
@@ -130,33 +130,37 @@ impl WriteLock {
             return waiter(Err(refusal));
         }
         let at = at.unwrap_or(state.waiters.len());
-        state.waiters.insert(at, (claim, waiter));
+        state.waiters.insert(at, (claim, waiter, thread));
         self.grant(state);
     }
 
-    /// Waits for the lock. A future that is dropped releases the lock as soon as it gets it.
+    /// Waits for the lock. A future that is dropped releases the lock as soon as it gets it. The thread of an exclusive claim is also
+    /// unparked when the transaction before it starts, so that it can be awake for its turn.
     pub fn lock(
         self: &Arc<Self>,
         claim: Claim,
     ) -> impl Future<Output = Result<Guard, HostError>> + use<> {
         let (sender, receiver) = reply::channel();
-        self.lock_with(claim, Box::new(move |guard| sender.send(guard)));
+        let thread = (claim == Claim::Exclusive).then(std::thread::current);
+        self.enqueue(claim, Box::new(move |guard| sender.send(guard)), thread);
         async move { receiver.await.unwrap_or(Err(HostError::Stopped)) }
     }
 
     /// Passes the lock to the waiters that can have it now.
     fn grant<'a>(self: &'a Arc<Self>, mut state: MutexGuard<'a, State>) {
         while !state.is_granting
-            && (state.waiters.front()).is_some_and(|(claim, _)| state.admits(*claim))
-            && let Some((claim, waiter)) = state.waiters.pop_front()
+            && (state.waiters.front()).is_some_and(|(claim, ..)| state.admits(*claim))
+            && let Some((claim, waiter, _)) = state.waiters.pop_front()
         {
             if let Claim::Shared(bytes) = claim {
                 state.waiting_bytes -= bytes;
             }
             let guard = self.take(&mut state, claim);
             state.is_granting = true;
+            let next = state.waiters.front_mut().and_then(|next| next.2.take());
             drop(state);
             waiter(Ok(guard));
+            next.iter().for_each(Thread::unpark);
             state = self.state();
             state.is_granting = false;
         }
@@ -176,7 +180,7 @@ impl WriteLock {
         state.waiting_bytes = 0;
         let waiters = std::mem::take(&mut state.waiters);
         drop(state);
-        for (_, waiter) in waiters {
+        for (_, waiter, _) in waiters {
             waiter(Err(error.clone()));
         }
     }

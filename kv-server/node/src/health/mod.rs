@@ -133,7 +133,7 @@ impl Alert {
             severity: Severity::Warning,
             since: SystemTime::UNIX_EPOCH + crate::clock::today(),
             subject: String::new(),
-            what: format!("replaced and deleted values take {history} MiB, and the data takes {data} MiB"),
+            what: format!("the keyspace's old values and its records of changed keys take {history} MiB, and its data takes {data} MiB"),
             effect: "the directory is larger than it needs to be, unless the program reads the past or resumes watches".to_owned(),
             advice: "open the database with `Options::history(Keep::None)` or `Keep::Bytes`, and call `Db::shrink`".to_owned(),
             command: "",

@@ -15,7 +15,7 @@ const PAGE: &str = "# Alerts
 
 Each server checks itself and its cluster against these rules. You can see the result in `flotilla status` and on the
 [web page](../manual/monitor.md#see-it-in-a-browser). Programs can read it from `/health?detail`, the metric `flotilla_alert_active` or the
-library's `Db::health`. [alerts.yml](../alerts.yml) has the same rules for Prometheus.
+library's `Db::health`, which adds the alert `history-large` for its keyspace. [alerts.yml](../alerts.yml) has the same rules for Prometheus.
 
 | health status | meaning |
 |---|---|

@@ -16,9 +16,13 @@ impl Core {
     }
 
     /// Whether to write more zeros into the next segment now. A short run never needs them. They delay syncs, so the log spreads them over
-    /// the time in which the current segment goes from an eighth to seven eighths full.
+    /// the time in which the current segment goes from an eighth to seven eighths full. It does not catch up after large syncs: the
+    /// writer adds the missing zeros when it gets there.
     pub(super) fn is_fill_due(&self) -> bool {
-        let progress = u128::from(self.offset.saturating_sub(self.size / 8));
+        let progress = u128::from(
+            self.offset
+                .saturating_sub(self.large_until.max(self.size / 8)),
+        );
         self.ready.is_some_and(|size| {
             self.ready_filled < size
                 && u128::from(self.ready_filled) * u128::from(self.size / 4 * 3)

@@ -99,6 +99,7 @@ impl Log {
             size: found.size,
             ready: None,
             ready_filled: u64::MAX,
+            large_until: 0,
             segment_limit: u64::MAX,
             syncs_before_segment: 0,
             error: None,

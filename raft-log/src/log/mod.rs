@@ -115,6 +115,8 @@ struct Core {
     ready: Option<u64>,
     /// That file has zeros up to here, and is only allocated after that.
     ready_filled: u64,
+    /// The offset up to which the current segment had large syncs.
+    large_until: u64,
     segment_limit: u64,
     syncs_before_segment: u64,
     error: Option<LogError>,
@@ -333,7 +335,7 @@ impl Shared {
         assert!(core.segment < SEGMENT_ID_MAX, "no store lives that long");
         let zeros = core.wants_zeros();
         core.segment += 1;
-        core.size = size;
+        (core.size, core.large_until) = (size, 0);
         core.offset = SEGMENT_DATA + (BATCH_HEADER + body.bytes.len()) as u64;
         let seq = core.next_seq - 1;
         core.queue.push(Item::Rotate {
@@ -410,6 +412,8 @@ impl Shared {
                 core.syncs_before_segment = core.stats.syncs;
                 // The thread prepares the one after this.
                 core.wake(&self.work);
+            } else if !core.wants_zeros() {
+                core.large_until = core.offset;
             } else if core.is_fill_due() {
                 core.wake(&self.work);
             }

@@ -16,7 +16,7 @@ const FILL_STEP: u64 = 256 << 10;
 /// Linux caches a longer write in larger units, and each small append then dirties a whole unit.
 const PAGE: usize = 4096;
 
-/// The zeros that a small log writes at a time into its first segment.
+/// The zeros that the writer adds at a time to its segment.
 const FIRST_ZEROS: u64 = 64 << 10;
 
 /// The zeros that a start writes. A log with a first segment below 1 MiB is that of a program which may run briefly.
@@ -27,7 +27,7 @@ pub(super) fn first_zeros(options: &LogOptions) -> u64 {
     }
 }
 
-/// Writes further zeros into the unused part of such a segment, and returns their end. A large write would make a large page in the
+/// Writes further zeros into the unused part of a segment, and returns their end. A large write would make a large page in the
 /// kernel's cache, which slows each later sync.
 pub(super) fn fill_ahead(file: &dyn VfsFile, from: u64, size: u64) -> std::io::Result<u64> {
     let from = from.next_multiple_of(PAGE as u64);

@@ -110,7 +110,7 @@ pub(super) struct Writer {
     /// The segment's first sequence and length in bytes.
     pub(super) first_seq: u64,
     pub(super) size: u64,
-    /// The end of the written zeros, in a first segment that has few. Otherwise `u64::MAX`.
+    /// The end of the segment's written zeros; the rest is only allocated. `u64::MAX` if the writer adds none.
     pub(super) filled: u64,
     pub(super) file: Arc<dyn VfsFile>,
     pub(super) chain: u32,
@@ -419,7 +419,7 @@ impl Writer {
             body,
         );
         let file = publish(&self.vfs, &self.dir, prepared, &top, &out)?;
-        self.size = prepared.size;
+        (self.size, self.filled) = (prepared.size, prepared.filled);
         *ready = None;
         drop(ready);
         self.bytes += out.len() as u64;
@@ -438,7 +438,7 @@ impl Writer {
         let new = self.unnamed.take().expect("the caller has published it");
         (self.segment, self.file, self.chain) = (segment, new.file, new.chain);
         (self.first_seq, self.proven_seq) = (seq + 1, seq);
-        (self.has_announced, self.filled) = (new.defers, u64::MAX);
+        self.has_announced = new.defers;
         self.syncs += 3;
         self.backlog.pop_front();
         Ok(())

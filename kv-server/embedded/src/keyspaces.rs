@@ -63,6 +63,7 @@ pub(crate) struct Keyspace {
     pub(crate) waiting: crate::stuck::Waiting,
     pub(crate) submitted: Arc<SubmitOrder>,
     pub(crate) streak: Mutex<Streak>,
+    pub(crate) turns: crate::shared::Turns,
     /// The keys whose deadline passed while the database was closed are deleted.
     pub(crate) has_expired: AtomicBool,
 }
@@ -87,6 +88,7 @@ impl Keyspace {
             id: OPENED.fetch_add(1, Ordering::Relaxed),
             submitted: SubmitOrder::new(front.replica.clone(), Arc::clone(store.write_lock())),
             streak: Mutex::default(),
+            turns: Default::default(),
             has_expired: AtomicBool::new(false),
             store,
             hub,

@@ -34,6 +34,7 @@ pub(crate) struct Shared {
     pub(crate) batch_bytes_max: usize,
     pub(crate) failing: Failing,
     pub(crate) syncs: Arc<Syncs>,
+    /// Of ranged keyspaces.
     pub(crate) turns: Turns,
     pub(crate) snapshots: Held,
     /// How long writes take.

@@ -159,7 +159,7 @@ impl Db {
     /// Runs `run` until its transaction commits, or it returns false.
     fn attempts(&self, run: &mut dyn FnMut(&mut Txn) -> bool) -> Result<()> {
         let (mut tries, mut longest, mut has_yielded) = (0, Duration::ZERO, false);
-        until_committed(&self.shared().turns, || {
+        until_committed(&self.keyspace_parts().turns, || {
             tries += 1;
             if tries > OPTIMISTIC_TRIES && !has_yielded {
                 return self.attempt_locked(

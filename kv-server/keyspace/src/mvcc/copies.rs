@@ -69,7 +69,8 @@ impl Copies {
             };
             let bytes = at.len() - PREFIX + value.map_or(0, <[u8]>::len);
             if rows.is_empty() {
-                buffer.reserve_exact((bytes * wanted).min(BYTES_MAX));
+                // With a spare byte `Bytes` counts its references from the start, and needs no promotion.
+                buffer.reserve_exact((bytes * wanted).min(BYTES_MAX) + 1);
             }
             buffer.extend_from_slice(&at[PREFIX..]);
             let key_end = buffer.len();

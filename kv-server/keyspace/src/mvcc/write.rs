@@ -54,6 +54,7 @@ pub(crate) struct Written {
     /// The keys that came into being, or went.
     pub(crate) notes: Vec<Note>,
     pub(crate) revisions: Vec<Arc<RevisionEvents>>,
+    pub(crate) superseded: Vec<Option<Superseded>>,
     pub(crate) history_bytes: u64,
     /// A revision record is in parts. `notes` and `revisions` then lack events.
     pub(crate) has_parts: bool,
@@ -61,6 +62,25 @@ pub(crate) struct Written {
     /// The new compaction floor, if it moved.
     pub(crate) compacted: Option<i64>,
     pub(crate) counted: Counted,
+}
+
+/// The empty buffers of a small batch, for the next one.
+#[derive(Default)]
+pub(crate) struct Spare {
+    pub(crate) changes: RowBuffer,
+    pub(crate) notes: Vec<Note>,
+    pub(crate) revisions: Vec<Arc<RevisionEvents>>,
+    pub(crate) superseded: Vec<Option<Superseded>>,
+}
+
+/// An empty list, with this one's memory unless that is much.
+pub(crate) fn recycle<T>(mut list: Vec<T>) -> Vec<T> {
+    list.clear();
+    if list.capacity() <= 32 {
+        list
+    } else {
+        Vec::new()
+    }
 }
 
 /// Writes the keys of one batch.
@@ -94,12 +114,14 @@ pub(crate) struct Writer<'a> {
 
 impl<'a> Writer<'a> {
     /// Begins with an empty batch; its keys and records will take about `room` bytes.
+    #[inline(always)]
     pub(crate) fn new(
         mut batch: Batch<'a>,
         tables: &'a mut Tables,
         store: &'a Store,
-        room: usize,
+        (room, spare): (usize, &mut Spare),
     ) -> Self {
+        std::mem::swap(&mut batch.rows.changes, &mut spare.changes);
         batch.rows.changes.reserve(room);
         Self {
             applied: batch.meta.index,
@@ -107,10 +129,10 @@ impl<'a> Writer<'a> {
             tables,
             history_bytes: 0,
             deleted_keys: BytesMut::new(),
-            notes: Vec::new(),
+            notes: std::mem::take(&mut spare.notes),
             events: Vec::new(),
-            revisions: Vec::new(),
-            superseded: Vec::new(),
+            revisions: std::mem::take(&mut spare.revisions),
+            superseded: std::mem::take(&mut spare.superseded),
             compacted: None,
             parted: 0,
             has_parts: false,
@@ -123,6 +145,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Ends the batch: adds the rows that it has once.
+    #[inline(always)]
     pub(crate) fn finish(mut self) -> Written {
         self.record_revisions();
         self.tables.flush(&mut self.batch.rows);
@@ -132,6 +155,7 @@ impl<'a> Writer<'a> {
             is_cut: self.batch.is_cut,
             notes: self.notes,
             revisions: self.revisions,
+            superseded: self.superseded,
             history_bytes: self.history_bytes,
             compacted: self.compacted,
             has_parts: self.has_parts,

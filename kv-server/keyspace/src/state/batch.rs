@@ -75,6 +75,7 @@ pub(crate) struct Batch<'a> {
 
 impl<'a> Batch<'a> {
     /// An empty one; `meta` is where the keyspace stands.
+    #[inline(always)]
     pub(crate) fn new(
         engine: &'a dyn Engine,
         readers: &'a KeyReaders,

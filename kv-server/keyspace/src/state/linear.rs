@@ -14,7 +14,6 @@ use raft_node::{Applied, ApplyError, Entry, Index, Pause, StateMachine, TickCont
 
 use self::large::Large;
 use super::batch::Batch;
-use super::buffer::RowBuffer;
 use super::canonical;
 use super::codec::{Keys, Meta, damaged};
 use super::damage;
@@ -39,7 +38,7 @@ use crate::mistakes::{Mistake, is_made};
 use crate::mvcc::cache::ahead::read_ahead;
 use crate::mvcc::compact::Compactor;
 use crate::mvcc::read::Fail;
-use crate::mvcc::write::{Writer, Written};
+use crate::mvcc::write::{Spare, Writer, Written, recycle};
 use crate::state::tables::table::Audience;
 use crate::testing::{Bug, bug};
 use flotilla_engine::{Engine, EngineError, Trouble};
@@ -82,7 +81,7 @@ pub struct LinearMachine {
     tasks: Arc<dyn Tasks>,
     large: Large,
     last_tick: u64,
-    spare_rows: RowBuffer,
+    spare: Spare,
     /// The write lock kept the lessor from proposing in the last tick.
     is_expiry_refused: bool,
     /// The tick from which on history is compacted and replaced states are removed.
@@ -172,7 +171,7 @@ impl LinearMachine {
             tasks: Arc::new(InlineTasks),
             large: Large::new(),
             last_tick: 0,
-            spare_rows: RowBuffer::new(),
+            spare: Spare::default(),
             is_expiry_refused: false,
             upkeep_from: 0,
             failure: None,
@@ -317,10 +316,9 @@ impl LinearMachine {
         let (engine, meta) = (self.engine.as_ref(), self.meta.clone());
         let mut batch = Batch::new(engine, &self.readers, self.keys, meta, &self.large.limits);
         batch.is_prepared = is_prepared;
-        batch.rows.changes = std::mem::take(&mut self.spare_rows);
         let (tables, store) = (&mut self.tables, &self.audience.store);
         let room = room_bytes(entries.as_slice());
-        let mut writer = Writer::new(batch, tables, store, room);
+        let mut writer = Writer::new(batch, tables, store, (room, &mut self.spare));
         let mut forwarded = Vec::new();
         for entry in entries {
             assert_eq!(
@@ -411,13 +409,13 @@ impl LinearMachine {
             is_cut,
             notes,
             mut revisions,
+            superseded,
             history_bytes,
             has_parts,
             cost: _,
             compacted,
             counted,
         } = written;
-        self.spare_rows = changes.recycle();
         self.trimmer.added += history_bytes;
         if self.compactor.is_some() {
             self.compaction_debt += revisions.iter().map(|one| one.events.len()).sum::<usize>();
@@ -441,7 +439,7 @@ impl LinearMachine {
         }
         store
             .counting()
-            .applied(index, &revisions, notes, self.keys, || engine.snapshot());
+            .applied(index, &revisions, &notes, self.keys, || engine.snapshot());
         if let Some(outcomes) = &self.outcomes {
             for (origin, output) in forwarded {
                 outcomes.applied(self.options.group, origin, &outputs[*output]);
@@ -470,6 +468,12 @@ impl LinearMachine {
         if let (true, Some(checks)) = (is_cut, &self.checks) {
             checks.cut(StateCut::open(&self.audience.store)?);
         }
+        self.spare = Spare {
+            changes: changes.recycle(),
+            notes: recycle(notes),
+            revisions: recycle(revisions),
+            superseded: recycle(superseded),
+        };
         Ok(())
     }
 }

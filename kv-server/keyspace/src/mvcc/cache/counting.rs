@@ -177,7 +177,7 @@ impl Counting {
         &self,
         index: Index,
         revisions: &[Arc<RevisionEvents>],
-        batch: Vec<Note>,
+        batch: &[Note],
         keys: Keys,
         snapshot: impl FnOnce() -> Arc<dyn Snapshot>,
     ) {
@@ -193,9 +193,9 @@ impl Counting {
                 *newest = index;
                 for Note { key, lives } in batch {
                     // Not the buffer that the key arrived in.
-                    let key = Bytes::copy_from_slice(&key);
+                    let key = Bytes::copy_from_slice(key);
                     *bytes += key.len() + NOTE_OVERHEAD_BYTES;
-                    notes.push((index, Note { key, lives }));
+                    notes.push((index, Note { key, lives: *lives }));
                 }
                 if *bytes > NOTED_BYTES_MAX {
                     *state = State::Off;

@@ -180,7 +180,12 @@ impl LinearMachine {
             let mut tables = tables.clone();
             let mut batch = Batch::new(engine.as_ref(), &readers, keys, meta.clone(), &limits);
             batch.spill = Some(spill);
-            let mut writer = Writer::new(batch, &mut tables, &store, ROOM_BYTES_MAX);
+            let mut writer = Writer::new(
+                batch,
+                &mut tables,
+                &store,
+                (ROOM_BYTES_MAX, &mut Default::default()),
+            );
             (writer.batch.meta.index, writer.batch.meta.term) = (entry.index, entry.term);
             let applied = Decoded::of(&entry).and_then(|one| apply_entry(&mut writer, one, None));
             let (output, origin) = applied.map_err(engine_error)?;

@@ -21,7 +21,7 @@ fn small_write_makes_few_allocations() {
     let mapped = allocations(|n| rows.put(n, [7; 100]).unwrap());
     // Fewer would mean that another thread has done the work.
     assert!(
-        (8..=12).contains(&plain) && (8..=15).contains(&mapped),
+        (6..=9).contains(&plain) && (6..=12).contains(&mapped),
         "{plain}, {mapped}"
     );
 }

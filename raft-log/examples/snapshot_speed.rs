@@ -21,7 +21,6 @@
 use std::error::Error;
 use std::fs::{File, OpenOptions};
 use std::io::{Read, Write};
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -121,7 +120,7 @@ fn stalls(dir: &Path, noise: &[u8], mib: usize) -> Outcome<()> {
             .truncate(true)
             .write(true)
             .open(&path)?;
-        file.write_all_at(&vec![0; 16 << 20], 0)?;
+        raft_log::vfs::os::write_all_at(&file, &vec![0; 16 << 20], 0)?;
         file.sync_all()?;
         let done = AtomicBool::new(false);
         let millis = std::thread::scope(|scope| -> Outcome<Vec<f64>> {
@@ -130,7 +129,7 @@ fn stalls(dir: &Path, noise: &[u8], mib: usize) -> Outcome<()> {
                 while !done.load(Ordering::Relaxed) {
                     let offset = (millis.len() * 4096 % (16 << 20)) as u64;
                     let start = Instant::now();
-                    file.write_all_at(&[7; 512], offset)?;
+                    raft_log::vfs::os::write_all_at(&file, &[7; 512], offset)?;
                     file.sync_data()?;
                     millis.push(start.elapsed().as_secs_f64() * 1000.0);
                 }

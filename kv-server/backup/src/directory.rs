@@ -4,14 +4,13 @@
     reason = "`Vfs` cannot publish a file only if its name is free"
 )]
 
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read, Write};
 use std::ops::Range;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use raft_log::vfs::{RealFs, Vfs};
+use raft_log::vfs::{RealFs, Vfs, os};
 use tempfile::NamedTempFile;
 
 use crate::archive::{DATA, Sizes, Storage};
@@ -37,7 +36,7 @@ pub(crate) fn create(dir: &Path) -> io::Result<()> {
     let parent = dir.parent().filter(|parent| !parent.as_os_str().is_empty());
     let parent = parent.unwrap_or(Path::new("."));
     create(parent)?;
-    match DirBuilder::new().mode(0o700).create(dir) {
+    match os::create_private_dir(dir) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists && !dir.is_dir() => {
             Err(ErrorKind::NotADirectory.into())
         }
@@ -76,7 +75,8 @@ pub(crate) fn clear_interrupted_restore(dir: &Path) -> io::Result<()> {
 /// Whether the file system has neither hard links nor a rename that spares its target, as exFAT through FUSE.
 fn lacks_links(error: &io::Error) -> bool {
     use ErrorKind::{InvalidInput, PermissionDenied, Unsupported};
-    matches!(error.kind(), InvalidInput | PermissionDenied | Unsupported)
+    // Windows has such a rename on every file system.
+    cfg!(unix) && matches!(error.kind(), InvalidInput | PermissionDenied | Unsupported)
 }
 
 /// Gives a file a name in `folder` if that is free. All writers on such a file system lock the folder for this.

@@ -10,8 +10,7 @@
 #![expect(clippy::disallowed_methods, reason = "it indexes the real file system")]
 
 use std::io::{self, BufRead, BufReader};
-use std::os::unix::{ffi::OsStrExt, fs::MetadataExt};
-use std::{collections::BTreeSet, ffi::OsStr, fs, path::Path};
+use std::{collections::BTreeSet, fs, path::Path, time::SystemTime};
 
 use flotilla::{Db, Keep, Map, Postcard, Txn};
 use serde::{Deserialize, Serialize};
@@ -21,8 +20,7 @@ type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 #[derive(Serialize, Deserialize)]
 struct File {
     size: u64,
-    /// Seconds and nanoseconds.
-    modified: (i64, i64),
+    modified: Option<std::time::Duration>,
     hash: u128,
 }
 
@@ -71,8 +69,9 @@ fn scan(txn: &Txn, root: &Path) -> Result<String> {
                 todo.push(entry.map_err(named)?.path());
             }
         } else if metadata.is_file() {
-            let key = path.as_os_str().as_bytes();
-            let (size, modified) = (metadata.len(), (metadata.mtime(), metadata.mtime_nsec()));
+            let key = path.as_os_str().as_encoded_bytes();
+            let modified = metadata.modified()?.duration_since(SystemTime::UNIX_EPOCH);
+            let (size, modified) = (metadata.len(), modified.ok());
             if files.get(key)?.map(|file| (file.size, file.modified)) != Some((size, modified)) {
                 let hash = hash(&path).map_err(named)?;
                 set(
@@ -107,7 +106,7 @@ fn duplicates(db: &Db) -> Result<()> {
     for key in by_hash.iter().keys() {
         let (hash, path) = key?;
         if by_hash.under(hash).keys().nth(1).transpose()?.is_some() {
-            println!("{hash:032x} {:?}", OsStr::from_bytes(&path));
+            println!("{hash:032x} {:?}", String::from_utf8_lossy(&path));
         }
     }
     Ok(())
@@ -116,7 +115,7 @@ fn duplicates(db: &Db) -> Result<()> {
 fn largest(db: &Db) -> Result<()> {
     for key in db.map(BY_SIZE)?.iter().keys().rev().take(10) {
         let (size, path) = key?;
-        println!("{size:>12} {:?}", OsStr::from_bytes(&path));
+        println!("{size:>12} {:?}", String::from_utf8_lossy(&path));
     }
     Ok(())
 }

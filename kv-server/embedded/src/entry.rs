@@ -39,7 +39,14 @@ impl Entry {
     /// ```
     #[must_use]
     pub fn deadline(&self) -> Option<SystemTime> {
-        deadline_of_id(self.lease).map(|ms| SystemTime::UNIX_EPOCH + Duration::from_millis(ms))
+        // The times of Windows end in the year 30828.
+        let most = if cfg!(windows) {
+            900_000_000_000_000
+        } else {
+            u64::MAX
+        };
+        let since = |ms| Duration::from_millis(most.min(ms));
+        deadline_of_id(self.lease).map(|ms| SystemTime::UNIX_EPOCH + since(ms))
     }
 }
 

@@ -1,7 +1,5 @@
 //! How a directory is opened.
 
-use std::fs::Permissions;
-use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -224,8 +222,10 @@ impl Options {
     /// As for [`Db::temporary`].
     pub fn open_temporary(self) -> Result<Db> {
         let mut builder = tempfile::Builder::new();
-        let private = Permissions::from_mode(0o700);
-        let made = builder.prefix("flotilla-").permissions(private).tempdir();
+        if let Some(private) = raft_log::vfs::os::private_permissions() {
+            builder.permissions(private);
+        }
+        let made = builder.prefix("flotilla-").tempdir();
         let dir = made.map_err(|error| {
             let text = format!("cannot create a temporary directory; check TMPDIR: {error}");
             Error::new(ErrorKind::Failed, text)

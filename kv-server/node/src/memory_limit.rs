@@ -156,7 +156,9 @@ impl Limits {
 
 #[cfg(test)]
 mod tests {
-    use super::{Gauge, Limits};
+    #[cfg(target_os = "linux")]
+    use super::Gauge;
+    use super::Limits;
 
     #[test]
     #[cfg(target_os = "linux")]

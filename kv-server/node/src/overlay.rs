@@ -9,7 +9,6 @@
 use std::collections::BTreeMap;
 use std::fs::{File, TryLockError};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{
@@ -17,7 +16,7 @@ use std::sync::{
 };
 
 use raft_log::sort::ColdSort;
-use raft_log::vfs::{OpenMode, RealFs, Vfs, VfsFile, VfsLock};
+use raft_log::vfs::{OpenMode, RealFs, Vfs, VfsFile, VfsLock, os};
 
 const PAGE_BYTES: u64 = 4096;
 /// The largest size of the temporary file.
@@ -295,24 +294,29 @@ impl Vfs for Overlay {
             }
             file => file?,
         };
-        match file.try_lock_shared() {
-            Ok(()) => Ok(Box::new(SharedLock(Some(file)))),
+        match os::try_lock(&file, true) {
+            Ok(()) => Ok(Box::new(SharedLock(Some((
+                file,
+                self.disk()?.clone(),
+                path.with_file_name(""),
+            ))))),
             Err(TryLockError::WouldBlock) => Err(ErrorKind::WouldBlock.into()),
             Err(TryLockError::Error(error)) => Err(error),
         }
     }
 }
 
+/// With the file system that reads the locked directory.
 #[derive(Debug)]
-struct SharedLock(Option<File>);
+struct SharedLock(Option<(File, RealFs, PathBuf)>);
 
 impl VfsLock for SharedLock {}
 
 impl Drop for SharedLock {
     fn drop(&mut self) {
-        // A child process that is just starting has a copy of the descriptor, so closing the file is not enough.
-        if let Some(file) = &self.0 {
-            let _ = file.unlock();
+        if let Some((file, disk, dir)) = &self.0 {
+            disk.release(dir);
+            os::unlock(file);
         }
     }
 }
@@ -322,8 +326,8 @@ impl Drop for SharedLock {
 fn temporary_file() -> io::Result<File> {
     let number = super::identity::random_u64().map_err(io::Error::other)?;
     let path = std::env::temp_dir().join(format!("flotilla-{number:016x}"));
-    let mut options = File::options();
-    options.read(true).write(true).create_new(true).mode(0o600);
+    let mut options = raft_log::vfs::real::private_file();
+    options.read(true).write(true).create_new(true);
     let file = options.open(&path)?;
     std::fs::remove_file(&path)?;
     Ok(file)
@@ -340,7 +344,7 @@ impl Budget {
         let mut places = self.places();
         let at = places.free.last().copied().unwrap_or(places.end);
         let file = file.as_ref().filter(|_| at < SCRATCH_BYTES_MAX)?;
-        file.write_all_at(bytes, at).ok()?;
+        os::write_all_at(file, bytes, at).ok()?;
         if places.free.pop().is_none() {
             places.end += PAGE_BYTES;
         }
@@ -386,7 +390,11 @@ impl Budget {
     fn read(&self, page: &Page, within: usize, buf: &mut [u8]) -> io::Result<()> {
         match page {
             Page::Memory(bytes) => buf.copy_from_slice(&bytes[within..within + buf.len()]),
-            Page::Scratch(at) => self.scratch().read_exact_at(buf, at + within as u64)?,
+            Page::Scratch(at) => {
+                if os::read_at(self.scratch(), buf, at + within as u64)? < buf.len() {
+                    return Err(ErrorKind::UnexpectedEof.into());
+                }
+            }
         }
         Ok(())
     }
@@ -394,7 +402,7 @@ impl Budget {
     fn write(&self, page: &mut Page, within: usize, buf: &[u8]) -> io::Result<()> {
         match page {
             Page::Memory(bytes) => bytes[within..within + buf.len()].copy_from_slice(buf),
-            Page::Scratch(at) => self.scratch().write_all_at(buf, *at + within as u64)?,
+            Page::Scratch(at) => os::write_all_at(self.scratch(), buf, *at + within as u64)?,
         }
         Ok(())
     }

@@ -2,6 +2,11 @@
 //!
 //! `multiraft` re-exports these modules with its feature `net`.
 
+#[cfg(not(unix))]
+compile_error!(
+    "Flotilla's servers and clusters need Linux or macOS: on Windows, use `flotilla-db` without the features `serve` and `cluster`"
+);
+
 mod resolver;
 pub mod sockets;
 pub mod tls;

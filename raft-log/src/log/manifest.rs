@@ -428,7 +428,7 @@ mod tests {
             };
             let log = open(&fs);
             (0..2).for_each(|step| log.write(batch(step)).unwrap());
-            fs.fail_with(rustix::io::Errno::NOSPC.raw_os_error());
+            fs.fail_with(crate::vfs::os::NO_SPACE);
             fs.fail_nth(Fault::Write, nth);
             for step in 2..=LAST + 1 {
                 let ticket = log.enqueue_accepted(batch(step)).unwrap();

@@ -1,6 +1,7 @@
 //! What keeps a log going between writes: the log's own thread, the next segment, idle marks, and the removal of
 //! segments that nobody needs any more.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -88,8 +89,7 @@ impl Shared {
         // The system reports a failed sync of a directory once, and it may concern the name of a new segment. So no segment is
         // named meanwhile, nor after a failure.
         let mut writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
-        let ids: Vec<u64> = gone.keys().copied().collect();
-        match self.remove(&mut writer.manifest, oldest, &ids) {
+        match self.remove(&mut writer.manifest, oldest, &mut gone) {
             Ok(()) => files.extend(gone.into_values()),
             Err(error) if error.kind() == ErrorKind::Full => {
                 let mut core = self.core();
@@ -106,11 +106,19 @@ impl Shared {
     }
 
     /// Removes the segments in `gone`, which are those below `oldest`.
-    fn remove(&self, manifest: &mut Manifest, oldest: u64, gone: &[u64]) -> Result<(), LogError> {
+    fn remove(
+        &self,
+        manifest: &mut Manifest,
+        oldest: u64,
+        gone: &mut BTreeMap<u64, Arc<dyn VfsFile>>,
+    ) -> Result<(), LogError> {
         manifest.strike(oldest)?;
-        let dir = &self.options.dir;
-        for id in gone {
-            let path = segment::segment_path(dir, *id);
+        let (dir, ids) = (&self.options.dir, Vec::from_iter(gone.keys().copied()));
+        if !self.vfs.removes_open_files() {
+            gone.clear();
+        }
+        for id in ids {
+            let path = segment::segment_path(dir, id);
             match self.vfs.remove(&path) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
                     let error = LogError::io("cannot remove an old segment", &path, error);
@@ -542,7 +550,7 @@ mod tests {
             shared.core().files.insert(2, Arc::clone(&writer.file));
             shared.core().durable = writer.written_seq;
             drop(writer);
-            fs.fail_with(rustix::io::Errno::NOSPC.raw_os_error());
+            fs.fail_with(crate::vfs::os::NO_SPACE);
             fs.fail_next(fault);
             let closable = shared.purge().map(|files| files.len());
             if fault == Fault::Sync {
@@ -564,6 +572,7 @@ mod tests {
         log.write(batch()).unwrap();
         let shared = &log.0.0;
         let mut writer = shared.writer.lock().unwrap();
-        shared.remove(&mut writer.manifest, 1, &[77]).unwrap();
+        let mut gone = BTreeMap::from([(77, Arc::clone(&writer.file))]);
+        shared.remove(&mut writer.manifest, 1, &mut gone).unwrap();
     }
 }

@@ -442,7 +442,7 @@ mod tests {
         let fs = SimFs::new(1);
         let (vfs, dir, store) = (fs.shared(), Path::new("/"), StoreId(1));
         drop(Votes::create(&vfs, dir, store, &[slot(1, 1)]).unwrap());
-        fs.fail_with(rustix::io::Errno::NOSPC.raw_os_error());
+        fs.fail_with(crate::vfs::os::NO_SPACE);
         fs.fail_next(crate::vfs::sim::Fault::SyncDir);
         let error = Votes::refresh(&vfs, dir, store, &[slot(1, 1)]).unwrap_err();
         assert_eq!(error.kind(), crate::ErrorKind::Io, "{error}");

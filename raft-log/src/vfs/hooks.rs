@@ -18,6 +18,16 @@ pub trait Hooks: Clone + fmt::Debug + Send + Sync + 'static {
         self.inner().open(path, mode)
     }
 
+    /// Replaces [`Vfs::rename`].
+    fn on_rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.inner().rename(from, to)
+    }
+
+    /// Replaces [`Vfs::remove`].
+    fn on_remove(&self, path: &Path) -> io::Result<()> {
+        self.inner().remove(path)
+    }
+
     /// Replaces [`Vfs::create_dir_all`].
     fn on_create_dir_all(&self, path: &Path) -> io::Result<()> {
         self.inner().create_dir_all(path)
@@ -26,6 +36,11 @@ pub trait Hooks: Clone + fmt::Debug + Send + Sync + 'static {
     /// Replaces [`Vfs::sync_dir`].
     fn on_sync_dir(&self, path: &Path) -> io::Result<()> {
         self.inner().sync_dir(path)
+    }
+
+    /// Replaces [`Vfs::lock`].
+    fn on_lock(&self, path: &Path) -> io::Result<Box<dyn VfsLock>> {
+        self.inner().lock(path)
     }
 
     /// Replaces [`VfsFile::write_all_at`].
@@ -57,11 +72,15 @@ impl<H: Hooks> Vfs for H {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.inner().rename(from, to)
+        self.on_rename(from, to)
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        self.inner().remove(path)
+        self.on_remove(path)
+    }
+
+    fn removes_open_files(&self) -> bool {
+        self.inner().removes_open_files()
     }
 
     fn remove_dir(&self, path: &Path) -> io::Result<()> {
@@ -101,7 +120,7 @@ impl<H: Hooks> Vfs for H {
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn VfsLock>> {
-        self.inner().lock(path)
+        self.on_lock(path)
     }
 }
 

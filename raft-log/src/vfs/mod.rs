@@ -3,12 +3,18 @@
 //! It is as small as the log allows: files are read and written by position, and directories are a name space with
 //! explicit syncs, because the durability of a name is not the durability of the file behind it.
 
+#[cfg(any(windows, feature = "sim"))]
+mod closing;
 mod hooks;
+#[doc(hidden)]
+pub mod os;
+#[cfg_attr(windows, path = "windows.rs")]
 pub mod real;
 #[cfg(feature = "sim")]
 pub mod sim;
 #[cfg(feature = "slow")]
 mod slow;
+#[cfg(unix)]
 mod tracked;
 
 use std::fmt;
@@ -17,6 +23,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+#[cfg(any(windows, feature = "sim"))]
+pub use closing::ClosingFs;
 #[doc(hidden)]
 pub use hooks::Hooks;
 pub use real::RealFs;
@@ -46,6 +54,12 @@ pub trait Vfs: fmt::Debug + Send + Sync + 'static {
 
     /// Removes a file. Durable only after [`Vfs::sync_dir`] of its parent.
     fn remove(&self, path: &Path) -> io::Result<()>;
+
+    /// Whether a file may be removed while it is open. If not, callers close it first where they can.
+    #[doc(hidden)]
+    fn removes_open_files(&self) -> bool {
+        true
+    }
 
     /// Removes an empty directory. Without an implementation that is `Unsupported`.
     fn remove_dir(&self, path: &Path) -> io::Result<()> {
@@ -184,9 +198,7 @@ pub fn is_out_of_space(error: &io::Error) -> bool {
 /// Whether an operation failed for want of a file descriptor, of the process or of the machine.
 #[must_use]
 pub fn is_out_of_files(error: &io::Error) -> bool {
-    use rustix::io::Errno;
-    let code = system_code(error).map(Errno::from_raw_os_error);
-    matches!(code, Some(Errno::MFILE | Errno::NFILE))
+    system_code(error).is_some_and(|code| os::NO_FILES.contains(&code))
 }
 
 /// The system's number of an error. tempfile puts the path around its errors: that leaves the number in the text alone, and most

@@ -2,7 +2,7 @@
 //!
 //! Used by every process that serves; tests use it only where the kernel's own behaviour is the
 //! subject. It neither caches nor retries: a failed sync is reported once and is the caller's to
-//! latch. Unix only, for positioned IO.
+//! latch. This file is for Unix; Windows has its own.
 //!
 //! On macOS `fsync` leaves data in the drive's cache. There `std` implements both `sync_all` and
 //! `sync_data` with `F_FULLFSYNC`, so every sync of a file or a directory must go through those two.
@@ -18,7 +18,7 @@ use std::fmt;
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
-use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::{Duration, Instant};
@@ -26,6 +26,7 @@ use std::time::{Duration, Instant};
 use rustix::fs::{AtFlags, CWD, Dir, FileType, Mode, OFlags, Stat, StatVfs};
 use rustix::io::retry_on_intr;
 
+use super::os::{self, cannot_have_changed, parent_of};
 use super::tracked::{self, Attributes, Seen, Tracked};
 use super::{OpenMode, SharedVfs, Vfs, VfsFile, VfsLock};
 use crate::sort::ColdSort;
@@ -128,6 +129,10 @@ impl RealFs {
         self.tracked = dir.map(|dir| Arc::new(Tracked::new(dir, is_needed)));
         self
     }
+
+    /// Closes the files below a directory where they would obstruct its next owner, which is only on Windows.
+    #[doc(hidden)]
+    pub fn release(&self, _dir: &Path) {}
 
     /// Also tracks the needed files that earlier runs have written.
     ///
@@ -426,11 +431,11 @@ impl Vfs for RealFs {
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn VfsLock>> {
         let file = self.open_with(path, OFlags::RDWR | OFlags::CREATE)?;
-        match file.try_lock() {
+        match os::try_lock(&file, false) {
             Ok(()) => {
                 let dir = self.hold(parent_of(path))?;
                 // systemd-tmpfiles removes old files unless their directory is locked. Another holder's lock protects them too.
-                let _ = dir.try_lock_shared();
+                let _ = os::try_lock(&dir, true);
                 Ok(Box::new(RealLock {
                     file,
                     _dir: dir,
@@ -447,34 +452,14 @@ impl Vfs for RealFs {
 fn sync_names(dir: &File) -> io::Result<()> {
     use rustix::io::Errno;
     dir.sync_all().map_err(|error| {
-        if ![Errno::INVAL, Errno::NOTSUP, Errno::NOSYS].map(Some).contains(&Errno::from_io_error(&error)) {
+        if ![Errno::INVAL, Errno::NOTSUP, Errno::NOSYS]
+            .map(Some)
+            .contains(&Errno::from_io_error(&error))
+        {
             return error;
         }
-        let text = format!(
-            "the file system cannot sync directories, so a power loss could take whole files; use a directory on another file \
-             system, such as a local disk: {error}"
-        );
-        io::Error::new(io::ErrorKind::InvalidInput, text)
+        os::cannot_sync_dirs(&error)
     })
-}
-
-/// Errors which prove that this process has made no name in the directory: no permission, a read-only file system, or one
-/// without directory syncs, as images have.
-fn cannot_have_changed(error: &io::Error) -> bool {
-    use io::ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem};
-    matches!(
-        error.kind(),
-        PermissionDenied | ReadOnlyFilesystem | InvalidInput
-    )
-}
-
-/// The directory that holds the name of `path`; for a bare name that is the working directory.
-fn parent_of(path: &Path) -> &Path {
-    match path.parent() {
-        None => path,
-        Some(parent) if parent.as_os_str().is_empty() => Path::new("."),
-        Some(parent) => parent,
-    }
 }
 
 /// The lock is the kernel's, on the open file.
@@ -489,9 +474,7 @@ impl VfsLock for RealLock {}
 
 impl Drop for RealLock {
     fn drop(&mut self) {
-        // Closing the file is not enough: a child process that another thread is just starting has a copy of it. Where this
-        // fails, that copy ends the lock a moment later.
-        let _ = self.file.unlock();
+        os::unlock(&self.file);
     }
 }
 
@@ -511,20 +494,11 @@ impl fmt::Debug for RealFile {
 
 impl VfsFile for RealFile {
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
-        let mut done = 0;
-        while done < buf.len() {
-            match self.file.read_at(&mut buf[done..], offset + done as u64) {
-                Ok(0) => break,
-                Ok(n) => done += n,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(done)
+        os::read_at(&self.file, buf, offset)
     }
 
     fn write_all_at(&self, buf: &[u8], offset: u64) -> io::Result<()> {
-        self.file.write_all_at(buf, offset)
+        os::write_all_at(&self.file, buf, offset)
     }
 
     fn len(&self) -> io::Result<u64> {
@@ -571,6 +545,15 @@ impl VfsFile for RealFile {
 
     fn allocate(&self, len: u64) -> io::Result<()> {
         use rustix::fs::{FallocateFlags, fallocate};
+        // There rustix asks for its length beyond the end, and then cuts the file to that length. So it cannot ask for a difference.
+        if cfg!(target_vendor = "apple")
+            && let end @ 1.. = self.len()?
+        {
+            let zeros = vec![0; 1 << 20];
+            let step =
+                |at: u64| self.write_all_at(&zeros[..zeros.len().min((len - at) as usize)], at);
+            return (end..len).step_by(zeros.len()).try_for_each(step);
+        }
         Ok(fallocate(&self.file, FallocateFlags::empty(), 0, len)?)
     }
 
@@ -621,6 +604,7 @@ mod tests {
         assert!(fs.list(&deep).unwrap().is_empty());
     }
 
+    #[cfg(target_os = "linux")]
     #[test]
     fn zeros_given_back_read_as_zeros_and_take_no_space() {
         use std::os::unix::fs::MetadataExt;

@@ -5,7 +5,7 @@
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use raft_log::vfs::{OpenMode, RealFs, SimFs, Vfs};
+use raft_log::vfs::{ClosingFs, OpenMode, RealFs, SimFs, Vfs};
 
 /// A file system, and the directory in it in which everything happens.
 struct Place<'a> {
@@ -210,7 +210,17 @@ fn seen(outcome: io::Result<()>) -> Result<(), Option<ErrorKind>> {
 #[test]
 fn each_operation_does_the_same_simulated_and_on_the_disk() {
     let mut differences = Vec::new();
+    let differs_on_windows = [
+        "directory over a file",
+        "directory over an empty one",
+        "directories by way of a parent",
+        "sync of a file as a directory",
+        "write to a file that was replaced",
+    ];
     for (what, step) in STEPS {
+        if cfg!(windows) && differs_on_windows.contains(what) {
+            continue;
+        }
         let (sim, disk, dir) = (SimFs::new(1), RealFs::new(), tempfile::tempdir().unwrap());
         let places = [
             Place {
@@ -229,7 +239,8 @@ fn each_operation_does_the_same_simulated_and_on_the_disk() {
             for file in ["full/a", "full/deep/b", "file"] {
                 place.make(file).unwrap();
             }
-            let outcome = seen(step(&place));
+            // Windows names fewer kinds of refusals.
+            let outcome = seen(step(&place)).map_err(|kind| kind.filter(|_| cfg!(unix)));
             let mut tree = Vec::new();
             place.tree(&place.root, &mut tree);
             (outcome, tree)
@@ -241,4 +252,31 @@ fn each_operation_does_the_same_simulated_and_on_the_disk() {
         }
     }
     assert!(differences.is_empty(), "{}", differences.join("\n"));
+}
+
+#[test]
+fn windows_rules_refuse_to_touch_open_files_unless_a_rename_closes_them() {
+    let (fs, path) = (SimFs::new(1), Path::new);
+    fs.set_windows_rules(true);
+    fs.create_dir_all(path("/d")).unwrap();
+    fs.write_file("/other", b"other").unwrap();
+    let closing = ClosingFs::new(fs.shared());
+    let file = closing.open(path("/d/a"), OpenMode::CreateNew).unwrap();
+    let refusals = [
+        fs.remove(path("/d/a")),
+        fs.rename(path("/d/a"), path("/d/b")),
+        fs.rename(path("/other"), path("/d/a")),
+        fs.rename(path("/d"), path("/e")),
+        closing.rename(path("/d/a"), path("/missing/b")),
+    ];
+    let mut kinds = [ErrorKind::ResourceBusy; 5];
+    kinds[4] = ErrorKind::NotFound;
+    assert_eq!(refusals.map(|refused| refused.unwrap_err().kind()), kinds);
+    closing.rename(path("/d/a"), path("/d/b")).unwrap();
+    closing.rename(path("/d"), path("/e")).unwrap();
+    file.write_all_at(b"moved", 0).unwrap();
+    assert_eq!(fs.read_file("/e/b").unwrap(), b"moved");
+    closing.rename(path("/other"), path("/e/b")).unwrap();
+    assert!(file.write_all_at(b"lost", 0).is_err());
+    assert_eq!(fs.read_file("/e/b").unwrap(), b"other");
 }

@@ -707,7 +707,7 @@ fn footer_that_finds_no_space_is_left_out() {
     first.push(GROUP, Record::Compact(Base::default()));
     log.write(first).unwrap();
     log.write(batch(1)).unwrap();
-    fs.fail_with(rustix::io::Errno::NOSPC.raw_os_error());
+    fs.fail_with(raft_log::vfs::os::NO_SPACE);
     fs.fail_next(Fault::Write);
     log.close().unwrap();
     assert_eq!(fs.take_struck(), [Fault::Write]);

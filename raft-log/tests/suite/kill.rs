@@ -96,7 +96,11 @@ fn writer(dir: &Path) {
 }
 
 fn start(dir: &Path) -> Child {
-    Command::new(std::env::current_exe().unwrap())
+    // An emulator may have to run it.
+    let runner = std::env::var_os("FLOTILLA_TEST_RUNNER").into_iter();
+    let mut line = runner.chain([std::env::current_exe().unwrap().into()]);
+    Command::new(line.next().unwrap())
+        .args(line)
         .args([
             "--exact",
             "kill::killed_writer_keeps_every_entry_that_it_reported",

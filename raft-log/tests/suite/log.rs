@@ -5,7 +5,6 @@
     reason = "the tests damage the files behind the log, and fail by panic"
 )]
 
-use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -178,6 +177,7 @@ fn reopen_after_rotation_and_compaction_finds_every_entry() {
 }
 
 /// A log opened at a relative path must not depend on the working directory later.
+#[cfg(unix)]
 #[test]
 fn log_opened_at_a_relative_path_stays_there_wherever_the_process_goes() {
     let dir = tempfile::tempdir().unwrap();
@@ -217,7 +217,7 @@ fn open_with_a_damaged_synced_batch_is_refused() {
     drop(log);
     let path = raft_log::log::segment_path(&dir.path().join("log"), 1);
     let file = std::fs::OpenOptions::new().write(true).open(&path).unwrap();
-    file.write_all_at(&[0xff; 4], 4096 + 500).unwrap();
+    raft_log::vfs::os::write_all_at(&file, &[0xff; 4], 4096 + 500).unwrap();
     let error = open(dir.path(), IoMode::Inline).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Corruption, "{error}");
 }

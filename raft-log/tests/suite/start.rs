@@ -490,7 +490,9 @@ fn reading_that_fails_in_a_start_is_an_error_and_the_next_start_works() {
             "{times} from {nth} on: {error}"
         );
         assert!(
-            error.to_string().contains("os error 5"),
+            error
+                .to_string()
+                .contains(&format!("os error {}", raft_log::vfs::os::IO_ERROR)),
             "read {nth}: {error}"
         );
         failed += 1;

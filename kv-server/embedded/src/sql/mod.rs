@@ -30,12 +30,10 @@ const NOTIFICATIONS_MAX: usize = 10_000;
 /// Runs work that may recurse as deeply as SQL's limits allow. If the thread has too little stack left, the work gets one of its own.
 fn with_stack<T>(work: impl FnOnce() -> T) -> T {
     // A little less than a new thread has, or in an unoptimised build the main thread, so that those need no other.
-    #[cfg(target_os = "linux")]
-    let work = || match cfg!(debug_assertions) {
+    match cfg!(debug_assertions) {
         true => stacker::maybe_grow(7680 << 10, 16 << 20, work),
         false => stacker::maybe_grow(1792 << 10, 4 << 20, work),
-    };
-    work()
+    }
 }
 
 /// A connection to one SQL database, with its own transaction, settings and locks. Its methods block.

@@ -1,7 +1,6 @@
 //! The data that a killed process leaves.
 
 use std::io::{BufRead, BufReader, Write};
-use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
 
 use flotilla::{Batch, Db};
@@ -101,7 +100,12 @@ fn kill_9_between_any_two_calls_keeps_what_returned() {
         let told = usize::try_from(rng.below(200)).unwrap() + 6;
         let mut said: Vec<_> = lines.by_ref().take(told).collect();
         child.kill().unwrap();
-        assert_eq!(child.wait().unwrap().signal(), Some(9), "round {round}");
+        // A killed process has no exit code, or 1 on Windows.
+        assert_eq!(
+            child.wait().unwrap().code(),
+            cfg!(windows).then_some(1),
+            "round {round}"
+        );
         said.extend(lines);
         let (mut last, mut other, mut queue) = (0, 0, None);
         for line in said.into_iter().map(Result::unwrap) {

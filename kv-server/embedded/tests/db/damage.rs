@@ -14,7 +14,7 @@ use prost::Message;
 use raft_log::vfs::RealFs;
 use raft_log::{Base, Entry, EntryKind, Log, LogOptions, Record, WriteBatch};
 
-use crate::directories::files;
+use crate::files;
 
 const KEYS: usize = 40;
 /// The key whose value gets damaged, and those that may share its page.

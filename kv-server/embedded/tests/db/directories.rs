@@ -1,6 +1,5 @@
 //! Directories and files that are removed, moved or replaced while they are open.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
@@ -8,18 +7,7 @@ use std::time::{Duration, Instant};
 
 use flotilla::{Db, ErrorKind};
 
-/// The content of all files below a directory.
-pub(crate) fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
-    let mut all = BTreeMap::new();
-    for entry in fs::read_dir(dir).unwrap() {
-        let path = entry.unwrap().path();
-        match path.is_dir() {
-            true => all.append(&mut files(&path)),
-            false => drop(all.insert(path.clone(), fs::read(path).unwrap())),
-        }
-    }
-    all
-}
+use super::files;
 
 /// Puts until the database stops, and returns the last value that it acknowledged.
 fn put_until_stopped(db: &Db, case: &str) -> u64 {

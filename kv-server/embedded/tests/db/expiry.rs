@@ -39,7 +39,16 @@ fn keys_that_were_due_while_it_was_closed_are_gone_from_the_database_and_its_cop
     for key in 0..2_500_u32 {
         batch.put_until(key.to_be_bytes(), "", end);
     }
-    batch.put_until("late", "", SystemTime::UNIX_EPOCH + 1_000_000_000 * HOUR);
+    batch.put_until(
+        "late",
+        "",
+        SystemTime::UNIX_EPOCH
+            + if cfg!(windows) {
+                200_000_000
+            } else {
+                1_000_000_000
+            } * HOUR,
+    );
     db.write(batch).unwrap();
     db.backup(&mut backup).unwrap();
     db.backup_all(at("archive")).unwrap();

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use flotilla::{Batch, Db, ErrorKind, Keep};
 
+#[cfg(unix)]
 use super::{child_dir, run_limited};
 
 #[test]
@@ -120,6 +121,7 @@ fn longest_lease_does_not_end() {
 }
 
 /// A limit of the shell stands for a disk that fails: a write gets an error that no waiting mends.
+#[cfg(unix)]
 #[test]
 fn program_is_told_why_its_database_stopped_and_can_open_it_again() {
     if let Some(dir) = child_dir() {

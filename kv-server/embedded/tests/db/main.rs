@@ -14,6 +14,8 @@ mod costs;
 mod crashes;
 mod damage;
 mod deferred;
+// Windows refuses to move or remove an open directory.
+#[cfg(unix)]
 mod directories;
 mod expiry;
 mod history;
@@ -57,9 +59,17 @@ fn run_child(test: &str, dir: &Path) -> Child {
     run_child_from(&std::env::current_exe().unwrap(), test, dir)
 }
 
-/// The same, from this program's file or a copy of it.
+/// A program, after the emulator that it needs.
+fn with_runner(program: &Path) -> Vec<std::ffi::OsString> {
+    let runner = std::env::var_os("FLOTILLA_TEST_RUNNER");
+    runner.into_iter().chain([program.into()]).collect()
+}
+
+/// As [`run_child`], from this program's file or a copy of it.
 fn run_child_from(program: &Path, test: &str, dir: &Path) -> Child {
-    Command::new(program)
+    let line = with_runner(program);
+    Command::new(&line[0])
+        .args(&line[1..])
         .args(["--exact", "--nocapture", "--test-threads=1", test])
         .env(CHILD, dir)
         .stdin(Stdio::piped())
@@ -69,10 +79,11 @@ fn run_child_from(program: &Path, test: &str, dir: &Path) -> Child {
 }
 
 /// Runs one test of this program under a limit of the shell, and gives its output.
+#[cfg(unix)]
 fn run_limited(limit: &str, test: &str, dir: &Path) -> String {
     let child = Command::new("sh")
         .args(["-c", &format!("{limit}; exec \"$0\" \"$@\"")])
-        .arg(std::env::current_exe().unwrap())
+        .args(with_runner(&std::env::current_exe().unwrap()))
         .args(["--exact", "--nocapture", "--test-threads=1", test])
         .env(CHILD, dir)
         .output()
@@ -99,4 +110,17 @@ fn all(db: &Db) -> Vec<(String, String)> {
     entries
         .map(|entry| (text(&entry.key), text(&entry.value)))
         .collect()
+}
+
+/// The content of all files below a directory.
+fn files(dir: &Path) -> std::collections::BTreeMap<std::path::PathBuf, Vec<u8>> {
+    let mut all = std::collections::BTreeMap::new();
+    for entry in std::fs::read_dir(dir).unwrap() {
+        let path = entry.unwrap().path();
+        match path.is_dir() {
+            true => all.append(&mut files(&path)),
+            false => drop(all.insert(path.clone(), std::fs::read(path).unwrap())),
+        }
+    }
+    all
 }

@@ -2,14 +2,12 @@
 
 use std::fs;
 use std::io::{BufRead, BufReader};
-use std::os::unix::fs::PermissionsExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
 use flotilla::{Db, ErrorKind};
-use rustix::thread::{CapabilitySet, capabilities, set_capabilities};
 
 use super::{all, child_dir, run_child};
 
@@ -154,58 +152,6 @@ fn open_that_is_refused_changes_nothing() {
     assert!(files(&damaged) == before);
 }
 
-/// Runs on a thread that the modes of files hold for, also in a process of root. Threads that it starts are like it.
-fn without_privileges<T: Send>(work: impl FnOnce() -> T + Send) -> T {
-    let unprivileged = || {
-        let mut sets = capabilities(None).unwrap();
-        sets.effective = CapabilitySet::empty();
-        set_capabilities(None, sets).unwrap();
-        work()
-    };
-    thread::scope(|scope| scope.spawn(unprivileged).join().unwrap())
-}
-
-/// A path with all that is below it.
-fn tree(path: &Path) -> Vec<std::path::PathBuf> {
-    let below = fs::read_dir(path).into_iter().flatten();
-    let below = below.flat_map(|entry| tree(&entry.unwrap().path()));
-    [path.to_owned()].into_iter().chain(below).collect()
-}
-
-fn set_modes(paths: &[std::path::PathBuf], mode: u32) {
-    for path in paths {
-        fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
-    }
-}
-
-#[test]
-fn open_without_the_right_to_write_changes_nothing() {
-    let dir = tempfile::tempdir().unwrap();
-    let (used, empty) = (dir.path().join("used"), dir.path().join("empty"));
-    Db::open(&used).unwrap().put("a", "1").unwrap();
-    fs::create_dir(&empty).unwrap();
-    let content = || (tree(dir.path()), files(dir.path()));
-    let before = content();
-    for (case, opened, protected) in [
-        ("all of it", used.clone(), tree(&used)),
-        ("its top alone", used.clone(), vec![used.clone()]),
-        ("an empty one", empty.clone(), vec![empty.clone()]),
-        ("above a new one", empty.join("new"), vec![empty.clone()]),
-    ] {
-        set_modes(&protected, 0o555);
-        let refused = without_privileges(|| Db::open(&opened).map(drop));
-        set_modes(&protected, 0o700);
-        let refused = refused.expect_err(case);
-        assert_eq!(refused.kind(), ErrorKind::Failed, "{case}: {refused}");
-        let text = refused.to_string();
-        assert!(text.contains(opened.to_str().unwrap()), "{case}: {text}");
-        assert!(text.contains("Permission denied"), "{case}: {text}");
-        assert!(content() == before, "{case}: {text}");
-    }
-    let db = without_privileges(|| Db::open(&used)).unwrap();
-    assert_eq!(all(&db), [("a".to_owned(), "1".to_owned())]);
-}
-
 #[test]
 fn wrong_calls_say_what_to_change() {
     let dir = tempfile::tempdir().unwrap();
@@ -286,5 +232,125 @@ fn damaged_table_is_reported_as_damage_and_then_rebuilt() {
             assert_eq!(error.kind(), ErrorKind::Damaged, "{error}");
         }
         assert_eq!(read(Db::open(dir.path()).unwrap()).unwrap(), 500);
+    }
+}
+
+#[cfg(target_os = "linux")]
+mod permissions {
+    use std::os::unix::fs::PermissionsExt;
+
+    use rustix::thread::{CapabilitySet, capabilities, set_capabilities};
+
+    use super::*;
+
+    /// Runs on a thread that the modes of files hold for, also in a process of root. Threads that it starts are like it.
+    fn without_privileges<T: Send>(work: impl FnOnce() -> T + Send) -> T {
+        let unprivileged = || {
+            let mut sets = capabilities(None).unwrap();
+            sets.effective = CapabilitySet::empty();
+            set_capabilities(None, sets).unwrap();
+            work()
+        };
+        thread::scope(|scope| scope.spawn(unprivileged).join().unwrap())
+    }
+
+    /// A path with all that is below it.
+    fn tree(path: &Path) -> Vec<std::path::PathBuf> {
+        let below = fs::read_dir(path).into_iter().flatten();
+        let below = below.flat_map(|entry| tree(&entry.unwrap().path()));
+        [path.to_owned()].into_iter().chain(below).collect()
+    }
+
+    fn set_modes(paths: &[std::path::PathBuf], mode: u32) {
+        for path in paths {
+            fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
+        }
+    }
+
+    #[test]
+    fn open_without_the_right_to_write_changes_nothing() {
+        let dir = tempfile::tempdir().unwrap();
+        let (used, empty) = (dir.path().join("used"), dir.path().join("empty"));
+        Db::open(&used).unwrap().put("a", "1").unwrap();
+        fs::create_dir(&empty).unwrap();
+        let content = || (tree(dir.path()), files(dir.path()));
+        let before = content();
+        for (case, opened, protected) in [
+            ("all of it", used.clone(), tree(&used)),
+            ("its top alone", used.clone(), vec![used.clone()]),
+            ("an empty one", empty.clone(), vec![empty.clone()]),
+            ("above a new one", empty.join("new"), vec![empty.clone()]),
+        ] {
+            set_modes(&protected, 0o555);
+            let refused = without_privileges(|| Db::open(&opened).map(drop));
+            set_modes(&protected, 0o700);
+            let refused = refused.expect_err(case);
+            assert_eq!(refused.kind(), ErrorKind::Failed, "{case}: {refused}");
+            let text = refused.to_string();
+            assert!(text.contains(opened.to_str().unwrap()), "{case}: {text}");
+            assert!(text.contains("Permission denied"), "{case}: {text}");
+            assert!(content() == before, "{case}: {text}");
+        }
+        let db = without_privileges(|| Db::open(&used)).unwrap();
+        assert_eq!(all(&db), [("a".to_owned(), "1".to_owned())]);
+    }
+}
+
+#[test]
+fn paths_may_have_spaces_other_scripts_and_any_length() {
+    let root = tempfile::tempdir().unwrap();
+    let long = "a long name with spaces ".repeat(5) + "and an end";
+    for name in ["my data", "données/данные/数据", &[&*long; 3].join("/")] {
+        let dir = root.path().join(name);
+        let db = Db::open(dir.join("first")).unwrap();
+        db.put("a", "1").unwrap();
+        db.backup_all(dir.join("archive")).unwrap();
+        db.close().unwrap();
+        Db::restore_all(dir.join("archive"), dir.join("second")).unwrap();
+        for name in ["first", "second"] {
+            assert_eq!(all(&Db::open(dir.join(name)).unwrap()).len(), 1);
+        }
+    }
+}
+
+#[test]
+fn handles_of_a_closed_database_do_not_obstruct_its_next_owner() {
+    let root = tempfile::tempdir().unwrap();
+    let (dir, moved) = (root.path().join("first"), root.path().join("second"));
+    let mut closed = Vec::new();
+    for is_read_only in [false, true, false, true] {
+        let db = Db::options().read_only(is_read_only).open(&dir).unwrap();
+        assert_eq!(db.put("a", "1").is_err(), is_read_only);
+        assert_eq!(all(&db).len(), 1);
+        closed.push((db.snapshot().unwrap(), db.clone()));
+        db.close().unwrap();
+    }
+    fs::rename(&dir, &moved).unwrap();
+    fs::remove_dir_all(&moved).unwrap();
+}
+
+/// As a virus scanner does, a thread opens each file of the directory for a moment, and shares it only for reading and writing.
+#[cfg(windows)]
+#[test]
+fn files_that_another_program_holds_for_a_moment_are_waited_for() {
+    use std::os::windows::fs::OpenOptionsExt;
+    let dir = tempfile::tempdir().unwrap();
+    Db::open(&dir).unwrap().put("a", "1").unwrap();
+    for name in ["IDENTITY", "PEERS", "log/MANIFEST", "log/votes"] {
+        for share_mode in [0, 3] {
+            let mut options = fs::OpenOptions::new();
+            let held = options
+                .read(true)
+                .share_mode(share_mode)
+                .open(dir.path().join(name))
+                .unwrap();
+            thread::scope(|threads| {
+                threads.spawn(|| {
+                    thread::sleep(Duration::from_millis(400));
+                    drop(held);
+                });
+                assert_eq!(all(&Db::open(&dir).unwrap()).len(), 1, "{name}");
+            });
+        }
     }
 }

@@ -1,10 +1,8 @@
 //! Read-only opens.
 
 use std::collections::BTreeMap;
-use std::fs::{self, Permissions};
-use std::os::unix::fs::PermissionsExt;
+use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::{Duration, SystemTime};
 
 use flotilla::traits::{RequestId, Transaction, Transactions};
@@ -53,12 +51,14 @@ fn crashed_directory_shows_all_writes_to_two_readers_and_stays_unchanged() {
     let child = run_child(test, dir.path()).wait_with_output().unwrap();
     assert!(child.status.success());
     let before = tree(dir.path());
-    let allow = |mode| {
+    let protect = |is_read_only| {
         for path in before.keys() {
-            fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
+            let mut permissions = fs::metadata(path).unwrap().permissions();
+            permissions.set_readonly(is_read_only);
+            fs::set_permissions(path, permissions).unwrap();
         }
     };
-    allow(0o500);
+    protect(true);
 
     let (db, second) = (open(dir.path()).unwrap(), open(dir.path()).unwrap());
     assert_eq!(second.get("a").unwrap().unwrap(), "1");
@@ -101,7 +101,7 @@ fn crashed_directory_shows_all_writes_to_two_readers_and_stays_unchanged() {
     db.close().unwrap();
     second.close().unwrap();
     assert!(tree(dir.path()) == before);
-    allow(0o700);
+    protect(false);
 }
 
 #[test]
@@ -127,12 +127,13 @@ fn damaged_engine_is_reported_and_not_moved_aside() {
     assert!(tree(dir.path()) == before);
 }
 
+#[cfg(unix)] // It needs `tar`.
 #[test]
 fn older_format_is_read_without_a_migration_on_disk() {
     let root = tempfile::tempdir().unwrap();
     let archive = "../../tests/data/releases/format-3/one.stopped.tar.gz";
     let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join(archive);
-    let mut tar = Command::new("tar");
+    let mut tar = std::process::Command::new("tar");
     tar.arg("-xzf").arg(archive).current_dir(root.path());
     assert!(tar.status().unwrap().success());
     let dir = root.path().join("one");

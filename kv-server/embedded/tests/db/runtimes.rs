@@ -87,6 +87,7 @@ fn works_on_any_runtime() {
 }
 
 /// Threads of a process, and what it has in memory.
+#[cfg(target_os = "linux")]
 fn own(what: &str) -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
     let line = status
@@ -97,6 +98,7 @@ fn own(what: &str) -> u64 {
 }
 
 /// In a process of its own, where no other test has threads or memory.
+#[cfg(target_os = "linux")]
 #[test]
 fn idle_costs_nothing() {
     const TEST: &str = "runtimes::idle_costs_nothing";
@@ -109,7 +111,7 @@ fn idle_costs_nothing() {
         let [threads, allocated, resident] =
             [0, 1, 2].map(|at| after[at].saturating_sub(before[at]));
         println!("{threads} threads, {allocated} KiB allocated, {resident} KiB resident");
-        assert!(threads <= 8, "{threads} threads");
+        assert!(threads <= 4, "{threads} threads");
         assert!(allocated <= 2 << 10, "{allocated} KiB");
         // The rest is code. The kernel maps 64 KiB around each page in use, which is nearly all of an unoptimised program. So
         // `.ci/long state` runs this test optimised, as users build the library.

@@ -1,6 +1,5 @@
 //! The size of the whole directory, with its log.
 
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Duration;
 
@@ -16,7 +15,12 @@ fn disk_usage(path: &Path) -> u64 {
             .flatten()
             .map(|entry| disk_usage(&entry.path()))
             .sum(),
-        Err(_) => path.metadata().map_or(0, |file| file.blocks() * 512),
+        #[cfg(unix)]
+        Err(_) => path.metadata().map_or(0, |file| {
+            std::os::unix::fs::MetadataExt::blocks(&file) * 512
+        }),
+        #[cfg(windows)]
+        Err(_) => path.metadata().map_or(0, |file| file.len()),
     }
 }
 

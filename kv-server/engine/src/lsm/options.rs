@@ -4,8 +4,6 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustix::process::{Resource, getrlimit};
-
 use crate::EngineError;
 
 /// Settings of an [`LsmEngine`](super::LsmEngine).
@@ -71,7 +69,7 @@ impl Default for LsmOptions {
 
 /// Connections leave a quarter of the limit to files; a half of that is for what else is opened.
 fn open_files_max() -> usize {
-    let files = getrlimit(Resource::Nofile).current;
+    let files = raft_log::vfs::os::open_files_max();
     files.map_or(512, |files| (files / 8).clamp(8, 512) as usize)
 }
 

@@ -50,7 +50,9 @@ impl Reaper {
         self.paths.extend(unread.map(|table| table.path()));
         if now >= self.retry_at {
             for path in std::mem::take(&mut self.paths) {
-                let has_time = !is_needed && self.shortening.len() < SHORTENING_MAX;
+                let has_time = !is_needed
+                    && files.vfs.removes_open_files()
+                    && self.shortening.len() < SHORTENING_MAX;
                 let file = has_time.then(|| files.vfs.open(&path, OpenMode::ReadWrite));
                 match remove(&*files.vfs, &path) {
                     Ok(()) => self.shortening.extend(file.and_then(Result::ok)),

@@ -5,7 +5,6 @@ use std::collections::BinaryHeap;
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
 
 /// The memory for rows that are not in a run yet.
 const MEMORY_BYTES: usize = if cfg!(test) { 300 } else { 32 << 20 };
@@ -138,7 +137,7 @@ struct Section<'a>(&'a File, u64);
 
 impl Read for Section<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let len = self.0.read_at(buffer, self.1)?;
+        let len = raft_log::vfs::os::read_at(self.0, buffer, self.1)?;
         self.1 += len as u64;
         Ok(len)
     }

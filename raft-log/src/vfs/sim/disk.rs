@@ -123,6 +123,7 @@ pub(super) struct Disk {
     pub(super) full_at_rename: bool,
     /// Files can take space without a write.
     pub(super) allocates: bool,
+    pub(super) has_windows_rules: bool,
     /// No file can be opened.
     pub(super) out_of_files: bool,
     /// The system's number of the error that a fault gives.
@@ -151,8 +152,9 @@ impl Disk {
             full_at_sync: false,
             full_at_rename: false,
             allocates: false,
+            has_windows_rules: false,
             out_of_files: false,
-            errno: rustix::io::Errno::IO.raw_os_error(),
+            errno: crate::vfs::os::IO_ERROR,
             faults: Vec::new(),
             struck: Vec::new(),
             images: None,
@@ -420,6 +422,8 @@ impl Disk {
             }
             _ => {}
         }
+        self.check_closed(node)?;
+        replaced.map_or(Ok(()), |replaced| self.check_closed(replaced))?;
         let (from, to) = (from_name.to_owned(), to_name.to_owned());
         if from_dir == to_dir {
             self.dir_mut(from_dir)
@@ -433,8 +437,22 @@ impl Disk {
         Ok(())
     }
 
+    /// Applies Windows' rules to a file, or to all files below a directory.
+    fn check_closed(&self, node: Node) -> io::Result<()> {
+        match node {
+            _ if !self.has_windows_rules => Ok(()),
+            Node::File(id) if self.files[&id].handles > 0 || self.locks.contains(&id) => {
+                Err(io::ErrorKind::ResourceBusy.into())
+            }
+            Node::File(_) => Ok(()),
+            Node::Dir(id) => {
+                (self.dirs[&id].volatile.values()).try_for_each(|node| self.check_closed(*node))
+            }
+        }
+    }
+
     pub(super) fn remove(&mut self, path: &Path) -> io::Result<()> {
-        self.find_file(path)?;
+        self.check_closed(Node::File(self.find_file(path)?))?;
         let (dir, name) = self.place(path)?;
         let name = name.to_owned();
         self.dir_mut(dir).change(DirChange::Remove { name });

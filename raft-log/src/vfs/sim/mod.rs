@@ -122,7 +122,7 @@ fn crashed() -> io::Error {
 }
 
 fn out_of_files() -> io::Error {
-    rustix::io::Errno::MFILE.into()
+    io::Error::from_raw_os_error(super::os::NO_FILES[0])
 }
 
 /// True for the error of everything that is done after a crash: by the fuse of
@@ -222,7 +222,7 @@ impl SimFs {
         self.disk().faults.push((fault, pass));
     }
 
-    /// The number of the operating system's error that faults give from now on; 5 (`EIO`) unless this is called.
+    /// The number of the operating system's error that faults give from now on; 5 (`EIO`), or 1117 on Windows, unless this is called.
     pub fn fail_with(&self, errno: i32) {
         self.disk().errno = errno;
     }
@@ -258,6 +258,12 @@ impl SimFs {
     #[doc(hidden)]
     pub fn set_allocates(&self, allocates: bool) {
         self.disk().allocates = allocates;
+    }
+
+    /// Whether Windows' strictest rules for open files apply: a file that is open or locked cannot be removed, renamed or replaced, nor can
+    /// a directory above it be renamed. Such a call fails with `ResourceBusy`. See [`ClosingFs`](super::ClosingFs).
+    pub fn set_windows_rules(&self, apply: bool) {
+        self.disk().has_windows_rules = apply;
     }
 
     /// Whether renames find no space for a name, as when the quota of a directory's blocks is used up. Nothing changes then.
@@ -350,6 +356,10 @@ impl Vfs for SimFs {
 
     fn remove(&self, path: &Path) -> io::Result<()> {
         self.disk().operate(|disk| disk.remove(path))
+    }
+
+    fn removes_open_files(&self) -> bool {
+        !self.disk().has_windows_rules
     }
 
     fn remove_dir(&self, path: &Path) -> io::Result<()> {

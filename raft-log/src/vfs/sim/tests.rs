@@ -287,13 +287,13 @@ fn faults_hit_their_operation_once() {
     assert_eq!(fs.planned(Fault::Read), 1);
     assert_eq!(
         file.read_at(&mut [0], 0).unwrap_err().raw_os_error(),
-        Some(5)
+        Some(crate::vfs::os::IO_ERROR)
     );
     assert_eq!(file.read_at(&mut [0], 0).unwrap(), 1);
     file.write_all_at(b"y", 0).unwrap();
     assert_eq!(
         file.write_all_at(b"z", 0).unwrap_err().raw_os_error(),
-        Some(5)
+        Some(crate::vfs::os::IO_ERROR)
     );
     assert_eq!(fs.read_file(path()).unwrap(), b"y");
     file.set_len(0).unwrap();

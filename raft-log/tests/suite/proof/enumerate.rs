@@ -202,6 +202,18 @@ fn workloads_of_three_steps_cut_short_anywhere_keep_what_was_acknowledged() {
 }
 
 #[test]
+fn workloads_cut_short_under_windows_rules_keep_what_was_acknowledged() {
+    let (start, depth) = (World::prepared(None).unwrap(), depth());
+    start.0.set_windows_rules(true);
+    let test = "workloads_cut_short_under_windows_rules_keep_what_was_acknowledged";
+    let counts = all(test, |ops, counts| {
+        one_by_one(&start, ops, None, depth, counts)
+    });
+    let is_one = super::number("FLOTILLA_LOG_WORKLOAD").is_some();
+    assert!(is_one || counts.moments.into_inner() > at_least(20_000));
+}
+
+#[test]
 fn workloads_of_three_steps_written_at_once_and_cut_short_keep_a_prefix() {
     let (start, depth) = (World::prepared(None).unwrap(), depth());
     let test = "workloads_of_three_steps_written_at_once_and_cut_short_keep_a_prefix";

@@ -49,6 +49,7 @@ pub(crate) fn run(seed: u64, trouble: Trouble, lie: Option<Lie>) -> Result<(), S
         sync_dir_faults: seed.is_multiple_of(3),
         ends: false,
     };
+    run.fs.set_windows_rules(lie.is_none() && seed % 4 == 1);
     for round in 0..ROUNDS {
         let more = run
             .round()

@@ -290,7 +290,12 @@ fn renewal_reports_every_failed_write_and_sync() {
                     break;
                 }
                 let error = outcome.expect_err(&format!("{fault:?} {pass} is not reported"));
-                assert!(error.to_string().contains("os error 5"), "{error}");
+                assert!(
+                    error
+                        .to_string()
+                        .contains(&format!("os error {}", raft_log::vfs::os::IO_ERROR)),
+                    "{error}"
+                );
                 fs.crash(CrashKind::Power);
                 judge(&observe(&open().unwrap().log).unwrap(), &history, 1).unwrap();
             }

@@ -1,7 +1,7 @@
 //! A log and a snapshot store on a simulated disk, what was done to them, and how one crash is judged.
 
-use raft_log::vfs::SharedVfs;
 use raft_log::vfs::sim::{CrashKind, Lie, LyingFs, SimFs};
+use raft_log::vfs::{ClosingFs, SharedVfs, Vfs};
 use raft_log::{
     Base, Entry, EntryKind, GroupId, HardState, Incarnation, Index, IoMode, Log, LogError,
     LogOptions, NodeId, Record, SnapshotError, SnapshotRef, SnapshotStore, StoreId, Term,
@@ -67,6 +67,7 @@ pub(crate) fn options() -> LogOptions {
 /// The file system as the log is given it: it may lie.
 pub(crate) fn wrap(fs: &SimFs, lie: Option<Lie>) -> SharedVfs {
     match lie {
+        None if !fs.removes_open_files() => std::sync::Arc::new(ClosingFs::new(fs.shared())),
         None => fs.shared(),
         Some(lie) => std::sync::Arc::new(LyingFs::new(fs.shared(), lie)),
     }

@@ -214,7 +214,7 @@ fn directory_of_a_group_whose_name_finds_no_space_at_its_sync_ends_the_store() {
     for nth in 0..4 {
         let fs = SimFs::new(1);
         let store = open(&fs).unwrap();
-        fs.fail_with(rustix::io::Errno::NOSPC.raw_os_error());
+        fs.fail_with(raft_log::vfs::os::NO_SPACE);
         fs.fail_nth(Fault::SyncDir, nth);
         write(&store, 1, b"x").unwrap_err();
         if fs.list(GROUP_DIR.as_ref()).is_ok() {

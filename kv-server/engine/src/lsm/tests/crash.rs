@@ -414,7 +414,21 @@ fn workload_without_faults_does_every_kind_of_background_work() {
 
 #[test]
 fn crash_at_any_moment_leaves_a_whole_batch_at_or_after_the_durable_index() {
-    let images = honest_images();
+    sweep(&honest_images());
+}
+
+#[test]
+fn crash_under_windows_rules_does_too_and_the_same_files_are_removed() {
+    let [usual, strict] = [false, true].map(|has_rules| {
+        let fs = SimFs::new(1);
+        fs.set_windows_rules(has_rules);
+        (images(&fs, as_real(&fs), || ()).unwrap(), names(&fs))
+    });
+    assert_eq!(usual.1, strict.1);
+    sweep(&strict.0);
+}
+
+fn sweep(images: &[(SimFs, Promise)]) {
     for at in sampled(images.len(), 16, 200) {
         let ((image, promise), case) = (&images[at], format!("image {at}"));
         promise.check(image, CrashKind::Process, at as u64, &case);

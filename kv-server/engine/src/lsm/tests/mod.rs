@@ -15,7 +15,7 @@ mod staged;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use raft_log::vfs::{SimFs, Vfs};
+use raft_log::vfs::{ClosingFs, SimFs, Vfs};
 
 use super::super::conformance::{self, Setup};
 use super::*;
@@ -23,7 +23,15 @@ use super::*;
 const DIR: &str = "/data/engine";
 
 fn open(fs: &SimFs, options: LsmOptions) -> Result<LsmEngine, EngineError> {
-    LsmEngine::open_stepped(fs.shared(), Path::new(DIR), options)
+    LsmEngine::open_stepped(as_real(fs), Path::new(DIR), options)
+}
+
+/// The file system as `RealFs` presents it on the system whose rules it has.
+fn as_real(fs: &SimFs) -> SharedVfs {
+    match fs.removes_open_files() {
+        true => fs.shared(),
+        false => Arc::new(ClosingFs::new(fs.shared())),
+    }
 }
 
 /// Does all background work that is due.

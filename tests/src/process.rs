@@ -5,8 +5,6 @@
 
 use std::fmt;
 use std::io::{BufRead, BufReader};
-use std::os::linux::net::SocketAddrExt;
-use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStderr, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -176,11 +174,21 @@ fn can_bind(port: u16) -> bool {
 
 /// Keeps other test processes from being given a port, until this one ends: the name of a socket that is in no file system
 /// belongs to one process at a time.
+#[cfg(target_os = "linux")]
 fn claim(port: u16) -> bool {
+    use std::os::linux::net::SocketAddrExt;
+    use std::os::unix::net::{SocketAddr, UnixDatagram};
     let name = SocketAddr::from_abstract_name(format!("flotilla-test-port-{port}"))
         .expect("the name is short");
     let claimed = UnixDatagram::bind_addr(&name);
     // Held for as long as the process lives, which ends it.
+    claimed.map(std::mem::forget).is_ok()
+}
+
+/// The same by the UDP port of that number, on an address that no test serves.
+#[cfg(not(target_os = "linux"))]
+fn claim(port: u16) -> bool {
+    let claimed = std::net::UdpSocket::bind(("::1", port));
     claimed.map(std::mem::forget).is_ok()
 }
 

@@ -5,6 +5,7 @@
 
 use std::ffi::OsString;
 use std::io;
+#[cfg(target_os = "linux")]
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
@@ -68,6 +69,7 @@ impl Manager {
 /// Sends to a path, or to a name that is in no file system when it begins with `@`.
 fn send(socket: &[u8], state: &str) -> io::Result<()> {
     let address = match socket {
+        #[cfg(target_os = "linux")]
         [b'@', name @ ..] => SocketAddr::from_abstract_name(name)?,
         [b'/', ..] => SocketAddr::from_pathname(std::ffi::OsStr::from_bytes(socket))?,
         _ => {

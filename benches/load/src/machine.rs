@@ -28,7 +28,7 @@ const SYNC_BYTES: usize = 512;
 pub(super) struct Machine {
     cpu: String,
     cores: usize,
-    memory_mib: u64,
+    memory_mib: Option<u64>,
     kernel: String,
     load_average: String,
     client: String,
@@ -68,7 +68,7 @@ impl Machine {
         Ok(Self {
             cpu: field(&read("/proc/cpuinfo"), "model name").unwrap_or_else(unknown),
             cores: thread::available_parallelism().map_or(0, usize::from),
-            memory_mib: memory.unwrap_or(0) / 1024,
+            memory_mib: memory.map(|kib| kib / 1024),
             kernel: read("/proc/sys/kernel/osrelease").trim().to_owned(),
             load_average: read("/proc/loadavg")
                 .split(' ')
@@ -130,7 +130,13 @@ impl fmt::Display for Machine {
         write!(
             f,
             "{}, {} cores, {} MiB, Linux {}, load average {} before; {} against",
-            self.cpu, self.cores, self.memory_mib, self.kernel, self.load_average, self.client
+            self.cpu,
+            self.cores,
+            self.memory_mib
+                .map_or_else(|| "unknown".to_owned(), |mib| mib.to_string()),
+            self.kernel,
+            self.load_average,
+            self.client
         )?;
         for (number, (name, version)) in self.servers.iter().enumerate() {
             let comma = if number == 0 { "" } else { "," };

@@ -85,7 +85,7 @@ fn member(member: &Member) -> Value {
         "sync_p99_ms": millis(member.sync_p99),
         "round_trip_ms": millis(member.round_trip),
         "disk_free_bytes": member.disk_free,
-        "memory_bytes": member.memory,
+        "memory_bytes": member.memory.filter(|bytes| *bytes > 0),
         "version": member.version,
         "up_seconds": member.up.map(|up| up.as_secs()),
         "endpoint": member.endpoint,

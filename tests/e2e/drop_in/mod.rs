@@ -6,6 +6,7 @@
 )]
 
 mod file;
+#[cfg(target_os = "linux")]
 mod systemd;
 
 use std::fs;

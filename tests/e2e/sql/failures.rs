@@ -1,7 +1,6 @@
 //! Clients that cancel, stall or disconnect, and servers that stop or die.
 
 use flotilla_tests::cluster::Cluster;
-use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 
 use super::client::{Client, bind, execute, frame, parse, query, startup, sync};
 use super::{Alone, alone};
@@ -157,8 +156,10 @@ fn three_members_share_tables_locks_cancels_and_notifications_and_survive_a_deat
     assert_eq!(Client::connect(ports[0]).value("SELECT sum(n) FROM a"), "3");
 }
 
+#[cfg(target_os = "linux")]
 #[test]
 fn commit_that_the_log_cannot_write_ends_with_an_unknown_outcome_and_service_resumes() {
+    use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
     let running = alone(&[]);
     let mut client = Client::connect(running.setup.port);
     client.run("CREATE TABLE t (id int PRIMARY KEY, v text); INSERT INTO t VALUES (0, '')");

@@ -10,8 +10,12 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 /// The limit stays as it was.
 pub fn raise_limit() -> io::Result<()> {
     let maximum = getrlimit(Resource::Nofile).maximum;
-    let current = maximum;
-    Ok(setrlimit(Resource::Nofile, Rlimit { current, maximum })?)
+    let raise = |current| setrlimit(Resource::Nofile, Rlimit { current, maximum });
+    match raise(maximum) {
+        // Older versions of macOS refuse more than `OPEN_MAX`, whatever the hard limit.
+        Err(_) if cfg!(target_os = "macos") && limit() < Some(10_240) => Ok(raise(Some(10_240))?),
+        raised => Ok(raised?),
+    }
 }
 
 /// The soft limit; none for no limit.

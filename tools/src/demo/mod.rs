@@ -224,7 +224,11 @@ async fn first_of<F: Future + Unpin>(signals: impl Iterator<Item = F>) -> F::Out
 
 /// Opens the page as the desktop opens addresses.
 fn browse(demo: &Demo) {
-    let mut open = std::process::Command::new("xdg-open");
+    let mut open = std::process::Command::new(if cfg!(target_os = "macos") {
+        "open"
+    } else {
+        "xdg-open"
+    });
     open.arg(&demo.page)
         .stdin(Stdio::null())
         .stdout(Stdio::null())

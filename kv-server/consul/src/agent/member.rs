@@ -5,7 +5,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use flotilla_keyspace::consul::liveness::{agent_id, is_alive};
 use flotilla_keyspace::consul::{Catalog, ConsulKeyspace, Kind, Node, PASSING, SERF_HEALTH};
-use rustix::system::{sysinfo, uname};
+use rustix::system::uname;
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -264,6 +264,20 @@ async fn host<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     Ok(describe_host())
 }
 
+/// The machine's memory, its uptime and its number of processes. They are null except on Linux.
+fn system_figures() -> (Value, Value, Value) {
+    #[cfg(target_os = "linux")]
+    {
+        let system = rustix::system::sysinfo();
+        let [total, free] = [system.totalram, system.freeram]
+            .map(|units| units.saturating_mul(system.mem_unit.into()));
+        let memory = json!({"total": total, "free": free});
+        (memory, system.uptime.into(), system.procs.into())
+    }
+    #[cfg(not(target_os = "linux"))]
+    Default::default()
+}
+
 /// `/v1/agent/host`.
 pub(crate) fn describe_host() -> Answer {
     #[expect(
@@ -272,18 +286,15 @@ pub(crate) fn describe_host() -> Answer {
     )]
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     let nanos = u64::try_from(now.unwrap_or_default().as_nanos()).unwrap_or(u64::MAX);
-    let (system, names) = (sysinfo(), uname());
+    let (names, (memory, uptime, processes)) = (uname(), system_figures());
     let text = |name: &std::ffi::CStr| name.to_string_lossy().into_owned();
     Answer::json(&json!({
-        "Memory": {
-            "total": system.totalram.saturating_mul(system.mem_unit.into()),
-            "free": system.freeram.saturating_mul(system.mem_unit.into()),
-        },
+        "Memory": memory,
         "CPU": [],
         "Host": {
             "hostname": text(names.nodename()),
-            "uptime": system.uptime,
-            "procs": system.procs,
+            "uptime": uptime,
+            "procs": processes,
             "os": text(names.sysname()).to_lowercase(),
             "kernelVersion": text(names.release()),
             "kernelArch": text(names.machine()),

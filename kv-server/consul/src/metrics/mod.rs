@@ -53,20 +53,19 @@ struct Labels<'a> {
 /// The gauges of servers and client agents alike.
 fn of_process<'a>(waiting: usize) -> Vec<Gauge<'a>> {
     let labels = Labels { datacenter: "" };
-    vec![
-        Gauge {
-            name: "consul.rpc.queries_blocking".into(),
-            value: waiting as u64,
-            labels,
-            help: "Blocking queries that are waiting for a change.",
-        },
-        Gauge {
-            name: "consul.runtime.alloc_bytes".into(),
-            value: memory_bytes(),
-            labels,
-            help: "Memory used by this process.",
-        },
-    ]
+    let mut gauges = vec![Gauge {
+        name: "consul.rpc.queries_blocking".into(),
+        value: waiting as u64,
+        labels,
+        help: "Blocking queries that are waiting for a change.",
+    }];
+    gauges.extend(memory_bytes().map(|value| Gauge {
+        name: "consul.runtime.alloc_bytes".into(),
+        value,
+        labels,
+        help: "Memory used by this process.",
+    }));
+    gauges
 }
 
 /// The metrics of a client agent, with further gauges by name, value and help.
@@ -160,11 +159,10 @@ fn gauges<K: ConsulKeyspace>(server: &Consul<K>) -> Vec<Gauge<'_>> {
     clippy::disallowed_methods,
     reason = "the system tells it in a file that is no data"
 )]
-fn memory_bytes() -> u64 {
-    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let resident = status.split_once("VmRSS:").map_or("", |(_, rest)| rest);
-    let kib = resident.split_whitespace().next();
-    kib.map_or(0, |kib| kib.parse::<u64>().unwrap_or(0) << 10)
+fn memory_bytes() -> Option<u64> {
+    let status = fs::read_to_string("/proc/self/status").ok()?;
+    let kib = status.split_once("VmRSS:")?.1.split_whitespace().next()?;
+    Some(kib.parse::<u64>().ok()? << 10)
 }
 
 async fn metrics<K: ConsulKeyspace>(call: Call<K>) -> Outcome {

@@ -17,6 +17,7 @@ use prometheus::{
     IntGaugeVec, Opts, Registry, TextEncoder, exponential_buckets,
 };
 use rustix::process::{Resource, getrlimit};
+use rustix::time::{ClockId, clock_gettime};
 use serde_json::Value;
 use tonic::Code;
 
@@ -33,9 +34,6 @@ use flotilla_http::Traffic;
 use flotilla_keyspace::durations::Spread;
 use flotilla_keyspace::ranged::RangedCounts;
 use flotilla_keyspace::series::SeriesSource;
-
-/// Clock ticks per second in `/proc`: fixed at 100 on Linux for programs, whatever the kernel uses.
-const PROC_TICKS_PER_SECOND: f64 = 100.0;
 
 /// The name under which ranged keyspaces register their metrics.
 const RANGES: &str = "ranges";
@@ -251,6 +249,12 @@ impl Metrics {
         });
         let tallies = Arc::new(Tallies::new(ok.collect()));
         registry.register(Box::new(cpu.clone())).expect(VALID);
+        let resident = gauge("process_resident_memory_bytes", "Memory in use, in bytes.");
+        if Self::resident_bytes() == 0 {
+            registry
+                .unregister(Box::new(resident.clone()))
+                .expect(VALID);
+        }
         Self {
             has_leader: gauge("etcd_server_has_leader", "1 when a leader is known."),
             is_leader: gauge("etcd_server_is_leader", "1 when this member is the leader."),
@@ -295,7 +299,7 @@ impl Metrics {
                 "flotilla_log_guarded",
                 "1 while this member does not vote because its log was rebuilt after damage and still lacks entries.",
             ),
-            resident: gauge("process_resident_memory_bytes", "Memory in use, in bytes."),
+            resident,
             open_fds: gauge("process_open_fds", "Open file descriptors."),
             max_fds: gauge(
                 "process_max_fds",
@@ -592,28 +596,14 @@ impl Metrics {
         }
     }
 
-    /// Where `/proc` is missing these stay at zero.
     fn set_process(&self) {
         self.resident.set(Self::resident_bytes().cast_signed());
-        if let Ok(stat) = fs::read_to_string("/proc/self/stat") {
-            // The command's name may hold blanks; the fields after it start behind the last parenthesis.
-            let fields = stat
-                .rsplit(')')
-                .next()
-                .unwrap_or_default()
-                .split_whitespace();
-            let ticks: f64 = fields
-                .skip(11)
-                .take(2)
-                .filter_map(|field| field.parse::<f64>().ok())
-                .sum();
-            let seconds = ticks / PROC_TICKS_PER_SECOND;
-            self.cpu.inc_by((seconds - self.cpu.get()).max(0.0));
-        }
+        let used = Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default();
+        (self.cpu).inc_by((used.as_secs_f64() - self.cpu.get()).max(0.0));
         let limit = getrlimit(Resource::Nofile).current;
         let limit = limit.map_or(i64::MAX, |limit| i64::try_from(limit).unwrap_or(i64::MAX));
         self.max_fds.set(limit);
-        if let Ok(fds) = fs::read_dir("/proc/self/fd") {
+        if let Ok(fds) = fs::read_dir("/proc/self/fd").or_else(|_| fs::read_dir("/dev/fd")) {
             let open = i64::try_from(fds.count()).unwrap_or(i64::MAX);
             self.open_fds.set(open);
             self.series.set_files(open, limit);

@@ -61,7 +61,7 @@ download() {
             # Another run may be fetching the same name.
             flock 9
             [ -e "$DOWNLOADS/$name.done" ] || .ci/downloads "$DOWNLOADS" "$name" 9>&- || fail "downloading $name"
-            [ "$name" = system ] || touch "$DOWNLOADS/$name.done"
+            [ "$name" = system ] || [ "$name" = portable ] || touch "$DOWNLOADS/$name.done"
         ) 9>"$DOWNLOADS/$name.lock"
     done
 }

@@ -30,6 +30,24 @@ jobs:
           key: ci-${{ env.RUST }}-${{ hashFiles('Cargo.lock', 'Cargo.toml') }}
       - run: .ci/run
 
+  macos:
+    if: github.event_name == 'push' || github.event_name == 'pull_request'
+    runs-on: macos-latest
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v4
+      - uses: Swatinem/rust-cache@v2
+      - run: cargo test --locked --no-fail-fast
+
+  windows:
+    if: github.event_name == 'push' || github.event_name == 'pull_request'
+    runs-on: windows-latest
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v4
+      - uses: Swatinem/rust-cache@v2
+      - run: cargo test --locked --no-fail-fast -p raft-log -p flotilla-db --features flotilla-db/json,flotilla-db/postcard,flotilla-db/stream,flotilla-db/sql
+
   list:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     runs-on: ubuntu-latest

@@ -192,6 +192,16 @@ impl LogError {
         self
     }
 
+    /// As [`Self::or_waits`], for a file that another program holds.
+    pub(crate) fn or_waits_for_release(mut self) -> Self {
+        if let Some(inner) = Arc::get_mut(&mut self.0)
+            && inner.source.as_ref().is_some_and(crate::vfs::os::is_held)
+        {
+            inner.kind = ErrorKind::Full;
+        }
+        self
+    }
+
     /// True when there was no file descriptor left: this passes, and takes no space to end.
     #[must_use]
     pub fn is_out_of_files(&self) -> bool {

@@ -97,6 +97,14 @@ fn publish_locked(file: NamedTempFile, folder: &Path, path: &Path) -> io::Result
     published
 }
 
+/// tempfile passes paths to Windows as they are, and only canonical ones may exceed 260 characters.
+fn long(dir: &Path) -> io::Result<PathBuf> {
+    match cfg!(windows) {
+        true => dir.canonicalize(),
+        false => Ok(dir.to_owned()),
+    }
+}
+
 fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
@@ -131,17 +139,25 @@ impl Storage for Directory {
         create(&data)?;
         let publish = || {
             // The name starts with a moment's number, so the writer of that moment removes a file that a crash has left.
-            let mut temporary = tempfile::Builder::new().prefix(file).tempfile_in(&data)?;
+            let mut temporary = tempfile::Builder::new()
+                .prefix(file)
+                .tempfile_in(long(&data)?)?;
             temporary.write_all(&content)?;
             temporary.as_file().sync_all()?;
-            let path = self.0.join(name);
-            match temporary.persist_noclobber(&path) {
-                Ok(_) => Ok(()),
-                Err(failed) if lacks_links(&failed.error) => {
-                    publish_locked(failed.file, &folder, &path)
+            let (path, mut left) = (long(&folder)?.join(file), Some(temporary));
+            os::retried(|| {
+                let temporary = left.take().expect("a failed attempt returns it");
+                match temporary.persist_noclobber(&path) {
+                    Ok(_) => Ok(()),
+                    Err(failed) if lacks_links(&failed.error) => {
+                        publish_locked(failed.file, &folder, &path)
+                    }
+                    Err(failed) => {
+                        left = Some(failed.file);
+                        Err(failed.error)
+                    }
                 }
-                Err(failed) => Err(failed.error),
-            }
+            })
         };
         // That writer may also remove the file of this one, which has lost the race but does not know it yet.
         match unless_missing(publish())
@@ -182,7 +198,8 @@ impl Storage for Directory {
     }
 
     fn delete(&self, names: &[String]) -> io::Result<()> {
-        let delete = |name| unless_missing(fs::remove_file(self.0.join(name))).map(drop);
+        let delete =
+            |name| unless_missing(os::retried(|| fs::remove_file(self.0.join(name)))).map(drop);
         names.iter().try_for_each(delete)
     }
 }

@@ -32,7 +32,7 @@ impl Trouble {
     }
 
     fn of_io(error: &io::Error) -> Self {
-        if is_out_of_files(error) {
+        if is_out_of_files(error) || raft_log::vfs::os::is_held(error) {
             return Self::Passing;
         }
         if is_out_of_space(error) {

@@ -77,6 +77,7 @@ impl Log {
             has_announced: false,
             unnamed: None,
             proven_seq: found.seq,
+            unremoved: Vec::new(),
             backlog: Default::default(),
             buffer: Vec::new(),
             syncs: 0,

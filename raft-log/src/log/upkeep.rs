@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 
 use super::footer::{FOOTER, FOOTER_GAP};
 use super::format::{BATCH_HEADER, BodyEncoder};
-use super::manifest::Manifest;
 use super::segment::Prepared;
 use super::size::{segment_bytes_min, segment_size, smallest_size};
 use super::state::Thread;
 use super::writer::Item;
+use super::writer::Writer;
 use super::{Core, Shared, segment};
 use crate::testing::{Bug, bug};
 use crate::vfs::{SHORTEN_PAUSE, VfsFile, shorten};
@@ -89,7 +89,7 @@ impl Shared {
         // The system reports a failed sync of a directory once, and it may concern the name of a new segment. So no segment is
         // named meanwhile, nor after a failure.
         let mut writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
-        match self.remove(&mut writer.manifest, oldest, &mut gone) {
+        match self.remove(&mut writer, oldest, &mut gone) {
             Ok(()) => files.extend(gone.into_values()),
             Err(error) if error.kind() == ErrorKind::Full => {
                 let mut core = self.core();
@@ -108,18 +108,26 @@ impl Shared {
     /// Removes the segments in `gone`, which are those below `oldest`.
     fn remove(
         &self,
-        manifest: &mut Manifest,
+        writer: &mut Writer,
         oldest: u64,
         gone: &mut BTreeMap<u64, Arc<dyn VfsFile>>,
     ) -> Result<(), LogError> {
-        manifest.strike(oldest)?;
-        let (dir, ids) = (&self.options.dir, Vec::from_iter(gone.keys().copied()));
-        if !self.vfs.removes_open_files() {
-            gone.clear();
+        writer.manifest.strike(oldest)?;
+        let (dir, mut ids) = (&self.options.dir, std::mem::take(&mut writer.unremoved));
+        if self.vfs.removes_open_files() {
+            ids.extend(gone.keys());
+        }
+        for (id, file) in gone.extract_if(.., |_, _| !self.vfs.removes_open_files()) {
+            match Arc::strong_count(&file) {
+                1 => ids.push(id),
+                _ => writer.unremoved.push(id),
+            }
         }
         for id in ids {
             let path = segment::segment_path(dir, id);
-            match self.vfs.remove(&path) {
+            match self.vfs.try_remove(&path) {
+                // The next purge or the next start removes it.
+                Err(error) if crate::vfs::os::is_held(&error) => writer.unremoved.push(id),
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
                     let error = LogError::io("cannot remove an old segment", &path, error);
                     return Err(error.latched());
@@ -573,6 +581,6 @@ mod tests {
         let shared = &log.0.0;
         let mut writer = shared.writer.lock().unwrap();
         let mut gone = BTreeMap::from([(77, Arc::clone(&writer.file))]);
-        shared.remove(&mut writer.manifest, 1, &mut gone).unwrap();
+        shared.remove(&mut writer, 1, &mut gone).unwrap();
     }
 }

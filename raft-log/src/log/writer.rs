@@ -122,6 +122,8 @@ pub(super) struct Writer {
     pub(super) has_announced: bool,
     /// The newest batch that something on disk proves to be synced.
     pub(super) proven_seq: u64,
+    /// Segments that the manifest has dropped, and that a reader or another program still had open.
+    pub(super) unremoved: Vec<u64>,
     pub(super) backlog: VecDeque<Item>,
     /// The segment of the backlog's first item, while the manifest has no space to name it.
     pub(super) unnamed: Option<Unnamed>,
@@ -254,13 +256,14 @@ impl Writer {
             self.syncs += 1;
         }
         let at = first.expect("the front is a batch");
+        let end = at + self.buffer.len() as u64;
+        // On NFS a write may report, and so consume, the failure of an earlier one. So nothing may be unsynced while an error is ignored.
+        let is_synced = self.synced.seq() == self.written_seq;
+        if end > self.filled && !is_deferred && is_synced && self.buffer.len() < SMALL_WRITE_BYTES {
+            self.filled = segment::fill_ahead(&*self.file, end, self.size).unwrap_or(u64::MAX);
+        }
         self.write_buffer(at)?;
         if !is_deferred {
-            let end = at + self.buffer.len() as u64;
-            if end > self.filled && self.buffer.len() < SMALL_WRITE_BYTES {
-                // The zeros only make later syncs cheaper. A failing disk fails this sync too.
-                self.filled = segment::fill_ahead(&*self.file, end, self.size).unwrap_or(u64::MAX);
-            }
             if let Some(work) = meanwhile.take() {
                 self.file.start_writeback(at, end);
                 work();
@@ -418,7 +421,8 @@ impl Writer {
             },
             body,
         );
-        let file = publish(&self.vfs, &self.dir, prepared, &top, &out)?;
+        let file = publish(&self.vfs, &self.dir, prepared, &top, &out)
+            .map_err(LogError::or_waits_for_release)?;
         (self.size, self.filled) = (prepared.size, prepared.filled);
         *ready = None;
         drop(ready);
@@ -476,7 +480,9 @@ pub(super) fn publish(
     vfs.sync_dir(dir)
         .map_err(|error| failed("cannot sync the log's directory")(error).latched())?;
     match vfs.open(&path, OpenMode::ReadWrite) {
-        Err(error) if is_out_of_files(&error) => Ok(Arc::clone(&prepared.file)),
+        Err(error) if is_out_of_files(&error) || crate::vfs::os::is_held(&error) => {
+            Ok(Arc::clone(&prepared.file))
+        }
         opened => Ok(Arc::from(opened.map_err(failed("cannot open a segment"))?)),
     }
 }

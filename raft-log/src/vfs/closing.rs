@@ -1,4 +1,4 @@
-//! Closes files for a rename, which Windows may otherwise refuse.
+//! Closes files for a rename or a removal, which Windows may otherwise refuse.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
 
 use super::{Hooks, OpenMode, SharedVfs, Vfs, VfsFile, VfsLock};
 
-/// A file system that closes the files at and below a name while it renames that, and then opens them again. The handles of a file that a
-/// rename replaces fail from then on. So do those at and below the directory of a lock, once that lock ends: they would obstruct the
+/// A file system that closes the files at and below a name while it renames that, and then opens them again. The handles of a file that is
+/// removed or replaced fail from then on. So do those at and below the directory of a lock, once that lock ends: they would obstruct the
 /// directory's next owner.
 ///
 /// [`RealFs`](super::RealFs) does this on Windows. Put it over a simulated file system with Windows' rules to test a store as it runs there.
@@ -17,7 +17,8 @@ pub struct ClosingFs {
     handles: Arc<Mutex<Vec<Named>>>,
 }
 
-type Slot = RwLock<Option<Box<dyn VfsFile>>>;
+/// The file, or the reason why it is closed.
+type Slot = RwLock<Result<Box<dyn VfsFile>, String>>;
 
 #[derive(Debug)]
 struct Named {
@@ -36,10 +37,14 @@ impl ClosingFs {
 
     /// Closes the files below a directory for good.
     pub(super) fn release(&self, dir: &Path) {
+        self.close(|open| open.starts_with(dir), "its directory was released");
+    }
+
+    fn close(&self, selects: impl Fn(&Path) -> bool, reason: &str) {
         let mut handles = self.handles.lock().unwrap_or_else(PoisonError::into_inner);
-        let below = handles.extract_if(.., |handle| handle.path.starts_with(dir));
-        for slot in below.filter_map(|handle| handle.slot.upgrade()) {
-            *slot.write().unwrap_or_else(PoisonError::into_inner) = None;
+        let selected = handles.extract_if(.., |handle| selects(&handle.path));
+        for slot in selected.filter_map(|handle| handle.slot.upgrade()) {
+            *slot.write().unwrap_or_else(PoisonError::into_inner) = Err(reason.to_owned());
         }
     }
 }
@@ -50,7 +55,7 @@ impl Hooks for ClosingFs {
     }
 
     fn on_open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn VfsFile>> {
-        let slot = Arc::new(RwLock::new(Some(self.inner.open(path, mode)?)));
+        let slot = Arc::new(RwLock::new(Ok(self.inner.open(path, mode)?)));
         let mut handles = self.handles.lock().unwrap_or_else(PoisonError::into_inner);
         handles.retain(|handle| handle.slot.strong_count() > 0);
         handles.push(Named {
@@ -73,7 +78,9 @@ impl Hooks for ClosingFs {
         let mut files: Vec<_> = (affected.iter())
             .map(|(slot, _)| slot.write().unwrap_or_else(PoisonError::into_inner))
             .collect();
-        files.iter_mut().for_each(|file| **file = None);
+        files
+            .iter_mut()
+            .for_each(|file| **file = Err("it was replaced".to_owned()));
         let renamed = self.inner.rename(from, to);
         for ((_, old), file) in affected.iter().zip(&mut files) {
             let path = match (&renamed, old.path.strip_prefix(from)) {
@@ -81,19 +88,16 @@ impl Hooks for ClosingFs {
                 (Ok(()), Ok(rest)) => to.iter().chain(rest).collect(),
                 (Ok(()), Err(_)) => continue,
             };
-            **file = self.inner.open(&path, old.mode).ok();
+            **file = (self.inner.open(&path, old.mode))
+                .map_err(|error| format!("it could not be opened after a rename: {error}"));
             let (mode, slot) = (old.mode, old.slot.clone());
-            handles.extend(file.is_some().then_some(Named { path, mode, slot }));
+            handles.extend(file.is_ok().then_some(Named { path, mode, slot }));
         }
         renamed
     }
 
-    fn on_remove(&self, path: &Path) -> io::Result<()> {
-        self.inner.remove(path)?;
-        // A later file may get this name.
-        let mut handles = self.handles.lock().unwrap_or_else(PoisonError::into_inner);
-        handles.retain(|handle| handle.path != path);
-        Ok(())
+    fn on_remove(&self, path: &Path) {
+        self.close(|open| open == path, "it was removed");
     }
 
     fn on_lock(&self, path: &Path) -> io::Result<Box<dyn VfsLock>> {
@@ -126,12 +130,8 @@ struct Handle(Arc<Slot>);
 impl Handle {
     fn with<T>(&self, call: impl FnOnce(&dyn VfsFile) -> io::Result<T>) -> io::Result<T> {
         let file = self.0.read().unwrap_or_else(PoisonError::into_inner);
-        let closed = || {
-            io::Error::other(
-                "the file is closed: its directory was released, or a rename has replaced it or failed to reopen it",
-            )
-        };
-        call(file.as_deref().ok_or_else(closed)?)
+        let closed = |reason| io::Error::other(format!("the file is closed, because {reason}"));
+        call(file.as_deref().map_err(closed)?)
     }
 }
 

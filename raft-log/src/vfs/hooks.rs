@@ -23,10 +23,8 @@ pub trait Hooks: Clone + fmt::Debug + Send + Sync + 'static {
         self.inner().rename(from, to)
     }
 
-    /// Replaces [`Vfs::remove`].
-    fn on_remove(&self, path: &Path) -> io::Result<()> {
-        self.inner().remove(path)
-    }
+    /// Runs just before a file is removed.
+    fn on_remove(&self, _: &Path) {}
 
     /// Replaces [`Vfs::create_dir_all`].
     fn on_create_dir_all(&self, path: &Path) -> io::Result<()> {
@@ -76,7 +74,13 @@ impl<H: Hooks> Vfs for H {
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        self.on_remove(path)
+        self.on_remove(path);
+        self.inner().remove(path)
+    }
+
+    fn try_remove(&self, path: &Path) -> io::Result<()> {
+        self.on_remove(path);
+        self.inner().try_remove(path)
     }
 
     fn removes_open_files(&self) -> bool {

@@ -55,6 +55,12 @@ pub trait Vfs: fmt::Debug + Send + Sync + 'static {
     /// Removes a file. Durable only after [`Vfs::sync_dir`] of its parent.
     fn remove(&self, path: &Path) -> io::Result<()>;
 
+    /// As [`Vfs::remove`], without a wait for another program that holds the file. For callers that try again later.
+    #[doc(hidden)]
+    fn try_remove(&self, path: &Path) -> io::Result<()> {
+        self.remove(path)
+    }
+
     /// Whether a file may be removed while it is open. If not, callers close it first where they can.
     #[doc(hidden)]
     fn removes_open_files(&self) -> bool {

@@ -78,6 +78,17 @@ mod imp {
         file.write_all_at(buf, offset)
     }
 
+    /// Whether a call failed because another program has its file open, which only happens on Windows.
+    #[must_use]
+    pub fn is_held(_: &io::Error) -> bool {
+        false
+    }
+
+    /// Repeats a call for a while if that may be why it fails.
+    pub fn retried<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+        call()
+    }
+
     /// The most files that the process may have open; `None` without a limit.
     #[must_use]
     pub fn open_files_max() -> Option<u64> {
@@ -143,6 +154,29 @@ mod imp {
             }
         }
         Ok(())
+    }
+
+    /// `ERROR_SHARING_VIOLATION`, `ERROR_LOCK_VIOLATION`, `ERROR_DELETE_PENDING` or `ERROR_USER_MAPPED_FILE`.
+    #[must_use]
+    pub fn is_held(error: &io::Error) -> bool {
+        matches!(error.raw_os_error(), Some(32 | 33 | 303 | 1224))
+    }
+
+    /// The pauses add up to 1.4 s. The open target of a rename shows as `ERROR_ACCESS_DENIED`.
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "nothing says when the other program closes the file"
+    )]
+    pub fn retried<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+        for attempt in 1..=10 {
+            match call() {
+                Err(error) if is_held(&error) || error.raw_os_error() == Some(5) => {
+                    std::thread::sleep(std::time::Duration::from_millis(25 * attempt));
+                }
+                result => return result,
+            }
+        }
+        call()
     }
 
     #[must_use]

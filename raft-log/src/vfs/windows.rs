@@ -1,13 +1,12 @@
 //! The file system of Windows, by `std`.
 //!
 //! - A sync is `FlushFileBuffers`, which also flushes the drive's cache. A directory is flushed in the same way.
-//! - Files are closed for a rename, and before a removal unless a reader still has them. They are opened with `FILE_SHARE_DELETE`, so such a
-//!   removal succeeds too.
+//! - Files are closed for a rename or a removal. No other program can remove a file that is open for writing.
 //! - The end of a lock closes the files below its directory, also if the program still has a closed log or database.
 //! - Virus scanners and indexers open new files for a moment, and may not share them. So opens, renames and removals are retried.
 //! - New files inherit the access rights of their directory.
 //!
-//! Nothing is pinned or tracked: NTFS refuses to move a directory that has open files.
+//! So nothing is pinned or tracked.
 #![expect(
     clippy::disallowed_methods,
     reason = "this is the module that all file access goes through, and it times its syncs"
@@ -22,17 +21,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::closing::ClosingFs;
-use super::os::{self, cannot_have_changed, parent_of};
+use super::os::{self, cannot_have_changed, parent_of, retried};
 use super::{Hooks, OpenMode, Vfs, VfsFile, VfsLock};
 use crate::sort::ColdSort;
 
-/// `ERROR_ACCESS_DENIED`, `ERROR_SHARING_VIOLATION`, `ERROR_LOCK_VIOLATION`, `ERROR_DELETE_PENDING` and `ERROR_USER_MAPPED_FILE`.
-const HELD: [i32; 5] = [5, 32, 33, 303, 1224];
+/// Without `FILE_SHARE_DELETE`, so that no other program can remove or move the file, or a directory above it.
+const FILE_SHARE_READ_WRITE: u32 = 3;
 /// `ERROR_INVALID_FUNCTION`, `ERROR_NOT_SUPPORTED` and `ERROR_INVALID_PARAMETER`.
 const UNSUPPORTED: [i32; 3] = [1, 50, 87];
-/// The pauses grow by this step, and add up to 1.4 s.
-const RETRY_STEP: Duration = Duration::from_millis(25);
-const RETRIES: u32 = 10;
 /// Lets `CreateFileW` open a directory.
 const FILE_FLAG_BACKUP_SEMANTICS: u32 = 0x0200_0000;
 /// A flush needs either right. Users have only the second in the root of a drive.
@@ -148,27 +144,10 @@ impl Hooks for RealFs {
     }
 }
 
-fn is_one_of(error: &io::Error, codes: &[i32]) -> bool {
-    error
-        .raw_os_error()
-        .is_some_and(|code| codes.contains(&code))
-}
-
-/// Repeats a call while another program may hold its file.
-fn retried<T>(call: impl Fn() -> io::Result<T>) -> io::Result<T> {
-    for attempt in 1..=RETRIES {
-        match call() {
-            Err(error) if is_one_of(&error, &HELD) => std::thread::sleep(RETRY_STEP * attempt),
-            result => return result,
-        }
-    }
-    call()
-}
-
 /// Windows denies access to a directory where a file is expected, which no retry changes.
 fn on_file<T>(path: &Path, call: impl Fn() -> io::Result<T>) -> io::Result<T> {
     retried(|| match call() {
-        Err(error) if is_one_of(&error, &HELD) && path.is_dir() => {
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied && path.is_dir() => {
             Err(io::ErrorKind::IsADirectory.into())
         }
         result => result,
@@ -183,6 +162,9 @@ impl Vfs for Native {
         let mut options = OpenOptions::new();
         options.read(true).write(mode != OpenMode::Read);
         options.create_new(mode == OpenMode::CreateNew);
+        if mode != OpenMode::Read {
+            options.share_mode(FILE_SHARE_READ_WRITE);
+        }
         Ok(Box::new(NativeFile(on_file(path, || options.open(path))?)))
     }
 
@@ -192,6 +174,10 @@ impl Vfs for Native {
 
     fn remove(&self, path: &Path) -> io::Result<()> {
         on_file(path, || fs::remove_file(path))
+    }
+
+    fn try_remove(&self, path: &Path) -> io::Result<()> {
+        fs::remove_file(path)
     }
 
     fn removes_open_files(&self) -> bool {
@@ -239,11 +225,12 @@ impl Vfs for Native {
             options.custom_flags(FILE_FLAG_BACKUP_SEMANTICS).open(path)
         };
         let dir = open(FILE_ADD_FILE).or_else(|_| open(FILE_ADD_SUBDIRECTORY))?;
-        dir.sync_all()
-            .map_err(|error| match is_one_of(&error, &UNSUPPORTED) {
+        dir.sync_all().map_err(|error| {
+            match UNSUPPORTED.map(Some).contains(&error.raw_os_error()) {
                 true => os::cannot_sync_dirs(&error),
                 false => error,
-            })
+            }
+        })
     }
 
     fn absolute(&self, path: &Path) -> io::Result<PathBuf> {
@@ -259,8 +246,6 @@ impl Vfs for Native {
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn VfsLock>> {
-        // Without `FILE_SHARE_DELETE`, so that nobody can remove or move it, or a directory above it.
-        const FILE_SHARE_READ_WRITE: u32 = 3;
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true);
         options.share_mode(FILE_SHARE_READ_WRITE);

@@ -329,6 +329,42 @@ fn handles_of_a_closed_database_do_not_obstruct_its_next_owner() {
     fs::remove_dir_all(&moved).unwrap();
 }
 
+#[cfg(windows)]
+#[test]
+fn old_files_that_another_program_holds_stop_nothing_and_live_ones_cannot_be_deleted() {
+    use std::os::windows::fs::OpenOptionsExt;
+    let dir = tempfile::tempdir().unwrap();
+    let db = Db::options()
+        .history(flotilla::Keep::None)
+        .open(&dir)
+        .unwrap();
+    let paths = |extension: &str| {
+        let entries = ["log", "engine/4"].map(|name| fs::read_dir(dir.path().join(name)).unwrap());
+        let paths = entries
+            .into_iter()
+            .flatten()
+            .map(|entry| entry.unwrap().path());
+        Vec::from_iter(paths.filter(|path| path.extension().is_some_and(|own| own == extension)))
+    };
+    let rewrite = |value| {
+        db.put("a", [value; 2_000]).unwrap();
+        db.shrink().unwrap();
+    };
+    rewrite(0);
+    let (old, mut options) = (
+        [paths("seg"), paths("tab")].concat(),
+        fs::OpenOptions::new(),
+    );
+    assert!(fs::remove_file(&old[0]).is_err());
+    options.read(true).share_mode(3);
+    let held: Vec<_> = old.iter().map(|path| options.open(path).unwrap()).collect();
+    (1..3).for_each(rewrite);
+    drop(held);
+    (3..5).for_each(rewrite);
+    assert!(!old[0].exists());
+    assert_eq!(db.get("a").unwrap().unwrap()[0], 4);
+}
+
 /// As a virus scanner does, a thread opens each file of the directory for a moment, and shares it only for reading and writing.
 #[cfg(windows)]
 #[test]

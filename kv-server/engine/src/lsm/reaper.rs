@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use raft_log::vfs::{OpenMode, SHORTEN_PAUSE, VfsFile, shorten};
 
-use super::files::{Files, remove};
+use super::files::Files;
 use super::memtable::Rows;
 use super::table::Table;
 
@@ -54,11 +54,12 @@ impl Reaper {
                     && files.vfs.removes_open_files()
                     && self.shortening.len() < SHORTENING_MAX;
                 let file = has_time.then(|| files.vfs.open(&path, OpenMode::ReadWrite));
-                match remove(&*files.vfs, &path) {
+                match files.vfs.try_remove(&path) {
                     Ok(()) => self.shortening.extend(file.and_then(Result::ok)),
+                    Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
                     Err(error) => {
                         if !std::mem::replace(&mut self.is_failing, true) {
-                            tracing::warn!(%error, "cannot remove an unused file; retrying later");
+                            tracing::warn!(%error, path = %path.display(), "cannot remove an unused file; retrying later");
                         }
                         self.paths.push(path);
                         self.retry_at = now + RETRY_PAUSE;

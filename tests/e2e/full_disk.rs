@@ -16,6 +16,7 @@ use kv_server::pb::etcdserverpb::{self as pb, kv_client::KvClient};
 use crate::consul::{served, until};
 use crate::ranged::fleet::Ended;
 use crate::server::take_all;
+use crate::sql::uploads::free_mib;
 use crate::{auth, binary};
 
 /// The first refusals end when the log has dropped its old entries. After this long, the disk stays full.
@@ -507,6 +508,12 @@ fn update_that_does_not_fit_changes_nothing_and_frees_its_space() {
             if is_accepted(written) { count } else { 0 }
         };
         assert_eq!((write(0, 200), db.count(..).unwrap()), (0, 0));
+        // A transaction that follows at once must not keep its predecessor's files.
+        for _ in 0..5 {
+            assert_eq!(write(0, 200), 0);
+            let _next = db.begin_exclusive().unwrap();
+            until("free space", || free_mib(&disk) > 80);
+        }
         let mut count = write(0, 20);
         assert!(count > 0, "values of {value_bytes} bytes");
         for megabytes in [40, 20, 10, 10, 5, 5, 5] {

@@ -11,7 +11,7 @@ mod locks;
 mod page;
 mod protocol;
 mod shell;
-mod uploads;
+pub(crate) mod uploads;
 mod users;
 
 use flotilla_tests::process::{Server, Setup};

@@ -22,7 +22,7 @@ fn insert(rows: u32) -> Vec<u8> {
     ))
 }
 
-fn free_mib(disk: &SmallDisk) -> u64 {
+pub(crate) fn free_mib(disk: &SmallDisk) -> u64 {
     let space = rustix::fs::statvfs(disk.path()).unwrap();
     (space.f_bavail * space.f_frsize) >> 20
 }

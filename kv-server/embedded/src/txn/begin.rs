@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::Txn;
 use super::exclusive::{Exclusive, Scope, locked, now};
+use crate::room::{PAUSE, PAUSES_MAX, sleep};
 use crate::shared::Turns;
 use crate::snapshot::Snapshot;
 use crate::{Db, Error, ErrorKind, Result};
@@ -102,6 +103,11 @@ impl Db {
     pub fn begin_exclusive(&self) -> Result<Txn> {
         self.require_level()?;
         let lock = Arc::new(Mutex::new(Some(Exclusive::take(self, true)?)));
+        // The transaction may need the space that its predecessor is giving back.
+        for _ in (0..PAUSES_MAX).take_while(|_| self.store().would_pin_draft()) {
+            self.shared().check()?;
+            sleep(PAUSE);
+        }
         Ok(Txn::new(self, self.snapshot()?, Some(lock), true))
     }
 

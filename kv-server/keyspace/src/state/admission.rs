@@ -425,9 +425,20 @@ impl Store {
     #[must_use]
     pub fn is_freeing_space(&self) -> bool {
         self.finished_compact_revision() < self.compact_revision()
-            || (self.write_lock().foreign()).is_some_and(|lock| lock.pieces > 0)
-            || !self.sweeps.counts().is_empty()
+            || self.is_dropping_draft()
             || matches!(self.engine().is_reclaiming(), Ok(true))
+    }
+
+    /// Whether a snapshot taken now would keep a finished draft on a disk where its size matters.
+    #[must_use]
+    pub fn would_pin_draft(&self) -> bool {
+        self.is_dropping_draft()
+            && (self.engine().room_for_writes()).is_some_and(|room| room / 8 < self.engine_bytes())
+    }
+
+    fn is_dropping_draft(&self) -> bool {
+        (self.write_lock().foreign()).is_some_and(|lock| lock.pieces > 0)
+            || !self.sweeps.counts().is_empty()
     }
 
     fn refusal(&self, op: &Op, fitting: usize, is_of_peer: bool) -> String {

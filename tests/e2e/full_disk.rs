@@ -520,14 +520,20 @@ fn update_that_does_not_fit_changes_nothing_and_frees_its_space() {
             count += write(count, megabytes);
             assert_eq!(rows.len().unwrap(), count);
         }
-        for _ in 0..10 {
+        // The deletion of a short row takes more space than the row, so a tenth of a million rows may not fit.
+        let mut part = count.div_ceil(10);
+        while count > 0 {
             let deleted = db.update(|txn| {
                 let rows = txn.map(ROWS)?;
-                (0..count.div_ceil(10)).try_for_each(|_| rows.pop_first().map(drop))
+                (0..part).try_for_each(|_| rows.pop_first().map(drop))
             });
-            deleted.unwrap();
+            match is_accepted(deleted) {
+                true => count = count.saturating_sub(part),
+                false if part > 20_000 => part /= 2,
+                false => panic!("no room to delete {part} values of {value_bytes} bytes"),
+            }
+            assert_eq!(rows.len().unwrap(), count);
         }
-        assert!(rows.is_empty().unwrap());
         until("room for another transaction", || write(0, 20) > 0);
     }
 }

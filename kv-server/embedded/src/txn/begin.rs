@@ -103,8 +103,8 @@ impl Db {
     pub fn begin_exclusive(&self) -> Result<Txn> {
         self.require_level()?;
         let lock = Arc::new(Mutex::new(Some(Exclusive::take(self, true)?)));
-        // The transaction may need the space that its predecessor is giving back.
-        for _ in (0..PAUSES_MAX).take_while(|_| self.store().would_pin_draft()) {
+        // The transaction may need the space that the engine is giving back.
+        for _ in (0..PAUSES_MAX).take_while(|_| self.store().would_pin_garbage()) {
             self.shared().check()?;
             sleep(PAUSE);
         }

@@ -241,7 +241,11 @@ impl Txn {
             }
         };
         let revision = match lock {
-            Some(lock) => lock.commit(&proposal),
+            Some(lock) => {
+                // Its snapshot keeps the tables that merges have replaced, and the commit may need their space.
+                let _kept = Some(self).filter(|txn| !txn.may_spill);
+                lock.commit(&proposal)
+            }
             None => self.db.commit(&proposal),
         };
         revision?.ok_or_else(conflict)

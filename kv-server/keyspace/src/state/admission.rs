@@ -429,11 +429,13 @@ impl Store {
             || matches!(self.engine().is_reclaiming(), Ok(true))
     }
 
-    /// Whether a snapshot taken now would keep a finished draft on a disk where its size matters.
+    /// Whether a snapshot taken now would keep tables that are about to go, on a disk where their size matters.
     #[must_use]
-    pub fn would_pin_draft(&self) -> bool {
-        self.is_dropping_draft()
-            && (self.engine().room_for_writes()).is_some_and(|room| room / 8 < self.engine_bytes())
+    pub fn would_pin_garbage(&self) -> bool {
+        let engine = self.engine();
+        let is_tight = |room: u64| room / 8 < engine.data_bytes();
+        (self.is_dropping_draft() && engine.room_for_writes().is_some_and(is_tight))
+            || (matches!(engine.is_reclaiming(), Ok(true)) && is_short_of_space(engine))
     }
 
     fn is_dropping_draft(&self) -> bool {

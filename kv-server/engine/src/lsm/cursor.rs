@@ -7,7 +7,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::keys::{compare, successor};
+use super::keys::{common, compare, head, successor};
 use super::memtable::{List, Memtable, Rows, Slot};
 use super::notes::{DEAD_ROWS_NOTED, Note};
 use super::run_cursor::{RunCursor, Scope};
@@ -58,10 +58,24 @@ enum Origin {
 
 struct Source {
     key: Vec<u8>,
+    /// The eight bytes of the key after the scope's common prefix, inverted in a backward scan. [`Cursor::sort`] sets them.
+    head: u64,
     origin: Origin,
 }
 
 impl Source {
+    /// Which of two sources the scan reaches first.
+    #[inline]
+    fn compare(&self, other: &Self, scope: &Scope) -> Ordering {
+        let by_keys = || match scope.is_backward {
+            true => compare(&other.key, &self.key),
+            false => compare(&self.key, &other.key),
+        };
+        let order = self.head.cmp(&other.head).then_with(by_keys);
+        debug_assert_eq!(order, by_keys());
+        order
+    }
+
     #[inline]
     fn is_parked(&self) -> bool {
         matches!(&self.origin, Origin::Run(run) if run.is_parked())
@@ -107,6 +121,8 @@ pub(super) type Row<'a> = (&'a [u8], Option<&'a [u8]>);
 /// After an error a cursor must not be used again.
 pub(super) struct Cursor {
     scope: Scope,
+    /// The length of the prefix that all keys of the scope share.
+    shared: usize,
     /// The oldest first.
     sources: Vec<Source>,
     /// The sources that have rows left, in the order of their keys, then the newest first.
@@ -151,8 +167,8 @@ impl Cursor {
                 });
                 let mut key = Vec::new();
                 if let Some(run) = RunCursor::new(run, &scope, start, &mut key) {
-                    let origin = Origin::Run(run);
-                    sources.push(Source { key, origin });
+                    let (head, origin) = (0, Origin::Run(run));
+                    sources.push(Source { key, head, origin });
                 }
             }
             for memtable in memtables {
@@ -172,6 +188,7 @@ impl Cursor {
                     let (rows, list) = (Arc::clone(&memtable.rows), Arc::clone(list));
                     sources.push(Source {
                         key: rows.row(current).0.to_vec(),
+                        head: 0,
                         origin: Origin::List {
                             rows,
                             list,
@@ -186,6 +203,7 @@ impl Cursor {
             }
         }
         let mut cursor = Self {
+            shared: to.map_or(0, |to| common(from, to)),
             scope,
             order: (0..sources.len()).collect(),
             sources,
@@ -213,14 +231,12 @@ impl Cursor {
     #[inline]
     fn sort(&mut self, mut at: usize) {
         let moved = self.order[at];
-        let key = &self.sources[moved].key;
+        let source = &mut self.sources[moved];
+        let head = head(&source.key[self.shared..]);
+        source.head = if self.scope.is_backward { !head } else { head };
+        let source = &self.sources[moved];
         while let Some(&next) = self.order.get(at + 1) {
-            let order = compare(key, &self.sources[next].key);
-            let order = if self.scope.is_backward {
-                order.reverse()
-            } else {
-                order
-            };
+            let order = source.compare(&self.sources[next], &self.scope);
             if order.then(next.cmp(&moved)) == Ordering::Less {
                 break;
             }
@@ -236,14 +252,8 @@ impl Cursor {
     /// Completes [`Cursor::sort`] by a binary search. The position `at` is vacant.
     #[inline(never)]
     fn insert_far(&mut self, at: usize, moved: usize) {
-        let key = &self.sources[moved].key;
         let before = self.order[at + 1..].partition_point(|&other| {
-            let order = compare(&self.sources[other].key, key);
-            let order = if self.scope.is_backward {
-                order.reverse()
-            } else {
-                order
-            };
+            let order = self.sources[other].compare(&self.sources[moved], &self.scope);
             order.then(moved.cmp(&other)).is_lt()
         });
         self.order.copy_within(at + 1..at + 1 + before, at);
@@ -322,7 +332,7 @@ impl Cursor {
                 continue;
             }
             match self.order.get(1) {
-                Some(&second) if compare(&self.sources[second].key, &source.key).is_eq() => {
+                Some(&second) if self.sources[second].compare(source, &self.scope).is_eq() => {
                     if self.sources[second].is_parked() {
                         self.unpark(1)?;
                     } else {

@@ -63,7 +63,7 @@ pub(crate) struct Keyspace {
     pub(crate) waiting: crate::stuck::Waiting,
     pub(crate) submitted: Arc<SubmitOrder>,
     pub(crate) streak: Mutex<Streak>,
-    pub(crate) turns: crate::shared::Turns,
+    pub(crate) turns: crate::turns::Turns,
     /// The keys whose deadline passed while the database was closed are deleted.
     pub(crate) has_expired: AtomicBool,
 }

@@ -100,6 +100,7 @@ pub mod sql;
 mod stats;
 mod stuck;
 mod sync;
+mod turns;
 mod txn;
 mod watch;
 

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread;
 use std::time::Duration;
 
@@ -16,6 +16,7 @@ use tempfile::TempDir;
 use crate::held::Held;
 use crate::keyspaces::Keyspaces;
 use crate::options::{OnFailure, Options};
+use crate::turns::Turns;
 use crate::{Error, ErrorKind, Result};
 
 /// The node ends with the last handle.
@@ -289,41 +290,5 @@ impl Drop for Shared {
         } else {
             end();
         }
-    }
-}
-
-/// The longest wait for a turn. A transaction that holds one may itself wait for another transaction.
-const TURN_WAIT: Duration = Duration::from_secs(1);
-
-/// Transactions that met a conflict take turns, so that of two that fight one goes on.
-#[derive(Debug, Default)]
-pub(crate) struct Turns {
-    is_taken: Mutex<bool>,
-    free: Condvar,
-}
-
-/// Ends when it is dropped.
-pub(crate) struct Turn<'a>(&'a Turns);
-
-impl Turns {
-    /// Waits for the turn; none when that takes too long.
-    pub(crate) fn take(&self) -> Option<Turn<'_>> {
-        let is_taken = self.lock();
-        let waited = self
-            .free
-            .wait_timeout_while(is_taken, TURN_WAIT, |is_taken| *is_taken);
-        let (mut is_taken, _) = waited.unwrap_or_else(PoisonError::into_inner);
-        (!std::mem::replace(&mut *is_taken, true)).then(|| Turn(self))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, bool> {
-        self.is_taken.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl Drop for Turn<'_> {
-    fn drop(&mut self) {
-        *self.0.lock() = false;
-        self.0.free.notify_one();
     }
 }

@@ -8,8 +8,8 @@ use std::time::Duration;
 use super::Txn;
 use super::exclusive::{Exclusive, Scope, locked, now};
 use crate::room::{PAUSE, PAUSES_MAX, sleep};
-use crate::shared::Turns;
 use crate::snapshot::Snapshot;
+use crate::turns::Turns;
 use crate::{Db, Error, ErrorKind, Result};
 
 /// How often a transaction is tried.

@@ -1,4 +1,4 @@
-//! Every relative link in the documents leads to a file, and to a heading of it.
+//! Every relative link in the documents leads to a file, and to a heading or a function of it.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -44,6 +44,44 @@ fn broken(path: &Path) -> Vec<String> {
     broken
         .map(|target| format!("{}: {target}", path.display()))
         .collect()
+}
+
+/// The links like ``[`Type::name`](file.rs)`` in a page, each with whether that file has the function, and names its type.
+fn functions(path: &Path) -> Vec<(String, bool)> {
+    let page = fs::read_to_string(path).unwrap();
+    let links = prose(&page).flat_map(|line| line.split("[`").skip(1));
+    let check = |link: &str| {
+        let (name, rest) = link.split_once("`](")?;
+        let (owner, function) = name.rsplit_once("::")?;
+        let file = rest.split_once(')')?.0;
+        let file = file.ends_with(".rs").then_some(file)?;
+        let source = fs::read_to_string(path.parent()?.join(file)).unwrap_or_default();
+        let is_defined = ['(', '<'].map(|next| source.contains(&format!("fn {function}{next}")));
+        let implements = |line: &str| line.starts_with("impl") && line.contains(owner);
+        let is_found = is_defined.contains(&true) && source.lines().any(implements);
+        Some((name.to_owned(), is_found))
+    };
+    links.filter_map(check).collect()
+}
+
+#[test]
+fn tour_leads_to_its_functions() {
+    let links = functions(&crate::workspace().join("docs/internals/tour.md"));
+    let lost: Vec<_> = links.iter().filter(|(_, is_found)| !is_found).collect();
+    assert!(links.len() > 15 && lost.is_empty(), "{lost:?}");
+}
+
+#[test]
+fn renamed_function_or_type_is_found() {
+    let dir = tempfile::tempdir().unwrap();
+    let (path, source) = (
+        dir.path().join("a.md"),
+        "impl A {\n    fn put(&self) {}\n}\n",
+    );
+    fs::write(dir.path().join("a.rs"), source).unwrap();
+    fs::write(&path, "[`A::put`](a.rs) [`A::pu`](a.rs) [`B::put`](a.rs)").unwrap();
+    let found: Vec<_> = functions(&path).iter().map(|link| link.1).collect();
+    assert_eq!(found, [true, false, false]);
 }
 
 #[test]

@@ -39,3 +39,10 @@ fn manual_stays_short() {
         "{words} words: move details to docs/reference"
     );
 }
+
+#[test]
+fn architecture_stays_a_map() {
+    let text = std::fs::read_to_string(workspace().join("ARCHITECTURE.md")).unwrap();
+    let words = text.split_whitespace().count();
+    assert!(words <= 1_600, "{words} words: move details to the modules");
+}

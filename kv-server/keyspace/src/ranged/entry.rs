@@ -6,7 +6,7 @@ use multiraft::ranged::{Attempt, Change, Command, Record, Span, Split, Timestamp
 use prost::Message;
 use raft_log::{GroupId, NodeId, Term};
 
-use super::merge::Step;
+use super::command::Fields;
 use super::piece::{KEY_BYTES_MAX, Piece, PieceBuilder};
 use flotilla_proto::range::{self as pb, command::Op};
 
@@ -133,68 +133,6 @@ pub fn encode_check(term: Term) -> Bytes {
     pb::Check { term, compare }.encode_to_vec().into()
 }
 
-/// Describes an entry of a range for people. None if this version has no such entry.
-#[doc(hidden)]
-#[must_use]
-pub fn describe(payload: &Bytes, shown: fn(&[u8]) -> String) -> Option<String> {
-    let interval = |span: pb::Span| format!("{} to {}", shown(&span.start), shown(&span.end));
-    let keys = |changes: &[pb::Change]| {
-        let first = changes.first().map_or(&[][..], |change| &change.key);
-        format!("{} keys from {}", changes.len(), shown(first))
-    };
-    let outcome = |is_committed| if is_committed { "committed" } else { "aborted" };
-    let at = |attempt: Option<pb::Attempt>| attempt.unwrap_or_default().timestamp;
-    if let Some(op) = pb::Command::decode(payload.clone()).ok()?.op {
-        return Some(match op {
-            Op::Begin(span) => format!("start the range {}", interval(span)),
-            Op::Write(op) => format!("write {} at {}", keys(&op.changes), op.timestamp),
-            Op::Stage(op) => format!(
-                "write intents for {} at {}",
-                keys(&op.changes),
-                at(op.attempt)
-            ),
-            Op::Decide(op) => format!(
-                "record transaction {} as {}",
-                at(op.attempt),
-                outcome(op.committed)
-            ),
-            Op::Settle(op) => format!(
-                "resolve the intents of {} as {}",
-                op.timestamp,
-                outcome(op.committed)
-            ),
-            Op::Forget(op) => format!("remove the record of transaction {}", op.timestamp),
-            Op::Fail(op) => format!("record a failed request at {}", op.timestamp),
-            Op::Trim(op) => format!("expire the history below {}", op.floor),
-            Op::Split(op) => format!("split off range {} at {}", op.range, shown(&op.key)),
-            Op::EndSplit(range) => format!("finish the split of range {range}"),
-            Op::Reserve(edge) => format!("reserve timestamps up to {edge}"),
-        });
-    }
-    if let Some(op) = Bulk::decode(payload.clone()).ok().and_then(|bulk| bulk.op) {
-        return Some(match op {
-            BulkOp::Upload(op) => format!("add {} bytes to upload {}", op.piece.len(), op.number),
-            BulkOp::Adopt(op) => format!("commit upload {} of {} keys", op.id, op.keys),
-            BulkOp::Fold(id) => format!("turn a piece of upload {id} into versions"),
-            BulkOp::Discard(id) => format!("discard pieces of upload {id}"),
-            BulkOp::Write(op) => format!("write {} bytes of keys at {}", op.piece.len(), op.number),
-        });
-    }
-    if let Some(step) = Step::of(payload) {
-        return Some(match *step {
-            Step::Seal(into) => format!("seal the range for a merge into range {}", into.range),
-            Step::Unseal(range) => format!("cancel the merge into range {range}"),
-            Step::Load(page) => format!("load {} rows of a merge", page.rows.len()),
-            Step::Loaded(_) => "finish loading a merge".to_owned(),
-        });
-    }
-    if pb::Check::decode(payload.clone()).is_ok_and(|check| check.compare) {
-        return Some("compare the states of the replicas".to_owned());
-    }
-    let erased = pb::Erase::decode(payload.clone()).ok()?.span?;
-    Some(format!("erase {}", interval(erased)))
-}
-
 fn whole(term: Term, op: Op) -> Bytes {
     let (term, op) = (term.0, Some(op));
     pb::Command { term, op }.encode_to_vec().into()
@@ -203,16 +141,7 @@ fn whole(term: Term, op: Op) -> Bytes {
 /// A write with so many keys is cheaper as a piece. The host thread applies a piece, so it must not be a large entry.
 const PACKED_KEYS: std::ops::RangeInclusive<usize> = 128..=4_000;
 
-/// An entry in the place of a `Command`, from the level `UPLOADS` on.
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct Bulk {
-    #[prost(uint64, tag = "1")]
-    term: u64,
-    #[prost(oneof = "BulkOp", tags = "110, 111, 112, 113, 114")]
-    pub(super) op: Option<BulkOp>,
-}
-
-/// An entry about pieces.
+/// An entry about pieces, from the level `UPLOADS` on.
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum BulkOp {
     /// Adds a piece to an open upload, or starts one.
@@ -296,17 +225,13 @@ impl BulkOp {
         }))
     }
 
-    /// Whether an entry of a range is about pieces.
-    pub(crate) fn is_in(payload: &Bytes) -> bool {
-        Bulk::decode(payload.clone()).is_ok_and(|entry| entry.op.is_some())
-    }
-
     /// The entry as the log has it.
     #[must_use]
     pub fn in_term(self, term: Term) -> Bytes {
-        Bulk {
+        Fields {
             term: term.0,
-            op: Some(self),
+            bulk: Some(self),
+            ..Fields::default()
         }
         .encode_to_vec()
         .into()

@@ -6,7 +6,7 @@ use prost::Message;
 use super::extents::Extent;
 use super::piece::Piece;
 use super::versions::Live;
-use super::{codec, entry, expiring, merge, wire};
+use super::{RangeCommand, codec, expiring, wire};
 use flotilla_proto::v1 as pb;
 use multiraft::ranged::Timestamp;
 
@@ -20,8 +20,7 @@ pub(crate) fn records(data: &Bytes) {
     let _ = Piece::decode(data.clone()).map(|piece| (piece.writes().count(), piece.span()));
     let _ = expiring::has_expired(data, Timestamp(1));
     let _ = expiring::without_header(data.clone());
-    let _ = entry::BulkOp::is_in(data);
-    let _ = merge::Step::of(data);
+    let _ = RangeCommand::decode(data).map(|(_, command)| command.passes_full_disk());
     let _ = pb::Result::decode(data.clone()).map(wire::outcome);
     if let Ok(Ok(operation)) = pb::Operation::decode(data.clone()).map(wire::operation) {
         assert_eq!(wire::operation(wire::send(&operation)), Ok(operation));

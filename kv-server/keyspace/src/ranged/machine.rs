@@ -1,6 +1,7 @@
 //! The state machine of a range: the only writer of its state. Driven by the host thread.
 
 mod bulk;
+mod dispatch;
 mod expiry;
 mod large;
 mod merging;
@@ -14,19 +15,19 @@ use multiraft::ranged::upload;
 use multiraft::ranged::{
     Keys, RequestName, RequestRow, RequestState, Span, Split, Standing, Timestamp,
 };
-use prost::Message;
 use raft_log::GroupId;
 use raft_node::core::Membership;
 use raft_node::{Applied, ApplyError, Entry, EntryKind, Index, Pause, StateMachine, TickContext};
 
+use self::dispatch::{Batch, Progress};
 use self::expiry::Expiry;
 use self::large::Large;
 use self::snapshots::Install;
 use super::attempts::{self, Attempts, to_attempt};
 use super::codec::{self, RangeMeta};
-use super::entry::{Bulk, to_split};
+use super::command::RangeCommand;
+use super::entry::to_split;
 use super::home::Rows;
-use super::merge::{MergeBug, Step};
 use super::store::RangeStore;
 use super::versions::{self, Live, Versions};
 use super::{AFTER_SPLIT, MAP_GROUP};
@@ -41,7 +42,7 @@ use crate::state::types::{CommandOutput, CommandResult};
 use crate::state::{damage, floors};
 use crate::testing::{Bug, bug};
 use flotilla_engine::{Change, Encoded, Engine, EngineError, Trouble};
-use flotilla_proto::range::{self as pb, Command, Request, command::Op};
+use flotilla_proto::range::{self as pb, Request, command::Op};
 
 /// A write with fewer keys looks each of them up. A search of its interval may have to pass many tombstones.
 const BULK_KEYS_MIN: usize = if cfg!(test) { 2 } else { 1_024 };
@@ -151,10 +152,10 @@ impl RangeMachine {
         }
         let commands = entries
             .iter()
-            .map(|entry| Command::decode(entry.payload.clone()));
-        let changes = commands.flatten().flat_map(|command| match command.op {
-            Some(Op::Write(write)) => write.changes,
-            Some(Op::Stage(stage)) => stage.changes,
+            .flat_map(|entry| RangeCommand::decode(&entry.payload));
+        let changes = commands.flat_map(|(_, command)| match command {
+            RangeCommand::Transaction(Op::Write(write)) => write.changes,
+            RangeCommand::Transaction(Op::Stage(stage)) => stage.changes,
             _ => Vec::new(),
         });
         let (engine, keys) = (Arc::clone(&self.engine), self.meta.keys());
@@ -506,106 +507,32 @@ impl StateMachine for RangeMachine {
             return Ok(rows.unwrap_or(0));
         }
         self.read_ahead(entries, self.large.keys_max);
-        let (mut changes, mut keys, mut bulk_rows) = (Changes::new(), 0, 0);
-        let (shape, mut has_written) = ((self.meta.split_at, self.meta.seal), false);
+        let (mut batch, shape) = (Batch::default(), (self.meta.split_at, self.meta.seal));
         for entry in entries {
             assert_eq!(
                 entry.index,
                 self.meta.index.next(),
                 "entries are applied in order"
             );
-            let (mut did, mut is_check) = (false, false);
+            let mut has_effect = false;
             if entry.kind == EntryKind::Config {
                 let membership = membership.expect("a membership comes with each change of it");
                 self.meta.membership = Some((entry.index, membership.clone()));
             } else if !entry.payload.is_empty() {
-                let unknown = |what: String| {
-                    let index = entry.index;
-                    let text = format!(
-                        "entry {index} is not a command that this version supports: {what}"
-                    );
-                    ApplyError(text.into())
-                };
-                let command = Command::decode(entry.payload.clone());
-                let command = command.map_err(|error| unknown(error.to_string()))?;
-                // Its leader judged by what it knew in that term.
-                let is_in_time = command.term == entry.term.0 || bug(Bug::OtherTermApplies);
-                let step = command
-                    .op
-                    .is_none()
-                    .then(|| Step::of(&entry.payload))
-                    .flatten();
-                let is_open = !self.meta.is_sealed || MergeBug::SealedRangeWrites.is_on();
-                let is_in_time = is_in_time && (is_open || step.is_some());
-                keys += command.op.as_ref().map_or(0, |op| self.keys_of(op));
-                let bulk = command
-                    .op
-                    .is_none()
-                    .then(|| Bulk::decode(entry.payload.clone()).ok()?.op);
-                if let Some(op) = bulk.flatten() {
-                    if keys + bulk_rows > self.large.keys_max {
-                        break;
-                    }
-                    // It reads the engine, and so may the next entry, so it gets a batch of its own.
-                    if !changes.is_empty() {
-                        self.write(std::mem::take(&mut changes)).map_err(failed)?;
-                    }
-                    did = is_in_time && self.apply_bulk(op, &mut changes).map_err(failed)?;
-                    (self.meta.index, self.meta.term) = (entry.index, entry.term);
-                    outputs.push(Ok(CommandResult::Range(did)));
-                    bulk_rows += changes.len();
-                    self.write(std::mem::take(&mut changes)).map_err(failed)?;
-                    continue;
+                match self.dispatch(entry, entry.index == entries[0].index, &mut batch)? {
+                    Progress::Applied(result) => has_effect = result,
+                    Progress::NextCall => break,
+                    Progress::InBackground => return Ok(0),
                 }
-                did = match command.op {
-                    // Each step of a merge starts a batch, which bounds the rows of one call.
-                    None if step.is_some() && entry.index != entries[0].index => break,
-                    None if step.is_some() => {
-                        is_in_time && step.is_some_and(|step| self.merge(*step, &mut changes))
-                    }
-                    Some(op) if is_in_time && keys > self.large.keys_max => {
-                        if entry.index != entries[0].index {
-                            break;
-                        }
-                        self.start_large(op, entry);
-                        return Ok(0);
-                    }
-                    Some(op) => is_in_time && self.carry_out(op, &mut changes)?,
-                    None if pb::Check::decode(entry.payload.clone())
-                        .is_ok_and(|check| check.compare) =>
-                    {
-                        is_check = is_in_time;
-                        is_in_time
-                    }
-                    None => {
-                        let erase = pb::Erase::decode(entry.payload.clone()).unwrap_or_default();
-                        let pb::Span { start, end } = erase
-                            .span
-                            .ok_or_else(|| unknown("it has no operation".to_owned()))?;
-                        let (span, floor) = (Span { start, end }, Timestamp(erase.floor));
-                        self.has_removed = true;
-                        is_in_time && self.erase(&span, floor, &mut changes).map_err(failed)?
-                    }
-                };
-            }
-            if self.erase_from.is_some() {
-                break;
             }
             (self.meta.index, self.meta.term) = (entry.index, entry.term);
-            outputs.push(Ok(CommandResult::Range(did)));
-            if is_check {
-                has_written |= !changes.is_empty();
-                self.write(std::mem::take(&mut changes)).map_err(failed)?;
-                self.store
-                    .check()
-                    .map_err(|error| ApplyError(error.to_string().into()))?;
-            }
+            outputs.push(Ok(CommandResult::Range(has_effect)));
         }
-        has_written |= !changes.is_empty();
+        let has_written = batch.has_written || !batch.changes.is_empty();
         let is_told = shape != (self.meta.split_at, self.meta.seal)
             || (self.group == MAP_GROUP && has_written);
-        let rows = changes.len() + bulk_rows;
-        self.write(changes).map_err(failed)?;
+        let rows = batch.changes.len() + batch.bulk_rows;
+        self.write(batch.changes).map_err(failed)?;
         self.reclaim();
         if is_told {
             self.store.tell();

@@ -12,6 +12,7 @@ use raft_log::Term;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::codec::{self, RangeMeta};
+use super::command::{Fields, RangeCommand};
 use super::expiring::{has_expired, without_header};
 use super::extents::Extent;
 use super::versions::Live;
@@ -114,28 +115,23 @@ pub enum Step {
     Loaded(Summary),
 }
 
-/// A log entry in the place of a `flotilla.range.Command`.
-#[derive(Clone, PartialEq, Message)]
-struct Entry {
-    #[prost(uint64, tag = "1")]
-    term: u64,
-    #[prost(oneof = "Step", tags = "130, 131, 132, 133")]
-    step: Option<Step>,
-}
-
 impl Step {
     /// The step that a log entry holds.
     #[must_use]
     pub fn of(payload: &Bytes) -> Option<Box<Self>> {
-        Entry::decode(payload.clone()).ok()?.step.map(Box::new)
+        match RangeCommand::decode(payload) {
+            Ok((_, RangeCommand::Merge(step))) => Some(Box::new(step)),
+            _ => None,
+        }
     }
 
     /// The payload of its log entry, which does nothing in another term.
     #[must_use]
     pub fn into_payload(self, term: Term) -> Bytes {
-        Entry {
+        Fields {
             term: term.0,
-            step: Some(self),
+            merge: Some(self),
+            ..Fields::default()
         }
         .encode_to_vec()
         .into()
@@ -144,8 +140,8 @@ impl Step {
     /// Whether a log entry completes a merged range.
     #[must_use]
     pub fn completes(entry: &raft_node::Entry) -> bool {
-        let decoded = Entry::decode(entry.payload.clone()).unwrap_or_default();
-        decoded.term == entry.term.0 && matches!(decoded.step, Some(Self::Loaded(_)))
+        let decoded = RangeCommand::decode(&entry.payload);
+        matches!(decoded, Ok((term, RangeCommand::Merge(Self::Loaded(_)))) if term == entry.term.0)
     }
 }
 

@@ -10,6 +10,7 @@ mod admin;
 mod answer;
 mod attempts;
 mod codec;
+mod command;
 mod deletions;
 mod entry;
 mod expiring;
@@ -51,6 +52,7 @@ pub use crate::state::groups::{FIRST_RANGE, MAP_GROUP, is_range};
 pub use admin::RangedAdmin;
 pub use answer::Answer;
 pub(crate) use codec::RangeMeta;
+pub(crate) use command::RangeCommand;
 pub use entry::{encode, encode_check, encode_erase, encode_reservation};
 pub use feed::Feed;
 pub use keyspaces::*;
@@ -63,7 +65,8 @@ pub use transactions::{RangedBackend, RangedSource, RangedTransactions};
 pub use versions::convert;
 #[doc(hidden)]
 pub use {
-    entry::{BulkOp, describe},
+    command::describe,
+    entry::BulkOp,
     piece::{Piece, PieceBuilder, key_after},
     uploads::{Upload, UploadState, Uploads},
 };

@@ -7,9 +7,8 @@ use super::log_entry::{Action, Proposed, split_flat_txn};
 use crate::auth::sql::only_deletes;
 use crate::consul::{KeyVerb, Op as Remove, Operation, RestoreStep, Verb};
 use crate::mvcc::may_put;
-use crate::ranged::{BulkOp, DROPS};
+use crate::ranged::RangeCommand;
 use flotilla_proto::command::{Command, auth_command, command::Op};
-use flotilla_proto::range;
 
 /// True for a command that gives space back, whichever member it comes from: a compaction of the history, and where there is none a list
 /// that only removes. Of ranges, the entries that reads wait for are taken as well.
@@ -20,10 +19,7 @@ pub fn gives_space(payload: &Bytes) -> bool {
     }
     // No entry of a range is one of another keyspace: it begins with a number in the place of a message.
     let Ok(command) = Command::decode(payload.clone()) else {
-        let of_range = range::Command::decode(payload.clone());
-        let erases =
-            || range::Erase::decode(payload.clone()).is_ok_and(|erase| erase.span.is_some());
-        return of_range.is_ok_and(|command| command.op.map_or_else(erases, is_needed_by_range));
+        return RangeCommand::decode(payload).is_ok_and(|(_, command)| command.gives_space());
     };
     match command.op {
         Some(Op::Compact(_)) => true,
@@ -38,7 +34,6 @@ pub fn gives_space(payload: &Bytes) -> bool {
 /// that their proposer has checked against the free space (see `admission`).
 #[must_use]
 pub fn passes_full_disk(payload: &Bytes) -> bool {
-    use range::command::Op::{Fail, Stage, Write};
     if let Some((_, txn)) = split_flat_txn(payload) {
         return txn.puts == 0;
     }
@@ -57,39 +52,11 @@ pub fn passes_full_disk(payload: &Bytes) -> bool {
             _ => false,
         },
         Ok(_) => false,
-        Err(_) => range::Command::decode(payload.clone()).is_ok_and(|command| match command.op {
-            Some(op) => matches!(op, Write(_) | Stage(_) | Fail(_)),
-            // Deletes of many keys are pieces too, and a discard frees space.
-            None => BulkOp::is_in(payload),
-        }),
-    };
-    passes || gives_space(payload) || unseals(payload)
-}
-
-/// Whether an entry reopens a range after a cancelled merge. Reads and deletes wait for that.
-fn unseals(payload: &Bytes) -> bool {
-    #[derive(Message)]
-    struct Unseal {
-        #[prost(uint64, tag = "131")]
-        merge: u64,
-    }
-    Unseal::decode(payload.clone()).is_ok_and(|entry| entry.merge != 0)
-}
-
-fn is_needed_by_range(op: range::command::Op) -> bool {
-    use range::command::Op;
-    match op {
-        Op::Trim(_) | Op::Forget(_) => true,
-        // A read needs a timestamp, the bounds of its range, and the decisions of the transactions that it meets.
-        Op::Reserve(_) | Op::Begin(_) | Op::Decide(_) | Op::Settle(_) => true,
-        // The drop of a keyspace removes its rows from the map, and counts itself.
-        Op::Write(write) => {
-            let mut put = write.changes.iter().filter(|change| change.value.is_some());
-            let counts = put.next().is_some_and(|change| change.key == DROPS);
-            counts && put.next().is_none() && write.changes.len() > 1
+        Err(_) => {
+            return RangeCommand::decode(payload).is_ok_and(|(_, of)| of.passes_full_disk());
         }
-        Op::Stage(_) | Op::Fail(_) | Op::Split(_) | Op::EndSplit(_) => false,
-    }
+    };
+    passes || gives_space(payload)
 }
 
 fn removes(operation: &Operation) -> bool {
@@ -118,8 +85,9 @@ mod tests {
     use super::*;
     use crate::consul::{KeyOperation, Operations};
     use crate::mvcc::{call, stamp};
+    use crate::ranged::BulkOp;
     use flotilla_proto::command::Caller;
-    use flotilla_proto::etcdserverpb as pb;
+    use flotilla_proto::{etcdserverpb as pb, range};
 
     #[test]
     fn compaction_gives_space_whoever_asks_for_it_and_passes_it_on() {

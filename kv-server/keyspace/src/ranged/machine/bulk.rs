@@ -5,11 +5,11 @@ use std::ops::Range;
 use bytes::{Bytes, BytesMut};
 use multiraft::ranged::upload::{Adoption, Bug, is_on};
 use multiraft::ranged::{Span, Timestamp};
-use prost::Message;
 
 use super::{Changes, ROW_BYTES, RangeMachine};
 use crate::ranged::attempts::to_attempt;
 use crate::ranged::codec;
+use crate::ranged::command::RangeCommand;
 use crate::ranged::entry::{Adopt, BulkOp, Packed};
 use crate::ranged::extents::{self, Extent, Record};
 use crate::ranged::home::Rows;
@@ -20,7 +20,7 @@ use crate::state::codec::{FORMAT, PREFIX, RANGE_LIVE, RANGE_PAST, damaged};
 use crate::state::lookups::Lookups;
 use flotilla_engine::lsm::BulkRead;
 use flotilla_engine::{EngineError, Seeker, Snapshot};
-use flotilla_proto::range::{Command, command::Op};
+use flotilla_proto::range::command::Op;
 
 /// The pieces that one entry discards. All replicas must agree on it.
 const DISCARDED_PIECES: usize = if cfg!(test) { 2 } else { 1_000 };
@@ -102,23 +102,22 @@ impl RangeMachine {
         Adopt { id, keys, command }: Adopt,
         changes: &mut Changes,
     ) -> Result<bool, EngineError> {
-        let (at, ends, state, stage) =
-            match Command::decode(command).ok().and_then(|command| command.op) {
-                Some(Op::Write(write)) => {
-                    let at = Timestamp(write.timestamp);
-                    (at, write.changes, UploadState::Committed(at), None)
-                }
-                Some(Op::Stage(mut stage)) => {
-                    let attempt = to_attempt(stage.attempt.clone().unwrap_or_default());
-                    (
-                        attempt.at,
-                        std::mem::take(&mut stage.changes),
-                        UploadState::Adopted(attempt),
-                        Some(stage),
-                    )
-                }
-                _ => return Err(damaged("the adoption of an upload cannot be decoded")),
-            };
+        let (at, ends, state, stage) = match RangeCommand::decode(&command) {
+            Ok((_, RangeCommand::Transaction(Op::Write(write)))) => {
+                let at = Timestamp(write.timestamp);
+                (at, write.changes, UploadState::Committed(at), None)
+            }
+            Ok((_, RangeCommand::Transaction(Op::Stage(mut stage)))) => {
+                let attempt = to_attempt(stage.attempt.clone().unwrap_or_default());
+                (
+                    attempt.at,
+                    std::mem::take(&mut stage.changes),
+                    UploadState::Adopted(attempt),
+                    Some(stage),
+                )
+            }
+            _ => return Err(damaged("the adoption of an upload cannot be decoded")),
+        };
         let (id, uploads) = (Timestamp(id), &mut self.attempts.uploads);
         let Some(first) =
             (ends.first()).filter(|first| uploads.can_adopt(Adoption { id, keys }, &first.key))

@@ -186,10 +186,6 @@ impl Draws {
             .into()
     }
 
-    pub(super) fn hear_call(&self, call: &[u8]) {
-        self.hear(MarkedCall::decode(call).ok().and_then(|call| call.mark));
-    }
-
     /// A timestamp above which a range's leader may start to accept writes. It changes the oracle's mark, which costs every range a round.
     pub(super) async fn draw(&self) -> Option<Timestamp> {
         // A member alone need not ask anybody.

@@ -27,6 +27,7 @@ mod locks;
 mod map;
 mod oracle_calls;
 mod placement;
+mod requests;
 mod routing;
 mod seam;
 mod session_calls;
@@ -67,8 +68,6 @@ pub use disk::Disk;
 pub(crate) use executor::Executor;
 #[doc(hidden)]
 pub use keyspaces::cut::{Cut, CutError};
-pub(crate) use locks::LockOp;
-pub(crate) use placement::messages::PlacementOp;
 pub use seam::{Beginning, Member, Runtime, Store, Task, Timing, UploadPace};
 pub(crate) use survivor::missing_ranges;
 

@@ -3,88 +3,33 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use bytes::Bytes;
-use multiraft::forward::{CallReply, Calls};
+use multiraft::forward::CallReply;
 use multiraft::ranged::{Part, RequestName, Timestamp};
 use prost::Message;
 use raft_log::{GroupId, Index, NodeId};
 
-use super::batches::BatchCall;
-use super::uploads::UploadCall;
-use super::way::SurveyScope;
 use super::wire;
-use crate::ranged::advance::AdvanceCall;
-use crate::ranged::locks::LockCall;
-use crate::ranged::placement::messages::PlacementCall;
 use crate::ranged::{Held, Inner, Ranges, history};
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
-use flotilla_proto::backup::PeerCall;
 use flotilla_proto::peer::range_answer::Kind;
 use flotilla_proto::peer::range_call::Op;
-use flotilla_proto::peer::{
-    ChangesCall, CheckCall, DatabaseCall, MeasureCall, RangeAnswer, RangeCall, ReplicaReport,
-};
+use flotilla_proto::peer::{RangeAnswer, ReplicaReport};
 
-impl Calls for Ranges {
-    fn call(&self, group: GroupId, payload: Bytes, reply: CallReply) {
-        self.0.draws.hear_call(&payload);
-        let Ok(RangeCall {
-            op: Some(op),
-            range,
-        }) = RangeCall::decode(payload.clone())
-        else {
-            if let Ok(DatabaseCall {
-                op: Some(op),
-                range,
-            }) = DatabaseCall::decode(payload.clone())
-            {
-                return match BatchCall::decode(payload)
-                    .ok()
-                    .and_then(|call| call.request)
-                {
-                    Some(request) => self.answer_batch(group, range, request, reply),
-                    None => self.answer_database_call(group, range, op, reply),
-                };
-            }
-            if let Ok(call @ LockCall { op: Some(_), .. }) = LockCall::decode(payload.clone()) {
-                return self.0.answer_lock_call(call, reply);
-            }
-            if let Ok(ChangesCall {
-                read: Some(read),
-                range,
-            }) = ChangesCall::decode(payload.clone())
-            {
-                return self.answer_changes(group, range, read, reply);
-            }
-            if let Ok(CheckCall {
-                op: Some(op),
-                range,
-            }) = CheckCall::decode(payload.clone())
-            {
-                return self.answer_check(GroupId(range), op, reply);
-            }
-            if let Ok(call @ UploadCall { op: Some(_), .. }) = UploadCall::decode(payload.clone()) {
-                return self.0.answer_upload(group, payload, call, reply);
-            }
-            if let Ok(PeerCall { op: Some(op) }) = PeerCall::decode(payload.clone()) {
-                return self.answer_backup(group, op, reply);
-            }
-            if let Ok(AdvanceCall { past: past @ 1.. }) = AdvanceCall::decode(payload.clone()) {
-                return self.answer_advance(Timestamp(past), reply);
-            }
-            if let Ok(PlacementCall { op: Some(op) }) = PlacementCall::decode(payload.clone()) {
-                return self.answer_placement(group, op, reply);
-            }
-            return match MeasureCall::decode(payload) {
-                Ok(call) if call.range != 0 => self.answer_measure(call, reply),
-                _ => reply(None),
-            };
-        };
+impl Ranges {
+    /// Responds to another member. `range` is 0 if the call came by way of the range's own group.
+    pub(in crate::ranged) fn answer_range_call(
+        &self,
+        group: GroupId,
+        range: u64,
+        op: Op,
+        creation: u64,
+        reply: CallReply,
+    ) {
         let ranges = Arc::clone(&self.0);
         self.0.runtime.spawn(Box::pin(async move {
             let answer = match (op, range) {
                 (Op::Report(range), _) => {
-                    Some(wire::reported(ranges.reports(GroupId(range), payload)))
+                    Some(wire::reported(ranges.reports(GroupId(range), creation)))
                 }
                 (op, 0) => ranges.carry_out(group, op).await,
                 // Without an answer the host of the caller would ask this member again.
@@ -100,7 +45,7 @@ impl Calls for Ranges {
 
 impl Inner {
     /// Of one range, or of all that are led here.
-    fn reports(&self, range: GroupId, call: Bytes) -> Vec<ReplicaReport> {
+    fn reports(&self, range: GroupId, creation: u64) -> Vec<ReplicaReport> {
         let report = |held: Held| {
             let group = held.ground().place.group;
             let (status, info) = (self.handle.status(group)?, self.disk.log.group(group)?);
@@ -116,10 +61,7 @@ impl Inner {
         if range != MAP_GROUP {
             return self.held(range).and_then(report).into_iter().collect();
         }
-        let held = match self
-            .map()
-            .created(SurveyScope::decode(call).unwrap_or_default().creation)
-        {
+        let held = match self.map().created(creation) {
             Some(row) => row
                 .ranges
                 .values()

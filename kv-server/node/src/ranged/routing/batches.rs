@@ -389,13 +389,13 @@ impl Response {
 
 /// A `DatabaseCall` with a further field.
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct BatchCall {
+pub(in crate::ranged) struct BatchCall {
     #[prost(uint64, tag = "29")]
     range: u64,
     #[prost(message, optional, tag = "40")]
     for_older_member: Option<PageRead>,
     #[prost(message, optional, tag = "43")]
-    pub(super) request: Option<Request>,
+    request: Option<Request>,
 }
 
 /// A `RangeAnswer` with a further field.
@@ -468,7 +468,7 @@ impl Inner {
 
 impl Ranges {
     /// Responds to another member. `range` is 0 if the call came by way of the range's own group.
-    pub(super) fn answer_batch(
+    pub(in crate::ranged) fn answer_batch(
         &self,
         group: GroupId,
         range: u64,

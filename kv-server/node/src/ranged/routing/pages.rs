@@ -133,7 +133,7 @@ impl Inner {
 
 impl Ranges {
     /// Responds to another member. `range` is 0 if the call came by way of the range's own group.
-    pub(super) fn answer_database_call(
+    pub(in crate::ranged) fn answer_database_call(
         &self,
         group: GroupId,
         range: u64,

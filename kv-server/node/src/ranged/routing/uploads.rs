@@ -15,8 +15,8 @@ use super::wire::{self, Heard};
 use crate::ranged::uploads::state::Stock;
 use crate::ranged::{Held, Inner, history};
 use flotilla_keyspace::ranged::{BulkOp, Piece};
+use flotilla_proto::peer::RangePart;
 use flotilla_proto::peer::range_answer::Kind;
-use flotilla_proto::peer::{RangeCall, RangePart};
 use flotilla_proto::range as pb;
 
 /// A range with so many committed uploads delays new ones, because each read has to merge them all.
@@ -153,11 +153,11 @@ impl Inner {
         })
     }
 
-    /// Responds to another member. `payload` is the encoded call.
-    pub(super) fn answer_upload(
+    /// Responds to another member. `range` is 0 if the call came by way of the range's own group.
+    pub(in crate::ranged) fn answer_upload(
         self: &Arc<Self>,
         group: GroupId,
-        payload: Bytes,
+        range: u64,
         call: UploadCall,
         reply: CallReply,
     ) {
@@ -165,7 +165,6 @@ impl Inner {
             let is_active = self.uploading.state().active.contains(&Timestamp(call.id));
             return reply(Some(plain(if is_active { Kind::Yes } else { Kind::No })));
         }
-        let range = RangeCall::decode(payload).map_or(0, |call| call.range);
         let Some(leader) = self.led(if range == 0 { group } else { GroupId(range) }) else {
             return reply((range != 0).then(|| plain(Kind::Elsewhere)));
         };

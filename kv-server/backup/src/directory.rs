@@ -97,12 +97,25 @@ fn publish_locked(file: NamedTempFile, folder: &Path, path: &Path) -> io::Result
     published
 }
 
-/// tempfile passes paths to Windows as they are, and only canonical ones may exceed 260 characters.
+/// tempfile passes paths to Windows as they are, and only verbatim ones may exceed 260 characters. `canonicalize` would make one too, but
+/// Wine and some drivers fail it.
 fn long(dir: &Path) -> io::Result<PathBuf> {
-    match cfg!(windows) {
-        true => dir.canonicalize(),
-        false => Ok(dir.to_owned()),
+    use std::path::{Component, Prefix};
+    if !cfg!(windows) {
+        return Ok(dir.to_owned());
     }
+    let dir = std::path::absolute(dir)?;
+    let (mut parts, mut verbatim) = (dir.components(), std::ffi::OsString::from(r"\\?\"));
+    let Some(Component::Prefix(prefix)) = parts.next() else {
+        return Ok(dir);
+    };
+    match prefix.kind() {
+        Prefix::Disk(_) => verbatim.push(prefix.as_os_str()),
+        Prefix::UNC(server, share) => verbatim.push(Path::new("UNC").join(server).join(share)),
+        _ => return Ok(dir),
+    }
+    verbatim.push(parts.as_path());
+    Ok(verbatim.into())
 }
 
 fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {

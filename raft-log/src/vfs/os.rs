@@ -1,4 +1,4 @@
-//! What differs between operating systems outside of [`Vfs`](super::Vfs): error numbers, limits, and files that the other crates open
+//! Differences between operating systems outside of [`Vfs`](super::Vfs): error numbers, limits, and files that the other crates open
 //! themselves.
 
 use std::fs::{DirBuilder, File, Permissions};

@@ -30,7 +30,7 @@ pub(super) struct Fields {
     pub(super) merge: Option<Step>,
 }
 
-/// What an entry asks a range to do.
+/// The command in a log entry of a range.
 pub(crate) enum RangeCommand {
     /// A step of a transaction, or an operation of the first release.
     Transaction(Op),

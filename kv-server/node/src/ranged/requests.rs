@@ -65,7 +65,7 @@ struct Fields {
     creation: u64,
 }
 
-/// What another member asks for.
+/// A request of another member.
 #[derive(PartialEq)]
 enum PeerRequest {
     /// A step of the transaction protocol, or a report on replicas. `creation` limits a report to one keyspace.

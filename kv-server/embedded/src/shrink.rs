@@ -72,16 +72,14 @@ impl Db {
             }
             Ok(())
         };
-        let rewritten = rewrite_tables();
-        if rewritten
-            .as_ref()
-            .is_err_and(|error| error.kind() == ErrorKind::NoSpace)
-        {
+        let lacks_space = |result: Result<()>| match result {
+            Err(error) if error.kind() == ErrorKind::NoSpace => Ok(true),
+            result => result.map(|()| false),
+        };
+        if lacks_space(rewrite_tables())? {
             // The log may hold the space that the rewrite lacks.
-            self.release_log()?;
+            lacks_space(self.release_log())?;
             rewrite_tables()?;
-        } else {
-            rewritten?;
         }
         self.release_log()?;
         if !is_complete {
@@ -102,13 +100,15 @@ impl Db {
                 .unwrap_or(Err(HostError::Stopped))
                 .map_err(|error| shared.explain(error))
         };
-        engine.try_persist().map_err(NodeError::Engine)?;
+        // The log may hold the space that this flush lacks.
+        let persisted = engine.try_persist();
         compact_log()?;
         shared.log.shrink().map_err(NodeError::Log)?;
         // This measures the free space again, with what the log has freed.
         engine.room_for_writes();
         // The host refuses writes until a turn starts with the space free, and the first of these may join a turn that has started.
         compact_log()?;
-        compact_log()
+        compact_log()?;
+        Ok(persisted.map_err(NodeError::Engine)?)
     }
 }

@@ -155,6 +155,11 @@ impl Files {
         self.free_bytes().is_some_and(|free| free < bytes)
     }
 
+    /// Whether a merge step of the usual size may leave no room to rewrite a table.
+    pub(super) fn is_cramped(&self) -> bool {
+        self.lacks(self.options.table_bytes.saturating_mul(5))
+    }
+
     /// None if the file system reports no sizes.
     pub(super) fn free_bytes(&self) -> Option<u64> {
         self.vfs.capacity(&self.dir).ok().filter(|all| *all > 0)?;

@@ -223,6 +223,7 @@ pub(super) struct Planner {
     is_settled: bool,
     /// Runs with lower ids are not merged, because a merge cannot pass the damage in the newest of them.
     first_mergeable: u64,
+    keeps_partial_tables: bool,
 }
 
 impl Planner {
@@ -251,6 +252,11 @@ impl Planner {
             runs = &runs[clean.count()..];
         }
         self.reclaim = Merge::of(runs, true);
+    }
+
+    /// Lets a reclaim continue without rewriting partly used tables, for which the disk has no room.
+    pub(super) fn abandon_extent(&mut self) {
+        (self.extent, self.keeps_partial_tables) = (None, true);
     }
 
     pub(super) fn abandon_merges(&mut self) {
@@ -325,6 +331,12 @@ impl Planner {
                 let is_quiet = self.tiers.is_empty();
                 self.extent = paid(runs).or_else(|| is_quiet.then(|| self.wasteful(all, files))?);
             }
+            // A merge frees a table only behind its last key, so it can take the space of one table for each run. On a cramped disk
+            // a reclaim first frees what it has passed.
+            let may_rewrite = self.extent.is_none() && !self.keeps_partial_tables;
+            if self.reclaim.is_some() && may_rewrite && files.is_cramped() {
+                self.extent = least_used(runs, &used_bytes(all), files);
+            }
             let smallest = Turn::Tier(self.tiers.len().saturating_sub(1));
             let turns = [
                 smallest,
@@ -334,10 +346,11 @@ impl Planner {
                 smallest,
                 Turn::Tier(0),
             ];
+            let waits = self.extent.is_some();
             let turn = (0..turns.len()).find_map(|_| {
                 self.turns += 1;
                 let turn = turns[self.turns % turns.len()];
-                self.merge(turn).map(|_| turn)
+                (self.merge(turn).is_some() && !(waits && turn == Turn::Reclaim)).then_some(turn)
             });
             let Some(turn) = turn else {
                 self.is_settled = true;
@@ -450,6 +463,17 @@ fn paid(runs: &Runs) -> Option<Merge> {
         let extent = runs[at].extents.iter().find(|extent| extent.take_paid())?;
         Merge::into_extent(&runs[..=at], extent)
     })
+}
+
+/// A rewrite of an extent of the table with the most unused bytes.
+fn least_used(runs: &Runs, used: &BTreeMap<u64, u64>, files: &Files) -> Option<Merge> {
+    let unused =
+        |extent: &Extent| (extent.table.file_bytes()).saturating_sub(used[&extent.table.id]);
+    let (run, extent) = (runs.chunks(1))
+        .flat_map(|run| run[0].extents.iter().map(move |extent| (run, extent)))
+        .filter(|(_, extent)| unused(extent) > files.small_bytes() / 2)
+        .max_by_key(|(_, extent)| unused(extent))?;
+    Merge::into_extent(run, extent)
 }
 
 /// The bytes that the runs use of each table.

@@ -286,6 +286,38 @@ fn reclaim_on_a_full_disk_releases_the_reserve() {
 }
 
 #[test]
+fn reclaim_of_many_runs_needs_the_room_of_a_few_tables_and_takes_the_reserve_for_it() {
+    const TABLE: u64 = 512 << 10;
+    for (runs, reserved) in [(4, 0), (7, 0), (12, 0), (7, 2 * TABLE)] {
+        let fs = SimFs::new(1);
+        let options = LsmOptions {
+            memtable_bytes: 2 * TABLE,
+            unpersisted_bytes_max: 4 * TABLE,
+            full_disk_bytes_max: 8 * TABLE,
+            table_bytes: TABLE,
+            ..small()
+        };
+        let engine = open(&fs, options.clone()).unwrap();
+        for run in 1..=runs {
+            let rows = (0..60).map(|n| put(&format!("k{n:02}-{run:02}"), &"x".repeat(8000)));
+            engine.write(batch(run, rows)).unwrap();
+            engine.persist().unwrap();
+        }
+        let before = contents(&*engine.snapshot()).unwrap();
+        drop(engine);
+        let reserve = Path::new(DIR).join(RESERVE);
+        (fs.write_file(&reserve, &vec![0; reserved as usize])).unwrap();
+        let engine = open(&fs, options).unwrap();
+        let used = leave_room(&fs, 3 * TABLE - reserved);
+        engine.request_reclaim().unwrap();
+        settle(&engine, Duration::ZERO);
+        assert!(!engine.is_reclaiming().unwrap(), "{runs} runs");
+        assert_eq!(contents(&*engine.snapshot()).unwrap(), before);
+        assert!(leave_room(&fs, 0) < used + TABLE);
+    }
+}
+
+#[test]
 pub(super) fn reserve_holds_both_memtables_when_the_disk_fills_during_a_burst() {
     let fs = SimFs::new(1);
     fs.set_allocates(true);

@@ -102,7 +102,11 @@ impl Worker {
                     false => Purpose::MainMerge,
                 };
                 let cursor = Cursor::background(None, &step.runs, &step.from, Some(&step.to));
-                let limit = self.files.options.table_bytes.saturating_mul(2);
+                let limit = match turn == Turn::Reclaim && self.files.is_cramped() {
+                    // The step ends with its first table.
+                    true => self.files.options.table_bytes / 2,
+                    false => self.files.options.table_bytes.saturating_mul(2),
+                };
                 let copier = Copier::new(&self.files, cursor, purpose, older, limit);
                 let lacks_room = self
                     .files
@@ -257,10 +261,17 @@ impl Worker {
             }
         }
         let trouble = self.retryable(error, &self.merge_retry)?;
+        let planner = &mut self.planners[self.planner];
         match (&mut self.reclaim, step) {
+            (Some(_), Some(_)) if trouble == Trouble::Full && self.reserve.is_kept() => {
+                self.release_reserve();
+            }
             (Some(pass), Some((Turn::Reclaim, to))) if trouble == Trouble::Full => {
                 pass.has_skipped = true;
-                self.planners[self.planner].advance(Turn::Reclaim, to);
+                planner.advance(Turn::Reclaim, to);
+            }
+            (Some(_), Some((Turn::Extent, _))) if trouble == Trouble::Full => {
+                planner.abandon_extent();
             }
             (Some(pass), None) if trouble == Trouble::Full => {
                 // Not even the manifest has room, so the pass ends.

@@ -276,10 +276,7 @@ impl Worker {
             )
         };
         if (wants_release || (is_full && is_reclaim_wanted)) && self.reserve.is_kept() {
-            tracing::warn!(dir = %self.files.dir.display(), "the disk is full: releasing the reserved space so that deletions can proceed");
-            self.reserve.release();
-            self.report_space();
-            self.hurry();
+            self.release_reserve();
         } else if wants_resize {
             self.keep_reserve();
         }
@@ -291,6 +288,13 @@ impl Worker {
             self.reserve_retry.fail(now);
         }
         earliest([reaper_at, self.reserve_retry.pause_end(now)])
+    }
+
+    fn release_reserve(&mut self) {
+        tracing::warn!(dir = %self.files.dir.display(), "the disk is full: releasing the reserved space so that deletions can proceed");
+        self.reserve.release();
+        self.report_space();
+        self.hurry();
     }
 
     /// Reserves disk space, unless a reclaim needs it now.

@@ -407,7 +407,7 @@ impl Work {
         };
         if self.join(opened) {
             info!(%group, "started the range directory");
-            self.parts.ranges.add_map(store);
+            self.parts.ranges.add_map(&store);
         }
         Ok(())
     }

@@ -8,8 +8,8 @@ use flotilla_sql_store::FIRST_STORAGE;
 use multiraft::ranged::{Change, Full};
 use raft_log::{GroupId, Space};
 
-use super::ground::Place;
-use super::{Inner, map};
+use super::replica::Place;
+use super::{Shared, map};
 use crate::quota::fits_disk;
 
 /// A deletion becomes three rows: the former version, the deletion, and the tombstone of the live row.
@@ -19,7 +19,7 @@ const UNREPORTED_BYTES_MAX: u64 = 1 << 30;
 /// Shorter writes need not leave room for folds, so that an upload that is too large does not make them fail.
 const BULK_BYTES: u64 = 64 << 10;
 
-impl Inner {
+impl Shared {
     /// Whether the disks of all voters have room to store a piece, and then to fold all uploads: nobody can refuse that after a commit.
     pub(super) fn piece_fits(&self, range: GroupId, piece: &Piece) -> bool {
         let (engine, needed) = (

@@ -24,7 +24,7 @@ impl Ranges {
             AdvanceCall { past: past.0 }.encode_to_vec(),
             reply::channel(),
         );
-        self.0.handle.call_leader(
+        self.shared.handle.call_leader(
             MAP_GROUP,
             call.into(),
             Box::new(move |response| sender.send(response)),
@@ -33,10 +33,10 @@ impl Ranges {
     }
 
     pub(super) fn answer_advance(&self, past: Timestamp, reply: CallReply) {
-        let Some(oracle) = self.0.draws.oracle.get().map(Arc::clone) else {
+        let Some(oracle) = self.shared.draws.oracle.get().map(Arc::clone) else {
             return reply(None);
         };
-        self.0.runtime.spawn(Box::pin(async move {
+        self.shared.runtime.spawn(Box::pin(async move {
             let is_done = oracle.advance(past).await;
             reply(is_done.then(Bytes::new));
         }));

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use multiraft::ranged::{Done, No, Refusal, Taken, View as _};
 
-use super::Ranges;
+use super::{Ranges, Shared};
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
 use flotilla_keyspace::ranged::RangedCounts;
 use flotilla_keyspace::series::{Series, SeriesSource, Value};
@@ -52,10 +52,10 @@ impl Counts {
 impl Ranges {
     /// Gives the figures for metrics, without a read of the disk. It keeps nothing of the node alive.
     pub fn counter(&self) -> impl Fn() -> RangedCounts + Send + Sync + use<> {
-        let weak = Arc::downgrade(&self.0);
+        let weak = Arc::downgrade(&self.shared);
         move || {
             weak.upgrade()
-                .map(|ranges| Self(ranges).counts())
+                .map(|ranges| ranges.counts())
                 .unwrap_or_default()
         }
     }
@@ -64,7 +64,7 @@ impl Ranges {
     #[doc(hidden)]
     #[must_use]
     pub fn oracle_series(&self) -> SeriesSource {
-        let weak = Arc::downgrade(&self.0);
+        let weak = Arc::downgrade(&self.shared);
         Box::new(move || {
             let directory = weak.upgrade().and_then(|ranges| ranges.held(MAP_GROUP));
             let series = directory.map(|held| Series { name: "flotilla_ranged_is_oracle", help: "1 if this member leads the range directory, and so allocates timestamps and holds the SQL locks.", value: Value::Gauge(held.ground().place.leads().into()) });
@@ -78,18 +78,20 @@ impl Ranges {
                 .collect()
         })
     }
+}
 
+impl Shared {
     fn counts(&self) -> RangedCounts {
         let named = |names: &[&'static str], counts: &[AtomicU64]| {
             let counts = counts.iter().map(|count| count.load(Ordering::Relaxed));
             names.iter().copied().zip(counts).collect()
         };
         let mut counts = RangedCounts {
-            transactions: named(&OUTCOMES, &self.0.counts.transactions),
-            parts: named(&ANSWERS, &self.0.counts.parts),
+            transactions: named(&OUTCOMES, &self.counts.transactions),
+            parts: named(&ANSWERS, &self.counts.parts),
             ..RangedCounts::default()
         };
-        let members = self.0.all_held();
+        let members = self.all_held();
         let places = members.iter().map(|leader| &leader.ground().place);
         for place in places.filter(|place| place.group != MAP_GROUP) {
             counts.ranges += 1;

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::task::{Context, Poll};
 
 use super::locks::{Outcome, Started};
-use super::{Inner, MAP_GROUP};
+use super::{MAP_GROUP, Shared};
 use flotilla_sql_store::extents::PlacedRequest;
 use flotilla_sql_store::service::{self, Client};
 use flotilla_sql_store::{
@@ -18,7 +18,7 @@ use flotilla_sql_store::{
 pub(super) struct LockSession(Arc<Owner>);
 
 struct Owner {
-    ranges: Arc<Inner>,
+    ranges: Arc<Shared>,
     id: u64,
     /// One of the three constants below.
     round: AtomicU8,
@@ -73,7 +73,7 @@ pub(super) async fn outcome(started: Started) -> Outcome {
     }
 }
 
-impl Inner {
+impl Shared {
     /// A new session. This sends nothing.
     pub(super) fn lock_session(self: &Arc<Self>) -> LockSession {
         let id = self.locks.last_session.fetch_add(1, Ordering::Relaxed) + 1;

@@ -23,7 +23,7 @@ use super::oracle_calls::CallOptions;
 use super::routing::{self, PATIENCE};
 use super::seam::Timing;
 use super::session_calls::Receivers;
-use super::{Inner, Ranges, map};
+use super::{Shared, map};
 use crate::levels::Level;
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
 use flotilla_sql_store::service::{
@@ -179,7 +179,7 @@ impl State {
 }
 
 /// The epoch rows may have changed. Does not block.
-pub(super) fn wish(ranges: &Arc<Inner>) {
+pub(super) fn wish(ranges: &Arc<Shared>) {
     if !ranges.locks.following.wish() {
         return;
     }
@@ -193,7 +193,7 @@ pub(super) fn wish(ranges: &Arc<Inner>) {
 
 /// Allocates timestamps only while this member is the oracle of a term. To a deposed oracle all members seem silent, and it must not
 /// revoke their epochs when it is back in contact.
-struct OwnTerm<'a>(&'a Inner, Term);
+struct OwnTerm<'a>(&'a Shared, Term);
 
 impl routing::Fence for OwnTerm<'_> {
     fn draw(&self) -> Pending<'_, Option<Timestamp>> {
@@ -209,7 +209,7 @@ impl routing::Fence for OwnTerm<'_> {
 }
 
 /// Stops the client if the runtime drops the task that ticks.
-struct Ticker(Option<Arc<Inner>>);
+struct Ticker(Option<Arc<Shared>>);
 
 impl Drop for Ticker {
     fn drop(&mut self) {
@@ -241,7 +241,7 @@ impl Ticker {
     }
 }
 
-impl Inner {
+impl Shared {
     /// Makes a change, and does all that follows from it.
     pub(super) fn change_locks<T>(self: &Arc<Self>, change: impl FnOnce(&mut State) -> T) -> T {
         let (mut state, mut effects) = (self.locks.state(), Vec::new());
@@ -460,7 +460,7 @@ impl Inner {
 
     /// Gives this member a new epoch. It is a timestamp, so no other epoch has its number.
     async fn write_row(self: &Arc<Self>, has_buckets: bool) -> Result<u64, StoreError> {
-        let usable = Ranges(Arc::clone(self)).check_usable(true);
+        let usable = self.check_usable(true);
         usable.map_err(|error| StoreError::new(Kind::NotReady, error.to_string()))?;
         let client = self.client(None);
         let epoch = loop {

@@ -13,10 +13,10 @@ use multiraft::ranged::{Source as _, Timestamp};
 use prost::Message;
 use raft_log::{NodeId, Term};
 
-use super::Inner;
-use super::ground::Mark;
+use super::Shared;
 use super::lock_session::outcome;
 use super::locks::{Effect, LockCall, LockOp, State};
+use super::timestamps::Mark;
 use crate::levels::Level;
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
 use flotilla_sql_store::service::{Client, Delivery, Request, Response, Server};
@@ -70,7 +70,7 @@ impl Answer {
     }
 }
 
-impl Inner {
+impl Shared {
     /// A timestamp above all that were given out before. None if no oracle responds.
     pub(super) async fn timestamp(self: &Arc<Self>) -> Option<Timestamp> {
         let is_served = &self.locks.is_served;

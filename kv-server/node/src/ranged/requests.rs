@@ -9,12 +9,12 @@ use prost::Message;
 use raft_log::GroupId;
 
 use super::Ranges;
-use super::ground::Mark;
 use super::locks::{LockCall, LockOp};
 use super::oracle_calls::CallOptions;
 use super::placement::messages::PlacementOp;
 use super::routing::batches;
 use super::routing::uploads::{self, UploadCall};
+use super::timestamps::Mark;
 use flotilla_proto::backup::peer_call;
 use flotilla_proto::peer::{ChangesRead, MeasureCall, check_call, database_call, range_call};
 
@@ -117,7 +117,7 @@ impl Fields {
 impl Calls for Ranges {
     fn call(&self, group: GroupId, payload: Bytes, reply: CallReply) {
         let fields = Fields::decode(payload).unwrap_or_default();
-        self.0.draws.hear(fields.mark);
+        self.shared.draws.hear(fields.mark);
         let range = fields.range;
         let Some(request) = fields.into_request() else {
             return reply(None);
@@ -128,13 +128,13 @@ impl Calls for Ranges {
             }
             PeerRequest::Batch(request) => self.answer_batch(group, range, request, reply),
             PeerRequest::Database(op) => self.answer_database_call(group, range, op, reply),
-            PeerRequest::Lock(call) => self.0.answer_lock_call(call, reply),
-            PeerRequest::Changes(read) => self.answer_changes(group, range, read, reply),
-            PeerRequest::Check(op) => self.answer_check(GroupId(range), op, reply),
-            PeerRequest::Upload(call) => self.0.answer_upload(group, range, call, reply),
+            PeerRequest::Lock(call) => self.shared.answer_lock_call(call, reply),
+            PeerRequest::Changes(read) => self.feeds.answer(group, range, read, reply),
+            PeerRequest::Check(op) => self.checks.answer(GroupId(range), op, reply),
+            PeerRequest::Upload(call) => self.shared.answer_upload(group, range, call, reply),
             PeerRequest::Backup(op) => self.answer_backup(group, op, reply),
             PeerRequest::Advance(past) => self.answer_advance(past, reply),
-            PeerRequest::Placement(op) => self.answer_placement(group, op, reply),
+            PeerRequest::Placement(op) => self.placement.answer(group, op, reply),
             PeerRequest::Measure(call) => self.answer_measure(call, reply),
         }
     }

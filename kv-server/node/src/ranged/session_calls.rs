@@ -6,7 +6,7 @@ use bytes::Bytes;
 use multiraft::forward::CallReply;
 use raft_log::NodeId;
 
-use super::Inner;
+use super::Shared;
 use super::locks::{LockOp, encode};
 use crate::levels::Level;
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
@@ -56,7 +56,7 @@ fn decode_ids(bytes: &[u8]) -> Vec<ConnectionId> {
         .collect()
 }
 
-impl Inner {
+impl Shared {
     fn other_members(&self) -> impl Iterator<Item = NodeId> {
         self.disk
             .member

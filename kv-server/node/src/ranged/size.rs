@@ -10,7 +10,7 @@ use multiraft::ranged::{Timestamp, View as _};
 use prost::Message;
 use raft_log::{GroupId, Index, NodeId};
 
-use super::{Inner, Ranges};
+use super::{Ranges, Shared};
 use flotilla_engine::lsm::BulkRead;
 use flotilla_keyspace::ranged::{RangeStore, RangeView};
 use flotilla_proto::peer::{MeasureAnswer, MeasureCall};
@@ -64,7 +64,7 @@ impl Measured {
     }
 }
 
-impl Inner {
+impl Shared {
     /// The bytes of a range's keys and current values. None if no replica responds within `wait`.
     pub(super) async fn size_of(
         &self,
@@ -132,10 +132,10 @@ impl Inner {
 }
 
 impl Ranges {
-    /// Responds to another member's [`Inner::size_of`].
+    /// Responds to another member's [`Shared::size_of`].
     pub(super) fn answer_measure(&self, call: MeasureCall, reply: CallReply) {
-        let ranges = Arc::clone(&self.0);
-        self.0.runtime.spawn(Box::pin(async move {
+        let ranges = Arc::clone(&self.shared);
+        self.shared.runtime.spawn(Box::pin(async move {
             let count = match call.estimate {
                 true => Count::UpperBound,
                 false => Count::UpTo(call.bytes_max),

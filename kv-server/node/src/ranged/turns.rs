@@ -14,7 +14,7 @@ use bytes::Bytes;
 use flotilla_sql_store::Pending;
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
-use super::Inner;
+use super::Shared;
 use super::locks::LockSession;
 use crate::levels::Level;
 use flotilla_sql_store::{LockRequest, Mode, Scope, Wait};
@@ -43,7 +43,7 @@ impl Turns {
 
 /// Keeps a transaction's locks until it is dropped, unless the transaction ends first or has a further lease.
 struct Lease {
-    ranges: Arc<Inner>,
+    ranges: Arc<Shared>,
     holder: u128,
 }
 
@@ -62,7 +62,7 @@ impl Drop for Lease {
     }
 }
 
-impl Inner {
+impl Shared {
     /// Locks keys of a keyspace for a transaction, or gives up after `wait`.
     #[inline(never)]
     pub(super) fn take_turn<'a>(

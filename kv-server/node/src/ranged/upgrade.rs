@@ -1,14 +1,15 @@
 //! Raises the protocol level of the cluster on request, in the steps that `levels.rs` describes.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use flotilla_sql_store::Pending;
 use multiraft::ranged::Surroundings as _;
 use multiraft::{HostError, reply};
 use prost::Message;
 
-use super::Ranges;
 use super::map::{Map, RANGES_MAX_BEFORE_UPGRADE};
+use super::{Ranges, Shared};
 use crate::levels::{Level, understood};
 use flotilla_keyspace::ranged::RangedError;
 use flotilla_proto::peer::LevelCall;
@@ -21,10 +22,10 @@ pub(super) enum Confirmers {
     Reachable,
 }
 
-impl Ranges {
+impl Shared {
     /// Makes the members record the level `GROWTH`, unless this one has.
-    pub(crate) async fn require_growth(&self, feature: &str) -> Result<(), RangedError> {
-        if self.0.disk.member.has_level(Level::GROWTH) {
+    pub(super) async fn require_growth(self: &Arc<Self>, feature: &str) -> Result<(), RangedError> {
+        if self.disk.member.has_level(Level::GROWTH) {
             return Ok(());
         }
         let settled = self
@@ -35,18 +36,12 @@ impl Ranges {
         })
     }
 
-    /// Makes the members record the level `LIBRARY`, unless this one has. The error says what prevents it.
-    #[doc(hidden)]
-    pub async fn require_library(&self) -> Result<(), String> {
-        if self.0.disk.member.has_level(Level::LIBRARY) {
-            return Ok(());
-        }
-        let settled = self.settle_level(Level::LIBRARY, Confirmers::Reachable);
-        settled.await.map(drop)
-    }
-
     /// Checks that the cluster may have so many more ranges.
-    pub(super) async fn check_room(&self, map: &Map, more: usize) -> Result<(), RangedError> {
+    pub(super) async fn check_room(
+        self: &Arc<Self>,
+        map: &Map,
+        more: usize,
+    ) -> Result<(), RangedError> {
         map.check_room(more)?;
         if map.range_count() + more > RANGES_MAX_BEFORE_UPGRADE {
             self.require_growth(&format!("more than {RANGES_MAX_BEFORE_UPGRADE} ranges"))
@@ -59,19 +54,19 @@ impl Ranges {
     /// prevents it.
     #[inline(never)]
     pub(super) fn settle_level(
-        &self,
+        self: &Arc<Self>,
         level: Level,
         who: Confirmers,
     ) -> Pending<'_, Result<bool, String>> {
         Box::pin(async move {
-            let member = &self.0.disk.member;
+            let member = &self.disk.member;
             let Some(registry) = member.registry() else {
                 return Ok(false);
             };
-            let (client, mut asked) = (self.0.client(None), BTreeSet::from([self.0.me]));
+            let (client, mut asked) = (self.client(None), BTreeSet::from([self.me]));
             let mut is_new = false;
             loop {
-                let is_current = self.0.catch_up(registry).await.is_some();
+                let is_current = self.catch_up(registry).await.is_some();
                 let stores = member.stores();
                 if !is_current || stores.is_empty() {
                     if client.pause().await {
@@ -83,7 +78,7 @@ impl Ranges {
                 }
                 is_new |= member.note_level(level)?;
                 let ids = stores.iter().map(|store| store.id);
-                let ids = ids.filter(|id| who == Confirmers::All || self.0.is_heard(*id));
+                let ids = ids.filter(|id| who == Confirmers::All || self.is_heard(*id));
                 let missing: Vec<_> = ids.filter(|id| asked.insert(*id)).collect();
                 if missing.is_empty() {
                     return Ok(is_new);
@@ -92,16 +87,30 @@ impl Ranges {
                     let (sender, answer) = reply::channel();
                     let call = LevelCall { settle: level.0 }.encode_to_vec();
                     let done = Box::new(move |answer| sender.send(answer));
-                    self.0.handle.call_member(registry, id, call.into(), done);
+                    self.handle.call_member(registry, id, call.into(), done);
                     if let Err(reason) = understood(answer.await.unwrap_or(Err(HostError::Stopped)))
                     {
                         return Err(format!(
                             "member {:x}: {reason}; member {:x} has recorded the new protocol version, and cannot be downgraded",
-                            id.0, self.0.me.0
+                            id.0, self.me.0
                         ));
                     }
                 }
             }
         })
+    }
+}
+
+impl Ranges {
+    /// Makes the members record the level `LIBRARY`, unless this one has. The error says what prevents it.
+    #[doc(hidden)]
+    pub async fn require_library(&self) -> Result<(), String> {
+        if self.shared.disk.member.has_level(Level::LIBRARY) {
+            return Ok(());
+        }
+        let settled = self
+            .shared
+            .settle_level(Level::LIBRARY, Confirmers::Reachable);
+        settled.await.map(drop)
     }
 }

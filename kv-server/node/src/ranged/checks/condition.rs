@@ -8,10 +8,10 @@ use flotilla_keyspace::mvcc::range::MAP_GROUP;
 impl Ranges {
     /// As this member has applied the directory.
     pub(crate) fn condition(&self) -> RangedCondition {
-        if self.0.held(MAP_GROUP).is_none() {
+        if self.shared.held(MAP_GROUP).is_none() {
             return RangedCondition::default();
         }
-        let map = self.0.map();
+        let map = self.shared.map();
         let full = map.keyspaces.iter().filter(|(_, row)| row.is_full());
         let mismatches = map.mismatches.iter().map(|(range, corrupt)| {
             let name = match map.name_around(*range) {
@@ -22,7 +22,7 @@ impl Ranges {
         });
         RangedCondition {
             mismatches: mismatches.collect(),
-            fold_bytes: self.0.fold_bytes(),
+            fold_bytes: self.shared.fold_bytes(),
             zones: map.zones.clone(),
             full: full
                 .map(|(name, row)| backup_name(name, row.database.as_deref()))

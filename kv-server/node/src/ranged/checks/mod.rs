@@ -10,7 +10,7 @@ mod condition;
 pub(super) mod hashes;
 mod quorums;
 pub(super) mod repair;
-pub(super) mod state;
+mod state;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,15 +22,16 @@ use prost::Message;
 use raft_log::{GroupId, Index, NodeId};
 use tracing::{debug, error, warn};
 
+use super::Shared;
 use super::map::{self, Map};
 use super::routing::client::pause_after;
 use super::upgrade::Confirmers;
-use super::{Inner, Ranges};
 use crate::levels::Level;
 use flotilla_keyspace::series::{Series, SeriesSource, Value};
 use flotilla_keyspace::upkeep::{StateChecks, Verdict};
 use flotilla_proto::peer::check_call::Op;
 use flotilla_proto::peer::{CheckAnswer, CheckCall, SendState};
+pub(super) use state::Checks;
 
 /// In units of `Timing::note_every`, so ten minutes: the wait for the hashes, and the longest time between two checks of a range whose
 /// replicas differ.
@@ -95,7 +96,7 @@ fn evaluate(
     )
 }
 
-fn has_work(ranges: &Inner, map: &Map) -> bool {
+fn has_work(ranges: &Shared, map: &Map) -> bool {
     let member = &ranges.disk.member;
     let is_scheduled = member.check_interval().is_some()
         && !map.keyspaces.is_empty()
@@ -104,29 +105,33 @@ fn has_work(ranges: &Inner, map: &Map) -> bool {
 }
 
 /// Starts the rounds if there is anything to compare.
-pub(super) fn wish(ranges: &Arc<Inner>, map: &Map) {
-    if has_work(ranges, map) && ranges.checks.running.wish() {
-        ranges.runtime.spawn(Box::pin(run(Arc::clone(ranges))));
+pub(super) fn wish(checks: &Arc<Checks>, map: &Map) {
+    if has_work(&checks.shared, map) && checks.running.wish() {
+        checks
+            .shared
+            .runtime
+            .spawn(Box::pin(run(Arc::clone(checks))));
     }
 }
 
-async fn run(ranges: Arc<Inner>) {
+async fn run(checks: Arc<Checks>) {
+    let ranges = &checks.shared;
     let (mut scheduled_to, mut level) = (ranges.runtime.today(), LevelWait::default());
-    while ranges.checks.running.next_round() {
+    while checks.running.next_round() {
         let map = ranges.map();
-        if !has_work(&ranges, &map) {
+        if !has_work(ranges, &map) {
             continue;
         }
         let now = ranges.runtime.today();
-        ranges.schedule(&map, (std::mem::replace(&mut scheduled_to, now), now));
-        let due: Vec<_> = ranges.checks.due().keys().copied().collect();
-        if level.is_over(&ranges).await {
+        checks.schedule(&map, (std::mem::replace(&mut scheduled_to, now), now));
+        let due: Vec<_> = checks.due().keys().copied().collect();
+        if level.is_over(ranges).await {
             for range in due {
                 // A range stays due until its replica has applied a `Check`.
-                ranges.compare(range).await;
+                checks.compare(range).await;
             }
         }
-        ranges.checks.running.wish();
+        checks.running.wish();
         if !ranges.runtime.sleep(ranges.timing.balance_every).await {
             return;
         }
@@ -143,7 +148,7 @@ struct LevelWait {
 
 impl LevelWait {
     /// If no command has finished the upgrade, this does so once all members have had the level for a whole interval.
-    async fn is_over(&mut self, ranges: &Arc<Inner>) -> bool {
+    async fn is_over(&mut self, ranges: &Arc<Shared>) -> bool {
         if self.is_settled {
             return true;
         }
@@ -155,7 +160,7 @@ impl LevelWait {
             .zip(member.check_interval())
             .is_some_and(|(waited, interval)| waited >= interval);
         if has_waited || member.has_level(Level::PARITY) {
-            match Ranges(Arc::clone(ranges))
+            match ranges
                 .settle_level(Level::PARITY, Confirmers::Reachable)
                 .await
             {
@@ -170,17 +175,20 @@ impl LevelWait {
     }
 }
 
-impl Inner {
+impl Checks {
     /// Updates the ranges that are due. Followers do so too, in case they lead before the check is done.
     fn schedule(&self, map: &Map, passed: (Duration, Duration)) {
-        let (now, interval) = (self.runtime.now(), self.disk.member.check_interval());
-        let held: BTreeSet<_> = (self.all_held().iter())
+        let (now, interval) = (
+            self.shared.runtime.now(),
+            self.shared.disk.member.check_interval(),
+        );
+        let held: BTreeSet<_> = (self.shared.all_held().iter())
             .map(|held| held.ground().place.group)
             .collect();
         let checked_at = |range| self.hashes.last(range).map(|(_, at)| at);
         let is_older =
-            |range, age| checked_at(range).is_none_or(|at| self.runtime.since(at) >= age);
-        let mut due = self.checks.due();
+            |range, age| checked_at(range).is_none_or(|at| self.shared.runtime.since(at) >= age);
+        let mut due = self.due();
         due.retain(|range, since| {
             held.contains(range) && checked_at(*range).is_none_or(|at| at < *since)
         });
@@ -190,7 +198,7 @@ impl Inner {
                 comes_due(range, interval, passed) && is_older(range, interval / 2)
             });
             let is_repeated = map.mismatches.contains_key(&range)
-                && is_older(range, PATIENCE_NOTES * self.timing.note_every);
+                && is_older(range, PATIENCE_NOTES * self.shared.timing.note_every);
             if is_regular || is_repeated {
                 due.entry(range).or_insert(now);
             }
@@ -198,21 +206,21 @@ impl Inner {
     }
 
     /// Compares the replicas of a range if this store leads it, and records the result.
-    async fn compare(self: &Arc<Self>, range: GroupId) -> Option<()> {
-        let (leader, status) = (self.led(range)?, self.handle.status(range)?);
+    async fn compare(&self, range: GroupId) -> Option<()> {
+        let (leader, status) = (self.shared.led(range)?, self.shared.handle.status(range)?);
         let members = [&status.voters[..], &status.learners].concat();
-        if members.len() < 2 && !self.map().mismatches.contains_key(&range) {
-            self.checks.due().remove(&range);
+        if members.len() < 2 && !self.shared.map().mismatches.contains_key(&range) {
+            self.due().remove(&range);
             return None;
         }
         leader.ground().place.check().await.then_some(())?;
         let (index, _) = self.hashes.last(range)?;
         let hashes = self.collect_hashes(range, index, members.clone()).await?;
-        self.catch_up(super::MAP_GROUP).await?;
-        let map = self.map();
+        self.shared.catch_up(super::MAP_GROUP).await?;
+        let map = self.shared.map();
         let known = map.mismatches.get(&range).map(Vec::as_slice);
         let (outcome, corrupt) = evaluate(&hashes, &status.voters, &members, known);
-        self.checks.outcomes[outcome as usize].fetch_add(1, Ordering::Relaxed);
+        self.outcomes[outcome as usize].fetch_add(1, Ordering::Relaxed);
         match corrupt.as_deref() {
             corrupt if corrupt == known => return Some(()),
             None => warn!(%range, %index, "the replicas of a range are equal again"),
@@ -226,10 +234,11 @@ impl Inner {
             }
         }
         let recorded = self
+            .shared
             .put_rows(vec![map::set_mismatch(range, corrupt.as_deref())])
             .await;
         if recorded.is_none() {
-            self.checks.due().insert(range, self.runtime.now());
+            self.due().insert(range, self.shared.runtime.now());
         }
         recorded
     }
@@ -241,12 +250,12 @@ impl Inner {
         index: Index,
         mut missing: Vec<NodeId>,
     ) -> Option<BTreeMap<NodeId, u64>> {
-        let (began, mut hashes) = (self.runtime.now(), BTreeMap::new());
+        let (began, mut hashes) = (self.shared.runtime.now(), BTreeMap::new());
         loop {
             for member in std::mem::take(&mut missing) {
                 let answer = match member {
-                    _ if member == self.me => Some(self.hash_at(range, index)),
-                    _ if self.is_heard(member) => {
+                    _ if member == self.shared.me => Some(self.hash_at(range, index)),
+                    _ if self.shared.is_heard(member) => {
                         self.call_check(member, range, Op::Hash(index.0)).await
                     }
                     _ => continue,
@@ -255,13 +264,14 @@ impl Inner {
                 missing.extend(answer.is_none_or(|answer| answer.pending).then_some(member));
             }
             // A member that has left the range never applies the entry.
-            let status = self.handle.status(range).unwrap_or_default();
+            let status = self.shared.handle.status(range).unwrap_or_default();
             missing.retain(|id| status.voters.contains(id) || status.learners.contains(id));
-            let waited = self.runtime.since(began);
-            if missing.is_empty() || waited >= PATIENCE_NOTES * self.timing.note_every {
+            let waited = self.shared.runtime.since(began);
+            if missing.is_empty() || waited >= PATIENCE_NOTES * self.shared.timing.note_every {
                 return Some(hashes);
             }
-            self.runtime
+            self.shared
+                .runtime
                 .sleep(pause_after(waited))
                 .await
                 .then_some(())?;
@@ -279,8 +289,8 @@ impl Inner {
             op: Some(op),
             range: range.0,
         };
-        let mut called = self.call_store(to, call.encode_to_vec().into());
-        CheckAnswer::decode(self.answer_within(CALL_WAIT, &mut called).await??).ok()
+        let mut called = self.shared.call_store(to, call.encode_to_vec().into());
+        CheckAnswer::decode(self.shared.answer_within(CALL_WAIT, &mut called).await??).ok()
     }
 
     async fn serve_check(&self, range: GroupId, op: Op) -> Option<CheckAnswer> {
@@ -288,9 +298,10 @@ impl Inner {
             Op::Hash(index) => Some(self.hash_at(range, Index(index))),
             Op::SendState(SendState { member, above }) => {
                 // A corrupt leader is about to step down, and must not spread its state meanwhile.
-                self.led(range)
-                    .filter(|_| !self.map().is_corrupt(range, self.me))?;
-                let sent = self.asked(|handle, reply| {
+                self.shared
+                    .led(range)
+                    .filter(|_| !self.shared.map().is_corrupt(range, self.shared.me))?;
+                let sent = self.shared.asked(|handle, reply| {
                     handle.send_state(range, NodeId(member), Index(above), reply)
                 });
                 Some(CheckAnswer {
@@ -299,39 +310,35 @@ impl Inner {
                 })
             }
             Op::Compare(_) => {
-                self.led(range)?;
-                self.checks.due().insert(range, self.runtime.now());
+                self.shared.led(range)?;
+                self.due().insert(range, self.shared.runtime.now());
                 Some(CheckAnswer::default())
             }
         }
     }
-}
 
-impl Ranges {
-    /// Responds to another member's [`Inner::call_check`].
-    pub(super) fn answer_check(&self, range: GroupId, op: Op, reply: CallReply) {
-        let ranges = Arc::clone(&self.0);
-        self.0.runtime.spawn(Box::pin(async move {
-            let answer = ranges.serve_check(range, op).await;
+    /// Responds to another member's [`Self::call_check`].
+    pub(super) fn answer(self: &Arc<Self>, range: GroupId, op: Op, reply: CallReply) {
+        let checks = Arc::clone(self);
+        self.shared.runtime.spawn(Box::pin(async move {
+            let answer = checks.serve_check(range, op).await;
             reply(answer.map(|answer| answer.encode_to_vec().into()));
         }));
     }
 
     /// The metrics of the corruption checks.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn check_series(&self) -> SeriesSource {
-        let weak = Arc::downgrade(&self.0);
+    pub(super) fn series(self: &Arc<Self>) -> SeriesSource {
+        let weak = Arc::downgrade(self);
         Box::new(move || {
-            let Some(ranges) = weak
+            let Some(checks) = weak
                 .upgrade()
-                .filter(|ranges| ranges.held(super::MAP_GROUP).is_some())
+                .filter(|checks| checks.shared.held(super::MAP_GROUP).is_some())
             else {
                 return Vec::new();
             };
-            let counts = (ranges.checks.outcomes.iter()).map(|count| count.load(Ordering::Relaxed));
+            let counts = (checks.outcomes.iter()).map(|count| count.load(Ordering::Relaxed));
             let outcomes = ["equal", "different", "incomplete"].into_iter().zip(counts);
-            let map = ranges.map();
+            let (ranges, map) = (&checks.shared, checks.shared.map());
             let suspect = map.mismatches.iter().filter(|(range, corrupt)| {
                 (corrupt.is_empty() || corrupt.contains(&ranges.me)) && ranges.handle.has(**range)
             });

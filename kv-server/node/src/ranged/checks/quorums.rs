@@ -6,6 +6,7 @@ use raft_log::{GroupId, NodeId};
 
 use crate::quorum::{KeyspaceQuorums, Quorum};
 use crate::ranged::Ranges;
+use crate::ranged::placement::Places;
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
 use flotilla_proto::range::Range;
 
@@ -23,20 +24,18 @@ fn voters_of(range: &Range) -> [Vec<NodeId>; 2] {
 impl Ranges {
     /// The voters of all ranges, by keyspace.
     pub(crate) fn quorums(&self) -> Vec<KeyspaceQuorums> {
-        if self.0.held(MAP_GROUP).is_none() {
+        if self.shared.held(MAP_GROUP).is_none() {
             return Vec::new();
         }
-        let map = self.0.map();
-        let stores = self
-            .0
-            .places(&map)
-            .map_or(0, |places| places.store_count(&map));
+        let map = self.shared.map();
+        let stores =
+            Places::current(&self.shared, &map).map_or(0, |places| places.store_count(&map));
         let quorum = |range: &Range| {
             let group = GroupId(range.number);
             let voters = match range.replicas.is_empty() {
                 false => voters_of(range),
                 true => {
-                    let voters = self.0.handle.status(group).unwrap_or_default().voters;
+                    let voters = self.shared.handle.status(group).unwrap_or_default().voters;
                     [voters.clone(), voters]
                 }
             };

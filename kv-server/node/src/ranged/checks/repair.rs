@@ -14,7 +14,8 @@ use multiraft::{HostError, reply};
 use raft_log::GroupId;
 use tracing::{error, warn};
 
-use crate::ranged::Inner;
+use super::Checks;
+use crate::ranged::Shared;
 use crate::ranged::map::Map;
 use flotilla_keyspace::upkeep::{Rebuild, RebuildAct, RebuildLook};
 use flotilla_proto::peer::SendState;
@@ -32,30 +33,34 @@ struct Repair {
     transfers: usize,
 }
 
-fn corrupt_here(ranges: &Inner, map: &Map) -> Vec<GroupId> {
+fn corrupt_here(ranges: &Shared, map: &Map) -> Vec<GroupId> {
     let all = map.mismatches.keys().copied();
     all.filter(|range| map.is_corrupt(*range, ranges.me) && ranges.handle.has(*range))
         .collect()
 }
 
 /// Starts the repairs if this store has a corrupt replica.
-pub(in crate::ranged) fn wish(ranges: &Arc<Inner>, map: &Map) {
-    if !corrupt_here(ranges, map).is_empty() && ranges.repairing.wish() {
-        ranges.runtime.spawn(Box::pin(run(Arc::clone(ranges))));
+pub(in crate::ranged) fn wish(checks: &Arc<Checks>, map: &Map) {
+    if !corrupt_here(&checks.shared, map).is_empty() && checks.repairing.wish() {
+        checks
+            .shared
+            .runtime
+            .spawn(Box::pin(run(Arc::clone(checks))));
     }
 }
 
-async fn run(ranges: Arc<Inner>) {
+async fn run(checks: Arc<Checks>) {
+    let ranges = &checks.shared;
     let (began, mut repairs) = (ranges.runtime.now(), BTreeMap::<GroupId, Repair>::new());
-    while ranges.repairing.next_round() {
+    while checks.repairing.next_round() {
         let map = ranges.map();
-        let corrupt = corrupt_here(&ranges, &map);
+        let corrupt = corrupt_here(ranges, &map);
         for range in &corrupt {
             repairs.entry(*range).or_default();
         }
         for (range, repair) in &mut repairs {
             let (now, is_corrupt) = (ranges.runtime.since(began), corrupt.contains(range));
-            repair.step(&ranges, &map, (*range, is_corrupt), now).await;
+            repair.step(&checks, &map, (*range, is_corrupt), now).await;
         }
         // A busy host may drop the request to apply entries again, so `step` repeats it.
         let is_held = |range| {
@@ -63,7 +68,7 @@ async fn run(ranges: Arc<Inner>) {
         };
         repairs.retain(|range, _| corrupt.contains(range) || is_held(*range));
         if !repairs.is_empty() {
-            ranges.repairing.wish();
+            checks.repairing.wish();
             if !ranges.runtime.sleep(PAUSE).await {
                 return;
             }
@@ -74,11 +79,12 @@ async fn run(ranges: Arc<Inner>) {
 impl Repair {
     async fn step(
         &mut self,
-        ranges: &Inner,
+        checks: &Checks,
         map: &Map,
         (range, is_corrupt): (GroupId, bool),
         now: Duration,
     ) -> Option<()> {
+        let ranges = &checks.shared;
         if self.take_replaced() {
             let engine = Arc::clone(&ranges.disk.engine);
             if let Some(Err(error)) = ranges.runtime.run(move || engine.persist()).await {
@@ -123,7 +129,7 @@ impl Repair {
                     member: ranges.me.0,
                     above: status.wants_state_above?.0,
                 };
-                let answer = ranges
+                let answer = checks
                     .call_check(leader?, range, Op::SendState(wanted))
                     .await?;
                 self.steps.answered(now, answer.sending);
@@ -134,7 +140,7 @@ impl Repair {
             }
             RebuildAct::Compare => {
                 // If this call is lost, the leader's next repeated check clears the record.
-                ranges.call_check(leader?, range, Op::Compare(true)).await;
+                checks.call_check(leader?, range, Op::Compare(true)).await;
             }
             RebuildAct::GiveUp => error!(
                 %range,

@@ -2,18 +2,22 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use raft_log::{GroupId, Index};
 
+use crate::ranged::Shared;
 use crate::ranged::chore::Chore;
 use flotilla_keyspace::mvcc::range::RangeView;
 use flotilla_proto::peer::CheckAnswer;
 
-#[derive(Default)]
+/// The corruption checks and repairs of this member's replicas.
 pub(in crate::ranged) struct Checks {
+    pub(super) shared: Arc<Shared>,
+    pub(super) hashes: Hashes,
     pub(super) running: Chore,
+    pub(super) repairing: Chore,
     /// The ranges to compare while this store leads them, each with the time since which it has been due.
     due: Mutex<BTreeMap<GroupId, Instant>>,
     /// By `Outcome`.
@@ -21,6 +25,22 @@ pub(in crate::ranged) struct Checks {
 }
 
 impl Checks {
+    pub(in crate::ranged) fn new(shared: &Arc<Shared>) -> Self {
+        Self {
+            shared: Arc::clone(shared),
+            hashes: Hashes::default(),
+            running: Chore::default(),
+            repairing: Chore::default(),
+            due: Mutex::default(),
+            outcomes: Default::default(),
+        }
+    }
+
+    /// Drops the hash of a replica that has left this member.
+    pub(in crate::ranged) fn forget(&self, range: GroupId) {
+        self.hashes.lock().remove(&range);
+    }
+
     pub(super) fn due(&self) -> MutexGuard<'_, BTreeMap<GroupId, Instant>> {
         self.due.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -28,7 +48,7 @@ impl Checks {
 
 /// The last check of each replica.
 #[derive(Default)]
-pub(in crate::ranged) struct Hashes {
+pub(super) struct Hashes {
     last: Mutex<BTreeMap<GroupId, Checked>>,
     pub(super) hashing: Chore,
 }
@@ -49,10 +69,6 @@ impl Hashes {
     /// The index of the last `Check` that a replica has applied in this process, and when it did.
     pub(super) fn last(&self, range: GroupId) -> Option<(Index, Instant)> {
         self.lock().get(&range).map(|last| (last.index, last.at))
-    }
-
-    pub(in crate::ranged) fn forget(&self, range: GroupId) {
-        self.lock().remove(&range);
     }
 
     /// The state that has waited longest.

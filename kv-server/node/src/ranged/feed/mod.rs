@@ -13,7 +13,8 @@ mod merge;
 mod page;
 pub(super) mod recent;
 
-use std::sync::atomic::Ordering;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use multiraft::ranged::{Layout, Operation, Refusal, Span, Surroundings as _, Timestamp, together};
@@ -22,7 +23,7 @@ use raft_log::GroupId;
 use super::keyspaces::admin::being_restored;
 use super::routing::client::Client;
 use super::routing::hashed;
-use super::{MAP_GROUP, Ranges};
+use super::{MAP_GROUP, Shared};
 use crate::levels::Level;
 use candidates::Position;
 use flotilla_keyspace::ranged::{Feed, RangedError};
@@ -41,27 +42,40 @@ const PROGRESS_EVERY: Duration = Duration::from_secs(1);
 /// Pages that a feed requests at a time.
 const CALLS_MAX: usize = 64;
 
-impl Ranges {
-    /// Starts a feed whose buffer has about this many bytes. Simulators choose small ones.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn watch_within(
-        &self,
+/// The change feeds of this member: those that its clients read, and the pages that it serves to other members.
+pub(super) struct Feeds {
+    shared: Arc<Shared>,
+    is_closed: AtomicBool,
+    budget: Arc<recent::Budget>,
+}
+
+impl Feeds {
+    pub(super) fn new(shared: &Arc<Shared>) -> Self {
+        Self {
+            shared: Arc::clone(shared),
+            is_closed: AtomicBool::new(false),
+            budget: Arc::default(),
+        }
+    }
+
+    /// Starts a feed whose buffer has about this many bytes.
+    pub(super) fn watch(
+        self: &Arc<Self>,
         name: &str,
         span: Span,
         from: Timestamp,
         buffer_bytes: usize,
     ) -> Feed {
-        let (ranges, name) = (self.clone(), name.to_owned());
+        let (feeds, name) = (Arc::clone(self), name.to_owned());
         Feed::new(async move {
-            let reader = Reader::open(ranges, name, span, from, buffer_bytes).await?;
+            let reader = Reader::open(feeds, name, span, from, buffer_bytes).await?;
             reader.into_step().await
         })
     }
 
     /// An older member does not respond to the calls of feeds, and may lead any range.
-    fn check_feed_level(&self) -> Result<(), RangedError> {
-        match self.0.disk.member.member_below(Level::FEEDS) {
+    fn check_level(&self) -> Result<(), RangedError> {
+        match self.shared.disk.member.member_below(Level::FEEDS) {
             Some(member) => Err(RangedError::NotReady(format!(
                 "member {member} runs an older version without change feeds: upgrade it"
             ))),
@@ -70,8 +84,8 @@ impl Ranges {
     }
 
     /// Ends all feeds, because the member is stopping.
-    pub(crate) fn close_feeds(&self) {
-        self.0.feeds.is_closed.store(true, Ordering::Release);
+    pub(super) fn close(&self) {
+        self.is_closed.store(true, Ordering::Release);
     }
 }
 
@@ -92,7 +106,7 @@ fn cut(layout: &Layout, span: &Span) -> impl Iterator<Item = (GroupId, Span)> + 
 }
 
 struct Reader {
-    ranges: Ranges,
+    feeds: Arc<Feeds>,
     name: String,
     /// Identifies the keyspace, whose name may go to another one.
     creation: u64,
@@ -106,15 +120,15 @@ struct Reader {
 
 impl Reader {
     async fn open(
-        ranges: Ranges,
+        feeds: Arc<Feeds>,
         name: String,
         span: Span,
         from: Timestamp,
         buffer_bytes: usize,
     ) -> Result<Self, RangedError> {
-        ranges.check_usable(false)?;
-        ranges.check_feed_level()?;
-        let map = ranges.fresh().await?;
+        feeds.shared.check_usable(false)?;
+        feeds.check_level()?;
+        let map = feeds.shared.fresh().await?;
         let Some(row) = map.keyspaces.get(&name) else {
             return Err(RangedError::NoKeyspace(name));
         };
@@ -134,7 +148,7 @@ impl Reader {
             return Err(history_error(MAP_GROUP, row.history_start()));
         }
         let mut reader = Self {
-            ranges,
+            feeds,
             name,
             creation: row.keyspace.creation,
             is_hashed: row.keyspace.hashed,
@@ -163,13 +177,13 @@ impl Reader {
     }
 
     async fn next(&mut self) -> Result<Option<WatchResponse>, RangedError> {
-        let began = self.ranges.0.runtime.now();
-        while !self.ranges.0.feeds.is_closed.load(Ordering::Acquire) {
-            self.ranges.check_usable(false)?;
+        let began = self.feeds.shared.runtime.now();
+        while !self.feeds.is_closed.load(Ordering::Acquire) {
+            self.feeds.shared.check_usable(false)?;
             let mut response = self.merge.take(self.buffer_bytes / 8);
             // The first response waits for all ranges, so that it confirms that their history is there.
             let has_started = self.from.is_some_and(|from| response.next > from.0);
-            let is_due = self.ranges.0.runtime.since(began) >= PROGRESS_EVERY;
+            let is_due = self.feeds.shared.runtime.since(began) >= PROGRESS_EVERY;
             if has_started || is_due || !response.transactions.is_empty() {
                 self.from = None;
                 let transactions = response.transactions.iter_mut().filter(|_| self.is_hashed);
@@ -187,7 +201,7 @@ impl Reader {
     }
 
     fn client(&self) -> Client<'static> {
-        self.ranges.0.client(Some(self.creation))
+        self.feeds.shared.client(Some(self.creation))
     }
 
     /// Waits before a retry. Fails once the keyspace is gone, or the client's time is over.
@@ -195,7 +209,7 @@ impl Reader {
         if client.pause().await {
             return Ok(());
         }
-        Err(match client.row(&self.ranges.0.map()) {
+        Err(match client.row(&self.feeds.shared.map()) {
             Some(_) => RangedError::Refused(range, Refusal::NoLeader),
             None => RangedError::NoKeyspace(self.name.clone()),
         })
@@ -212,7 +226,7 @@ impl Reader {
     }
 
     async fn begin_round(&mut self) -> Result<(), RangedError> {
-        let runtime = &self.ranges.0.runtime;
+        let runtime = &self.feeds.shared.runtime;
         let lags = cut(&self.client().layout(), &self.span)
             .count()
             .div_ceil(RANGES_PER_LAG);
@@ -231,7 +245,7 @@ impl Reader {
     async fn fetch(&mut self, from: Position, spans: Vec<Span>) -> Result<(), RangedError> {
         let client = self.client();
         loop {
-            self.ranges.check_feed_level()?;
+            self.feeds.check_level()?;
             let layout = client.layout();
             let pieces: Vec<_> = spans.iter().flat_map(|span| cut(&layout, span)).collect();
             // Each interval has an equal share. Otherwise those that are ahead would leave nothing for the one that holds the feed back.
@@ -248,7 +262,7 @@ impl Reader {
                     bytes_max: bytes_max as u64,
                     versions_max: self.buffer_bytes as u64 / 8,
                 };
-                self.ranges.0.ask_changes(*range, read)
+                self.feeds.ask_changes(*range, read)
             });
             let pages = together(calls).await;
             let expired = pieces

@@ -11,16 +11,18 @@ use multiraft::ranged::{StateError, Timestamp, Told, View as _};
 use prost::Message;
 use raft_log::{GroupId, Term};
 
+use super::Feeds;
 use super::candidates::{Candidates, plain};
 use super::recent::RecentWrites;
-use crate::ranged::{Inner, Ranges, history};
+use crate::ranged::history;
 use flotilla_keyspace::testing::{Bug, is_on};
 use flotilla_proto::peer::range_answer::Kind;
 use flotilla_proto::peer::{ChangesAnswer, ChangesCall, ChangesRead};
 
 /// Keeps a range's index of recent writes alive. A new index gets a task that renews it.
-fn keep_index(ranges: &Inner, recent: &Arc<RecentWrites>, term: Term) {
-    let Some(number) = recent.keep(&ranges.feeds.budget, term) else {
+fn keep_index(feeds: &Feeds, recent: &Arc<RecentWrites>, term: Term) {
+    let ranges = &feeds.shared;
+    let Some(number) = recent.keep(&feeds.budget, term) else {
         return;
     };
     let (recent, draws) = (Arc::clone(recent), ranges.draws.clone());
@@ -35,31 +37,23 @@ fn keep_index(ranges: &Inner, recent: &Arc<RecentWrites>, term: Term) {
     }));
 }
 
-impl Inner {
+impl Feeds {
     /// Asks the leader of a range for a page. The kind is `Nothing` if nobody responds.
-    pub(super) async fn ask_changes(
-        self: &Arc<Self>,
-        range: GroupId,
-        read: ChangesRead,
-    ) -> ChangesAnswer {
-        if self.led(range).is_some() {
+    pub(super) async fn ask_changes(&self, range: GroupId, read: ChangesRead) -> ChangesAnswer {
+        if self.shared.led(range).is_some() {
             return self.serve_changes(range, read).await.unwrap_or_default();
         }
         let read = Some(read);
         let call = ChangesCall { read, range: 0 }.encode_to_vec();
-        let heard = self.call_encoded(range, call.into()).await;
+        let heard = self.shared.call_encoded(range, call.into()).await;
         let page = heard.and_then(|heard| ChangesAnswer::decode(heard.encoded).ok());
         page.unwrap_or_default()
     }
 
     /// None when this store does not lead the range.
-    async fn serve_changes(
-        self: &Arc<Self>,
-        range: GroupId,
-        read: ChangesRead,
-    ) -> Option<ChangesAnswer> {
-        let leader = self.led(range)?;
-        history::begin(self);
+    async fn serve_changes(&self, range: GroupId, read: ChangesRead) -> Option<ChangesAnswer> {
+        let leader = self.shared.led(range)?;
+        history::begin(&self.shared);
         let (to, versions_max) = (Timestamp(read.to), read.versions_max);
         let mut candidates = Candidates::new(read);
         let (view, term) = match leader.freeze(candidates.span.clone(), to).await {
@@ -76,7 +70,7 @@ impl Inner {
         if view.newest() < from {
             return Some(plain(Kind::Yes, Timestamp::ZERO));
         }
-        let page = self.runtime.run(move || {
+        let page = self.shared.runtime.run(move || {
             let unread = match recent.list(term, &mut candidates) {
                 true => Bytes::new(),
                 false => candidates.search(&view, versions_max)?,
@@ -91,21 +85,19 @@ impl Inner {
         });
         Some(page.unwrap_or_default())
     }
-}
 
-impl Ranges {
     /// Responds to another member. `range` is 0 if the call came by way of the range's own group.
-    pub(in crate::ranged) fn answer_changes(
-        &self,
+    pub(in crate::ranged) fn answer(
+        self: &Arc<Self>,
         group: GroupId,
         range: u64,
         read: ChangesRead,
         reply: CallReply,
     ) {
-        let ranges = Arc::clone(&self.0);
-        self.0.runtime.spawn(Box::pin(async move {
+        let feeds = Arc::clone(self);
+        self.shared.runtime.spawn(Box::pin(async move {
             let asked = if range == 0 { group } else { GroupId(range) };
-            let page = ranges.serve_changes(asked, read).await;
+            let page = feeds.serve_changes(asked, read).await;
             let page =
                 page.or_else(|| (range != 0).then(|| plain(Kind::Elsewhere, Timestamp::ZERO)));
             reply(page.map(|page| page.encode_to_vec().into()));

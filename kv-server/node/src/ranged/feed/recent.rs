@@ -19,13 +19,6 @@ const STORE_BYTES: usize = 8 << 20;
 /// A call drops the writes that are this many milliseconds older than its page.
 const KEPT_MS: u64 = 5_000;
 
-/// The state that the feeds of a store share.
-#[derive(Default)]
-pub(in crate::ranged) struct Feeds {
-    pub(super) is_closed: AtomicBool,
-    pub(super) budget: Arc<Budget>,
-}
-
 /// The indexes of a store, and their bytes.
 #[derive(Default)]
 pub(super) struct Budget {

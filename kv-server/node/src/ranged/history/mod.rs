@@ -15,9 +15,8 @@ use std::time::Duration;
 use multiraft::ranged::{Leader, Timestamp, View as _};
 use raft_log::{GroupId, Index};
 
-use super::ground::RangePlace;
-use super::placement::growth::Growth;
-use super::{Inner, Ranges, map};
+use super::replica::RangePlace;
+use super::{Shared, map};
 use notes::Notes;
 
 /// The floor moves in steps, so that a range that is written all the time has few entries about it.
@@ -30,7 +29,7 @@ pub(super) const HISTORY_SECONDS: u32 = 600;
 pub(super) const HISTORY_SECONDS_MIN: u32 = 180;
 
 /// A range of this store is in use.
-pub(super) fn begin(ranges: &Arc<Inner>) {
+pub(super) fn begin(ranges: &Arc<Shared>) {
     ranges.is_used.store(true, Ordering::Relaxed);
     if !ranges.is_trimming.load(Ordering::Relaxed)
         && !ranges.is_trimming.swap(true, Ordering::AcqRel)
@@ -43,7 +42,7 @@ pub(super) fn begin(ranges: &Arc<Inner>) {
 /// Begins the rounds if a replica has history to expire: a store that nobody uses may follow or lead a busy range. Transaction records and
 /// write intents count too, because the history cannot expire past them. `seen` has the applied index of each range at its last look, so
 /// that idle ranges are not read again.
-pub(super) fn resume(ranges: &Arc<Inner>, seen: &mut BTreeMap<GroupId, Index>) {
+pub(super) fn resume(ranges: &Arc<Shared>, seen: &mut BTreeMap<GroupId, Index>) {
     let before = std::mem::take(seen);
     if ranges.is_trimming.load(Ordering::Relaxed) {
         return;
@@ -61,12 +60,11 @@ pub(super) fn resume(ranges: &Arc<Inner>, seen: &mut BTreeMap<GroupId, Index>) {
     }
 }
 
-async fn run(ranges: &Arc<Inner>) {
+async fn run(ranges: &Arc<Shared>) {
     let member = Arc::clone(&ranges.disk.member);
     let saved = ranges.runtime.run(move || member.load_ages()).await;
     let mut notes = Notes::resume(saved.unwrap_or_default());
-    let (mut round, mut growth) = (0, Growth::default());
-    let mut aged_at = ranges.runtime.now();
+    let (mut round, mut aged_at) = (0, ranges.runtime.now());
     while ranges.runtime.sleep(ranges.timing.note_every).await {
         round += 1;
         let drawn = ranges.timestamp().await;
@@ -75,7 +73,9 @@ async fn run(ranges: &Arc<Inner>) {
         if let Some(drawn) = drawn {
             notes.add(drawn);
         }
-        growth.look(&Ranges(Arc::clone(ranges))).await;
+        if let Some(listener) = ranges.listener() {
+            listener.history_round(round == 1).await;
+        }
         let has_pins = ranges.publish_pins(&notes).await;
         let is_used = ranges.is_used.swap(false, Ordering::Relaxed) || has_pins;
         let mut longest = None;
@@ -125,7 +125,7 @@ async fn run(ranges: &Arc<Inner>) {
 
 /// How long a replica keeps its past, the end of that, and its beginning. None when there is nothing to give up.
 fn past_of(
-    ranges: &Inner,
+    ranges: &Shared,
     replica: &Leader<RangePlace>,
 ) -> Option<(Duration, Timestamp, Timestamp)> {
     let place = &replica.ground().place;
@@ -138,7 +138,7 @@ fn past_of(
     Some((ranges.timing.history_second * seconds, newest, floor))
 }
 
-impl Inner {
+impl Shared {
     fn history_of(&self, range: GroupId) -> u32 {
         let map = self.map();
         let row = map.of(range);

@@ -67,17 +67,19 @@ impl RangedAdmin for Ranges {
             ..RestoreResponse::default()
         };
         let is_open = |map: &Map| map.keyspaces.get(name).is_some_and(|row| !row.is_closed());
-        if is_open(&*self.fresh().await?) {
+        if is_open(&*self.shared.fresh().await?) {
             return Ok(obstructed("the keyspace exists already".to_owned()));
         }
-        let settled = self.settle_level(Level::RESTORES, Confirmers::Reachable);
+        let settled = self
+            .shared
+            .settle_level(Level::RESTORES, Confirmers::Reachable);
         let finished_upgrade = match settled.await {
             Ok(is_new) => is_new,
             Err(reason) => return Ok(obstructed(reason)),
         };
-        let client = self.0.client(None);
-        while let Some(operations) = self.fresh().await?.drop_closed(name) {
-            if !self.commit(&client, operations).await? && !client.pause().await {
+        let client = self.shared.client(None);
+        while let Some(operations) = self.shared.fresh().await?.drop_closed(name) {
+            if !self.shared.commit(&client, operations).await? && !client.pause().await {
                 return Err(no_leader());
             }
         }
@@ -90,7 +92,7 @@ impl RangedAdmin for Ranges {
     }
 
     async fn fill(&self, restore: u64, transaction: Transaction) -> Result<(), RangedError> {
-        let (name, map) = (&transaction.keyspace, self.fresh().await?);
+        let (name, map) = (&transaction.keyspace, self.shared.fresh().await?);
         let row = row_of(&map, name, restore)?;
         if !row.is_closed() {
             return Err(superseded(name));
@@ -108,9 +110,9 @@ impl RangedAdmin for Ranges {
         if let Some(database) = database {
             self.prepare_database(database).await?;
         }
-        let client = self.0.client(None);
+        let client = self.shared.client(None);
         loop {
-            let map = self.fresh().await?;
+            let map = self.shared.fresh().await?;
             let row = row_of(&map, name, restore)?;
             if !row.is_closed() {
                 let is_same = row.database.as_deref() == database;
@@ -126,7 +128,11 @@ impl RangedAdmin for Ranges {
                 mark.extend(map::mark_database(&row.keyspace, database));
             }
             let is_opened = match client.draw().await {
-                Some(now) => self.commit(&client, [row.open(now), mark].concat()).await?,
+                Some(now) => {
+                    self.shared
+                        .commit(&client, [row.open(now), mark].concat())
+                        .await?
+                }
                 None => false,
             };
             if is_opened {
@@ -139,16 +145,16 @@ impl RangedAdmin for Ranges {
     }
 
     fn restoring(&self) -> Vec<String> {
-        if self.0.held(MAP_GROUP).is_none() {
+        if self.shared.held(MAP_GROUP).is_none() {
             return Vec::new();
         }
-        let map = self.0.map();
+        let map = self.shared.map();
         let closed = map.keyspaces.iter().filter(|(_, row)| row.is_closed());
         closed.map(|(name, _)| name.clone()).collect()
     }
 
     async fn databases(&self) -> Result<Vec<Database>, RangedError> {
-        let map = self.fresh().await?;
+        let map = self.shared.fresh().await?;
         let all = map.databases().map(|(name, keyspace, _)| Database {
             name: name.to_owned(),
             keyspace: keyspace.to_owned(),
@@ -159,7 +165,7 @@ impl RangedAdmin for Ranges {
     }
 
     async fn overview(&self) -> Result<OverviewResponse, RangedError> {
-        let map = self.fresh().await?;
+        let map = self.shared.fresh().await?;
         let quotas = map.keyspaces.iter().filter_map(|(name, row)| {
             Some(KeyspaceQuota {
                 keyspace: name.clone(),
@@ -167,7 +173,10 @@ impl RangedAdmin for Ranges {
                 full: row.is_full(),
             })
         });
-        let zones = map.zones.iter().filter(|(id, _)| self.is_member(**id));
+        let zones = map
+            .zones
+            .iter()
+            .filter(|(id, _)| self.shared.is_member(**id));
         let zones = zones.map(|(id, zone)| MemberZone {
             member: id.0,
             zone: zone.clone(),
@@ -185,9 +194,9 @@ impl RangedAdmin for Ranges {
             replicas: request.replicas,
             ..CreateRequest::default()
         })?;
-        let client = self.0.client(None);
+        let client = self.shared.client(None);
         loop {
-            let map = self.fresh().await?;
+            let map = self.shared.fresh().await?;
             let row = map.keyspaces.get(name);
             let row = row.ok_or_else(|| RangedError::NoKeyspace(name.clone()))?;
             let mut changed: Keyspace = row.keyspace;
@@ -205,14 +214,16 @@ impl RangedAdmin for Ranges {
             let mut operations = row.configure(name, &changed);
             if let Some(bytes) = request.quota_bytes {
                 if bytes != 0 {
-                    let settled = self.settle_level(Level::PARITY, Confirmers::Reachable);
+                    let settled = self
+                        .shared
+                        .settle_level(Level::PARITY, Confirmers::Reachable);
                     settled.await.map_err(|reason| {
                         RangedError::NotReady(format!("all members must support quotas: {reason}"))
                     })?;
                 }
                 operations.extend(row.set_quota(quota::resized(row.quota, bytes)));
             }
-            if self.commit(&client, operations).await? {
+            if self.shared.commit(&client, operations).await? {
                 return Ok(());
             }
             if !client.pause().await {
@@ -222,10 +233,10 @@ impl RangedAdmin for Ranges {
     }
 
     async fn measure(&self, range: GroupId) -> Result<u64, RangedError> {
-        if self.fresh().await?.of(range).is_none() {
+        if self.shared.fresh().await?.of(range).is_none() {
             return Err(RangedError::Invalid(format!("{} is not a range", range.0)));
         }
-        let size = self.0.size_of(range, Count::EXACT, MEASURE_WAIT).await;
+        let size = self.shared.size_of(range, Count::EXACT, MEASURE_WAIT).await;
         size.ok_or_else(|| {
             RangedError::NotReady(format!(
                 "no replica of range {} reported its size; its member is unreachable, busy, or runs an older version",
@@ -235,11 +246,14 @@ impl RangedAdmin for Ranges {
     }
 
     async fn merge(&self, name: &str, span: Span) -> Result<GroupId, RangedError> {
-        self.merge_span(name, span).await
+        self.placement.merge_span(name, span).await
     }
 
     async fn finish_upgrade(&self) -> Result<u32, RangedError> {
-        let settled = self.settle_level(Level::NEWEST, Confirmers::All).await;
+        let settled = self
+            .shared
+            .settle_level(Level::NEWEST, Confirmers::All)
+            .await;
         settled
             .map(|_| Level::NEWEST.0)
             .map_err(|reason| RangedError::NotReady(format!("cannot finish the upgrade: {reason}")))

@@ -30,7 +30,7 @@ fn gone(keyspace: &Keyspace) -> RangedError {
 impl Ranges {
     /// The open keyspaces, as a majority knows them.
     pub(crate) async fn open_keyspaces(&self) -> Result<Vec<Keyspace>, RangedError> {
-        let map = self.fresh().await?;
+        let map = self.shared.fresh().await?;
         let describe = |(name, row): (&String, &Row)| Keyspace {
             name: name.clone(),
             kind: Kind::Ranged.into(),
@@ -50,17 +50,19 @@ impl Ranges {
 
     /// A new timestamp; zero if the cluster never had a ranged keyspace.
     pub(crate) async fn timestamp(&self) -> Option<Timestamp> {
-        match self.0.disk.member.is_map_registered() {
-            true => self.0.client(None).draw().await,
+        match self.shared.disk.member.is_map_registered() {
+            true => self.shared.client(None).draw().await,
             false => Some(Timestamp::ZERO),
         }
     }
 
     /// Keeps the history of all keyspaces from a timestamp on. Zero releases the writer's pin.
     pub(crate) fn pin(&self, writer: u64, at: Timestamp) {
-        self.0.backup_pins.set(writer, at, self.0.runtime.now());
+        self.shared
+            .backup_pins
+            .set(writer, at, self.shared.runtime.now());
         if at != Timestamp::ZERO {
-            history::begin(&self.0);
+            history::begin(&self.shared);
         }
     }
 
@@ -69,8 +71,8 @@ impl Ranges {
         &self,
         keyspace: &Keyspace,
     ) -> Result<CreateRequest, RangedError> {
-        self.check_usable(false)?;
-        let map = self.fresh().await?;
+        self.shared.check_usable(false)?;
+        let map = self.shared.fresh().await?;
         let row = map.created(keyspace.id).ok_or_else(|| gone(keyspace))?;
         Ok(self.describe(&keyspace.name, row).into_create_request())
     }
@@ -89,7 +91,7 @@ impl Ranges {
             at: Timestamp(keyspace.at.unwrap_or_default().index),
             may_use_all: true,
         };
-        let map = self.0.map();
+        let map = self.shared.map();
         let row = map.created(keyspace.id).ok_or_else(|| gone(keyspace))?;
         let done = self.execute_in(row, &transaction).await?;
         let Some(Outcome::Found(found)) = done.and_then(|(mut done, _)| done.outcomes.pop()) else {
@@ -132,7 +134,7 @@ impl Ranges {
             at: Timestamp::ZERO,
             may_use_all: true,
         };
-        let map = self.fresh().await?;
+        let map = self.shared.fresh().await?;
         let row = map.created(keyspace.id).filter(|row| row.is_closed());
         let done = self
             .execute_in(row.ok_or_else(|| gone(&keyspace))?, &transaction)
@@ -142,21 +144,19 @@ impl Ranges {
 
     /// Makes all members record a level. The error names a member that is down or older.
     pub(crate) async fn require_level(&self, level: Level) -> Result<(), String> {
-        self.settle_level(level, Confirmers::All).await.map(drop)
-    }
-
-    /// Whether the cluster was restored from a backup, and still lacks that backup's ranged keyspaces.
-    pub(crate) fn lacks_restored_keyspaces(&self) -> bool {
-        self.0.disk.member.is_restored_in_part() && !self.0.map().is_restored
+        self.shared
+            .settle_level(level, Confirmers::All)
+            .await
+            .map(drop)
     }
 
     /// Ends that state.
     pub(crate) async fn end_restore(&self) -> Result<(), RangedError> {
         let put = self
-            .0
+            .shared
             .put_rows(vec![Operation::Put(RESTORED, Bytes::new())])
             .await;
         put.ok_or(RangedError::Refused(MAP_GROUP, Refusal::NoLeader))?;
-        self.fresh().await.map(drop)
+        self.shared.fresh().await.map(drop)
     }
 }

@@ -8,7 +8,6 @@ use raft_log::GroupId;
 use super::admin::being_restored;
 use super::backup::UNFINISHED;
 use crate::ranged::placement::split::KEY_BYTES_MAX;
-use crate::ranged::routing::client::Client;
 use crate::ranged::routing::hashed;
 use crate::ranged::{Ranges, history, map};
 use flotilla_keyspace::mvcc::check_keyspace_name;
@@ -55,13 +54,13 @@ impl Ranges {
                 Purpose::Database(database) => Some(database),
                 Purpose::Plain | Purpose::Restore => None,
             };
-            let client = self.0.client(None);
-            self.begin_map(&client).await?;
+            let client = self.shared.client(None);
+            self.shared.begin_map(&client).await?;
             let refused = |refusal| RangedError::Refused(MAP_GROUP, refusal);
             let mut proposed = None;
             loop {
                 let looked = client.change_map(map::look_at_next()).await;
-                let (looked, map) = (looked.map_err(refused)?, self.fresh().await?);
+                let (looked, map) = (looked.map_err(refused)?, self.shared.fresh().await?);
                 if let Some(row) = map.keyspaces.get(name) {
                     let creation = row.keyspace.creation;
                     if proposed != Some(creation) && (database.is_some() || row.database.is_some())
@@ -91,11 +90,11 @@ impl Ranges {
                     let groups = row.ranges.values().map(|range| GroupId(range.number));
                     let mut leaderless: Vec<_> = groups.collect();
                     loop {
-                        self.0.learn_leaders(&map, Some(row)).await;
-                        leaderless.retain(|range| self.0.leader(*range).is_none());
+                        self.shared.learn_leaders(&map, Some(row)).await;
+                        leaderless.retain(|range| self.shared.leader(*range).is_none());
                         // A new database is fastest at the member of its first client.
                         if let ([range], Some(_)) = (&leaderless[..], database) {
-                            self.0.handle.hasten_election(*range);
+                            self.shared.handle.hasten_election(*range);
                         }
                         match leaderless.first() {
                             None => return Ok((self.describe(name, row), creation)),
@@ -107,11 +106,11 @@ impl Ranges {
                 if database.is_some_and(|database| map.has_database(database)) {
                     return Err(RangedError::Exists(name.clone()));
                 }
-                if !is_restore && self.lacks_restored_keyspaces() {
+                if !is_restore && self.shared.lacks_restored_keyspaces() {
                     return Err(RangedError::Invalid(UNFINISHED.to_owned()));
                 }
-                self.check_room(&map, starts.len()).await?;
-                let mut places = self.places(&client, &map).await?;
+                self.shared.check_room(&map, starts.len()).await?;
+                let mut places = self.placement.places(&client, &map).await?;
                 if places.clone().choose(1).is_empty() {
                     let text =
                         "all members are drained; undo that with \"flotilla ranges drain --undo\"";
@@ -123,7 +122,7 @@ impl Ranges {
                     ..settings
                 };
                 let choose = || places.choose(keyspace.replicas as usize);
-                let numbers = (self.0.unused_number(), &looked);
+                let numbers = (self.shared.unused_number(), &looked);
                 let mut added = map::add((name, &keyspace), &starts, numbers, choose);
                 added.extend(is_restore.then(|| map::close(&keyspace)));
                 if let Some(database) = database {
@@ -137,31 +136,6 @@ impl Ranges {
                 }
             }
         })
-    }
-
-    /// Waits until the map is there.
-    pub(in crate::ranged) async fn begin_map(
-        &self,
-        client: &Client<'_>,
-    ) -> Result<(), RangedError> {
-        let member = &self.0.disk.member;
-        if self.0.held(MAP_GROUP).is_none() {
-            member.want_map();
-        }
-        while self.0.held(MAP_GROUP).is_none() {
-            if !client.pause().await {
-                let text = "all members must support ranged keyspaces before the first one is created; the log of the member that \
-                    received this request lists those that do not";
-                return Err(RangedError::NotReady(text.to_owned()));
-            }
-        }
-        while let Err(lacking) = member.check_level() {
-            if !client.pause().await {
-                let text = format!("all members must support replica placement: {lacking}");
-                return Err(RangedError::NotReady(text));
-            }
-        }
-        Ok(())
     }
 }
 

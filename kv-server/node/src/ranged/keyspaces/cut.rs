@@ -60,11 +60,11 @@ impl Ranges {
                 let respond: Reply<(Term, Index)> = Box::new(move |last| {
                     reply(last.ok().map(|last| position(last).encode_to_vec().into()));
                 });
-                self.0.handle.pause(group, pause, respond);
+                self.shared.handle.pause(group, pause, respond);
             }
             Op::Holds(holds) => {
                 for (group, after) in holds.groups.into_iter().zip(holds.indexes) {
-                    self.0.handle.retain_log(GroupId(group), Index(after));
+                    self.shared.handle.retain_log(GroupId(group), Index(after));
                 }
                 reply(Some(Bytes::new()));
             }
@@ -83,7 +83,7 @@ impl Ranges {
             Ok(_) => self.timestamp().await,
             Err(_) => None,
         };
-        let time = self.0.runtime.today();
+        let time = self.shared.runtime.today();
         let resumed = self.pause(groups, false).await;
         let (positions, resumed, timestamp) = (paused?, resumed?, timestamp.ok_or_else(no_oracle)?);
         self.ask_all(groups, HostHandle::read_barrier).await?;
@@ -109,13 +109,16 @@ impl Ranges {
         let ask = |group: &GroupId| {
             let (sender, receiver) = reply::channel();
             send(
-                &self.0.handle,
+                &self.shared.handle,
                 *group,
                 Box::new(move |response| sender.send(response)),
             );
             receiver
         };
-        let responses: Vec<_> = self.0.handle.at_once(|| groups.iter().map(ask).collect());
+        let responses: Vec<_> = self
+            .shared
+            .handle
+            .at_once(|| groups.iter().map(ask).collect());
         let responses = together(responses).await.into_iter().zip(groups);
         let responses = responses.map(|(response, group)| {
             let response = response.unwrap_or(Err(HostError::Stopped));
@@ -141,13 +144,14 @@ impl Ranges {
 
     /// Waits until this member has applied a leader's entry. False if another term has begun.
     async fn commits(&self, group: GroupId, last: Position) -> Result<bool, CutError> {
-        let (runtime, began) = (&self.0.runtime, self.0.runtime.now());
+        let (runtime, began) = (&self.shared.runtime, self.shared.runtime.now());
         loop {
-            let status = self.0.handle.status(group).unwrap_or_default();
+            let status = self.shared.handle.status(group).unwrap_or_default();
             if status.term.0 != last.term || status.applied.0 >= last.index {
                 return Ok(status.term.0 == last.term);
             }
-            let is_applying = status.commit.0 >= last.index && !self.0.disk.engine.out_of_space();
+            let is_applying =
+                status.commit.0 >= last.index && !self.shared.disk.engine.out_of_space();
             let wait = if is_applying { APPLY_WAIT } else { COMMIT_WAIT };
             if runtime.since(began) >= wait || !runtime.sleep(Duration::from_millis(1)).await {
                 return Err(CutError::Unavailable(group, HostError::Timeout));

@@ -21,8 +21,9 @@ use raft_log::{GroupId, NodeId};
 use super::map::{Map, Row};
 use super::placement::split;
 use super::routing::ahead::Page;
+use super::routing::client::Client;
 use super::routing::hashed;
-use super::{Inner, Ranges, feed, history};
+use super::{Ranges, Shared, feed, history};
 use admin::{being_restored, check_past};
 use backup::UNFINISHED;
 use create::Purpose;
@@ -35,7 +36,7 @@ use names::backup_name;
 /// The result of a transaction, and the ranges that it touched.
 type Executed = (Done, Vec<pb::AffectedRange>);
 
-impl Inner {
+impl Shared {
     /// Asks the stores for their leads, if this one does not hold all ranges of a keyspace, or of all keyspaces.
     #[inline(never)]
     pub(super) fn learn_leaders<'a>(
@@ -58,29 +59,27 @@ impl Inner {
             }
         })
     }
-}
 
-impl Ranges {
     /// Waits until this store has the map as it is now; there is none before the first keyspace.
     #[inline(never)]
-    pub(super) fn fresh(&self) -> Pending<'_, Result<Arc<Map>, RangedError>> {
+    pub(super) fn fresh(self: &Arc<Self>) -> Pending<'_, Result<Arc<Map>, RangedError>> {
         Box::pin(async move {
             let no_leader = || RangedError::Refused(MAP_GROUP, Refusal::NoLeader);
-            if self.0.held(MAP_GROUP).is_none() {
+            if self.held(MAP_GROUP).is_none() {
                 // Another member may just have made the first keyspace.
-                self.0.catch_up_with_members().await.ok_or_else(no_leader)?;
-                if !self.0.disk.member.is_map_registered() {
+                self.catch_up_with_members().await.ok_or_else(no_leader)?;
+                if !self.disk.member.is_map_registered() {
                     return Ok(Arc::default());
                 }
-                let client = self.0.client(None);
-                while self.0.held(MAP_GROUP).is_none() {
+                let client = self.client(None);
+                while self.held(MAP_GROUP).is_none() {
                     if !client.pause().await {
                         return Err(no_leader());
                     }
                 }
             }
-            self.0.catch_up(MAP_GROUP).await.ok_or_else(no_leader)?;
-            (self.0.applied_map()).map_err(|error| {
+            self.catch_up(MAP_GROUP).await.ok_or_else(no_leader)?;
+            (self.applied_map()).map_err(|error| {
                 RangedError::NotReady(format!("cannot read the range directory: {error}"))
             })
         })
@@ -88,16 +87,79 @@ impl Ranges {
 
     /// Refuses clients under the CORRUPT alarm, and writes to a read-only data directory.
     pub(super) fn check_usable(&self, writes: bool) -> Result<(), RangedError> {
-        if self.0.disk.member.is_corrupt() {
+        if self.disk.member.is_corrupt() {
             return Err(RangedError::NotReady(RangedError::CORRUPT.to_owned()));
         }
-        if writes && self.0.disk.member.is_read_only() {
+        if writes && self.disk.member.is_read_only() {
             let text = "the data directory is open read-only; open it for writing";
             return Err(RangedError::Invalid(text.to_owned()));
         }
         Ok(())
     }
 
+    /// A map that has a keyspace.
+    pub(super) async fn map_with(self: &Arc<Self>, name: &str) -> Result<Arc<Map>, RangedError> {
+        let mut map = self.map();
+        if !map.keyspaces.contains_key(name) {
+            // It may be new.
+            map = self.fresh().await?;
+        }
+        match map.keyspaces.contains_key(name) {
+            true => Ok(map),
+            false if self.lacks_restored_keyspaces() => {
+                Err(RangedError::NotReady(UNFINISHED.to_owned()))
+            }
+            false => Err(RangedError::NoKeyspace(name.to_owned())),
+        }
+    }
+
+    /// Whether the cluster was restored from a backup, and still lacks that backup's ranged keyspaces.
+    pub(super) fn lacks_restored_keyspaces(&self) -> bool {
+        self.disk.member.is_restored_in_part() && !self.map().is_restored
+    }
+
+    pub(super) fn is_member(&self, id: NodeId) -> bool {
+        self.disk.member.stores().iter().any(|one| one.id == id)
+    }
+
+    /// False when the map is not as the checks among the operations say.
+    #[inline(never)]
+    pub(super) fn commit<'a>(
+        &'a self,
+        client: &'a Client<'a>,
+        operations: Vec<Operation>,
+    ) -> Pending<'a, Result<bool, RangedError>> {
+        Box::pin(async move {
+            let done = client.change_map(operations).await;
+            let done = done.map_err(|refusal| RangedError::Refused(MAP_GROUP, refusal))?;
+            Ok(done.is_committed)
+        })
+    }
+
+    /// Waits until the map is there.
+    pub(super) async fn begin_map(&self, client: &Client<'_>) -> Result<(), RangedError> {
+        let member = &self.disk.member;
+        if self.held(MAP_GROUP).is_none() {
+            member.want_map();
+        }
+        while self.held(MAP_GROUP).is_none() {
+            if !client.pause().await {
+                let text = "all members must support ranged keyspaces before the first one is created; the log of the member that \
+                    received this request lists those that do not";
+                return Err(RangedError::NotReady(text.to_owned()));
+            }
+        }
+        while let Err(lacking) = member.check_level() {
+            if !client.pause().await {
+                let text = format!("all members must support replica placement: {lacking}");
+                return Err(RangedError::NotReady(text));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Ranges {
     pub(super) fn describe(&self, name: &str, row: &Row) -> RangedKeyspace {
         let range = |(start, range): (&Bytes, &Range)| {
             let wish = range.r#move.unwrap_or_default();
@@ -106,8 +168,11 @@ impl Ranges {
                 start: start.clone(),
                 end: range.end.clone(),
                 epoch: range.epoch,
-                leader: self.0.leader(GroupId(range.number)).map_or(0, |id| id.0),
-                replicas: self.0.holders(range).iter().map(|id| id.0).collect(),
+                leader: self
+                    .shared
+                    .leader(GroupId(range.number))
+                    .map_or(0, |id| id.0),
+                replicas: self.shared.holders(range).iter().map(|id| id.0).collect(),
                 moving_from: wish.from,
                 moving_to: wish.to,
             }
@@ -141,7 +206,7 @@ impl Ranges {
                 start: start.clone(),
                 end: range.end.clone(),
                 epoch: range.epoch,
-                leader: self.0.leader(group).map_or(0, |leader| leader.0),
+                leader: self.shared.leader(group).map_or(0, |leader| leader.0),
                 reads,
                 writes,
             })
@@ -149,22 +214,6 @@ impl Ranges {
         let mut affected: Vec<_> = affected.collect();
         affected.sort_by(|one, other| one.start.cmp(&other.start));
         affected
-    }
-
-    /// A map that has a keyspace.
-    pub(super) async fn map_with(&self, name: &str) -> Result<Arc<Map>, RangedError> {
-        let mut map = self.0.map();
-        if !map.keyspaces.contains_key(name) {
-            // It may be new.
-            map = self.fresh().await?;
-        }
-        match map.keyspaces.contains_key(name) {
-            true => Ok(map),
-            false if self.lacks_restored_keyspaces() => {
-                Err(RangedError::NotReady(UNFINISHED.to_owned()))
-            }
-            false => Err(RangedError::NoKeyspace(name.to_owned())),
-        }
     }
 
     /// None when the keyspace was dropped, and the transaction has done nothing.
@@ -193,9 +242,9 @@ impl Ranges {
             };
             let (id, at) = (*id, *at);
             let request = Request { operations, id, at };
-            history::begin(&self.0);
+            history::begin(&self.shared);
             let client = self
-                .0
+                .shared
                 .client(Some(row.keyspace.creation))
                 .filling(row.is_closed());
             let done = match (
@@ -203,17 +252,17 @@ impl Ranges {
                 Page::of(row.keyspace.creation, &request),
             ) {
                 (Err(refusal), _) => Err(refusal),
-                (Ok(()), Some(page)) => Box::pin(self.0.scan(page)).await,
+                (Ok(()), Some(page)) => Box::pin(self.shared.scan(page)).await,
                 (Ok(()), None) => execute(&client, &request).await,
             };
-            self.0.counts.ended(&done);
+            self.shared.counts.ended(&done);
             let done = if is_hashed {
                 hashed::to_keys(done)
             } else {
                 done
             };
             // A split may have come meanwhile.
-            let map = self.0.map();
+            let map = self.shared.map();
             let row = client.row(&map);
             let affected = row.map_or_else(Vec::new, |row| self.affected(row, &request.operations));
             match done {
@@ -225,7 +274,7 @@ impl Ranges {
                     let range = range.map_or(MAP_GROUP, |range| GroupId(range.range));
                     // A page is read by a client of its own.
                     for one in &affected {
-                        client.damage.check(&self.0, GroupId(one.range));
+                        client.damage.check(&self.shared, GroupId(one.range));
                     }
                     let damage = client.damage.explain(&refusal);
                     Err(damage.unwrap_or(RangedError::Refused(range, refusal)))
@@ -241,15 +290,15 @@ impl RangedKeyspaces for Ranges {
         transaction: Transaction,
     ) -> Result<(Done, Vec<pb::AffectedRange>), RangedError> {
         let writes = (transaction.operations.iter()).any(|one| one.writes_from().is_some());
-        self.check_usable(writes)?;
+        self.shared.check_usable(writes)?;
         // Each further round takes another drop and another keyspace of that name.
         loop {
             let name = &transaction.keyspace;
-            let map = self.map_with(name).await?;
+            let map = self.shared.map_with(name).await?;
             let row = &map.keyspaces[name];
             if row.is_closed() {
                 // Another member may just have finished the restore.
-                let fresh = self.fresh().await?;
+                let fresh = self.shared.fresh().await?;
                 match fresh.keyspaces.get(name).is_some_and(Row::is_closed) {
                     true => return Err(being_restored(name)),
                     false => continue,
@@ -279,13 +328,15 @@ impl RangedKeyspaces for Ranges {
             let text = format!("a split key must have 1 to {} bytes", split::KEY_BYTES_MAX);
             return Err(RangedError::Invalid(text));
         }
-        let is_hashed = self.map_with(name).await?.keyspaces[name].keyspace.hashed;
+        let is_hashed = self.shared.map_with(name).await?.keyspaces[name]
+            .keyspace
+            .hashed;
         let key = if is_hashed { hashed::place(&key) } else { key };
-        self.split_as(name, key, false).await.map(drop)
+        self.placement.split_as(name, key, false).await.map(drop)
     }
 
     async fn lead(&self, name: &str, range: GroupId, to: NodeId) -> Result<(), RangedError> {
-        self.hand_over(name, range, to).await
+        self.placement.hand_over(name, range, to).await
     }
 
     async fn move_replica(
@@ -295,19 +346,19 @@ impl RangedKeyspaces for Ranges {
         from: NodeId,
         to: NodeId,
     ) -> Result<(), RangedError> {
-        self.move_range(name, range, (from, to)).await
+        self.placement.move_range(name, range, (from, to)).await
     }
 
     async fn drain(&self, member: NodeId, is_drained: bool) -> Result<(), RangedError> {
-        self.set_drained(member, is_drained).await
+        self.placement.set_drained(member, is_drained).await
     }
 
     async fn take_turn(&self, name: &str, holder: u128, keys: &[Bytes], wait: Duration) {
-        self.0.take_turn(name, holder, keys, wait).await;
+        self.shared.take_turn(name, holder, keys, wait).await;
     }
 
     fn end_turn(&self, holder: u128) {
-        self.0.turns.end(holder);
+        self.shared.turns.end(holder);
     }
 
     fn watch(&self, name: &str, span: Span, from: Timestamp) -> Feed {
@@ -316,28 +367,30 @@ impl RangedKeyspaces for Ranges {
 
     fn backup_read(&self, name: &str) {
         let name = backup_name(name, self.database_of(name).as_deref());
-        self.0.disk.member.backup_read(&name);
+        self.shared.disk.member.backup_read(&name);
     }
 
     fn database_of(&self, keyspace: &str) -> Option<String> {
-        self.0.map().keyspaces.get(keyspace)?.database.clone()
+        self.shared.map().keyspaces.get(keyspace)?.database.clone()
     }
 
     fn drained(&self) -> Vec<NodeId> {
-        let drained = self.0.map().drained.clone().into_iter();
-        drained.filter(|id| self.is_member(*id)).collect()
+        let drained = self.shared.map().drained.clone().into_iter();
+        drained.filter(|id| self.shared.is_member(*id)).collect()
     }
 
     async fn drop_keyspace(&self, name: &str) -> Result<(), RangedError> {
-        self.remove_keyspace(name, None).await
+        self.placement.remove_keyspace(name, None).await
     }
 
     async fn list(&self, name: &str) -> Result<Vec<RangedKeyspace>, RangedError> {
-        let map = self.fresh().await?;
+        let map = self.shared.fresh().await?;
         if !name.is_empty() && !map.keyspaces.contains_key(name) {
             return Err(RangedError::NoKeyspace(name.to_owned()));
         }
-        self.0.learn_leaders(&map, map.keyspaces.get(name)).await;
+        self.shared
+            .learn_leaders(&map, map.keyspaces.get(name))
+            .await;
         let rows = map
             .keyspaces
             .iter()

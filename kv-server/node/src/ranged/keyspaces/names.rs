@@ -13,7 +13,7 @@ impl Ranges {
     /// Returns a function that lists the names as this member has applied them. It does not keep the ranges alive, because they refer to
     /// its owner.
     pub(crate) fn names(&self) -> Box<dyn Fn() -> Vec<String> + Send + Sync> {
-        let ranges = Arc::downgrade(&self.0);
+        let ranges = Arc::downgrade(&self.shared);
         Box::new(move || match ranges.upgrade() {
             Some(ranges) => (ranges.map().keyspaces.iter())
                 .map(|(name, row)| backup_name(name, row.database.as_deref()))

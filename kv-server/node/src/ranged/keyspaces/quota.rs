@@ -12,7 +12,7 @@ use tracing::{info, warn};
 
 use crate::ranged::map::{Map, Quota, Row};
 use crate::ranged::size::{Count, MEASURE_WAIT};
-use crate::ranged::{Inner, Ranges};
+use crate::ranged::{Ranges, Shared};
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
 use flotilla_keyspace::ranged::RangedError;
 
@@ -48,13 +48,13 @@ fn has_quotas(map: &Map) -> bool {
 }
 
 /// Starts the rounds if a keyspace has a quota.
-pub(in crate::ranged) fn wish(ranges: &Arc<Inner>, map: &Map) {
+pub(in crate::ranged) fn wish(ranges: &Arc<Shared>, map: &Map) {
     if has_quotas(map) && !ranges.disk.member.is_read_only() && ranges.metering.wish() {
         ranges.runtime.spawn(Box::pin(run(Arc::clone(ranges))));
     }
 }
 
-async fn run(ranges: Arc<Inner>) {
+async fn run(ranges: Arc<Shared>) {
     while ranges.metering.next_round() {
         let (map, began) = (ranges.map(), ranges.runtime.now());
         if !has_quotas(&map) {
@@ -78,7 +78,7 @@ async fn run(ranges: Arc<Inner>) {
     }
 }
 
-impl Inner {
+impl Shared {
     async fn update_quota(self: &Arc<Self>, name: &str, row: &Row) -> Option<()> {
         let quota = row.quota?;
         if !quota.is_full && !self.usage(row, Count::UpperBound).await.fills(quota) {
@@ -127,7 +127,7 @@ impl Ranges {
         creation: u64,
     ) -> Pending<'_, Result<(), RangedError>> {
         Box::pin(async move {
-            match self.fresh().await?.is_full(creation) {
+            match self.shared.fresh().await?.is_full(creation) {
                 true => Err(RangedError::Beyond(RangedError::OVER_QUOTA.to_owned())),
                 false => Ok(()),
             }

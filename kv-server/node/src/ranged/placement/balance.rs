@@ -15,12 +15,12 @@ use super::leaders::Leaders;
 use super::merge_orders::Merges;
 use super::messages::{PlacementOp, Transfers};
 use super::replicas::Replicas;
-use super::state::lock;
-use super::{LEADER_WINDOW, WINDOW, reporting, zones};
+use super::state::{Placement, lock};
+use super::{LEADER_WINDOW, Places, WINDOW, reporting, zones};
 use crate::ranged::checks::repair;
 use crate::ranged::keyspaces::quota;
 use crate::ranged::map::Cursor;
-use crate::ranged::{Inner, checks, history};
+use crate::ranged::{checks, history};
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
 use flotilla_proto::range::Move;
 
@@ -41,32 +41,33 @@ const SHUNNED_FOR: Duration = Duration::from_secs(3_600);
 const MOVE_BYTES: u64 = 256 << 20;
 
 /// The members or the map have changed.
-pub(in crate::ranged) fn wish(ranges: &Arc<Inner>) {
-    if ranges.balancing.wish() {
-        let task = run(Arc::clone(ranges));
-        ranges.runtime.spawn(Box::pin(task));
+pub(super) fn wish(placement: &Arc<Placement>) {
+    if placement.tasks.balancing.wish() {
+        let task = run(Arc::clone(placement));
+        placement.shared.runtime.spawn(Box::pin(task));
     }
 }
 
-async fn run(ranges: Arc<Inner>) {
+async fn run(placement: Arc<Placement>) {
+    let ranges = &placement.shared;
     let (mut balance, mut seen, mut resumed_at) = (Balance::default(), BTreeMap::new(), None);
-    while ranges.balancing.next_round() {
+    while placement.tasks.balancing.next_round() {
         let map = ranges.map();
-        quota::wish(&ranges, &map);
-        checks::wish(&ranges, &map);
-        repair::wish(&ranges, &map);
-        zones::wish(&ranges, &map);
-        let (has_work, mut pause) = (reporting::wish(&ranges), ranges.timing.balance_every);
+        quota::wish(ranges, &map);
+        checks::wish(&placement.checks, &map);
+        repair::wish(&placement.checks, &map);
+        zones::wish(&placement, &map);
+        let (has_work, mut pause) = (reporting::wish(&placement), ranges.timing.balance_every);
         // Every store of a cluster runs this task, even while nobody uses it.
         let interval = pause * (1 + seen.len() / REPLICAS_PER_PAUSE) as u32;
         if has_work && resumed_at.is_none_or(|at| ranges.runtime.since(at) >= interval) {
             resumed_at = Some(ranges.runtime.now());
-            history::resume(&ranges, &mut seen);
+            history::resume(ranges, &mut seen);
         }
         if has_work && ranges.led(MAP_GROUP).is_some() {
-            balance.place(&ranges).await;
-            balance.spread_leaders(&ranges);
-            balance.merges.order(&ranges);
+            balance.place(&placement).await;
+            balance.spread_leaders(&placement);
+            balance.merges.order(&placement);
             if balance
                 .ordered_at
                 .is_some_and(|at| ranges.runtime.since(at) < HASTE * pause)
@@ -75,7 +76,7 @@ async fn run(ranges: Arc<Inner>) {
             }
         } else {
             balance = Balance::default();
-            let mut census = lock(&ranges.placement.census);
+            let mut census = lock(&placement.census);
             // Within one term the stores would not repeat their reports.
             if ranges
                 .handle
@@ -83,13 +84,13 @@ async fn run(ranges: Arc<Inner>) {
                 .is_none_or(|term| term.0 != census.term)
             {
                 *census = Census::default();
-                lock(&ranges.placement.uncounted).ranges.clear();
+                lock(&placement.uncounted).ranges.clear();
             }
         }
         if !has_work {
             continue;
         }
-        ranges.balancing.wish();
+        placement.tasks.balancing.wish();
         if !ranges.runtime.sleep(pause).await {
             return;
         }
@@ -113,7 +114,8 @@ struct Balance {
 }
 
 impl Balance {
-    async fn place(&mut self, ranges: &Arc<Inner>) -> Option<()> {
+    async fn place(&mut self, placement: &Placement) -> Option<()> {
+        let ranges = &placement.shared;
         let (map, now) = (ranges.map(), ranges.runtime.now());
         let under_way = map.moving.iter().filter_map(|&group| {
             let wish = map.range(group)?.r#move?;
@@ -126,12 +128,12 @@ impl Balance {
             let taken = ranges.runtime.since(self.began[&group].1).as_secs();
             taken / MOVE_TIME_MAX.as_secs() >= bytes.div_ceil(MOVE_BYTES).max(1)
         };
-        let slow = ranges.places(&map)?.slow_targets(&map, is_overdue);
+        let slow = Places::current(ranges, &map)?.slow_targets(&map, is_overdue);
         self.shunned.extend(slow.into_iter().map(|id| (id, now)));
         (self.shunned).retain(|_, at| ranges.runtime.since(*at) < SHUNNED_FOR);
         let window = map.window(&mut self.of_replicas, WINDOW);
         let decide = || {
-            let (mut places, census) = (ranges.places(&map)?, ranges.census());
+            let (mut places, census) = (Places::current(ranges, &map)?, placement.census());
             self.shunned.keys().for_each(|id| places.shun(*id));
             let replicas = Replicas::new(
                 places.with_census(&census),
@@ -157,7 +159,8 @@ impl Balance {
         Some(())
     }
 
-    fn spread_leaders(&mut self, ranges: &Inner) -> Option<()> {
+    fn spread_leaders(&mut self, placement: &Placement) -> Option<()> {
+        let ranges = &placement.shared;
         let interval = LEADERS_EVERY * ranges.timing.balance_every;
         if ranges
             .runtime
@@ -168,7 +171,7 @@ impl Balance {
         }
         self.spread_at = Some(ranges.runtime.now());
         let map = ranges.map();
-        let (places, census) = (ranges.places(&map)?, ranges.census());
+        let (places, census) = (Places::current(ranges, &map)?, placement.census());
         let mut leaders = Leaders::new(&map, &places.with_census(&census), &census);
         self.busy_rounds = if leaders.has_overloaded_store() {
             self.busy_rounds + 1

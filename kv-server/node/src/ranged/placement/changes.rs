@@ -3,10 +3,9 @@
 use flotilla_sql_store::Pending;
 use raft_log::{GroupId, NodeId};
 
-use multiraft::ranged::{Operation, Refusal, Surroundings as _};
+use multiraft::ranged::{Refusal, Surroundings as _};
 
-use super::{Places, balance};
-use crate::ranged::Ranges;
+use super::{Placement, Places};
 use crate::ranged::map::{self, Map};
 use crate::ranged::routing::client::Client;
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
@@ -47,7 +46,7 @@ fn no_member<T>(member: NodeId) -> Result<T, RangedError> {
     ))
 }
 
-impl Ranges {
+impl Placement {
     #[inline(never)]
     pub(in crate::ranged) fn hand_over<'a>(
         &'a self,
@@ -56,31 +55,31 @@ impl Ranges {
         to: NodeId,
     ) -> Pending<'a, Result<(), RangedError>> {
         Box::pin(async move {
-            let map = self.fresh().await?;
-            let voters = match self.0.handle.status(MAP_GROUP) {
+            let map = self.shared.fresh().await?;
+            let voters = match self.shared.handle.status(MAP_GROUP) {
                 Some(directory) if group == MAP_GROUP && map.keyspaces.contains_key(name) => {
                     directory.voters
                 }
-                _ => self.0.holders(range_of(&map, name, group)?),
+                _ => self.shared.holders(range_of(&map, name, group)?),
             };
             if !voters.contains(&to) {
                 let list = see_list(name);
                 return invalid(format!("{:x} is not a voter of the range; {list}", to.0));
             }
-            let client = self.0.client(None);
+            let client = self.shared.client(None);
             loop {
-                self.0.doubt_leader(group);
+                self.shared.doubt_leader(group);
                 if !client.reach(group).await {
                     break;
                 }
-                if self.0.leader(group) == Some(to) {
+                if self.shared.leader(group) == Some(to) {
                     return Ok(());
                 }
                 // The range takes no writes while it waits for the member, so one that is silent is not tried.
-                if !self.0.is_heard(to) {
+                if !self.shared.is_heard(to) {
                     return Err(silent(to));
                 }
-                self.0.call(group, Op::Lead(to.0)).await;
+                self.shared.call(group, Op::Lead(to.0)).await;
                 if !client.pause().await {
                     break;
                 }
@@ -102,14 +101,16 @@ impl Ranges {
                 to: to.0,
                 called_off: false,
             };
-            let (client, mut is_ordered) = (self.0.client(None), false);
+            let (client, mut is_ordered) = (self.shared.client(None), false);
             loop {
-                let map = self.fresh().await?;
+                let map = self.shared.fresh().await?;
                 let range = range_of(&map, name, group)?;
                 let holds = |member| map::replica(range, member).is_some();
                 match range.r#move {
                     Some(known) => is_ordered |= known == wish,
-                    None if holds(to) && !holds(from) && self.is_member(from) => return Ok(()),
+                    None if holds(to) && !holds(from) && self.shared.is_member(from) => {
+                        return Ok(());
+                    }
                     None if is_ordered => {
                         return Err(RangedError::NotReady(format!(
                             "the move was cancelled: member {:x} was unreachable, had a full disk, or took too long",
@@ -120,7 +121,7 @@ impl Ranges {
                     None => {
                         check_move(name, range, &self.places(&client, &map).await?, (from, to))?;
                         let operations = map.set_move(group, wish).unwrap_or_default();
-                        is_ordered = self.commit(&client, operations).await?;
+                        is_ordered = self.shared.commit(&client, operations).await?;
                     }
                 }
                 if !client.pause().await {
@@ -138,9 +139,9 @@ impl Ranges {
         is_drained: bool,
     ) -> Pending<'_, Result<(), RangedError>> {
         Box::pin(async move {
-            let client = self.0.client(None);
+            let client = self.shared.client(None);
             loop {
-                let map = self.fresh().await?;
+                let map = self.shared.fresh().await?;
                 let places = self.places(&client, &map).await?;
                 if !places.has(member) {
                     return no_member(member);
@@ -157,7 +158,8 @@ impl Ranges {
                     )));
                 }
                 drop(held);
-                if map.drained.contains(&member) == is_drained || !self.0.handle.has(MAP_GROUP) {
+                if map.drained.contains(&member) == is_drained || !self.shared.handle.has(MAP_GROUP)
+                {
                     return Ok(());
                 }
                 if is_drained && let Some((wanted, range)) = places.obstacle_to_drain(member, &map)
@@ -175,8 +177,8 @@ impl Ranges {
                     .map(|(id, _)| map::is_not_drained(id))
                     .collect();
                 operations.extend(map::drain(member, is_drained));
-                if self.commit(&client, operations).await? {
-                    return self.fresh().await.map(drop);
+                if self.shared.commit(&client, operations).await? {
+                    return self.shared.fresh().await.map(drop);
                 }
                 if !client.pause().await {
                     return Err(RangedError::Refused(MAP_GROUP, Refusal::NoLeader));
@@ -193,15 +195,15 @@ impl Ranges {
         creation: Option<u64>,
     ) -> Pending<'a, Result<(), RangedError>> {
         Box::pin(async move {
-            let client = self.0.client(None);
+            let client = self.shared.client(None);
             loop {
-                let map = self.fresh().await?;
+                let map = self.shared.fresh().await?;
                 let is_meant = creation.is_none_or(|creation| map.created(creation).is_some());
                 let operations = map.drop_keyspace(name).filter(|_| is_meant);
                 let operations =
                     operations.ok_or_else(|| RangedError::NoKeyspace(name.to_owned()))?;
-                if self.commit(&client, operations).await? {
-                    return self.fresh().await.map(drop);
+                if self.shared.commit(&client, operations).await? {
+                    return self.shared.fresh().await.map(drop);
                 }
                 // A range was split or moved meanwhile.
                 if !client.pause().await {
@@ -213,12 +215,9 @@ impl Ranges {
 
     /// Whether a member may be removed from the cluster as far as ranges go. A range that all other stores hold has nowhere to move,
     /// so it only has to keep a majority.
-    ///
-    /// # Errors
-    /// The advice to drain it.
-    pub fn check_removal(&self, member: NodeId) -> Result<(), String> {
-        let map = self.0.map();
-        let Some(places) = self.0.places(&map) else {
+    pub(in crate::ranged) fn check_removal(&self, member: NodeId) -> Result<(), String> {
+        let map = self.shared.map();
+        let Some(places) = Places::current(&self.shared, &map) else {
             return Ok(());
         };
         let all = map.placed().map(|(_, range)| range);
@@ -239,17 +238,6 @@ impl Ranges {
         }
     }
 
-    /// The members of the cluster may have changed.
-    pub fn members_changed(&self) {
-        if self.0.held(MAP_GROUP).is_some() {
-            balance::wish(&self.0);
-        }
-    }
-
-    pub(in crate::ranged) fn is_member(&self, id: NodeId) -> bool {
-        self.0.disk.member.stores().iter().any(|one| one.id == id)
-    }
-
     /// The members as a majority has them, once they are not changing.
     pub(in crate::ranged) async fn places(
         &self,
@@ -257,8 +245,8 @@ impl Ranges {
         map: &Map,
     ) -> Result<Places, RangedError> {
         loop {
-            if self.0.catch_up_with_members().await.is_some()
-                && let Some(places) = self.0.places(map)
+            if self.shared.catch_up_with_members().await.is_some()
+                && let Some(places) = Places::current(&self.shared, map)
             {
                 return Ok(places);
             }
@@ -267,20 +255,6 @@ impl Ranges {
                 return Err(RangedError::NotReady(text.to_owned()));
             }
         }
-    }
-
-    /// False when the map is not as the checks among the operations say.
-    #[inline(never)]
-    pub(in crate::ranged) fn commit<'a>(
-        &'a self,
-        client: &'a Client<'a>,
-        operations: Vec<Operation>,
-    ) -> Pending<'a, Result<bool, RangedError>> {
-        Box::pin(async move {
-            let done = client.change_map(operations).await;
-            let done = done.map_err(|refusal| RangedError::Refused(MAP_GROUP, refusal))?;
-            Ok(done.is_committed)
-        })
     }
 }
 

@@ -4,6 +4,7 @@
 //! large halves.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -14,11 +15,12 @@ use multiraft::ranged::{
 use raft_log::{GroupId, NodeId};
 use tracing::warn;
 
+use super::Placement;
 use super::split::KEY_BYTES_MAX;
-use crate::ranged::Ranges;
-use crate::ranged::ground::RangePlace;
+use crate::ranged::Shared;
 use crate::ranged::map::Row;
-use flotilla_keyspace::ranged::{RangedError, RangedKeyspaces as _};
+use crate::ranged::replica::RangePlace;
+use flotilla_keyspace::ranged::RangedError;
 
 /// Looks that leave a range out after its split has failed, so that the others get their turn.
 const RESTS: u32 = 2;
@@ -27,7 +29,7 @@ const LISTED_MAX: usize = 10_000;
 
 /// The earlier looks at all ranges.
 #[derive(Default)]
-pub(in crate::ranged) struct Growth(BTreeMap<GroupId, Seen>);
+pub(super) struct Growth(BTreeMap<GroupId, Seen>);
 
 #[derive(Default)]
 struct Seen {
@@ -45,14 +47,14 @@ struct Seen {
 
 impl Growth {
     /// Looks at each range, and splits one after the other. After a split that fails the others wait for the next look.
-    pub(in crate::ranged) async fn look(&mut self, ranges: &Ranges) {
-        let map = ranges.0.map();
+    pub(super) async fn look(&mut self, placement: &Arc<Placement>) {
+        let (ranges, map) = (&placement.shared, placement.shared.map());
         if !map.mergeable.is_empty() {
             // The balancer of a single-node server rests while nobody writes.
-            ranges.members_changed();
+            placement.members_changed();
         }
-        self.0.retain(|group, _| ranges.0.led(*group).is_some());
-        for leader in ranges.0.all_held() {
+        self.0.retain(|group, _| ranges.led(*group).is_some());
+        for leader in ranges.all_held() {
             let group = leader.ground().place.group;
             let Some(keyspace) = map
                 .name_around(group)
@@ -66,7 +68,7 @@ impl Growth {
                 seen.rests -= 1;
                 continue;
             }
-            if let Err(error) = seen.look(ranges, keyspace, &leader).await {
+            if let Err(error) = seen.look(placement, keyspace, &leader).await {
                 seen.rests = RESTS;
                 return warn!(%group, %error, "cannot split a range yet; retrying");
             }
@@ -77,15 +79,16 @@ impl Growth {
 impl Seen {
     async fn look(
         &mut self,
-        ranges: &Ranges,
+        placement: &Placement,
         (name, row): (&str, &Row),
         leader: &Leader<RangePlace>,
     ) -> Result<(), RangedError> {
+        let ranges = &placement.shared;
         let short = |key: Bytes| key.slice(..key.len().min(KEY_BYTES_MAX));
         let busy_around = self.busy_around(leader, row.keyspace.split_requests);
         self.measure(ranges, row, leader).await;
         if let Some(key) = self.large_around.clone() {
-            let right = ranges.split_as(name, short(key), true).await?;
+            let right = placement.split_as(name, short(key), true).await?;
             self.large_around = None;
             // The left half may be too large as well. Keys that differ only beyond the limit cannot be divided.
             if right != leader.ground().place.group {
@@ -95,8 +98,8 @@ impl Seen {
             && let Some(other) = least_busy(ranges, leader.ground().place.group)
         {
             self.spread_at = Some(key.clone());
-            let right = ranges.split_as(name, short(key), true).await?;
-            ranges.lead(name, right, other).await?;
+            let right = placement.split_as(name, short(key), true).await?;
+            placement.hand_over(name, right, other).await?;
             self.spread_at = None;
         }
         Ok(())
@@ -114,7 +117,7 @@ impl Seen {
 
     async fn measure(
         &mut self,
-        ranges: &Ranges,
+        ranges: &Arc<Shared>,
         row: &Row,
         leader: &Leader<RangePlace>,
     ) -> Option<()> {
@@ -165,7 +168,7 @@ fn storage_bound(size: &Sample, key: &[u8]) -> Option<Bytes> {
 }
 
 /// The storages on the janitor's list: those that wait to be erased, and those that are being filled or were just retired.
-async fn listed_storages(ranges: &Ranges, row: &Row) -> Option<(Vec<Span>, Vec<Span>)> {
+async fn listed_storages(ranges: &Arc<Shared>, row: &Row) -> Option<(Vec<Span>, Vec<Span>)> {
     let scan = Operation::Scan {
         span: storage_span(GARBAGE_STORAGE),
         keys_max: LISTED_MAX,
@@ -175,7 +178,7 @@ async fn listed_storages(ranges: &Ranges, row: &Row) -> Option<(Vec<Span>, Vec<S
         id: None,
         at: Timestamp::ZERO,
     };
-    let mut done = execute(&ranges.0.client(Some(row.keyspace.creation)), &request)
+    let mut done = execute(&ranges.client(Some(row.keyspace.creation)), &request)
         .await
         .ok()?;
     let Outcome::Found(found) = done.outcomes.pop()? else {
@@ -194,13 +197,13 @@ async fn listed_storages(ranges: &Ranges, row: &Row) -> Option<(Vec<Span>, Vec<S
 }
 
 /// The other voter of a range that leads the fewest groups. Two halves under one leader would be no faster than the whole.
-fn least_busy(ranges: &Ranges, range: GroupId) -> Option<NodeId> {
-    let handle = &ranges.0.handle;
+fn least_busy(ranges: &Arc<Shared>, range: GroupId) -> Option<NodeId> {
+    let handle = &ranges.handle;
     let status = handle.status(range)?;
     let leaders: Vec<_> = (handle.groups().into_iter())
         .filter_map(|group| handle.leader(group))
         .collect();
     let others =
-        (status.voters.into_iter()).filter(|id| *id != status.node && ranges.0.is_heard(*id));
+        (status.voters.into_iter()).filter(|id| *id != status.node && ranges.is_heard(*id));
     others.min_by_key(|id| leaders.iter().filter(|(leader, _)| leader == id).count())
 }

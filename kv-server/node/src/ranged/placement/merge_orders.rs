@@ -13,9 +13,8 @@ use tracing::debug;
 
 use super::census::Census;
 use super::merging::{AUTOMATIC_BYTES_MAX, MANUAL_BYTES_MAX, MERGE_ELECTIONS};
-use super::{WINDOW, holders};
+use super::{Placement, Places, WINDOW, holders};
 use crate::ranged::map::{self, Cursor, Map, Row};
-use crate::ranged::{Inner, Ranges};
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
 use flotilla_keyspace::ranged::RangedError;
 use flotilla_keyspace::ranged::merge::Bounds;
@@ -72,7 +71,8 @@ pub(super) struct Merges {
 }
 
 impl Merges {
-    pub(super) fn order(&mut self, ranges: &Arc<Inner>) {
+    pub(super) fn order(&mut self, placement: &Arc<Placement>) {
+        let ranges = &placement.shared;
         let (map, now) = (ranges.map(), ranges.runtime.now());
         if map.mergeable.is_empty()
             || self
@@ -87,7 +87,7 @@ impl Merges {
         let runs = runs(
             &map,
             &map.window(&mut self.cursor, WINDOW),
-            &ranges.census(),
+            &placement.census(),
         );
         let mut due = Vec::new();
         for run in runs {
@@ -105,14 +105,13 @@ impl Merges {
                 due.push(run);
             }
         }
-        ranges
-            .placement
+        placement
             .awaits_merge
             .store(!self.quiet_since.is_empty(), Ordering::Relaxed);
         if due.is_empty() {
             return;
         }
-        let own = Ranges(Arc::clone(ranges));
+        let own = Arc::clone(placement);
         ranges.runtime.spawn(Box::pin(async move {
             for mut run in due {
                 while let Err(error) = own.start_merge(&run, false).await {
@@ -128,7 +127,7 @@ impl Merges {
     }
 }
 
-impl Ranges {
+impl Placement {
     /// Records a merge in the directory, and returns its new range.
     #[inline(never)]
     fn start_merge<'a>(
@@ -140,10 +139,10 @@ impl Ranges {
             let busy = || {
                 RangedError::NotReady("the ranges are being split, loaded or replicated, or one has no leader; try again".to_owned())
             };
-            let (map, mut sources) = (self.0.map(), Vec::new());
+            let (map, mut sources) = (self.shared.map(), Vec::new());
             let (row, places) = map
                 .of(groups[0])
-                .zip(self.0.places(&map))
+                .zip(Places::current(&self.shared, &map))
                 .ok_or_else(busy)?;
             for group in groups {
                 let (start, range) = row.range(*group).ok_or_else(busy)?;
@@ -168,14 +167,13 @@ impl Ranges {
                     end: range.end.clone(),
                 });
             }
-            self.require_growth("merging ranges").await?;
+            self.shared.require_growth("merging ranges").await?;
             let limit = if is_manual {
                 MANUAL_BYTES_MAX
             } else {
                 AUTOMATIC_BYTES_MAX
             };
             if self
-                .0
                 .summarize(&sources, 0, limit)
                 .await
                 .ok_or_else(busy)?
@@ -187,15 +185,16 @@ impl Ranges {
                     limit >> 20
                 )));
             }
-            let client = self.0.client(None);
+            let client = self.shared.client(None);
             let looked = client.change_map(map::look_at_next()).await;
             let looked = looked.map_err(|refusal| RangedError::Refused(MAP_GROUP, refusal))?;
-            let (number, mut operations) = map::take_numbers(1, self.0.unused_number(), &looked);
+            let (number, mut operations) =
+                map::take_numbers(1, self.shared.unused_number(), &looked);
             operations.extend(
                 map.start_merge(groups, number, is_manual)
                     .ok_or_else(busy)?,
             );
-            self.0.put_rows(operations).await.ok_or_else(busy)?;
+            self.shared.put_rows(operations).await.ok_or_else(busy)?;
             Ok(GroupId(number))
         })
     }
@@ -208,10 +207,10 @@ impl Ranges {
         span: Span,
     ) -> Pending<'a, Result<GroupId, RangedError>> {
         Box::pin(async move {
-            self.check_usable(true)?;
-            let (mut client, mut started) = (self.0.client(None), None);
+            self.shared.check_usable(true)?;
+            let (mut client, mut started) = (self.shared.client(None), None);
             loop {
-                let map = self.fresh().await?;
+                let map = self.shared.fresh().await?;
                 let groups = sources_of(&map, name, &span)?;
                 let obstacle = match (&groups[..], started) {
                     ([only], _) => return Ok(*only),
@@ -226,7 +225,7 @@ impl Ranges {
                     (_, None) => match self.start_merge(&groups, true).await {
                         Ok(range) => {
                             (started, client.terms.patience) =
-                                (Some(range), MERGE_ELECTIONS * self.0.timing.election);
+                                (Some(range), MERGE_ELECTIONS * self.shared.timing.election);
                             continue;
                         }
                         Err(error @ RangedError::NotReady(_)) => error,
@@ -249,15 +248,16 @@ impl Ranges {
         is_mergeable: bool,
     ) -> Pending<'a, Result<bool, RangedError>> {
         Box::pin(async move {
-            let client = self.0.client(None);
+            let client = self.shared.client(None);
             loop {
-                let map = self.fresh().await?;
+                let map = self.shared.fresh().await?;
                 let Some(range) = map.created(creation).and_then(|row| row.ranges.get(key)) else {
                     return Ok(false);
                 };
                 let group = GroupId(range.number);
                 if map.mergeable.contains_key(&group) == is_mergeable
                     || self
+                        .shared
                         .commit(
                             &client,
                             map.set_mergeable(group, is_mergeable).unwrap_or_default(),

@@ -2,7 +2,7 @@
 //!
 //! A merge copies small neighbours, its *sources*, into a new range. So their replicas need not be on the same stores, and no range grows.
 //!
-//! 1. A transaction on the directory records the merge (`merge_orders.rs`), and the stores start the new range empty (`holding.rs`).
+//! 1. A transaction on the directory records the merge (`merge_orders.rs`), and the stores start the new range empty (`reconciler.rs`).
 //! 2. The leader of the new range has each source *sealed*: it then applies and responds to nothing.
 //! 3. It copies their rows through its own log, compares the hashes, and logs `Loaded`.
 //! 4. A transaction replaces the sources with the new range, and retires their numbers. This is the point of no return.
@@ -21,9 +21,9 @@ use raft_log::GroupId;
 use tracing::{error, info};
 
 use super::messages::{PlacementAnswer, PlacementOp, SourceCall};
-use super::state::lock;
+use super::state::{Placement, lock};
+use crate::ranged::Held;
 use crate::ranged::map::Merge;
-use crate::ranged::{Held, Inner};
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
 use flotilla_keyspace::ranged::merge::{Bounds, MergeBug, Step, Summary};
 
@@ -38,9 +38,12 @@ pub(super) const MERGE_ELECTIONS: u32 = 60;
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// The directory has changed, or a replica was sealed.
-pub(in crate::ranged) fn wish(ranges: &Arc<Inner>) {
-    if !ranges.disk.member.is_read_only() && ranges.placement.merging.wish() {
-        ranges.runtime.spawn(Box::pin(run(Arc::clone(ranges))));
+pub(super) fn wish(placement: &Arc<Placement>) {
+    if !placement.shared.disk.member.is_read_only() && placement.tasks.merging.wish() {
+        placement
+            .shared
+            .runtime
+            .spawn(Box::pin(run(Arc::clone(placement))));
     }
 }
 
@@ -55,10 +58,11 @@ enum Duty {
     Expire,
 }
 
-async fn run(ranges: Arc<Inner>) {
+async fn run(placement: Arc<Placement>) {
+    let ranges = &placement.shared;
     let mut since = BTreeMap::<(GroupId, Duty), Instant>::new();
-    while ranges.placement.merging.next_round() {
-        let duties = ranges.duties();
+    while placement.tasks.merging.next_round() {
+        let duties = placement.duties();
         since.retain(|duty, _| duties.contains(duty));
         if duties.is_empty() {
             continue;
@@ -74,9 +78,9 @@ async fn run(ranges: Arc<Inner>) {
             };
             if (duty != Duty::Expire || age >= MERGE_ELECTIONS * ranges.timing.election)
                 && let Some(leader) = ranges.led(group)
-                && let Some(turn) = ranges.reshaping.turn(group)
+                && let Some(turn) = placement.reshaping.turn(group)
             {
-                let own = Arc::clone(&ranges);
+                let own = Arc::clone(&placement);
                 ranges.runtime.spawn(Box::pin(async move {
                     // The next round repeats a step that fails.
                     match duty {
@@ -88,58 +92,68 @@ async fn run(ranges: Arc<Inner>) {
                 }));
             }
         }
-        ranges.placement.merging.wish();
+        placement.tasks.merging.wish();
         if !ranges.runtime.sleep(PAUSE).await {
             return;
         }
     }
 }
 
-impl Inner {
+impl Placement {
     fn duties(&self) -> Vec<(GroupId, Duty)> {
         let mut duties = Vec::new();
-        lock(&self.placement.sealed).retain(|source| {
-            let merge = self.view(*source).and_then(|view| view.sealed_for());
+        lock(&self.sealed).retain(|source| {
+            let merge = self.shared.view(*source).and_then(|view| view.sealed_for());
             duties.extend(merge.map(|merge| (merge, Duty::Release(*source))));
             merge.is_some()
         });
-        for (group, merge) in &self.map().merges {
+        for (group, merge) in &self.shared.map().merges {
             duties.extend([(*group, Duty::Fill), (*group, Duty::Expire)]);
             // The new range is on the stores of the first source, whose leader keeps the keys.
             let first = merge
                 .sources
                 .first()
-                .and_then(|source| self.led(GroupId(source.range)));
-            if first.is_some() && self.handle.has(*group) && self.handle.leader(*group).is_none() {
-                self.handle.hasten_election(*group);
+                .and_then(|source| self.shared.led(GroupId(source.range)));
+            if first.is_some()
+                && self.shared.handle.has(*group)
+                && self.shared.handle.leader(*group).is_none()
+            {
+                self.shared.handle.hasten_election(*group);
             }
         }
         duties
     }
 
-    async fn cancel_merge(self: &Arc<Self>, range: GroupId, reason: &str) -> Option<()> {
-        self.put_rows(self.map().merges.get(&range)?.cancel())
+    async fn cancel_merge(&self, range: GroupId, reason: &str) -> Option<()> {
+        self.shared
+            .put_rows(self.shared.map().merges.get(&range)?.cancel())
             .await?;
         info!(%range, "cancelled a merge: {reason}");
         Some(())
     }
 
     /// Ends a seal whose merge was cancelled, or cancels a merge that keeps the source's clients waiting.
-    async fn release(self: &Arc<Self>, source: &Held, merge: GroupId, age: Duration) -> Option<()> {
+    async fn release(&self, source: &Held, merge: GroupId, age: Duration) -> Option<()> {
         let place = &source.ground().place;
         if !MergeBug::UnsealWithoutCancel.is_on() {
-            if let Some(is_manual) = self.map().merges.get(&merge).map(|merge| merge.is_manual) {
+            if let Some(is_manual) = self
+                .shared
+                .map()
+                .merges
+                .get(&merge)
+                .map(|merge| merge.is_manual)
+            {
                 let elections = if is_manual {
                     MANUAL_SEAL_ELECTIONS
                 } else {
                     AUTOMATIC_SEAL_ELECTIONS
                 };
-                (age >= elections * self.timing.election).then_some(())?;
+                (age >= elections * self.shared.timing.election).then_some(())?;
                 self.cancel_merge(merge, "its keys have waited too long")
                     .await?;
             }
-            self.catch_up(MAP_GROUP).await?;
-            let map = self.applied_map().ok()?;
+            self.shared.catch_up(MAP_GROUP).await?;
+            let map = self.shared.applied_map().ok()?;
             map.of(place.group)
                 .filter(|_| !map.merges.contains_key(&merge))?;
         }
@@ -147,33 +161,34 @@ impl Inner {
     }
 
     /// Steps 2 to 4.
-    async fn fill(self: &Arc<Self>, leader: &Held, range: GroupId) -> Option<()> {
-        self.catch_up(range).await?;
-        let (merge, began) = (self.map().merges.get(&range)?.clone(), self.runtime.now());
-        if !self.view(range)?.standing().has_begun
-            && self.map().complete_merge(&merge).is_some()
+    async fn fill(&self, leader: &Held, range: GroupId) -> Option<()> {
+        self.shared.catch_up(range).await?;
+        let (merge, began) = (
+            self.shared.map().merges.get(&range)?.clone(),
+            self.shared.runtime.now(),
+        );
+        if !self.shared.view(range)?.standing().has_begun
+            && self.shared.map().complete_merge(&merge).is_some()
             && let Err(reason) = self.load(leader, &merge).await?
         {
             return self.cancel_merge(range, reason).await;
         }
-        let Some(operations) = self.map().complete_merge(&merge) else {
+        let Some(operations) = self.shared.map().complete_merge(&merge) else {
             return self
                 .cancel_merge(range, "one of its ranges has changed")
                 .await;
         };
-        self.view(range).filter(|view| view.standing().has_begun)?;
-        self.put_rows(operations).await?;
+        self.shared
+            .view(range)
+            .filter(|view| view.standing().has_begun)?;
+        self.shared.put_rows(operations).await?;
         let sources: Vec<_> = merge.sources.iter().map(|source| source.range).collect();
-        info!(%range, ?sources, took = ?self.runtime.since(began), "merged ranges");
+        info!(%range, ?sources, took = ?self.shared.runtime.since(began), "merged ranges");
         Some(())
     }
 
     /// Seals and copies the sources. The error is a reason to cancel.
-    async fn load(
-        self: &Arc<Self>,
-        leader: &Held,
-        merge: &Merge,
-    ) -> Option<Result<(), &'static str>> {
+    async fn load(&self, leader: &Held, merge: &Merge) -> Option<Result<(), &'static str>> {
         let (range, bytes_max) = (
             merge.group(),
             if merge.is_manual {
@@ -188,8 +203,11 @@ impl Inner {
         }
         let copied = together(merge.sources.iter().map(|source| self.copy(leader, source))).await;
         copied.into_iter().collect::<Option<()>>()?;
-        let view = self.view(range).filter(|view| !view.standing().has_begun)?;
-        let found = self.runtime.run(move || {
+        let view = self
+            .shared
+            .view(range)
+            .filter(|view| !view.standing().has_begun)?;
+        let found = self.shared.runtime.run(move || {
             view.merged_rows()
                 .summary(u64::MAX)
                 .map_err(|error| view.failed(error))
@@ -213,7 +231,7 @@ impl Inner {
 
     /// The total of some ranges. They are first sealed for the merge, unless that is 0.
     pub(super) async fn summarize(
-        self: &Arc<Self>,
+        &self,
         sources: &[Bounds],
         merge: u64,
         bytes_max: u64,
@@ -234,7 +252,7 @@ impl Inner {
     }
 
     /// Reads each page of a source while the previous one is being logged.
-    async fn copy(self: &Arc<Self>, leader: &Held, source: &Bounds) -> Option<()> {
+    async fn copy(&self, leader: &Held, source: &Bounds) -> Option<()> {
         let place = &leader.ground().place;
         let read = |from| {
             self.call_source(SourceCall {
@@ -256,12 +274,17 @@ impl Inner {
         }
     }
 
-    async fn call_source(self: &Arc<Self>, call: SourceCall) -> Option<PlacementAnswer> {
+    async fn call_source(&self, call: SourceCall) -> Option<PlacementAnswer> {
         let (range, call) = (
             GroupId(call.source.range),
             PlacementOp::Source(Box::new(call)).into_call(),
         );
-        PlacementAnswer::decode(Box::pin(self.call_encoded(range, call)).await?.encoded).ok()
+        PlacementAnswer::decode(
+            Box::pin(self.shared.call_encoded(range, call))
+                .await?
+                .encoded,
+        )
+        .ok()
     }
 
     pub(super) async fn serve_source(
@@ -278,7 +301,7 @@ impl Inner {
                 // A range that nobody has used logs its bounds when its gate opens.
                 Box::pin(leader.trim(Timestamp::ZERO, Timestamp::ZERO)).await;
             }
-            self.cleaning.let_go();
+            self.shared.cleaning.let_go();
             place
                 .merge(Step::Seal(Bounds {
                     range: call.merge,
@@ -295,8 +318,9 @@ impl Inner {
         if view.standing().split.is_some() || place.store.uploads().block_seal() {
             return None;
         }
-        let rows_max = self.disk.member.merge_page_rows();
-        self.runtime
+        let rows_max = self.shared.disk.member.merge_page_rows();
+        self.shared
+            .runtime
             .run(move || {
                 let mut answer = PlacementAnswer::default();
                 let read = match call.from {

@@ -1,21 +1,24 @@
-//! Where replicas and leaders should be: decisions alone, from the map and from what is known of the stores.
+//! Decides where replicas and leaders should be, and takes them there. [`Placement`] owns the tasks.
+//!
+//! Changes flow one way. The leader of the directory decides (`balance`), the leader of each range changes its members (`moves`), and each
+//! store follows the directory (`reconciler`). This file has the view of the stores on which the decisions rest.
 
-pub(super) mod balance;
+mod balance;
 mod census;
 mod changes;
-pub(super) mod growth;
-pub(super) mod holding;
+mod growth;
 mod leaders;
 mod merge_orders;
-pub(super) mod merging;
+mod merging;
 pub(super) mod messages;
-pub(super) mod moves;
+mod moves;
+mod reconciler;
 mod replicas;
 mod reporting;
-pub(super) mod reshaping;
+mod reshaping;
 pub(super) mod split;
-pub(super) mod state;
-pub(super) mod sweeping;
+mod state;
+mod sweeping;
 pub(super) mod zones;
 
 use std::collections::BTreeMap;
@@ -26,11 +29,10 @@ use raft_log::{GroupId, NodeId};
 
 use super::map::Map;
 use super::seam::Store;
+use super::shared::{SILENCE_MAX, Shared};
 use census::Census;
 use flotilla_proto::range::Range;
-
-/// A member that was not heard for longer gets no replica and no lead.
-pub(super) const SILENCE_MAX: Duration = Duration::from_secs(3);
+pub(super) use state::Placement;
 
 /// Learners hold ranges only beside so many voters: in a smaller cluster they are on their way to a vote, and nothing should wait for them.
 const VOTERS_BESIDE_LEARNERS: usize = 3;
@@ -71,6 +73,20 @@ fn holders(range: &Range) -> impl Iterator<Item = NodeId> + Clone {
 }
 
 impl Places {
+    /// None while the members are not known.
+    pub(super) fn current(shared: &Shared, map: &Map) -> Option<Self> {
+        let stores = shared.disk.member.stores();
+        let mut places = Self::new(map, &stores, |id| shared.silent_for(id));
+        let is_full = |id| {
+            shared.handle.is_full(id) || (id == shared.me && shared.disk.engine.out_of_space())
+        };
+        stores
+            .iter()
+            .filter(|one| is_full(one.id))
+            .for_each(|one| places.set_full(one.id));
+        (!stores.is_empty()).then_some(places)
+    }
+
     pub(super) fn new(map: &Map, stores: &[Store], silent: impl Fn(NodeId) -> Duration) -> Self {
         let has_learners = stores.iter().filter(|one| one.votes).count() >= VOTERS_BESIDE_LEARNERS;
         let zone_of = |id: NodeId| {

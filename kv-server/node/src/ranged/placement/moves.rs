@@ -1,7 +1,7 @@
 //! Carries the moves that the map names to their ends. The leader of the range does it, and any later leader goes on: each step follows from the
 //! range's row and the members of its group alone.
 //!
-//! 1. The target is entered in the row, with a new number. Its store begins an empty, guarded log (`holding.rs`).
+//! 1. The target is entered in the row, with a new number. Its store begins an empty, guarded log (`reconciler.rs`).
 //! 2. Once it says so it becomes a learner, and gets a snapshot or the log.
 //! 3. Once it may vote, one joint change promotes it and removes the source: the point of no return.
 //! 4. The row keeps the stores that are members, and the others destroy their replicas.
@@ -19,7 +19,8 @@ use raft_log::{GroupId, NodeId};
 use raft_node::core::{Change, ChangeStep, Membership};
 use tracing::info;
 
-use crate::ranged::{Inner, map};
+use super::Placement;
+use crate::ranged::map;
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
 use flotilla_proto::range::{Move, Range, Replica};
 
@@ -60,16 +61,17 @@ fn next_step(range: &Range, wish: Move, members: &Membership) -> Step {
 }
 
 /// The map has changed.
-pub(in crate::ranged) fn wish(ranges: &Arc<Inner>) {
-    if ranges.moving.wish() {
-        let task = run(Arc::clone(ranges));
-        ranges.runtime.spawn(Box::pin(task));
+pub(super) fn wish(placement: &Arc<Placement>) {
+    if placement.tasks.moving.wish() {
+        let task = run(Arc::clone(placement));
+        placement.shared.runtime.spawn(Box::pin(task));
     }
 }
 
-async fn run(ranges: Arc<Inner>) {
+async fn run(placement: Arc<Placement>) {
+    let ranges = &placement.shared;
     let (mut seen, mut since) = (ranges.map(), ranges.runtime.now());
-    while ranges.moving.next_round() {
+    while placement.tasks.moving.next_round() {
         let map = ranges.map();
         if !Arc::ptr_eq(&map, &seen) {
             (seen, since) = (Arc::clone(&map), ranges.runtime.now());
@@ -80,8 +82,8 @@ async fn run(ranges: Arc<Inner>) {
             continue;
         }
         for range in held.into_iter().filter(|id| ranges.led(*id).is_some()) {
-            if let Some(turn) = ranges.reshaping.turn(range) {
-                let own = Arc::clone(&ranges);
+            if let Some(turn) = placement.reshaping.turn(range) {
+                let own = Arc::clone(&placement);
                 ranges.runtime.spawn(Box::pin(async move {
                     // A step that fails is found undone at the next look.
                     own.move_on(range).await;
@@ -89,7 +91,7 @@ async fn run(ranges: Arc<Inner>) {
                 }));
             }
         }
-        ranges.moving.wish();
+        placement.tasks.moving.wish();
         let pause = (ranges.runtime.since(since) / 8).clamp(PAUSE, PAUSE_MAX);
         if !ranges.runtime.sleep(pause).await {
             return;
@@ -97,25 +99,30 @@ async fn run(ranges: Arc<Inner>) {
     }
 }
 
-impl Inner {
-    async fn move_on(self: &Arc<Self>, group: GroupId) -> Option<()> {
-        let leader = self.led(group)?;
-        let settled = self.asked(|handle, reply| handle.settled_members(group, reply));
+impl Placement {
+    async fn move_on(&self, group: GroupId) -> Option<()> {
+        let leader = self.shared.led(group)?;
+        let settled = self
+            .shared
+            .asked(|handle, reply| handle.settled_members(group, reply));
         let (term, members) = settled.await?;
         // Most calls find the target still copying, and need no quorum for that.
         let step = self
+            .shared
             .map()
             .range(group)
             .and_then(|range| Some(next_step(range, range.r#move?, &members)))?;
         if let Step::Teach(target) | Step::Swap(target, _) = step {
             (self.is_ready(group, target).await? || matches!(step, Step::Teach(_))).then_some(())?;
         }
-        self.catch_up(MAP_GROUP).await?;
-        let map = self.applied_map().ok()?;
+        self.shared.catch_up(MAP_GROUP).await?;
+        let map = self.shared.applied_map().ok()?;
         let (_, range) = map.of(group)?.range(group)?;
         let wish = range.r#move?;
         // The members stay during a split, since the right half needs their votes.
-        if !leader.ground().confirm(term).await || self.view(group)?.standing().split.is_some() {
+        if !leader.ground().confirm(term).await
+            || self.shared.view(group)?.standing().split.is_some()
+        {
             return None;
         }
         let mut changed = range.clone();
@@ -123,16 +130,16 @@ impl Inner {
             Step::Enter(to) => {
                 changed.replicas.push(Replica {
                     member: to.0,
-                    number: self.timestamp().await?.0,
+                    number: self.shared.timestamp().await?.0,
                     term: term.0,
-                    leader: self.me.0,
+                    leader: self.shared.me.0,
                 });
-                return self.put_rows(map.replace(group, &changed)?).await;
+                return self.shared.put_rows(map.replace(group, &changed)?).await;
             }
             Step::End => {
                 (changed.replicas).retain(|replica| members.contains(NodeId(replica.member)));
                 changed.r#move = None;
-                self.put_rows(map.replace(group, &changed)?).await?;
+                self.shared.put_rows(map.replace(group, &changed)?).await?;
                 info!(%group, voters = ?members.voters, "a replica move has ended");
                 return Some(());
             }
@@ -150,13 +157,15 @@ impl Inner {
         };
         let context = Bytes::new();
         let change = Change { steps, context };
-        let changed = self.asked(|handle, reply| handle.change_in(group, term, change, reply));
+        let changed = self
+            .shared
+            .asked(|handle, reply| handle.change_in(group, term, change, reply));
         changed.await.map(drop)
     }
 
     /// Whether a replica may vote. None unless its store has begun this very one: it may still run an earlier one, which it is about to destroy.
     async fn is_ready(&self, group: GroupId, replica: Replica) -> Option<bool> {
-        let told = self.report(NodeId(replica.member), group).await?;
+        let told = self.shared.report(NodeId(replica.member), group).await?;
         let told = told.first().filter(|told| told.creation == replica.number);
         told.map(|told| told.ready)
     }

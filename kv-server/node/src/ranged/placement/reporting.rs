@@ -14,10 +14,10 @@ use tracing::warn;
 use super::census::{Census, Reported, SLOW_SYNC_MS};
 use super::messages::{DiskReport, PlacementAnswer, PlacementOp, RangeReport, StoreReport};
 use super::shuffled;
-use super::state::lock;
+use super::state::{Placement, lock};
+use crate::ranged::Held;
 use crate::ranged::routing::wire;
 use crate::ranged::size::Count;
-use crate::ranged::{Held, Inner, Ranges};
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
 use flotilla_proto::peer::range_answer::Kind;
 
@@ -32,53 +32,56 @@ const SYNC_MS_MIN: u64 = 8;
 const SLOW_REPORTS_MIN: u64 = 5;
 
 /// Whether replicas may have to move or merge.
-fn is_needed(ranges: &Inner) -> bool {
+fn is_needed(placement: &Placement) -> bool {
+    let ranges = &placement.shared;
     let map = ranges.map();
     let is_alone = ranges.disk.member.stores().len() == 1
         && map.replicas.keys().all(|id| *id == ranges.me)
         && map.moving.is_empty();
     let may_shrink = ranges.is_trimming.load(Ordering::Relaxed)
-        || ranges.placement.awaits_merge.load(Ordering::Relaxed);
+        || placement.awaits_merge.load(Ordering::Relaxed);
     let may_merge = may_shrink && !map.mergeable.is_empty() && !ranges.disk.member.is_read_only();
     !map.replicas.is_empty() && (!is_alone || may_merge)
 }
 
 /// Starts to report, unless the balancer has no work. Returns whether it has.
-pub(super) fn wish(ranges: &Arc<Inner>) -> bool {
-    let is_needed = is_needed(ranges);
-    if is_needed && ranges.placement.reporting.wish() {
-        ranges.runtime.spawn(Box::pin(run(Arc::clone(ranges))));
+pub(super) fn wish(placement: &Arc<Placement>) -> bool {
+    let is_needed = is_needed(placement);
+    if is_needed && placement.tasks.reporting.wish() {
+        placement
+            .shared
+            .runtime
+            .spawn(Box::pin(run(Arc::clone(placement))));
     }
     is_needed
 }
 
-async fn run(ranges: Arc<Inner>) {
+async fn run(placement: Arc<Placement>) {
+    let ranges = &placement.shared;
     let mut reporter = Reporter {
         run: ranges.runtime.random(),
         ..Reporter::default()
     };
-    while ranges.placement.reporting.next_round() {
-        if !is_needed(&ranges) {
+    while placement.tasks.reporting.next_round() {
+        if !is_needed(&placement) {
             continue;
         }
         // The next round repeats a report that fails.
-        reporter.report(&ranges).await;
-        ranges.placement.reporting.wish();
+        reporter.report(&placement).await;
+        placement.tasks.reporting.wish();
         if !ranges.runtime.sleep(ranges.timing.balance_every).await {
             return;
         }
     }
 }
 
-async fn measure(ranges: Arc<Inner>) {
-    while ranges.placement.measuring.next_round() {
-        let (due, mut began) = (
-            lock(&ranges.placement.unmeasured).clone(),
-            ranges.runtime.now(),
-        );
+async fn measure(placement: Arc<Placement>) {
+    let ranges = &placement.shared;
+    while placement.tasks.measuring.next_round() {
+        let (due, mut began) = (lock(&placement.unmeasured).clone(), ranges.runtime.now());
         for group in due {
             ranges.measure(group, Count::EXACT).await;
-            lock(&ranges.placement.unmeasured).remove(&group);
+            lock(&placement.unmeasured).remove(&group);
             let worked = ranges.runtime.since(began);
             if worked >= WORK_TIME {
                 // Ranges of unknown size move one at a time, so a rest would delay the moves.
@@ -115,7 +118,8 @@ struct Reporter {
 }
 
 impl Reporter {
-    async fn report(&mut self, ranges: &Arc<Inner>) -> Option<()> {
+    async fn report(&mut self, placement: &Arc<Placement>) -> Option<()> {
+        let ranges = &placement.shared;
         let (now, map) = (ranges.runtime.now(), ranges.map());
         let millis = ranges
             .runtime
@@ -128,16 +132,18 @@ impl Reporter {
         });
         self.samples = led
             .into_iter()
-            .filter_map(|held| self.sample(ranges, &held, millis))
+            .filter_map(|held| self.sample(placement, &held, millis))
             .collect();
-        if !lock(&ranges.placement.unmeasured).is_empty() && ranges.placement.measuring.wish() {
-            ranges.runtime.spawn(Box::pin(measure(Arc::clone(ranges))));
+        if !lock(&placement.unmeasured).is_empty() && placement.tasks.measuring.wish() {
+            ranges
+                .runtime
+                .spawn(Box::pin(measure(Arc::clone(placement))));
         }
         self.sequence += 1;
         let plain = StoreReport {
             store: ranges.me.0,
             term: ranges.handle.term(MAP_GROUP)?.0,
-            disk: ranges.disk_report(),
+            disk: placement.disk_report(),
             ranges: Vec::new(),
             run: self.run,
             sequence: self.sequence,
@@ -161,16 +167,19 @@ impl Reporter {
             false => 0,
         };
         if self.slow_reports >= SLOW_REPORTS_MIN {
-            ranges
+            placement
                 .leave_slow_disk(&answer.slow_stores, self.sequence)
                 .await;
         }
         Some(())
     }
 
-    fn sample(&self, ranges: &Inner, held: &Held, millis: u64) -> Option<(GroupId, Sample)> {
+    fn sample(&self, placement: &Placement, held: &Held, millis: u64) -> Option<(GroupId, Sample)> {
         let (ground, group) = (held.ground(), held.ground().place.group);
-        let (status, before) = (ranges.handle.status(group)?, self.samples.get(&group));
+        let (status, before) = (
+            placement.shared.handle.status(group)?,
+            self.samples.get(&group),
+        );
         let requests = ground.requests.load(Ordering::Relaxed);
         let load = before.map(|before| {
             let load = requests.saturating_sub(before.requests) * 1_000 / millis;
@@ -190,7 +199,7 @@ impl Reporter {
                 }
             });
         if bytes.is_none() {
-            lock(&ranges.placement.unmeasured).insert(group);
+            lock(&placement.unmeasured).insert(group);
         }
         let report = RangeReport {
             range: group.0,
@@ -209,10 +218,10 @@ impl Reporter {
     }
 }
 
-impl Inner {
+impl Placement {
     fn disk_report(&self) -> DiskReport {
         let rounded = |figure: u64| figure.checked_ilog2().map_or(0, |bit| 1 << bit);
-        let engine = &self.disk.engine;
+        let engine = &self.shared.disk.engine;
         DiskReport {
             free_bytes: engine
                 .out_of_space()
@@ -220,6 +229,7 @@ impl Inner {
                 .or(engine.room_for_writes())
                 .map(rounded),
             sync_ms: self
+                .shared
                 .disk
                 .member
                 .sync_time()
@@ -229,28 +239,28 @@ impl Inner {
 
     /// The census of this term, with all changes of the directory.
     pub(super) fn census(&self) -> MutexGuard<'_, Census> {
-        let mut census = lock(&self.placement.census);
-        let term = self.handle.term(MAP_GROUP).unwrap_or_default().0;
+        let mut census = lock(&self.census);
+        let term = self.shared.handle.term(MAP_GROUP).unwrap_or_default().0;
         // The first read collects the changes, and the second one returns a map that has them all.
-        self.map();
-        let mut touched = std::mem::take(&mut *lock(&self.placement.uncounted));
+        self.shared.map();
+        let mut touched = std::mem::take(&mut *lock(&self.uncounted));
         if census.term != term {
             *census = Census::default();
             (census.term, touched.all) = (term, true);
         }
-        census.follow(&self.map(), touched);
+        census.follow(&self.shared.map(), touched);
         census
     }
 
     async fn receive_report(&self, report: StoreReport) -> Option<PlacementAnswer> {
-        self.led(MAP_GROUP)?;
-        let map = self.map();
+        self.shared.led(MAP_GROUP)?;
+        let map = self.shared.map();
         if report
             .ranges
             .iter()
             .any(|range| map.of(GroupId(range.range)).is_none())
         {
-            self.catch_up(MAP_GROUP).await?;
+            self.shared.catch_up(MAP_GROUP).await?;
         }
         let mut census = self.census();
         census.receive(&report);
@@ -265,16 +275,18 @@ impl Inner {
     async fn leave_slow_disk(&self, slow: &[u64], round: u64) {
         let transfer = |group: GroupId| {
             let status = self
+                .shared
                 .handle
                 .status(group)
-                .filter(|status| status.leader == Some(self.me))?;
+                .filter(|status| status.leader == Some(self.shared.me))?;
             let fast = status
                 .voters
                 .into_iter()
-                .filter(|id| !slow.contains(&id.0) && self.is_heard(*id));
+                .filter(|id| !slow.contains(&id.0) && self.shared.is_heard(*id));
             Some((group, fast.min_by_key(|id| shuffled(*id, group.0 + round))?))
         };
         let transfers: Vec<_> = self
+            .shared
             .handle
             .groups()
             .into_iter()
@@ -292,36 +304,35 @@ impl Inner {
     /// Starts the transfers whose targets can take over at once.
     async fn transfer_all(&self, transfers: Vec<(GroupId, NodeId)>) {
         together(transfers.into_iter().map(|(group, to)| async move {
-            let commit = self.handle.status(group)?.commit;
+            let commit = self.shared.handle.status(group)?.commit;
             let matched = self
+                .shared
                 .asked(|handle, reply| handle.matched(group, reply))
                 .await?;
             let is_near = matched
                 .iter()
                 .any(|(id, index)| *id == to && index.0 > 0 && index.0 + LAG_MAX >= commit.0);
-            let is_well =
-                self.silent_for(to) < self.timing.election / 2 && !self.handle.is_full(to);
-            (is_near && is_well).then(|| self.handle.transfer(group, to))
+            let is_well = self.shared.silent_for(to) < self.shared.timing.election / 2
+                && !self.shared.handle.is_full(to);
+            (is_near && is_well).then(|| self.shared.handle.transfer(group, to))
         }))
         .await;
     }
-}
 
-impl Ranges {
     /// Responds to a call that came by way of a group.
-    pub(in crate::ranged) fn answer_placement(
-        &self,
+    pub(in crate::ranged) fn answer(
+        self: &Arc<Self>,
         group: GroupId,
         op: PlacementOp,
         reply: CallReply,
     ) {
-        let ranges = Arc::clone(&self.0);
-        self.0.runtime.spawn(Box::pin(async move {
+        let placement = Arc::clone(self);
+        self.shared.runtime.spawn(Box::pin(async move {
             let answer = match op {
-                PlacementOp::Report(report) => ranges.receive_report(report).await,
+                PlacementOp::Report(report) => placement.receive_report(report).await,
                 PlacementOp::Transfer(call) => {
                     let pairs = call.ranges.iter().zip(&call.targets);
-                    ranges
+                    placement
                         .transfer_all(
                             pairs
                                 .map(|(range, to)| (GroupId(*range), NodeId(*to)))
@@ -330,9 +341,10 @@ impl Ranges {
                         .await;
                     Some(PlacementAnswer::default())
                 }
-                PlacementOp::Source(call) => match ranges.led(GroupId(call.source.range)) {
+                PlacementOp::Source(call) => match placement.shared.led(GroupId(call.source.range))
+                {
                     Some(leader) => Some(
-                        ranges
+                        placement
                             .serve_source(&leader, *call)
                             .await
                             .unwrap_or_default(),

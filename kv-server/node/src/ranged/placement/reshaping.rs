@@ -7,10 +7,10 @@ use raft_log::GroupId;
 
 /// The ranges that a split or a step of a move is being decided for: one at a time.
 #[derive(Default)]
-pub(in crate::ranged) struct Reshaping(Arc<Mutex<BTreeSet<GroupId>>>);
+pub(super) struct Reshaping(Arc<Mutex<BTreeSet<GroupId>>>);
 
 /// The turn of one range, until it is dropped.
-pub(in crate::ranged) struct Turn(Arc<Mutex<BTreeSet<GroupId>>>, GroupId);
+pub(super) struct Turn(Arc<Mutex<BTreeSet<GroupId>>>, GroupId);
 
 impl Reshaping {
     pub(super) fn turn(&self, range: GroupId) -> Option<Turn> {

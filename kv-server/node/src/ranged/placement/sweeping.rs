@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use tracing::warn;
 
-use crate::ranged::Inner;
+use super::Placement;
+use crate::ranged::Shared;
 use flotilla_engine::{EngineError, Trouble};
 use flotilla_keyspace::mvcc::range::{Incoming, Sweep, is_range};
 
@@ -19,16 +20,17 @@ const PAUSE: Duration = Duration::from_secs(1);
 const REPLICAS_PER_PAUSE: usize = 200;
 
 /// There may be such rows.
-pub(in crate::ranged) fn wish(ranges: &Arc<Inner>) {
-    if ranges.sweeping.wish() {
-        let task = run(Arc::clone(ranges));
-        ranges.runtime.spawn(Box::pin(task));
+pub(super) fn wish(placement: &Arc<Placement>) {
+    if placement.tasks.sweeping.wish() {
+        let task = run(Arc::clone(placement));
+        placement.shared.runtime.spawn(Box::pin(task));
     }
 }
 
-async fn run(ranges: Arc<Inner>) {
-    while ranges.sweeping.next_round() {
-        match sweep(&ranges).await {
+async fn run(placement: Arc<Placement>) {
+    let ranges = &placement.shared;
+    while placement.tasks.sweeping.next_round() {
+        match sweep(ranges).await {
             Some(Ok(())) => {}
             Some(Err(error)) if matches!(error.trouble(), Trouble::Passing | Trouble::Full) => {
                 warn!(%error, "cannot remove rows that belong to no range; retrying");
@@ -36,14 +38,14 @@ async fn run(ranges: Arc<Inner>) {
                     // The removals that wait in memory are what gives space back. A failed engine says so at its next write.
                     let _ = ranges.disk.engine.request_reclaim();
                 }
-                wish(&ranges);
+                wish(&placement);
             }
             Some(Err(error)) if error.is_table_damage() => {
                 ranges.disk.engine.correct_pages();
                 warn!(%error, "cannot remove rows that belong to no range; the next sweep retries");
             }
             Some(Err(error)) => return ranges.disk.member.fail(error.to_string()),
-            None => wish(&ranges),
+            None => wish(&placement),
         }
         let replicas = ranges.map().replicas.get(&ranges.me).copied().unwrap_or(0);
         for _ in 0..=replicas / REPLICAS_PER_PAUSE {
@@ -58,7 +60,7 @@ async fn run(ranges: Arc<Inner>) {
 }
 
 /// One walk. None when a thread had no room for it.
-async fn sweep(ranges: &Arc<Inner>) -> Option<Result<(), EngineError>> {
+async fn sweep(ranges: &Arc<Shared>) -> Option<Result<(), EngineError>> {
     let (mut sweep, mut has_removed) = (Sweep::default(), false);
     loop {
         let (disk, own) = (ranges.disk.clone(), Arc::clone(ranges));

@@ -8,38 +8,41 @@ use std::time::Duration;
 
 use tracing::{info, warn};
 
+use super::Placement;
 use crate::levels::Level;
+use crate::ranged::Shared;
 use crate::ranged::map::{self, Map};
 use crate::ranged::upgrade::Confirmers;
-use crate::ranged::{Inner, Ranges};
 
 /// Between two attempts: the first pause, which doubles, and the longest.
 const PAUSE: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 
-fn is_recorded(ranges: &Inner, map: &Map) -> bool {
+fn is_recorded(ranges: &Shared, map: &Map) -> bool {
     map.zones.get(&ranges.me).map(String::as_str) == ranges.disk.member.zone()
 }
 
 /// Starts to record the zone, unless the directory has it.
-pub(in crate::ranged) fn wish(ranges: &Arc<Inner>, map: &Map) {
-    if !is_recorded(ranges, map) && !ranges.disk.member.is_read_only() && ranges.zoning.wish() {
-        ranges
-            .runtime
-            .spawn(Box::pin(run(Ranges(Arc::clone(ranges)))));
+pub(in crate::ranged) fn wish(placement: &Arc<Placement>, map: &Map) {
+    let ranges = &placement.shared;
+    if !is_recorded(ranges, map)
+        && !ranges.disk.member.is_read_only()
+        && placement.tasks.zoning.wish()
+    {
+        ranges.runtime.spawn(Box::pin(run(Arc::clone(placement))));
     }
 }
 
-async fn run(ranges: Ranges) {
-    while ranges.0.zoning.next_round() {
+async fn run(placement: Arc<Placement>) {
+    while placement.tasks.zoning.next_round() {
         let (mut pause, mut logged) = (PAUSE, String::new());
-        while let Err(reason) = ranges.record_zone().await {
+        while let Err(reason) = placement.record_zone().await {
             // The first attempts usually fail, because the other members are still starting.
             if pause == PAUSE_MAX && reason != logged {
                 warn!(reason, "cannot record this member's zone yet; retrying");
                 logged = reason;
             }
-            if !ranges.0.runtime.sleep(pause).await {
+            if !placement.shared.runtime.sleep(pause).await {
                 return;
             }
             pause = (2 * pause).min(PAUSE_MAX);
@@ -47,19 +50,27 @@ async fn run(ranges: Ranges) {
     }
 }
 
-impl Ranges {
+impl Placement {
     async fn record_zone(&self) -> Result<(), String> {
-        let map = self.fresh().await.map_err(|error| error.to_string())?;
-        if is_recorded(&self.0, &map) {
-            return Ok(());
-        }
-        self.settle_level(Level::PARITY, Confirmers::Reachable)
-            .await?;
-        let (client, zone) = (self.0.client(None), self.0.disk.member.zone());
-        self.begin_map(&client)
+        let map = self
+            .shared
+            .fresh()
             .await
             .map_err(|error| error.to_string())?;
-        let recorded = self.commit(&client, vec![map::set_zone(self.0.me, zone)]);
+        if is_recorded(&self.shared, &map) {
+            return Ok(());
+        }
+        self.shared
+            .settle_level(Level::PARITY, Confirmers::Reachable)
+            .await?;
+        let (client, zone) = (self.shared.client(None), self.shared.disk.member.zone());
+        self.shared
+            .begin_map(&client)
+            .await
+            .map_err(|error| error.to_string())?;
+        let recorded = self
+            .shared
+            .commit(&client, vec![map::set_zone(self.shared.me, zone)]);
         recorded.await.map_err(|error| error.to_string())?;
         info!(zone, "recorded this member's zone");
         Ok(())

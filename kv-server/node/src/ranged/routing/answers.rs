@@ -9,7 +9,8 @@ use prost::Message;
 use raft_log::{GroupId, Index, NodeId};
 
 use super::wire;
-use crate::ranged::{Held, Inner, Ranges, history};
+use crate::ranged::placement::Placement;
+use crate::ranged::{Held, Ranges, Shared, history};
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
 use flotilla_proto::peer::range_answer::Kind;
 use flotilla_proto::peer::range_call::Op;
@@ -25,16 +26,16 @@ impl Ranges {
         creation: u64,
         reply: CallReply,
     ) {
-        let ranges = Arc::clone(&self.0);
-        self.0.runtime.spawn(Box::pin(async move {
+        let (ranges, placement) = (Arc::clone(&self.shared), Arc::clone(&self.placement));
+        self.shared.runtime.spawn(Box::pin(async move {
             let answer = match (op, range) {
                 (Op::Report(range), _) => {
                     Some(wire::reported(ranges.reports(GroupId(range), creation)))
                 }
-                (op, 0) => ranges.carry_out(group, op).await,
+                (op, 0) => ranges.carry_out(&placement, group, op).await,
                 // Without an answer the host of the caller would ask this member again.
                 (op, range) => {
-                    let answer = ranges.carry_out(GroupId(range), op).await;
+                    let answer = ranges.carry_out(&placement, GroupId(range), op).await;
                     answer.or_else(|| Some(wire::plain(Kind::Elsewhere)))
                 }
             };
@@ -43,7 +44,7 @@ impl Ranges {
     }
 }
 
-impl Inner {
+impl Shared {
     /// Of one range, or of all that are led here.
     fn reports(&self, range: GroupId, creation: u64) -> Vec<ReplicaReport> {
         let report = |held: Held| {
@@ -74,7 +75,12 @@ impl Inner {
     }
 
     /// None when this store does not lead: then another one is asked.
-    async fn carry_out(self: &Arc<Self>, group: GroupId, op: Op) -> Option<RangeAnswer> {
+    async fn carry_out(
+        self: &Arc<Self>,
+        placement: &Placement,
+        group: GroupId,
+        op: Op,
+    ) -> Option<RangeAnswer> {
         let leader = match op {
             Op::Read(_) | Op::Take(_) => self.serving(group)?,
             _ => self.led(group)?,
@@ -106,7 +112,7 @@ impl Inner {
                 let name = RequestName { anchor, id };
                 wire::closed(leader.close(name, at, request).await)
             }
-            Op::Split(key) => wire::plain(Ranges(Arc::clone(self)).divide(&leader, key).await),
+            Op::Split(key) => wire::plain(placement.divide(&leader, key).await),
             Op::Lead(to) => {
                 self.handle.transfer(group, NodeId(to));
                 wire::plain(Kind::Yes)

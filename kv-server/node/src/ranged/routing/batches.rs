@@ -12,7 +12,7 @@ use prost::Message;
 use raft_log::GroupId;
 
 use super::wire;
-use crate::ranged::{Held, Inner, Ranges, history};
+use crate::ranged::{Held, Ranges, Shared, history};
 use flotilla_engine::EngineError;
 use flotilla_keyspace::ranged::{RangeView, version_hash};
 use flotilla_proto::peer::PageRead;
@@ -407,7 +407,7 @@ struct BatchAnswer {
     response: Option<Response>,
 }
 
-impl Inner {
+impl Shared {
     /// Asks the leader of a range. None if it is too old for the call, or has forgotten the writes that the request asks for.
     pub(in crate::ranged) async fn ask_batch(
         self: &Arc<Self>,
@@ -475,8 +475,8 @@ impl Ranges {
         request: Request,
         reply: CallReply,
     ) {
-        let ranges = Arc::clone(&self.0);
-        self.0.runtime.spawn(Box::pin(async move {
+        let ranges = Arc::clone(&self.shared);
+        self.shared.runtime.spawn(Box::pin(async move {
             history::begin(&ranges);
             let Some(leader) = ranges.serving(if range == 0 { group } else { GroupId(range) })
             else {

@@ -13,7 +13,7 @@ use raft_log::GroupId;
 use super::ahead::{self, KEPT_FOR, Page};
 use super::damage::Damage;
 use super::{Fence, PATIENCE, wire};
-use crate::ranged::Inner;
+use crate::ranged::Shared;
 use crate::ranged::map::{Map, Row};
 use crate::ranged::uploads::state::Stock;
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
@@ -30,7 +30,7 @@ pub(in crate::ranged) fn pause_after(waited: Duration) -> Duration {
 
 /// A request, and the time that it has.
 pub(in crate::ranged) struct Client<'a> {
-    ranges: Arc<Inner>,
+    ranges: Arc<Shared>,
     /// The creation of its keyspace, whose name may go to another one meanwhile; none for the map.
     keyspace: Option<u64>,
     /// It belongs to the restore of its keyspace.
@@ -55,7 +55,7 @@ pub(in crate::ranged) struct Terms<'a> {
     pub(in crate::ranged) patience: Duration,
 }
 
-impl Inner {
+impl Shared {
     /// For a request to a keyspace, or to the map.
     pub(in crate::ranged) fn client(self: &Arc<Self>, keyspace: Option<u64>) -> Client<'static> {
         Client {
@@ -244,7 +244,7 @@ impl Surroundings for Client<'_> {
     }
 }
 
-impl Inner {
+impl Shared {
     /// Answers a page, and begins the next one.
     pub(in crate::ranged) async fn scan(self: &Arc<Self>, page: Page) -> ahead::Answer {
         let done = match self.ahead.take(&page) {

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use multiraft::ranged::Refusal;
 use raft_log::GroupId;
 
-use crate::ranged::{Inner, Ranges};
+use crate::ranged::{Ranges, Shared};
 use flotilla_engine::EngineError;
 use flotilla_keyspace::ranged::RangedError;
 
@@ -32,7 +32,7 @@ impl Damage {
 
     /// Called after a range has given no result.
     #[cold]
-    pub(in crate::ranged) fn check(&self, ranges: &Inner, range: GroupId) {
+    pub(in crate::ranged) fn check(&self, ranges: &Shared, range: GroupId) {
         let is_only_voter =
             || (ranges.handle.status(range)).is_some_and(|one| one.voters == [one.node]);
         let held = ranges.held(range).filter(|_| is_only_voter());
@@ -64,8 +64,11 @@ impl Damage {
 impl Ranges {
     /// For a salvaged copy: reads a whole range, and returns the name of its keyspace and whether that is a SQL database.
     pub(crate) fn verify(&self, range: GroupId) -> Result<Option<(String, bool)>, EngineError> {
-        self.0.view(range).map(|view| view.hash()).transpose()?;
-        let map = self.0.map();
+        self.shared
+            .view(range)
+            .map(|view| view.hash())
+            .transpose()?;
+        let map = self.shared.map();
         let is_sql = map.of(range).is_some_and(|row| row.database.is_some());
         Ok(map.name_around(range).map(|name| (name.to_owned(), is_sql)))
     }

@@ -9,12 +9,12 @@ use prost::Message;
 use raft_log::GroupId;
 
 use super::wire;
-use crate::ranged::{Inner, Ranges, history};
+use crate::ranged::{Ranges, Shared, history};
 use flotilla_proto::peer::database_call::Op;
 use flotilla_proto::peer::range_answer::Kind;
 use flotilla_proto::peer::{self as pb, DatabaseCall, RangeAnswer};
 
-impl Inner {
+impl Shared {
     async fn call_database(self: &Arc<Self>, range: GroupId, op: Op) -> Option<wire::Heard> {
         let call = DatabaseCall {
             op: Some(op),
@@ -140,8 +140,8 @@ impl Ranges {
         op: Op,
         reply: CallReply,
     ) {
-        let ranges = Arc::clone(&self.0);
-        self.0.runtime.spawn(Box::pin(async move {
+        let ranges = Arc::clone(&self.shared);
+        self.shared.runtime.spawn(Box::pin(async move {
             let asked = if range == 0 { group } else { GroupId(range) };
             let answer = ranges.serve_database_call(asked, op).await;
             let answer = answer.or_else(|| (range != 0).then(|| wire::plain(Kind::Elsewhere)));

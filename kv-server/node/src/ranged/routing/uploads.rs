@@ -13,7 +13,7 @@ use raft_log::{GroupId, NodeId};
 
 use super::wire::{self, Heard};
 use crate::ranged::uploads::state::Stock;
-use crate::ranged::{Held, Inner, history};
+use crate::ranged::{Held, Shared, history};
 use flotilla_keyspace::ranged::{BulkOp, Piece};
 use flotilla_proto::peer::RangePart;
 use flotilla_proto::peer::range_answer::Kind;
@@ -62,7 +62,7 @@ fn plain(kind: Kind) -> Bytes {
     wire::plain(kind).encode_to_vec().into()
 }
 
-impl Inner {
+impl Shared {
     /// Calls the leader of a range. None when nobody responds.
     pub(in crate::ranged) async fn call_upload(
         self: &Arc<Self>,

@@ -18,7 +18,7 @@ use raft_log::{GroupId, NodeId};
 use super::client::pause_after;
 use super::wire::{self, Heard};
 use crate::ranged::map::Row;
-use crate::ranged::{Inner, MAP_GROUP};
+use crate::ranged::{MAP_GROUP, Shared};
 use flotilla_proto::peer::ReplicaReport;
 use flotilla_proto::peer::range_answer::Kind;
 use flotilla_proto::peer::range_call::Op;
@@ -40,7 +40,7 @@ pub(super) struct SurveyScope {
 type Answered = Pin<Box<dyn Future<Output = Option<Answer>> + Send>>;
 pub(in crate::ranged) type Called = reply::Receiver<Result<Bytes, HostError>>;
 
-impl Inner {
+impl Shared {
     /// The leader of a range, as far as this store knows.
     pub(in crate::ranged) fn leader(&self, range: GroupId) -> Option<NodeId> {
         if let Some((leader, _)) = self.handle.leader(range) {

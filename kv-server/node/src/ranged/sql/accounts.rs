@@ -70,7 +70,7 @@ fn refusal(error: Error) -> StoreError {
 
 impl RangedStore {
     pub(super) fn users(&self) -> Option<&mvcc::Store> {
-        self.0.ranges.0.disk.member.users()
+        self.0.ranges.shared.disk.member.users()
     }
 }
 
@@ -116,7 +116,7 @@ impl Directory for RangedStore {
 
     fn catch_up(&self) -> Reply<'_, ()> {
         Box::pin(async {
-            let caught_up = self.0.ranges.0.catch_up_with_members().await;
+            let caught_up = self.0.ranges.shared.catch_up_with_members().await;
             caught_up.ok_or_else(|| {
                 StoreError::new(
                     Kind::Unavailable,
@@ -128,7 +128,7 @@ impl Directory for RangedStore {
 
     fn change(&self, edits: Vec<Edit>) -> Reply<'_, ()> {
         Box::pin(async move {
-            self.0.ranges.check_usable(true).map_err(of_error)?;
+            self.0.ranges.shared.check_usable(true).map_err(of_error)?;
             let change = sql::Change {
                 edits: edits.into_iter().map(encoded).collect(),
             };
@@ -145,7 +145,7 @@ impl Directory for RangedStore {
                     "a transaction can change at most 1 MiB of roles and their settings",
                 ));
             }
-            let output = self.0.ranges.0.asked(|handle, reply| {
+            let output = self.0.ranges.shared.asked(|handle, reply| {
                 handle.propose(DATA_GROUP, payload, Box::new(|output| reply(Ok(output))))
             });
             let output = output.await.unwrap_or(Err(HostError::OutcomeUnknown));

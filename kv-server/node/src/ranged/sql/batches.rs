@@ -101,7 +101,7 @@ impl Data {
             let Some((range, piece)) = next_piece(row, read, spans, 0) else {
                 return Ok(true);
             };
-            let result = match self.ranges.0.serving(range) {
+            let result = match self.ranges.shared.serving(range) {
                 Some(leader) => piece.view(spans, &leader).await.and_then(|view| {
                     let progress = piece.read(spans, &view, None, PAGE_BYTES, rows)?;
                     advance(spans, &piece, progress, rows);
@@ -116,7 +116,7 @@ impl Data {
             rows.clear();
             let client = client.get_or_insert_with(|| self.client(read.database));
             Box::pin(self.before_retry(client, range, told)).await?;
-            map = self.ranges.0.map();
+            map = self.ranges.shared.map();
         }
     }
 
@@ -141,7 +141,7 @@ impl Data {
         for (range, piece) in &pieces {
             calls.push(
                 self.ranges
-                    .0
+                    .shared
                     .ask_batch(*range, piece.request(spans, read.filter)),
             );
         }
@@ -176,7 +176,7 @@ impl Data {
         match told {
             Told::History(floor) => return Err(of_refusal(Refusal::History(floor))),
             Told::Beyond(limit) => return Err(of_refusal(Refusal::Beyond(limit))),
-            _ => client.damage.check(&self.ranges.0, range),
+            _ => client.damage.check(&self.ranges.shared, range),
         }
         match client.pause().await {
             true => Ok(()),
@@ -204,7 +204,7 @@ impl Data {
         while let Some((range, piece)) = next_piece(map.created(database.0)?, read, &spans, 0) {
             let mut request = piece.request(&spans, read.filter);
             request.written_since = Some(since);
-            let response = self.ranges.0.ask_batch(range, request).await.ok()??;
+            let response = self.ranges.shared.ask_batch(range, request).await.ok()??;
             keys.extend(
                 response
                     .rows

@@ -72,24 +72,24 @@ impl Data {
             map.created(database.0)
                 .is_some_and(|row| row.database.is_some())
         };
-        let map = self.ranges.0.map();
+        let map = self.ranges.shared.map();
         if has_it(&map) {
             return Ok(map);
         }
         // It may be new.
-        let map = self.ranges.fresh().await.map_err(of_error)?;
+        let map = self.ranges.shared.fresh().await.map_err(of_error)?;
         has_it(&map).then_some(map).ok_or_else(no_database)
     }
 
     pub(super) fn client<'a>(&self, database: DatabaseId) -> Client<'a> {
-        let mut client = self.ranges.0.client(Some(database.0));
+        let mut client = self.ranges.shared.client(Some(database.0));
         client.terms.patience = PATIENCE;
         client
     }
 
     pub(super) fn refused(&self, client: &Client<'_>, refusal: Refusal) -> StoreError {
         match refusal {
-            Refusal::NoLeader if client.row(&self.ranges.0.map()).is_none() => no_database(),
+            Refusal::NoLeader if client.row(&self.ranges.shared.map()).is_none() => no_database(),
             refusal => {
                 (client.damage.explain(&refusal)).map_or_else(|| of_refusal(refusal), of_error)
             }
@@ -98,7 +98,7 @@ impl Data {
 
     /// Draws a timestamp outside of any lock.
     async fn draw(&self) -> Result<Timestamp, StoreError> {
-        let client = self.ranges.0.client(None);
+        let client = self.ranges.shared.client(None);
         loop {
             if let Some(drawn) = client.draw().await {
                 self.saw(drawn.0);
@@ -116,7 +116,7 @@ impl Data {
         database: DatabaseId,
         at: Timestamp,
     ) -> Result<Arc<Map>, StoreError> {
-        self.ranges.check_usable(false).map_err(of_error)?;
+        self.ranges.shared.check_usable(false).map_err(of_error)?;
         let map = self.map_with(database).await?;
         let opened = map.created(database.0).and_then(|row| row.opened);
         if at <= opened.unwrap_or_default() {
@@ -126,7 +126,7 @@ impl Data {
         if at.0 > self.newest.load(Ordering::Relaxed) && at > Box::pin(self.draw()).await? {
             return Err(of_refusal(Refusal::Future));
         }
-        history::begin(&self.ranges.0);
+        history::begin(&self.ranges.shared);
         Ok(map)
     }
 
@@ -148,12 +148,12 @@ impl Data {
         let range = keys.first().and_then(|key| layout.holder(key));
         // One key of a range that is led here needs no coordinator.
         if keys.len() == 1
-            && let Some(leader) = range.and_then(|range| self.ranges.0.serving(range))
+            && let Some(leader) = range.and_then(|range| self.ranges.shared.serving(range))
             && let Told::Found(outcomes, _) = leader.read(at, gets(keys)).await
         {
             return Ok(outcomes.into_iter().map(to_found).collect());
         }
-        let is_alone = range.is_some_and(|range| self.ranges.0.handle.read_now(range));
+        let is_alone = range.is_some_and(|range| self.ranges.shared.handle.read_now(range));
         let mut count = match is_alone && keys.len() <= BATCH_GETS {
             true => IN_PLACE_GETS,
             false => BATCH_GETS,
@@ -187,15 +187,15 @@ impl Data {
 
     /// The newest committed value of a key, if this member is the only voter of its range and no transaction is in doubt there.
     pub(super) fn get_now(&self, database: DatabaseId, key: &Bytes) -> Option<Option<Bytes>> {
-        self.ranges.check_usable(false).ok()?;
-        let map = self.ranges.0.map();
+        self.ranges.shared.check_usable(false).ok()?;
+        let map = self.ranges.shared.map();
         let range = map.created(database.0)?.layout.holder(key)?;
         let view = self
             .ranges
-            .0
+            .shared
             .handle
             .read_now(range)
-            .then(|| self.ranges.0.view(range))??;
+            .then(|| self.ranges.shared.view(range))??;
         let standing = view.standing();
         let is_settled = standing.undecided == 0 && view.sealed_for().is_none();
         if !standing.has_begun || !is_settled || !standing.bounds.contains(key) {
@@ -214,16 +214,17 @@ impl Data {
         mut span: Span,
         floor: u64,
     ) -> Result<(), StoreError> {
-        self.ranges.check_usable(true).map_err(of_error)?;
+        self.ranges.shared.check_usable(true).map_err(of_error)?;
         let client = self.client(database);
         while span.start < span.end {
             let map = self.map_with(database).await?;
             let row = client.row(&map).ok_or_else(no_database)?;
             let holder = row.ranges.range::<Bytes, _>(..=&span.start).next_back();
             let (start, range) = holder.expect("the first range starts at the empty key");
-            if *start == span.start && !self.ranges.0.is_short_of_space() {
+            if *start == span.start && !self.ranges.shared.is_short_of_space() {
                 // Even a manual split has no purpose within an erased storage.
                 self.ranges
+                    .placement
                     .set_mergeable(row.keyspace.creation, start, true)
                     .await
                     .map_err(of_error)?;
@@ -238,7 +239,7 @@ impl Data {
             };
             if self
                 .ranges
-                .0
+                .shared
                 .erase(raft_log::GroupId(range.number), within, Timestamp(floor))
                 .await
             {
@@ -286,7 +287,11 @@ impl Data {
                 is_backward,
             };
             let range = raft_log::GroupId(range.number);
-            let told = self.ranges.0.ask_page(range, page, filter.clone()).await;
+            let told = self
+                .ranges
+                .shared
+                .ask_page(range, page, filter.clone())
+                .await;
             let mut told = told.unwrap_or(Told::Nothing);
             if let Told::Found(outcomes, _) = &mut told
                 && let Some(Outcome::Found(found)) = outcomes.pop()
@@ -294,7 +299,7 @@ impl Data {
                 return Ok(to_page(found, span, within, is_backward));
             }
             self.before_retry(&client, range, told).await?;
-            map = self.ranges.0.map();
+            map = self.ranges.shared.map();
         }
     }
 
@@ -307,7 +312,7 @@ impl Data {
         fence: &dyn Fence,
     ) -> Result<Committed, StoreError> {
         let writes = !commit.writes.is_empty();
-        self.ranges.check_usable(writes).map_err(of_error)?;
+        self.ranges.shared.check_usable(writes).map_err(of_error)?;
         let bytes = check_writes(&commit.writes)?;
         let map = self.map_with(database).await?;
         if map.is_full(database.0) && commit.puts_rows() {
@@ -316,7 +321,7 @@ impl Data {
                 .await
                 .map_err(of_error)?;
         }
-        history::begin(&self.ranges.0);
+        history::begin(&self.ranges.shared);
         let mut client = self.client(database);
         client.terms.fence = Some(fence);
         let size = (commit.writes.len() + commit.checks.len()) / LARGE_KEYS + bytes / LARGE_BYTES;
@@ -336,7 +341,7 @@ impl Data {
             at: Timestamp::ZERO,
         };
         let executed = pin!(execute(&client, &request));
-        let done = self.stalls.guard(&self.ranges.0, executed).await;
+        let done = self.stalls.guard(&self.ranges.shared, executed).await;
         self.conclude(
             &client,
             fence,
@@ -353,7 +358,7 @@ impl Data {
         operations: &[Operation],
         done: Result<ranged::Done, Refusal>,
     ) -> Result<Committed, StoreError> {
-        self.ranges.0.counts.ended(&done);
+        self.ranges.shared.counts.ended(&done);
         let done = match done {
             Ok(done) if done.is_committed => done,
             // The failed check could not be read again in time.
@@ -372,7 +377,7 @@ impl Data {
                 false => ranges.extend(layout.holder(operation.key())),
             }
         }
-        let leader = |range| self.ranges.0.leader(range).map_or(0, |id| id.0);
+        let leader = |range| self.ranges.shared.leader(range).map_or(0, |id| id.0);
         Ok(Committed {
             timestamp: done.at.0,
             ranges: ranges.iter().map(|id| (id.0, leader(*id))).collect(),

@@ -32,10 +32,14 @@ impl Ranges {
                     "the name of a database must have 1 to {NAME_BYTES_MAX} bytes, and no \"/\""
                 )));
             }
-            self.check_usable(true)?;
-            let client = self.0.client(None);
+            self.shared.check_usable(true)?;
+            let client = self.shared.client(None);
             // Members that have just started may not have told their levels yet.
-            while let Err(reason) = self.settle_level(Level::SQL, Confirmers::Reachable).await {
+            while let Err(reason) = self
+                .shared
+                .settle_level(Level::SQL, Confirmers::Reachable)
+                .await
+            {
                 if !client.pause().await {
                     return Err(RangedError::NotReady(format!(
                         "all members must support SQL before the first database is created: {reason}"
@@ -53,9 +57,9 @@ impl Ranges {
         to: &str,
     ) -> Result<(), StoreError> {
         self.prepare_database(to).await.map_err(of_error)?;
-        let client = self.0.client(None);
+        let client = self.shared.client(None);
         loop {
-            let map = self.fresh().await.map_err(of_error)?;
+            let map = self.shared.fresh().await.map_err(of_error)?;
             let row = map.created(creation).ok_or_else(no_database)?;
             match row.database.as_deref() {
                 Some(name) if name == to => return Ok(()),
@@ -69,7 +73,12 @@ impl Ranges {
                 _ => {}
             }
             let operations = map.rename_database(&row.keyspace, from, to);
-            if self.commit(&client, operations).await.map_err(of_error)? {
+            if self
+                .shared
+                .commit(&client, operations)
+                .await
+                .map_err(of_error)?
+            {
                 return Ok(());
             }
             if !client.pause().await {
@@ -79,7 +88,7 @@ impl Ranges {
     }
 
     pub(super) async fn require_sql_level(&self, level: Level) -> Result<(), StoreError> {
-        let settled = self.settle_level(level, Confirmers::Reachable).await;
+        let settled = self.shared.settle_level(level, Confirmers::Reachable).await;
         settled.map(drop).map_err(|reason| {
             StoreError::new(
                 StoreErrorKind::NotReady,
@@ -91,9 +100,9 @@ impl Ranges {
     /// Returns the creation of the new keyspace; none if a database has that name.
     pub(super) async fn add_database(&self, name: &str) -> Result<Option<u64>, RangedError> {
         self.prepare_database(name).await?;
-        let client = self.0.client(None);
+        let client = self.shared.client(None);
         loop {
-            let map = self.fresh().await?;
+            let map = self.shared.fresh().await?;
             if map.has_database(name) {
                 return Ok(None);
             }
@@ -112,11 +121,12 @@ impl Ranges {
                 added => {
                     let (keyspace, creation) = added?;
                     if let Some((range, oracle)) =
-                        keyspace.ranges.first().zip(self.0.leader(MAP_GROUP))
+                        keyspace.ranges.first().zip(self.shared.leader(MAP_GROUP))
                         && range.leader != oracle.0
                     {
                         // Statements are faster with the range's leader beside the oracle, but work with any other.
                         let _ = self
+                            .placement
                             .hand_over(&keyspace.name, GroupId(range.number), oracle)
                             .await;
                     }

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use flotilla_sql_store::Timestamp;
 use flotilla_sql_store::testing::{Bug, bug};
 
-use crate::ranged::Inner;
+use crate::ranged::Shared;
 
 const AGE_MAX: Duration = Duration::from_millis(400);
 
@@ -29,11 +29,11 @@ impl LastGrant {
         }
     }
 
-    pub(super) fn set(&self, ranges: &Inner, timestamp: Timestamp) {
+    pub(super) fn set(&self, ranges: &Shared, timestamp: Timestamp) {
         self.replace(|| Some((timestamp, ranges.runtime.now())));
     }
 
-    pub(super) fn take(&self, ranges: &Inner) -> Option<Timestamp> {
+    pub(super) fn take(&self, ranges: &Shared) -> Option<Timestamp> {
         let (timestamp, received) = self.replace(|| None)?;
         (ranges.runtime.since(received) < AGE_MAX).then_some(timestamp)
     }

@@ -57,8 +57,8 @@ struct RangedStore(Arc<Data>);
 impl Store for RangedStore {
     fn databases(&self) -> Reply<'_, Vec<(String, DatabaseId)>> {
         Box::pin(async {
-            self.0.ranges.check_usable(false).map_err(of_error)?;
-            let map = self.0.ranges.fresh().await.map_err(of_error)?;
+            self.0.ranges.shared.check_usable(false).map_err(of_error)?;
+            let map = self.0.ranges.shared.fresh().await.map_err(of_error)?;
             let all = map.databases();
             let all =
                 all.map(|(name, _, row)| (name.to_owned(), DatabaseId(row.keyspace.creation)));
@@ -69,7 +69,7 @@ impl Store for RangedStore {
     }
 
     fn may_have_databases(&self) -> bool {
-        self.0.ranges.0.held(MAP_GROUP).is_some()
+        self.0.ranges.shared.held(MAP_GROUP).is_some()
     }
 
     fn create_database<'a>(&'a self, name: &'a str) -> Reply<'a, DatabaseId> {
@@ -83,10 +83,14 @@ impl Store for RangedStore {
 
     fn drop_database(&self, database: DatabaseId) -> Reply<'_, ()> {
         Box::pin(async move {
-            self.0.ranges.check_usable(true).map_err(of_error)?;
+            self.0.ranges.shared.check_usable(true).map_err(of_error)?;
             let map = self.0.map_with(database).await?;
             let name = map.name_of(database.0).ok_or_else(no_database)?;
-            let removed = self.0.ranges.remove_keyspace(name, Some(database.0));
+            let removed = self
+                .0
+                .ranges
+                .placement
+                .remove_keyspace(name, Some(database.0));
             removed.await.map_err(of_error)
         })
     }
@@ -132,10 +136,10 @@ impl Store for RangedStore {
     fn ranges(&self, database: DatabaseId) -> Reply<'_, Vec<Range>> {
         Box::pin(async move {
             let ranges = &self.0.ranges;
-            let map = ranges.fresh().await.map_err(of_error)?;
+            let map = ranges.shared.fresh().await.map_err(of_error)?;
             let row = map.created(database.0).filter(|row| row.database.is_some());
             let row = row.ok_or_else(no_database)?;
-            ranges.0.learn_leaders(&map, None).await;
+            ranges.shared.learn_leaders(&map, None).await;
             let all = ranges.describe("", row).ranges.into_iter();
             let all = all.map(|range| Range {
                 id: range.number,
@@ -150,7 +154,7 @@ impl Store for RangedStore {
 
     fn split(&self, database: DatabaseId, key: Bytes) -> Reply<'_, ()> {
         Box::pin(async move {
-            self.0.ranges.check_usable(true).map_err(of_error)?;
+            self.0.ranges.shared.check_usable(true).map_err(of_error)?;
             let map = self.0.map_with(database).await?;
             let name = map.name_of(database.0).ok_or_else(no_database)?;
             if key.len() > split::KEY_BYTES_MAX {
@@ -158,7 +162,12 @@ impl Store for RangedStore {
                 return Err(StoreError::new(Kind::TooLarge, text));
             }
             if !key.is_empty() {
-                self.0.ranges.split_at(name, key).await.map_err(of_error)?;
+                self.0
+                    .ranges
+                    .placement
+                    .split_at(name, key)
+                    .await
+                    .map_err(of_error)?;
             }
             Ok(())
         })
@@ -166,7 +175,7 @@ impl Store for RangedStore {
 
     fn set_history(&self, database: DatabaseId, seconds: Option<u32>) -> Reply<'_, ()> {
         Box::pin(async move {
-            self.0.ranges.check_usable(true).map_err(of_error)?;
+            self.0.ranges.shared.check_usable(true).map_err(of_error)?;
             let map = self.0.map_with(database).await?;
             let request = ConfigureRequest {
                 keyspace: map.name_of(database.0).ok_or_else(no_database)?.to_owned(),
@@ -179,17 +188,17 @@ impl Store for RangedStore {
     }
 
     fn is_short_of_space(&self) -> bool {
-        self.0.ranges.0.is_short_of_space()
+        self.0.ranges.shared.is_short_of_space()
     }
 
     fn spare_bytes(&self) -> Option<u64> {
-        self.0.ranges.0.disk.engine.room_for_writes()
+        self.0.ranges.shared.disk.engine.room_for_writes()
     }
 
     fn is_pinned(&self, database: DatabaseId, at: Timestamp) -> bool {
         self.0
             .ranges
-            .0
+            .shared
             .is_pinned(database.0, protocol::Timestamp(at))
     }
 
@@ -198,8 +207,8 @@ impl Store for RangedStore {
     }
 
     fn connect(&self) -> Box<dyn Connection> {
-        let (data, locks) = (Arc::clone(&self.0), self.0.ranges.0.lock_session());
-        let pin = data.ranges.0.pins.add();
+        let (data, locks) = (Arc::clone(&self.0), self.0.ranges.shared.lock_session());
+        let pin = data.ranges.shared.pins.add();
         Box::new(RangedConnection {
             data,
             locks,
@@ -213,19 +222,19 @@ impl Store for RangedStore {
     }
 
     fn deliver_cancel(&self, key: u64) -> Pending<'_, ()> {
-        Box::pin(self.0.ranges.0.forward_cancel(key))
+        Box::pin(self.0.ranges.shared.forward_cancel(key))
     }
 
     fn on_cancel(&self, receiver: Box<dyn Fn(u64) + Send + Sync>) {
-        self.0.ranges.0.locks.receivers.on_cancel(receiver);
+        self.0.ranges.shared.locks.receivers.on_cancel(receiver);
     }
 
     fn ask_members(&self, request: Bytes) -> Pending<'_, Vec<(u64, Option<Bytes>)>> {
-        Box::pin(self.0.ranges.0.ask_members(request))
+        Box::pin(self.0.ranges.shared.ask_members(request))
     }
 
     fn respond_with(&self, responder: Responder) {
-        self.0.ranges.0.locks.receivers.respond_with(responder);
+        self.0.ranges.shared.locks.receivers.respond_with(responder);
     }
 
     fn blockers(&self, waiter: ConnectionId) -> Reply<'_, Vec<ConnectionId>> {
@@ -235,23 +244,30 @@ impl Store for RangedStore {
                 "the timestamp oracle does not respond, or runs an older version",
             )
         };
-        Box::pin(async move { self.0.ranges.0.blockers(waiter).await.ok_or_else(silence) })
+        Box::pin(async move {
+            self.0
+                .ranges
+                .shared
+                .blockers(waiter)
+                .await
+                .ok_or_else(silence)
+        })
     }
 
     fn decode_filters_with(&self, decode: DecodeFilter) {
-        self.0.ranges.0.decode_filter.get_or_init(|| decode);
+        self.0.ranges.shared.decode_filter.get_or_init(|| decode);
     }
 
     fn clock_us(&self) -> i64 {
-        i64::try_from(self.0.ranges.0.runtime.today().as_micros()).unwrap_or(i64::MAX)
+        i64::try_from(self.0.ranges.shared.runtime.today().as_micros()).unwrap_or(i64::MAX)
     }
 
     fn random(&self) -> u64 {
-        self.0.ranges.0.runtime.random()
+        self.0.ranges.shared.runtime.random()
     }
 
     fn sleep(&self, duration: Duration) -> Pending<'static, ()> {
-        let runtime = Arc::clone(&self.0.ranges.0.runtime);
+        let runtime = Arc::clone(&self.0.ranges.shared.runtime);
         let began = runtime.now();
         Box::pin(async move {
             loop {
@@ -264,7 +280,7 @@ impl Store for RangedStore {
     }
 
     fn spawn(&self, task: Pending<'static, ()>) {
-        self.0.ranges.0.runtime.spawn(task);
+        self.0.ranges.shared.runtime.spawn(task);
     }
 }
 
@@ -311,7 +327,7 @@ struct RangedConnection {
 
 impl RangedConnection {
     async fn moment(&self, is_confirmed: bool) -> Result<Moment, StoreError> {
-        self.last_grant.take(&self.data.ranges.0);
+        self.last_grant.take(&self.data.ranges.shared);
         let moment = self.locks.now(is_confirmed).await?;
         self.data.saw(moment.timestamp);
         Ok(moment)
@@ -342,7 +358,7 @@ impl Connection for RangedConnection {
         let is_remote = || {
             self.data
                 .ranges
-                .0
+                .shared
                 .handle
                 .leader(MAP_GROUP)
                 .is_some_and(|(_, is_here)| !is_here)
@@ -352,7 +368,7 @@ impl Connection for RangedConnection {
     }
 
     fn id(&self) -> ConnectionId {
-        (self.data.ranges.0.me.0, self.locks.id())
+        (self.data.ranges.shared.me.0, self.locks.id())
     }
 
     fn get<'a>(
@@ -375,7 +391,7 @@ impl Connection for RangedConnection {
     }
 
     fn stamp_now(&self) -> Option<Timestamp> {
-        self.data.ranges.0.stamp_now()
+        self.data.ranges.shared.stamp_now()
     }
 
     fn get_now(&self, database: DatabaseId, key: &Bytes) -> Option<Option<Bytes>> {
@@ -418,7 +434,7 @@ impl Connection for RangedConnection {
     fn pin(&self, snapshot: Option<(DatabaseId, Timestamp)>) {
         *self.pin.snapshot() = snapshot.map(|(database, at)| (database.0, protocol::Timestamp(at)));
         if snapshot.is_some() {
-            history::begin(&self.data.ranges.0);
+            history::begin(&self.data.ranges.shared);
         }
     }
 
@@ -426,7 +442,7 @@ impl Connection for RangedConnection {
         let mut fence = self.fence(commit.changes_schema);
         fence.first = self
             .last_grant
-            .take(&self.data.ranges.0)
+            .take(&self.data.ranges.shared)
             .unwrap_or(0)
             .into();
         Box::pin(async move { self.data.commit(database, commit, &fence).await })
@@ -446,7 +462,7 @@ impl Connection for RangedConnection {
             let grant = granted.await?;
             self.data.saw(grant.moment.timestamp);
             self.last_grant
-                .set(&self.data.ranges.0, grant.moment.timestamp);
+                .set(&self.data.ranges.shared, grant.moment.timestamp);
             Ok(grant)
         })
     }

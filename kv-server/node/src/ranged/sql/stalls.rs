@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use multiraft::reply;
 
-use crate::ranged::Inner;
+use crate::ranged::Shared;
 use crate::ranged::routing::PATIENCE;
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -47,7 +47,7 @@ impl Stalls {
     /// Runs a commit. None if it has stalled; it may still take effect.
     pub(super) async fn guard<T>(
         self: &Arc<Self>,
-        ranges: &Arc<Inner>,
+        ranges: &Arc<Shared>,
         mut commit: Pin<&mut impl Future<Output = T>>,
     ) -> Option<T> {
         let (sender, stalled) = reply::channel();
@@ -71,7 +71,7 @@ impl Stalls {
         .await
     }
 
-    async fn watch(self: Arc<Self>, ranges: Arc<Inner>) {
+    async fn watch(self: Arc<Self>, ranges: Arc<Shared>) {
         let mut is_watched = true;
         while is_watched && ranges.runtime.sleep(LOOK_EVERY).await {
             let is_full = ranges.disk.log.shortage().is_some()

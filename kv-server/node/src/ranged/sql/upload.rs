@@ -34,13 +34,17 @@ impl RangedConnection {
         database: DatabaseId,
     ) -> Result<Option<Box<dyn Upload + '_>>, StoreError> {
         let (ranges, level) = (&self.data.ranges, Level::UPLOADS);
-        let member = &ranges.0.disk.member;
+        let member = &ranges.shared.disk.member;
         if !member.has_level(level) {
-            ranges.check_usable(true).map_err(of_error)?;
+            ranges.shared.check_usable(true).map_err(of_error)?;
             if member.member_below(level).is_some() {
                 return Ok(None);
             }
-            if let Err(reason) = ranges.settle_level(level, Confirmers::Reachable).await {
+            if let Err(reason) = ranges
+                .shared
+                .settle_level(level, Confirmers::Reachable)
+                .await
+            {
                 tracing::warn!(reason, "cannot enable large transactions yet");
                 return Ok(None);
             }
@@ -48,7 +52,7 @@ impl RangedConnection {
         Ok(Some(Box::new(SessionUpload {
             connection: self,
             database,
-            sender: Sender::new(&ranges.0, database.0),
+            sender: Sender::new(&ranges.shared, database.0),
             last_key: Vec::new(),
             put_bytes: 0,
             has_checked_quota: false,
@@ -59,7 +63,7 @@ impl RangedConnection {
 impl SessionUpload<'_> {
     async fn send(&mut self, is_last: bool) -> Result<(), StoreError> {
         let (data, database) = (&self.connection.data, self.database);
-        data.ranges.check_usable(true).map_err(of_error)?;
+        data.ranges.shared.check_usable(true).map_err(of_error)?;
         let map = data.map_with(database).await?;
         // Like any commit it may fill the database, but not if it is larger than the whole quota.
         if (map.created(database.0).and_then(|row| row.quota))
@@ -80,7 +84,7 @@ impl SessionUpload<'_> {
         }
         match data
             .stalls
-            .guard(&data.ranges.0, pin!(self.sender.flush(is_last)))
+            .guard(&data.ranges.shared, pin!(self.sender.flush(is_last)))
             .await
         {
             Some(sent) => sent.map_err(|refusal| data.refused(&data.client(database), refusal)),
@@ -127,7 +131,7 @@ impl Upload for SessionUpload<'_> {
             let committed = pin!(self.sender.commit(&checks, Some(&fence)));
             let (done, operations) = match data
                 .stalls
-                .guard(&data.ranges.0, committed)
+                .guard(&data.ranges.shared, committed)
                 .await
                 .ok_or_else(stalled)?
             {

@@ -20,7 +20,7 @@ use super::state::Stock;
 use crate::ranged::routing::Fence;
 use crate::ranged::routing::client::{Client, pause_after};
 use crate::ranged::routing::uploads::{Op, UploadCall};
-use crate::ranged::{Inner, MAP_GROUP, Ranges};
+use crate::ranged::{MAP_GROUP, Ranges, Shared};
 
 /// A piece ends with the write that reaches this size. A point read of an upload reads a whole piece.
 const PIECE_BYTES: usize = 128 << 10;
@@ -39,7 +39,7 @@ const HOLD_PAUSES: u32 = 25;
 /// Where the pieces of an upload go.
 #[derive(Clone)]
 struct Target {
-    ranges: Arc<Inner>,
+    ranges: Arc<Shared>,
     keyspace: u64,
     /// Zero before the first piece.
     id: Timestamp,
@@ -135,7 +135,7 @@ impl Target {
 
 impl Sender {
     /// This sends nothing.
-    pub(in crate::ranged) fn new(ranges: &Arc<Inner>, keyspace: u64) -> Self {
+    pub(in crate::ranged) fn new(ranges: &Arc<Shared>, keyspace: u64) -> Self {
         Self {
             target: Target {
                 ranges: Arc::clone(ranges),
@@ -281,12 +281,12 @@ impl Ranges {
     ) -> Result<Done, RangedError> {
         let refused = |refusal| RangedError::Refused(MAP_GROUP, refusal);
         let creation = self
-            .0
+            .shared
             .map()
             .keyspaces
             .get(keyspace)
             .map(|row| row.keyspace.creation);
-        let mut sender = Sender::new(&self.0, creation.ok_or(refused(Refusal::NoLeader))?);
+        let mut sender = Sender::new(&self.shared, creation.ok_or(refused(Refusal::NoLeader))?);
         for write in writes {
             if sender.push(&write.key, write.value.as_deref()) {
                 sender.flush(false).await.map_err(refused)?;

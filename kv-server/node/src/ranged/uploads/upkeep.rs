@@ -20,7 +20,7 @@ use raft_log::{GroupId, NodeId};
 use super::state::Owner;
 use crate::ranged::routing::uploads::{Op, UploadCall};
 use crate::ranged::routing::wire;
-use crate::ranged::{Held, Inner};
+use crate::ranged::{Held, Shared};
 
 /// The entries of one round.
 const ENTRIES_MAX: usize = 3;
@@ -60,7 +60,7 @@ impl Backoffs {
 }
 
 /// Starts the task whenever a replica of this store has uploads.
-pub(in crate::ranged) fn follow(ranges: &Arc<Inner>, range: GroupId, store: &RangeStore) {
+pub(in crate::ranged) fn follow(ranges: &Arc<Shared>, range: GroupId, store: &RangeStore) {
     let weak = Arc::downgrade(ranges);
     let wish = move || {
         let Some(ranges) = weak
@@ -80,7 +80,7 @@ pub(in crate::ranged) fn follow(ranges: &Arc<Inner>, range: GroupId, store: &Ran
     }
 }
 
-async fn run(ranges: Arc<Inner>) {
+async fn run(ranges: Arc<Shared>) {
     let (engine, pause) = (
         ranges.disk.engine.as_ref(),
         ranges.disk.member.upload_pace().fold_pause,
@@ -130,7 +130,7 @@ fn peak_of_fold(upload: &Upload) -> u64 {
     upload.fold_bytes() - upload.bytes + upload.bytes / rounds
 }
 
-impl Inner {
+impl Shared {
     /// The replicas on this store that hold uploads.
     fn held_uploads(&self) -> Vec<(Held, Uploads)> {
         let mut all = Vec::new();

@@ -22,11 +22,10 @@ use raft_log::{ErrorKind, GroupId, NodeId, Record, WriteBatch};
 use raft_node::core::Membership;
 use tracing::{info, warn};
 
-use super::state::lock;
+use super::state::{Placement, lock};
 use super::sweeping;
 use crate::error::NodeError;
 use crate::identity::IdentityError;
-use crate::ranged::Inner;
 use crate::ranged::map::{self, Map, Touched};
 use crate::ranged::seam::Beginning;
 use flotilla_engine::{EngineError, Trouble};
@@ -85,23 +84,23 @@ impl<E: Into<NodeError>> From<E> for Halt {
 }
 
 /// The map or the ranges of this store have changed.
-pub(in crate::ranged) fn wish(ranges: &Arc<Inner>) {
+pub(super) fn wish(placement: &Arc<Placement>) {
     // Without the map everything would seem to be gone.
-    if ranges.held(MAP_GROUP).is_some() && ranges.holding.wish() {
-        let task = run(Arc::clone(ranges));
-        ranges.runtime.spawn(Box::pin(task));
+    if placement.shared.held(MAP_GROUP).is_some() && placement.tasks.reconciling.wish() {
+        let task = run(Arc::clone(placement));
+        placement.shared.runtime.spawn(Box::pin(task));
     }
 }
 
-async fn run(ranges: Arc<Inner>) {
-    while ranges.holding.next_round() {
+async fn run(placement: Arc<Placement>) {
+    while placement.tasks.reconciling.next_round() {
         let mut pause = PAUSE;
-        while let Err(halt) = ranges.hold().await {
+        while let Err(halt) = placement.hold().await {
             if let Halt::Failed(error) = halt {
                 let reason = format!("cannot start or remove a replica: {error}");
-                return ranges.disk.member.fail(reason);
+                return placement.shared.disk.member.fail(reason);
             }
-            if !ranges.runtime.sleep(pause).await {
+            if !placement.shared.runtime.sleep(pause).await {
                 return;
             }
             pause = (2 * pause).min(10 * PAUSE);
@@ -116,17 +115,17 @@ fn members(voters: Vec<NodeId>, learners: Vec<NodeId>) -> Membership {
     }
 }
 
-impl Inner {
+impl Placement {
     async fn hold(self: &Arc<Self>) -> Result<(), Halt> {
         // Reading the map collects its changes.
-        self.applied_map().map_err(|_| Halt::Later)?;
-        let touched = std::mem::take(&mut *lock(&self.placement.unreconciled));
+        self.shared.applied_map().map_err(|_| Halt::Later)?;
+        let touched = std::mem::take(&mut *lock(&self.unreconciled));
         if touched.all {
             // This is a start, or a snapshot has replaced the directory.
             sweeping::wish(self);
         }
         let waiting = self.reconcile(&touched).await;
-        let mut next = lock(&self.placement.unreconciled);
+        let mut next = lock(&self.unreconciled);
         let waiting = waiting.inspect_err(|_| next.add(&touched))?;
         next.ranges.extend(waiting);
         Ok(())
@@ -136,14 +135,14 @@ impl Inner {
     async fn reconcile(self: &Arc<Self>, touched: &Touched) -> Result<Vec<GroupId>, Halt> {
         // The look comes first: then the map is no older than anything that it found.
         let held = self.look(touched)?;
-        let plan = self.plan(&held, &self.map())?;
+        let plan = self.plan(&held, &self.shared.map())?;
         if plan.gone.is_empty() && plan.new.is_empty() {
             return Ok(plan.waiting);
         }
         if !is_on(Bug::BeginsByStaleMap) {
-            self.catch_up(MAP_GROUP).await.ok_or(Halt::Later)?;
+            self.shared.catch_up(MAP_GROUP).await.ok_or(Halt::Later)?;
         }
-        let map = self.applied_map().map_err(|_| Halt::Later)?;
+        let map = self.shared.applied_map().map_err(|_| Halt::Later)?;
         let mut plan = self.plan(&held, &map)?;
         let busy = self.leave(&plan.gone).await;
         plan.gone.retain(|group| !busy.contains(group));
@@ -155,12 +154,12 @@ impl Inner {
 
     fn look(&self, touched: &Touched) -> Result<Look, EngineError> {
         let (log, engine, mut groups) = (
-            &self.disk.log,
-            self.disk.engine.as_ref(),
+            &self.shared.disk.log,
+            self.shared.disk.engine.as_ref(),
             touched.ranges.clone(),
         );
         if touched.all {
-            let (map, states) = (self.map(), marks::states(engine)?);
+            let (map, states) = (self.shared.map(), marks::states(engine)?);
             groups.extend(map.numbers().chain(map.merges.keys().copied()));
             groups.extend(
                 log.groups()
@@ -173,7 +172,7 @@ impl Inner {
             .iter()
             .filter_map(|id| Some((*id, log.group(*id)?.base.creation)));
         let splitting = self.splitting().clone().into_iter();
-        let open = |left| Some((left, self.view(left)?.standing().split.clone()?));
+        let open = |left| Some((left, self.shared.view(left)?.standing().split.clone()?));
         let mut look = Look {
             logs: logs.collect(),
             splits: splitting.filter_map(open).collect(),
@@ -189,10 +188,10 @@ impl Inner {
 
     /// Whether a range with a log has its rows in a home.
     fn is_home_used(&self, home: GroupId) -> Result<bool, EngineError> {
-        let states = marks::states(self.disk.engine.as_ref())?;
+        let states = marks::states(self.shared.disk.engine.as_ref())?;
         Ok(states
             .iter()
-            .any(|(group, other)| *other == home && self.disk.log.group(*group).is_some()))
+            .any(|(group, other)| *other == home && self.shared.disk.log.group(*group).is_some()))
     }
 
     /// Whether this store keeps the log or the state that it has of a range.
@@ -202,7 +201,7 @@ impl Inner {
                 (None, None, _) => true,
                 _ if map.is_retired(group) => false,
                 (Some(creation), _, Some(row)) => {
-                    row.creation_on(group, self.me) == Some(*creation)
+                    row.creation_on(group, self.shared.me) == Some(*creation)
                 }
                 // The new range of a split or a merge, unless its keyspace was dropped.
                 (Some(creation), _, None) => map
@@ -210,7 +209,7 @@ impl Inner {
                     .values()
                     .any(|row| row.creation(group) == *creation),
                 (None, _, Some(row)) => {
-                    row.creation_on(group, self.me) == Some(row.creation(group))
+                    row.creation_on(group, self.shared.me) == Some(row.creation(group))
                 }
                 // Its parent has the split open, or applies it again after a crash.
                 (None, Some(home), None) => {
@@ -222,7 +221,7 @@ impl Inner {
     }
 
     fn plan(&self, held: &Look, map: &Map) -> Result<Plan, EngineError> {
-        let (me, mut plan) = (self.me, Plan::default());
+        let (me, mut plan) = (self.shared.me, Plan::default());
         let ids = |ids: &[u64]| ids.iter().copied().map(NodeId).collect();
         for &group in &held.groups {
             if !self.stays(held, map, group)? {
@@ -235,7 +234,7 @@ impl Inner {
             if let Some(merge) = map.merges.get(&group)
                 && let Some(row) = map.created(merge.creation)
                 && merge.range.voters.contains(&me.0)
-                && !self.handle.has(group)
+                && !self.shared.handle.has(group)
             {
                 let first = members(ids(&merge.range.voters), Vec::new());
                 plan.new.push((
@@ -253,7 +252,7 @@ impl Inner {
             let Some(((start, range), creation)) = wanted else {
                 continue;
             };
-            if self.handle.has(group) && held.logs.get(&group) == Some(&creation) {
+            if self.shared.handle.has(group) && held.logs.get(&group) == Some(&creation) {
                 continue;
             }
             let later = map::replica(range, me).filter(|replica| replica.number != 0);
@@ -274,7 +273,7 @@ impl Inner {
         }
         for (left, split) in &held.splits {
             let first = members(split.voters.clone(), split.learners.clone());
-            let is_new = !self.handle.has(split.range)
+            let is_new = !self.shared.handle.has(split.range)
                 && map.of(split.range).is_none()
                 && !map.is_retired(split.range);
             if let Some(row) = map.of(*left).filter(|_| is_new && first.contains(me)) {
@@ -292,15 +291,25 @@ impl Inner {
 
     /// Whether the parent of a range is here, and still has the range's first key.
     fn will_split(&self, parent: u64, start: &Bytes) -> bool {
-        let view = (parent != 0).then(|| self.view(GroupId(parent))).flatten();
+        let view = (parent != 0)
+            .then(|| self.shared.view(GroupId(parent)))
+            .flatten();
         view.is_some_and(|view| view.standing().has_begun && view.standing().bounds.contains(start))
     }
 
     /// Takes ranges off the host. Returns those that a snapshot keeps there for now.
     async fn leave(&self, groups: &[GroupId]) -> Vec<GroupId> {
         let mut busy = Vec::new();
-        for group in groups.iter().copied().filter(|id| self.handle.has(*id)) {
-            match self.asked(|handle, reply| handle.leave(group, reply)).await {
+        for group in groups
+            .iter()
+            .copied()
+            .filter(|id| self.shared.handle.has(*id))
+        {
+            match self
+                .shared
+                .asked(|handle, reply| handle.leave(group, reply))
+                .await
+            {
                 Some(()) => {
                     self.forget(group);
                     info!(%group, "removed a replica from this member");
@@ -318,25 +327,25 @@ impl Inner {
         let mut batch = WriteBatch::new();
         for group in groups
             .iter()
-            .filter(|id| self.disk.log.group(**id).is_some())
+            .filter(|id| self.shared.disk.log.group(**id).is_some())
         {
             batch.push(*group, Record::Destroy);
         }
         if !batch.is_empty() {
-            let ticket = self.disk.log.submit(batch)?;
+            let ticket = self.shared.disk.log.submit(batch)?;
             // The log shows the groups as gone already, so no other round may come before that is durable.
             loop {
-                let log = self.disk.log.clone();
+                let log = self.shared.disk.log.clone();
                 match self.work(move || Ok(log.wait(ticket)?)).await {
-                    Err(Halt::Later) if self.runtime.sleep(PAUSE).await => {}
+                    Err(Halt::Later) if self.shared.runtime.sleep(PAUSE).await => {}
                     waited => break waited?,
                 }
             }
         }
-        let (disk, gone) = (self.disk.clone(), groups.clone());
+        let (disk, gone) = (self.shared.disk.clone(), groups.clone());
         // The rows go also if that fails: on a full disk they are the room that is needed.
         let forgotten = self.work(move || disk.forget(&gone)).await;
-        let cleared = self.write_engine(move |engine| {
+        let cleared = self.shared.write_engine(move |engine| {
             (groups.into_iter()).try_for_each(|group| marks::clear(engine, group, group))
         });
         cleared.await.ok_or(Halt::Later)??;
@@ -357,7 +366,7 @@ impl Inner {
         if needs_marks {
             self.settle_marks(&new).await?;
         }
-        let disk = self.disk.clone();
+        let disk = self.shared.disk.clone();
         let opened = self.work(move || {
             disk.begin(&new)?;
             let groups = new.iter().map(|(group, _)| disk.open(*group));
@@ -365,22 +374,24 @@ impl Inner {
         });
         for (opened, store) in opened.await? {
             let group = opened.id();
-            let joined = self.asked(|handle, reply| handle.join(opened, reply));
+            let joined = self
+                .shared
+                .asked(|handle, reply| handle.join(opened, reply));
             joined.await.ok_or(Halt::Later)?;
             info!(%group, "started a replica");
-            self.add(group, store);
+            self.add(group, &store);
         }
         Ok(())
     }
 
     /// Sees to it that no crash and no split changes the state with which a log begins.
     async fn settle_marks(&self, new: &[(GroupId, Beginning)]) -> Result<(), Halt> {
-        if self.disk.engine.out_of_space() {
+        if self.shared.disk.engine.out_of_space() {
             return Err(Halt::Later);
         }
         let home = |how: &Beginning| how.later.map(|later| GroupId(later.number));
         let homes: Vec<_> = new.iter().map(|(id, how)| (*id, home(how))).collect();
-        let written = self.write_engine(move |engine| {
+        let written = self.shared.write_engine(move |engine| {
             homes.into_iter().try_for_each(|(group, home)| match home {
                 Some(home) => marks::clear(engine, group, home),
                 None => marks::reserve(engine, group),
@@ -390,7 +401,7 @@ impl Inner {
         if is_on(Bug::RangeBeginsBeforePersist) {
             return Ok(());
         }
-        let engine = Arc::clone(&self.disk.engine);
+        let engine = Arc::clone(&self.shared.disk.engine);
         self.work(move || Ok(engine.persist()?)).await
     }
 
@@ -398,6 +409,6 @@ impl Inner {
         &self,
         job: impl FnOnce() -> Result<T, NodeError> + Send + 'static,
     ) -> Result<T, Halt> {
-        Ok(self.runtime.run(job).await.ok_or(Halt::Later)??)
+        Ok(self.shared.runtime.run(job).await.ok_or(Halt::Later)??)
     }
 }

@@ -1,27 +1,25 @@
-//! The groups of this store as the protocol uses them.
+//! A replica on this store, as the transaction protocol uses it.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
-use std::time::{Duration, Instant};
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
 
 use multiraft::ranged::upload::Adoption;
 use multiraft::ranged::{
-    Answer, Command, Fate, Full, Ground, Numbers, Oracle, OracleMark, Question, Settled, Source,
-    Span, StateError, Timestamp,
+    Answer, Command, Fate, Full, Ground, OracleMark, Question, Settled, Span, StateError, Timestamp,
 };
 use multiraft::{HostError, HostHandle, reply};
-use prost::Message;
 use raft_log::{GroupId, Term};
 
-use super::Inner;
+use super::Shared;
 use super::cleaning::Cleaning;
 use super::feed::recent::RecentWrites;
 use super::seam::Runtime;
 use super::size::Measured;
+use super::timestamps::Draws;
 use crate::levels::Level;
 use flotilla_keyspace::mvcc::range::{
-    MAP_GROUP, RangeStore, RangeView, encode, encode_check, encode_erase, encode_reservation,
-    is_range,
+    MAP_GROUP, RangeStore, RangeView, encode, encode_check, encode_erase,
 };
 use flotilla_keyspace::mvcc::{CommandOutput, CommandResult, KvStateMachine};
 use flotilla_keyspace::ranged::BulkOp;
@@ -40,7 +38,7 @@ pub(super) struct Place {
 }
 
 impl Place {
-    fn term(&self) -> Term {
+    pub(super) fn term(&self) -> Term {
         self.handle.term(self.group).unwrap_or_default()
     }
 
@@ -50,7 +48,7 @@ impl Place {
             .is_some_and(|(_, is_here)| is_here)
     }
 
-    async fn confirm(&self, term: Term) -> bool {
+    pub(super) async fn confirm(&self, term: Term) -> bool {
         if !self.handle.read_now(self.group) {
             let (sender, receiver) = reply::channel();
             let done = Box::new(move |done| sender.send(done));
@@ -95,7 +93,7 @@ impl Place {
         fate
     }
 
-    fn propose(&self, payload: bytes::Bytes, settled: Settled) {
+    pub(super) fn propose(&self, payload: bytes::Bytes, settled: Settled) {
         let (handle, group) = (self.handle.clone(), self.group);
         let reply = Box::new(move |output| {
             settled(match output {
@@ -125,77 +123,6 @@ fn fate(output: Result<CommandOutput, HostError>) -> Fate {
     }
 }
 
-/// The timestamps of this store.
-#[derive(Clone)]
-pub(super) struct Draws {
-    pub(super) numbers: Arc<Numbers>,
-    /// That of this store, once it holds the map.
-    pub(super) oracle: Arc<OnceLock<Arc<Oracle<MapPlace>>>>,
-    /// How many keyspaces were dropped before the newest timestamp that came from another store.
-    pub(super) drops: Arc<AtomicU64>,
-    /// The newest mark that came from another store.
-    pub(super) heard: Arc<Mutex<Option<Mark>>>,
-}
-
-/// A [position](Oracle::position) of the oracle. It travels with timestamps, so that the leader of a range can skip the round of a read.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Message)]
-pub(super) struct Mark {
-    #[prost(uint64, tag = "1")]
-    term: u64,
-    #[prost(uint64, tag = "2")]
-    draws: u64,
-    #[prost(fixed64, tag = "3")]
-    next: u64,
-}
-
-/// A field that any call may have. Older members ignore it.
-#[derive(Clone, PartialEq, Message)]
-struct MarkedCall {
-    #[prost(message, optional, tag = "44")]
-    mark: Option<Mark>,
-}
-
-/// A longer call is not copied to add the mark.
-const MARKED_BYTES_MAX: usize = 256 << 10;
-
-impl Draws {
-    fn heard(&self) -> MutexGuard<'_, Option<Mark>> {
-        self.heard.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// The newest mark that this store knows.
-    pub(super) fn mark(&self) -> Option<Mark> {
-        let own = self.oracle.get().and_then(|oracle| oracle.position());
-        let own =
-            own.map(|(OracleMark(Term(term), draws), Timestamp(next))| Mark { term, draws, next });
-        own.max(*self.heard())
-    }
-
-    pub(super) fn hear(&self, mark: Option<Mark>) {
-        let mut heard = self.heard();
-        *heard = mark.max(*heard);
-    }
-
-    pub(super) fn with_mark(&self, call: bytes::Bytes) -> bytes::Bytes {
-        if call.len() > MARKED_BYTES_MAX {
-            return call;
-        }
-        let mark = self.mark();
-        [&call[..], &MarkedCall { mark }.encode_to_vec()]
-            .concat()
-            .into()
-    }
-
-    /// A timestamp above which a range's leader may start to accept writes. It changes the oracle's mark, which costs every range a round.
-    pub(super) async fn draw(&self) -> Option<Timestamp> {
-        // A member alone need not ask anybody.
-        match self.oracle.get().and_then(|oracle| oracle.draw_now()) {
-            Some(drawn) => Some(drawn),
-            None => self.numbers.draw().await,
-        }
-    }
-}
-
 /// A range of this store.
 pub(super) struct RangePlace {
     pub(super) place: Place,
@@ -208,10 +135,28 @@ pub(super) struct RangePlace {
     /// The last complete count of its bytes.
     pub(super) measured: Mutex<Option<Measured>>,
     /// All ranges of this store.
-    pub(super) ranges: Weak<Inner>,
+    pub(super) ranges: Weak<Shared>,
 }
 
 impl RangePlace {
+    pub(super) fn new(shared: &Arc<Shared>, group: GroupId, store: &Arc<RangeStore>) -> Self {
+        let (handle, store) = (shared.handle.clone(), Arc::clone(store));
+        Self {
+            place: Place {
+                handle,
+                group,
+                store,
+            },
+            draws: shared.draws.clone(),
+            runtime: Arc::clone(&shared.runtime),
+            cleaning: Arc::clone(&shared.cleaning),
+            requests: AtomicU64::new(0),
+            recent: Arc::default(),
+            measured: Mutex::default(),
+            ranges: Arc::downgrade(shared),
+        }
+    }
+
     /// The cheaper form of a write of many keys, once all members know it.
     fn pack(&self, command: &Command) -> Option<BulkOp> {
         let Command::Write {
@@ -262,10 +207,7 @@ impl Ground for RangePlace {
     }
 
     fn oracle_mark(&self, passed: Timestamp) -> Option<OracleMark> {
-        self.draws.oracle.get()?.mark(passed).or_else(|| {
-            let Mark { term, draws, next } = (*self.draws.heard())?;
-            (passed.0 < next).then_some(OracleMark(Term(term), draws))
-        })
+        self.draws.mark_past(passed)
     }
 
     fn bounds(&self) -> Option<Span> {
@@ -343,83 +285,5 @@ impl Ground for RangePlace {
 
     async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
         self.runtime.run(work).await
-    }
-}
-
-/// The map on this store, where the oracle reserves its numbers.
-pub(super) struct MapPlace {
-    pub(super) place: Place,
-    /// The newest timestamp in any range of this store.
-    pub(super) newest: Box<dyn Fn() -> Timestamp + Send + Sync>,
-    /// Whether all ranges of this store have applied their logs, if it decides alone.
-    pub(super) has_caught_up: AtomicBool,
-    pub(super) runtime: Arc<dyn Runtime>,
-    /// The time of day when this process began to count.
-    pub(super) began: (Duration, Instant),
-}
-
-impl Source for MapPlace {
-    fn term(&self) -> Term {
-        self.place.term()
-    }
-
-    fn leads(&self) -> bool {
-        self.place.leads()
-    }
-
-    async fn confirm(&self, term: Term) -> bool {
-        self.place.confirm(term).await
-    }
-
-    fn confirm_now(&self, term: Term) -> bool {
-        self.place.handle.read_now(MAP_GROUP) && self.place.term() == term
-    }
-
-    async fn edge(&self, term: Term) -> Option<Timestamp> {
-        if !self.place.confirm(term).await {
-            return None;
-        }
-        let edge = self.place.store.view().ok()?.edge();
-        let status = self.place.handle.status(MAP_GROUP)?;
-        let is_alone = status.voters == [status.node];
-        if !is_alone || self.has_caught_up.load(Ordering::Acquire) {
-            return Some(edge);
-        }
-        // After a lost majority the map may be older than the ranges: what is in them counts, applied or not.
-        for group in self.place.handle.groups() {
-            // One that has begun since under the lost voters, or was still being filled, must not hold up the others.
-            if (self.place.handle.status(group))
-                .is_none_or(|one| one.voters != status.voters || one.guarded)
-            {
-                continue;
-            }
-            let (sender, receiver) = reply::channel();
-            let done = Box::new(move |done| sender.send(done));
-            self.place.handle.read_barrier(group, done);
-            // A damaged group serves nothing in this run, and only ranges have timestamps.
-            let is_passed = |error: &HostError| {
-                matches!(error, HostError::Damaged(_)) || (error.is_stuck() && !is_range(group))
-            };
-            if receiver.await.ok()?.is_err_and(|error| !is_passed(&error)) {
-                return None;
-            }
-        }
-        self.has_caught_up.store(true, Ordering::Release);
-        match (self.newest)() {
-            // An edge of zero lets the oracle begin at its clock.
-            Timestamp::ZERO => Some(edge),
-            newest => Some(edge.max(newest.plus(1))),
-        }
-    }
-
-    fn reserve(&self, edge: Timestamp, settled: Settled) {
-        let payload = encode_reservation(self.place.term(), edge);
-        self.place.propose(payload, settled);
-    }
-
-    fn now_ms(&self) -> u64 {
-        let (date, at) = self.began;
-        let now = date + self.runtime.since(at);
-        u64::try_from(now.as_millis()).unwrap_or(u64::MAX)
     }
 }

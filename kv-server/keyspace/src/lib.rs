@@ -47,3 +47,5 @@ pub use local::{LocalKeyspace, LocalState};
 pub use multiraft::reply;
 pub use replica::Replica;
 pub use scan::ScanPool;
+#[doc(hidden)]
+pub use state::groups::{FIRST_RANGE, MAP_GROUP, is_range};

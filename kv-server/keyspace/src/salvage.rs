@@ -7,10 +7,10 @@ use raft_node::Entry;
 
 use crate::consul::{self, KeyVerb};
 use crate::mvcc::read::Read as _;
-use crate::ranged::is_range;
 use crate::state::codec::{
     ALARM, AUTH, Fields, KEYSPACE, Keys, LEASE, MEMBER, Meta, REMOVED, ROLE, USER, damaged,
 };
+use crate::state::kinds;
 use crate::state::log_entry::{Action, Content, Decoded};
 use crate::state::repair::Repair;
 use crate::state::size;
@@ -41,10 +41,9 @@ pub fn repair(
     hosted: &[Keyspace],
 ) -> Result<Vec<Loss>, EngineError> {
     let mut repair = Repair::new(engine, holes);
-    if is_range(mark.group) {
-        crate::ranged::salvage::repair(&mut repair, mark)?;
+    let Some(mark) = kinds::repair_range(&mut repair, mark)? else {
         return Ok(repair.lost);
-    }
+    };
     let mut meta = Meta::decode(mark.record)?;
     let (group, generation) = (mark.group, meta.generation);
     let keys = Keys { group, generation };

@@ -1,6 +1,6 @@
 //! Calls of members to the leader, beside proposing: about leases and states, and to change the members.
 //!
-//! [`PeerCall`] has the fields of all these calls. A call with none of them is about ranges, and `ranged::requests` decodes it.
+//! [`PeerCall`] has the fields of all these calls. A call with none of them is about ranges, and `Sharding` takes it.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,8 +12,8 @@ use prost::Message;
 use raft_log::{GroupId, NodeId};
 
 use super::levels::Level;
-use super::ranged::Ranges;
 use super::replica::GroupReplica;
+use super::sharding::Sharding;
 use flotilla_keyspace::lease::LeaseCalls;
 use flotilla_proto::peer::{MemberCall, lease_call, member_call};
 
@@ -60,7 +60,7 @@ pub(super) struct NodeCalls {
     members: MemberCalls,
     hand_over: HandOver,
     /// There once the host runs.
-    ranges: OnceLock<Ranges>,
+    sharding: OnceLock<Sharding>,
 }
 
 impl NodeCalls {
@@ -69,14 +69,14 @@ impl NodeCalls {
             leases: RwLock::default(),
             members,
             hand_over,
-            ranges: OnceLock::new(),
+            sharding: OnceLock::new(),
         }
     }
 
     /// Lets the leaders of ranges be asked.
-    pub(super) fn serve(&self, ranges: Ranges) {
+    pub(super) fn serve(&self, sharding: Sharding) {
         // A host is started once.
-        let _ = self.ranges.set(ranges);
+        let _ = self.sharding.set(sharding);
     }
 
     /// Lets the leases of a keyspace be renewed here.
@@ -110,8 +110,8 @@ impl Calls for NodeCalls {
             return reply(Some(Bytes::new()));
         }
         if call.lease.is_none() && call.agents.is_empty() {
-            return match self.ranges.get() {
-                Some(ranges) => ranges.call(group, payload, reply),
+            return match self.sharding.get() {
+                Some(sharding) => sharding.call(group, payload, reply),
                 None => reply(None),
             };
         }

@@ -24,7 +24,7 @@ impl Node {
             peers: Arc::clone(&self.peers),
             calls: Arc::clone(&self.calls),
             hosted: self.running.hosted.clone(),
-            ranges: self.running.ranges.clone(),
+            sharding: self.running.sharding.clone(),
         };
         let (events, received) = &mut self.others;
         let received = received.take().expect("keyspaces are kept once");

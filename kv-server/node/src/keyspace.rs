@@ -19,7 +19,6 @@ use super::health::Events;
 use super::large::LargeCommands;
 use super::peers::PeerBook;
 use super::quota::{Quota, SharedDirectory};
-use super::ranged::Beginning;
 use super::replica::GroupReplica;
 use super::upkeep::{self, Upkeep};
 use super::view::NodeView;
@@ -69,15 +68,6 @@ pub(super) struct GroupBootstrap {
 }
 
 impl GroupBootstrap {
-    /// For the map of ranges.
-    pub(super) fn of_range(self) -> Beginning {
-        Beginning {
-            creation: self.creation,
-            first: self.first,
-            later: None,
-        }
-    }
-
     /// Of a keyspace that is registered.
     pub(super) fn of(known: &pb::Keyspace) -> Self {
         Self {

@@ -29,12 +29,12 @@ use super::error::NodeError;
 use super::identity::IdentityError;
 use super::keyspace::{GroupBootstrap, Keyspace, NodeContext, Opened};
 use super::peers::PeerBook;
-use super::ranged::Ranges;
 use super::replica::GroupReplica;
 use super::rests;
 use super::roster::Roster;
+use super::sharding::Sharding;
 use super::view::NodeView;
-use flotilla_keyspace::mvcc::range::is_range;
+use flotilla_keyspace::is_range;
 use flotilla_keyspace::mvcc::{
     CommandOutput, KvStateMachine, MAP_NAME, Store, check_kind, group_of,
 };
@@ -163,7 +163,7 @@ pub(super) struct Parts {
     pub(super) peers: Arc<PeerBook>,
     pub(super) calls: Arc<NodeCalls>,
     pub(super) hosted: Hosted,
-    pub(super) ranges: Ranges,
+    pub(super) sharding: Sharding,
 }
 
 /// News for the thread.
@@ -296,7 +296,7 @@ impl Work {
                 received.recv_timeout(PAUSE)
             };
             match next {
-                Ok(Event::Changed) => self.parts.ranges.members_changed(),
+                Ok(Event::Changed) => self.parts.sharding.members_changed(),
                 Ok(Event::HandOver(to)) => self.hand_over(to),
                 Ok(Event::Failed(reason)) => return Err(reason),
                 Ok(Event::Wanted(kind, one)) => {
@@ -399,15 +399,13 @@ impl Work {
     /// Begins the map of all ranges.
     fn begin_map(&mut self, group: GroupId, beginning: GroupBootstrap) -> Result<(), String> {
         self.parts.context.directory.share_with_ranges();
-        let disk = self.parts.ranges.disk();
-        let begun = disk.begin(&[(group, beginning.of_range())]);
-        let opened = begun.and_then(|()| disk.open(group));
-        let Some((opened, store)) = self.opened("of ranges", group, opened)? else {
+        let opened = self.parts.sharding.open_directory(group, beginning);
+        let Some((opened, serve)) = self.opened("of ranges", group, opened)? else {
             return Ok(());
         };
         if self.join(opened) {
             info!(%group, "started the range directory");
-            self.parts.ranges.add_map(&store);
+            serve();
         }
         Ok(())
     }
@@ -628,7 +626,7 @@ impl Work {
         }
         let led = self
             .led()
-            .filter(|(group, _)| !is_range(*group) || self.parts.ranges.follows_cluster(*group));
+            .filter(|(group, _)| !is_range(*group) || self.parts.sharding.follows_cluster(*group));
         let free = led.filter(|(group, _)| !self.under_way.contains(&Task::Follow(*group)));
         let next =
             free.filter_map(|(group, status)| Some((group, next_step(&roster, group, &status)?)));

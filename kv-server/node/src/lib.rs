@@ -13,7 +13,6 @@
 //! The links to other members come last: `Node::connect`, with the default feature `net`. It opens no socket itself; the binary
 //! does. Without the feature a node runs a member that is alone, and brings neither tokio nor TLS.
 
-mod ages;
 mod asking;
 #[doc(hidden)]
 pub mod backup;
@@ -59,7 +58,6 @@ mod publish;
 mod quorum;
 mod quota;
 pub mod ranged;
-mod ranged_member;
 mod recover;
 mod refusals;
 mod repair;
@@ -75,6 +73,7 @@ mod roster;
 mod running;
 #[doc(hidden)]
 pub mod salvage;
+mod sharding;
 mod snapshots;
 mod start;
 mod sync_times;
@@ -328,7 +327,7 @@ impl Node {
     /// All ranged keyspaces of the cluster.
     #[must_use]
     pub fn ranges(&self) -> &Ranges {
-        &self.running.ranges
+        &self.running.sharding.ranges
     }
 
     /// The applied state of the default keyspace.
@@ -342,7 +341,7 @@ impl Node {
     pub fn close_watches(&self) {
         self.engine.begin_close();
         self.keyspace.close_watches();
-        self.ranges().close_feeds();
+        self.running.sharding.close_feeds();
         self.running.hosted.close();
     }
 

@@ -22,7 +22,7 @@ use super::keyspace::GroupBootstrap;
 use super::levels::Level;
 use super::roster::Roster;
 use super::text;
-use flotilla_keyspace::ranged::FIRST_RANGE;
+use flotilla_keyspace::FIRST_RANGE;
 use flotilla_proto::command::KeyspaceKind;
 
 const FILE_NAME: &str = "PEERS";

@@ -40,12 +40,12 @@ use super::error::NodeError;
 use super::identity::{Identity, IdentityError, random_u64};
 use super::initial::InitialMember;
 use super::peers::{self, PeerBook};
-use super::ranged::missing_ranges;
+use super::sharding::missing_ranges;
 use super::text;
 use flotilla_engine::lsm::LsmOptions;
 use flotilla_engine::memory::MemoryEngine;
 use flotilla_engine::{Engine, Trouble};
-use flotilla_keyspace::mvcc::range::MAP_GROUP;
+use flotilla_keyspace::MAP_GROUP;
 
 const FILE_NAME: &str = "RECOVERY";
 const KIND: &str = "flotilla-recovery";

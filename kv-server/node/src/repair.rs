@@ -24,8 +24,8 @@ use super::error::NodeError;
 use super::identity::Identity;
 use super::keyspace::GroupBootstrap;
 use super::peers::PeerBook;
+use flotilla_keyspace::FIRST_RANGE;
 use flotilla_keyspace::mvcc::Survey;
-use flotilla_keyspace::mvcc::range::FIRST_RANGE;
 use flotilla_proto::command::KeyspaceKind;
 
 /// Opens the log, or the one that takes its place.

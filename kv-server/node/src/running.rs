@@ -16,7 +16,7 @@ use super::net::Network;
 use super::pacer::Pacer;
 use super::peers::PeerBook;
 use super::publish::Publisher;
-use super::ranged::{Executor, Ranges};
+use super::sharding::Sharding;
 use flotilla_engine::Engine;
 use flotilla_keyspace::mvcc::{KvStateMachine, Store};
 
@@ -34,9 +34,7 @@ pub(super) struct Running {
     pub(super) context: Arc<NodeContext>,
     /// The other keyspaces.
     pub(super) hosted: Hosted,
-    pub(super) ranges: Ranges,
-    /// The threads of ranges.
-    pub(super) executor: Arc<Executor>,
+    pub(super) sharding: Sharding,
     pub(super) pacer: Arc<Pacer>,
     pub(super) network: Network,
     pub(super) peers: Arc<PeerBook>,
@@ -67,7 +65,7 @@ impl Running {
         self.context.upkeep.stop();
         self.context.hasher.stop();
         self.hosted.stop();
-        self.executor.stop();
+        self.sharding.stop();
         // A file may have been deleted since the host's last check.
         let attached = self.tracked.as_ref().map_or(Ok(()), check_attached);
         // Each is stopped whatever became of the others; the first failure is most often the cause of the rest.

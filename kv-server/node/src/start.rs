@@ -6,7 +6,7 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use multiraft::forward::{ForwardLimits, Forwarding, Outcomes};
-use multiraft::{Host, HostOptions, Pace, SnapshotSetup, TaskThread, Tasks};
+use multiraft::{Host, HostCore, HostHandle, HostOptions, Pace, SnapshotSetup, TaskThread, Tasks};
 use raft_log::log::renewal;
 use raft_log::snapshot::SnapshotStore;
 use raft_log::vfs::real::{SyncObserver, is_open_to_others};
@@ -32,10 +32,10 @@ use super::owner::identify;
 use super::pacer::{Pacer, SNAPSHOT_MADE_BYTES_PER_SECOND};
 use super::peers::{PeerBook, known_members};
 use super::quota::SharedDirectory;
-use super::ranged::{Disk, Executor, Ranges, Timing};
-use super::ranged_member::RangedMember;
 use super::roster::{Roster, check_members};
 use super::running::Running;
+use super::sharding::Opening;
+use super::sharding::member::RangedMember;
 use super::snapshots::open_snapshots;
 use super::upkeep::Upkeep;
 use super::write_ahead::WriteAhead;
@@ -43,9 +43,9 @@ use super::{Node, engine, recover, repair, unfinished, vacancy};
 use flotilla_engine::Engine;
 use flotilla_engine::lsm::{FlushObserver, LsmOptions};
 use flotilla_keyspace::key_readers::KeyReaders;
-use flotilla_keyspace::mvcc::range::{MAP_GROUP, is_range};
-use flotilla_keyspace::mvcc::{self, RangeCache, Retention, Survey};
+use flotilla_keyspace::mvcc::{self, KvStateMachine, RangeCache, Retention, Survey};
 use flotilla_keyspace::upkeep::AutoCompaction;
+use flotilla_keyspace::{MAP_GROUP, is_range};
 use flotilla_proto::command::KeyspaceKind;
 
 impl Node {
@@ -315,54 +315,31 @@ impl<'a> Start<'a> {
         let tasks: Arc<dyn Tasks> = Arc::new(tasks);
         let context = Arc::new(self.context(&snapshots, &engine, &log, &events, &tasks)?);
         // Later, ranges are opened beside the thread that writes.
-        flotilla_keyspace::ranged::convert(engine.as_ref())?;
-        let beginning = GroupBootstrap {
-            // The same on every member that began with the cluster, down to the id of its creation.
-            creation: peers.creation().unwrap_or(identity.cluster),
-            first: peers.first(),
-            kind: KeyspaceKind::Etcd,
-        };
+        Opening::convert(&context)?;
         let Opened {
             keyspace,
             group,
             cuts,
-        } = context.open(DATA_GROUP, KeyspaceKind::Etcd, Some(beginning))?;
-        let roster = Roster::of(&keyspace.store, peers);
-        check_members(&roster, peers, identity.member, dir)?;
-        if options.is_alone() && !peers.is_ahead_of(roster.table.index) && roster.has_others() {
-            return Err(NodeError::NotAlone { dir: dir.clone() });
-        }
+        } = self.open_default(&context)?;
         let (for_others, others_received) = mpsc::channel();
-        let (to_map, to_fail) = (for_others.clone(), for_others.clone());
-        let disk = Disk {
-            log: log.clone(),
-            engine: Arc::clone(&engine),
-            snapshots: snapshots.clone(),
-            member: Arc::new(RangedMember {
-                context: Arc::clone(&context),
-                registry: Arc::clone(&keyspace.store),
-                peers: Arc::clone(peers),
-                zone: options.zone.clone(),
-                counters: Arc::clone(&counters),
-                check_interval: options.range_check_interval(),
-                // A node that stops begins nothing more, and cannot fail any more.
-                want_map: Box::new(move || drop(to_map.send(keyspaces::Event::wanted_map()))),
-                fail: Box::new(move |why| drop(to_fail.send(keyspaces::Event::Failed(why)))),
-            }),
-        };
-        let executor = Arc::new(Executor::new().map_err(no_thread(dir))?);
-        let mut groups = vec![group];
-        let (mut others, mut of_ranges) = (Vec::new(), Vec::new());
+        let member = Arc::new(RangedMember {
+            context: Arc::clone(&context),
+            registry: Arc::clone(&keyspace.store),
+            peers: Arc::clone(peers),
+            zone: options.zone.clone(),
+            counters: Arc::clone(&counters),
+            check_interval: options.range_check_interval(),
+            events: for_others.clone(),
+        });
+        let mut ranges = Opening::new(&context, member).map_err(no_thread(dir))?;
+        let (mut groups, mut others) = (vec![group], Vec::new());
         for (group, beginning) in other_groups(&log, &keyspace.store) {
             if !keyspaces::belongs(identity.member, group) {
                 continue;
             }
             if is_range(group) {
                 context.directory.share_with_ranges();
-                disk.begin(beginning.map(|how| (group, how.of_range())).as_slice())?;
-                let (opened, store) = disk.open_at_start(group)?;
-                groups.push(opened);
-                of_ranges.push((group, store));
+                groups.push(ranges.open(group, beginning)?);
                 continue;
             }
             let opened = context.open_noted(peers, group, beginning, None)?;
@@ -392,7 +369,6 @@ impl<'a> Start<'a> {
         let hand_over = Box::new(move |to| drop(to_hand_over.send(keyspaces::Event::HandOver(to))));
         let calls = Arc::new(NodeCalls::new(network.member_calls(), hand_over));
         let pacer = Arc::new(Pacer::new(SNAPSHOT_MADE_BYTES_PER_SECOND));
-        let tracked = options.writes_real_files().then(|| self.disk.clone());
         let host = Host::start_with(
             log.clone(),
             groups,
@@ -402,41 +378,7 @@ impl<'a> Start<'a> {
                 for one in others.iter().map(|(one, _)| one).chain([&keyspace]) {
                     calls.add(one.group, one.lease_calls(identity.member, handle));
                 }
-                core.forward(Forwarding {
-                    outcomes: Arc::clone(&context.outcomes),
-                    stamp: mvcc::stamp,
-                    calls: Arc::<NodeCalls>::clone(&calls),
-                    limits: ForwardLimits::new(election_ticks(config)),
-                });
-                if let Some(disk) = tracked.clone() {
-                    let (log, engine) = (log.clone(), Arc::clone(&engine));
-                    core.probe_with(Box::new(move || {
-                        engine.watch_space(log.is_blocked_by_disk());
-                        check_attached(&disk)
-                    }));
-                }
-                context.large.wake(handle);
-                context.large_of_ranges.wake(handle);
-                core.watch_stores(liveness(config, &identity));
-                let on_same_disk = Arc::clone(&engine);
-                core.share_disk(Box::new(move || on_same_disk.out_of_space()));
-                core.take_on_full_disk(mvcc::passes_full_disk);
-                let (directory, quota) = (context.directory.clone(), config.upkeep.quota_bytes);
-                let (is_embedded, members) = (options.is_embedded(), Arc::clone(peers));
-                core.limit_log(Box::new(move || {
-                    match is_embedded && members.ids().len() <= 1 {
-                        true => log_budget(directory.data_bytes(), quota),
-                        false => LOG_BYTES,
-                    }
-                }));
-                let files = snapshots.clone();
-                let pacer = Arc::clone(&pacer);
-                let pace: Option<Pace> = Some(Arc::new(move |bytes| pacer.pass(bytes)));
-                core.keep_snapshots(SnapshotSetup {
-                    store: files,
-                    tasks,
-                    pace,
-                });
+                self.configure_host(core, handle, &context, &calls, &pacer);
             },
             on_failure,
         )
@@ -446,10 +388,9 @@ impl<'a> Start<'a> {
             "start",
             format!("started version {}", env!("CARGO_PKG_VERSION")),
         );
-        let timing = Timing::new(Duration::from_millis(config.election_ms));
-        let ranges = Ranges::start(&handle, disk, executor.clone(), timing, of_ranges);
-        events.backups.list_ranged_by(ranges.names());
-        calls.serve(ranges.clone());
+        let sharding = ranges.start(&handle, Duration::from_millis(config.election_ms));
+        events.backups.list_ranged_by(sharding.names());
+        calls.serve(sharding.clone());
         // From here on whatever fails ends what runs.
         let running = Running {
             peers: Arc::clone(peers),
@@ -459,14 +400,13 @@ impl<'a> Start<'a> {
             store: Arc::clone(&keyspace.store),
             context: Arc::clone(&context),
             hosted: Hosted::default(),
-            ranges,
-            executor,
+            sharding,
             pacer,
             network,
             publisher: None,
             reconciler: None,
             keeper: None,
-            tracked,
+            tracked: self.tracked(),
             events: Arc::clone(&events),
         };
         if let Some(interval) = options.sync_interval() {
@@ -485,7 +425,7 @@ impl<'a> Start<'a> {
             handle: handle.clone(),
             keyspace: keyspace.clone(),
             hosted: running.hosted.clone(),
-            ranges: running.ranges.clone(),
+            sharding: running.sharding.clone(),
             peers: Arc::clone(peers),
         };
         Ok(Node {
@@ -506,6 +446,76 @@ impl<'a> Start<'a> {
             others: (for_others, Some(others_received)),
             _lock: self.lock,
         })
+    }
+
+    /// Opens the default keyspace, and checks that its members include this one.
+    fn open_default(&self, context: &NodeContext) -> Result<Opened, NodeError> {
+        let (peers, identity, dir) = (&self.peers, &self.identity, &self.config.data_dir);
+        let beginning = GroupBootstrap {
+            // The same on every member that began with the cluster, down to the id of its creation.
+            creation: peers.creation().unwrap_or(identity.cluster),
+            first: peers.first(),
+            kind: KeyspaceKind::Etcd,
+        };
+        let opened = context.open(DATA_GROUP, KeyspaceKind::Etcd, Some(beginning))?;
+        let roster = Roster::of(&opened.keyspace.store, peers);
+        check_members(&roster, peers, identity.member, dir)?;
+        if self.options.is_alone() && !peers.is_ahead_of(roster.table.index) && roster.has_others()
+        {
+            return Err(NodeError::NotAlone { dir: dir.clone() });
+        }
+        Ok(opened)
+    }
+
+    /// The file system, if it tracks the node's files.
+    fn tracked(&self) -> Option<RealFs> {
+        self.options.writes_real_files().then(|| self.disk.clone())
+    }
+
+    /// Connects the host to the node's other parts, before its first turn.
+    fn configure_host(
+        &self,
+        core: &mut HostCore<KvStateMachine>,
+        handle: &HostHandle<KvStateMachine>,
+        context: &NodeContext,
+        calls: &Arc<NodeCalls>,
+        pacer: &Arc<Pacer>,
+    ) {
+        let (config, engine) = (&self.config, &context.engine);
+        core.forward(Forwarding {
+            outcomes: Arc::clone(&context.outcomes),
+            stamp: mvcc::stamp,
+            calls: Arc::<NodeCalls>::clone(calls),
+            limits: ForwardLimits::new(election_ticks(config)),
+        });
+        if let Some(disk) = self.tracked() {
+            let (log, engine) = (context.log.clone(), Arc::clone(engine));
+            core.probe_with(Box::new(move || {
+                engine.watch_space(log.is_blocked_by_disk());
+                check_attached(&disk)
+            }));
+        }
+        context.large.wake(handle);
+        context.large_of_ranges.wake(handle);
+        core.watch_stores(liveness(config, &self.identity));
+        let on_same_disk = Arc::clone(engine);
+        core.share_disk(Box::new(move || on_same_disk.out_of_space()));
+        core.take_on_full_disk(mvcc::passes_full_disk);
+        let (directory, quota) = (context.directory.clone(), config.upkeep.quota_bytes);
+        let (is_embedded, members) = (self.options.is_embedded(), Arc::clone(&self.peers));
+        core.limit_log(Box::new(move || {
+            match is_embedded && members.ids().len() <= 1 {
+                true => log_budget(directory.data_bytes(), quota),
+                false => LOG_BYTES,
+            }
+        }));
+        let pacer = Arc::clone(pacer);
+        let pace: Option<Pace> = Some(Arc::new(move |bytes| pacer.pass(bytes)));
+        core.keep_snapshots(SnapshotSetup {
+            store: context.snapshots.clone(),
+            tasks: Arc::clone(&context.tasks),
+            pace,
+        });
     }
 
     /// Starts the threads that all keyspaces share.

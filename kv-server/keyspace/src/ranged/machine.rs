@@ -39,7 +39,7 @@ use crate::state::codec::{FORMAT, RANGE_LIVE, RANGE_PAST, RANGE_WRITTEN, damaged
 use crate::state::linear::{INSTALL_STEP_BYTES, UPKEEP_PAUSE};
 use crate::state::lookups::{Lookups, Stored};
 use crate::state::types::{CommandOutput, CommandResult};
-use crate::state::{damage, floors};
+use crate::state::{damage, kinds};
 use crate::testing::{Bug, bug};
 use flotilla_engine::{Change, Encoded, Engine, EngineError, Trouble};
 use flotilla_proto::range::{self as pb, Request, command::Op};
@@ -114,7 +114,7 @@ impl RangeMachine {
         store.schema_writes().forget(meta.newest);
         let machine = Self {
             attempts,
-            can_expire: floors::register(engine.as_ref()),
+            can_expire: kinds::register_floors(engine.as_ref()),
             engine,
             group,
             // A crash may have cut a walk short.

@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use prost::Message;
 
+use super::kinds::range_command;
 use super::log_entry::{Action, Proposed, split_flat_txn};
 use crate::auth::sql::only_deletes;
 use crate::consul::{KeyVerb, Op as Remove, Operation, RestoreStep, Verb};
 use crate::mvcc::may_put;
-use crate::ranged::RangeCommand;
 use flotilla_proto::command::{Command, auth_command, command::Op};
 
 /// True for a command that gives space back, whichever member it comes from: a compaction of the history, and where there is none a list
@@ -17,9 +17,8 @@ pub fn gives_space(payload: &Bytes) -> bool {
     if split_flat_txn(payload).is_some() {
         return false;
     }
-    // No entry of a range is one of another keyspace: it begins with a number in the place of a message.
     let Ok(command) = Command::decode(payload.clone()) else {
-        return RangeCommand::decode(payload).is_ok_and(|(_, command)| command.gives_space());
+        return range_command(payload).is_some_and(|command| command.gives_space());
     };
     match command.op {
         Some(Op::Compact(_)) => true,
@@ -52,9 +51,7 @@ pub fn passes_full_disk(payload: &Bytes) -> bool {
             _ => false,
         },
         Ok(_) => false,
-        Err(_) => {
-            return RangeCommand::decode(payload).is_ok_and(|(_, of)| of.passes_full_disk());
-        }
+        Err(_) => return range_command(payload).is_some_and(|of| of.passes_full_disk()),
     };
     passes || gives_space(payload)
 }

@@ -18,9 +18,9 @@ use super::canonical;
 use super::codec::{Keys, Meta, damaged};
 use super::damage;
 use super::expiry::Expiry;
-use super::floors;
 use super::install::{Install, Sweep};
 use super::job::Ready;
+use super::kinds;
 use super::log_entry::{Content, Decoded, Proposed};
 use super::options::KvOptions;
 use super::prepared::{Prepared, is_plain};
@@ -137,7 +137,7 @@ impl LinearMachine {
         if meta.bytes.is_none() {
             meta.bytes = Some(size::walk(&snapshot, keys, meta.expired())?);
         }
-        if kind == KeyspaceKind::Etcd && floors::register(engine.as_ref()) {
+        if kind == KeyspaceKind::Etcd && kinds::register_floors(engine.as_ref()) {
             meta.expiry.get_or_insert(Expiry::after(meta.revision));
         }
         let mut tables = Tables::default();

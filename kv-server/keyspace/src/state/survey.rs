@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 use raft_log::GroupId;
 use raft_node::Applied;
 
-use super::codec::Meta;
-use crate::ranged::{RangeMeta, is_range};
+use super::kinds;
 use flotilla_engine::{Engine, EngineError, Mark};
 
 /// What an engine holds.
@@ -30,17 +29,7 @@ impl Survey {
     pub fn of_marks(marks: Vec<Mark>) -> Result<Self, EngineError> {
         let mut survey = Self::default();
         for mark in marks {
-            let applied = if is_range(mark.group) {
-                RangeMeta::decode(mark.record)?.applied()
-            } else {
-                let meta = Meta::decode(mark.record)?;
-                Applied {
-                    index: meta.index,
-                    term: meta.term,
-                    membership: meta.membership,
-                }
-            };
-            survey.applied.insert(mark.group, applied);
+            survey.applied.insert(mark.group, kinds::applied(mark)?);
         }
         Ok(survey)
     }

@@ -99,7 +99,7 @@ impl Node {
             registry: Arc::clone(&self.keyspace.store),
             peers: Arc::clone(&self.peers),
             hosted: self.running.hosted.clone(),
-            ranges: self.running.ranges.clone(),
+            ranges: self.ranges().clone(),
         }
     }
 }

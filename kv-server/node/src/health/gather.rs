@@ -17,12 +17,11 @@ use crate::keyspace::{Keyspace as Parts, NodeContext};
 use crate::keyspaces::Hosted;
 use crate::peers::PeerBook;
 use crate::quorum::KeyspaceQuorums;
-use crate::ranged::Ranges;
 use crate::roster::Roster;
+use crate::sharding::{Sharding, Summary};
 use flotilla_keyspace::durations::Durations;
-use flotilla_keyspace::mvcc::range::{FIRST_RANGE, MAP_GROUP};
 use flotilla_keyspace::mvcc::{KvStateMachine, MAP_NAME};
-use flotilla_keyspace::ranged::RangedAdmin as _;
+use flotilla_keyspace::{FIRST_RANGE, MAP_GROUP};
 
 /// What a leader says of others counts for so long.
 const TOLD_FOR: Duration = Duration::from_secs(5);
@@ -85,7 +84,7 @@ pub(crate) struct Sources {
     pub(crate) keyspace: Parts,
     pub(crate) hosted: Hosted,
     pub(crate) peers: Arc<PeerBook>,
-    pub(crate) ranges: Ranges,
+    pub(crate) sharding: Sharding,
 }
 
 /// The entries that a member lacks.
@@ -196,16 +195,20 @@ impl Known {
             me: context.member,
             members: &members,
         };
-        let quorums = self.sources.ranges.quorums();
-        let ranged = self.sources.ranges.condition();
+        let Summary {
+            quorums,
+            condition: ranged,
+            restoring,
+            lacks_restored_keyspaces,
+        } = self.sources.sharding.summary();
         Sample {
             me: context.member,
             election: Duration::from_millis(context.config.election_ms),
             leaderless_ranges: self.leaderless_ranges(&census, &quorums),
             redundancy: self.redundancy(&census, &keyspaces, &quorums),
-            restoring: self.sources.ranges.restoring(),
+            restoring,
             damage: context.engine.damage(),
-            lacks_restored_keyspaces: self.sources.ranges.lacks_restored_keyspaces(),
+            lacks_restored_keyspaces,
             vital_zones: census.vital_zones(&ranged.zones, &quorums),
             ranged,
             bad_links: self

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use flotilla_keyspace::mvcc::range::MAP_GROUP;
+use flotilla_keyspace::MAP_GROUP;
 
 use super::judge::Memory;
 use super::sample::{CallFigures, Moment, Sample};

@@ -107,7 +107,7 @@ impl Node {
             links,
             watcher: transport.watcher(),
             events: Arc::clone(&self.events),
-            ranges: self.running.ranges.clone(),
+            sharding: self.running.sharding.clone(),
             rules: self.config.change_rules,
             patience: Duration::from_millis(forward.timeout_ticks * multiraft::TICK_MS),
         };

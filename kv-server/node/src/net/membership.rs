@@ -32,9 +32,9 @@ use crate::config::{ChangeRules, DATA_GROUP};
 use crate::health::Events;
 use crate::levels::Level;
 use crate::peers::PeerBook;
-use crate::ranged::Ranges;
 use crate::refusals::refusal;
 use crate::roster::{Member, Roster};
+use crate::sharding::Sharding;
 use departure::Departure;
 use flotilla_keyspace::Error;
 use flotilla_keyspace::mvcc::{KvStateMachine, Store};
@@ -86,7 +86,7 @@ pub(super) struct Parts {
     pub(super) links: Links,
     pub(super) watcher: TransportWatcher,
     pub(super) events: Arc<Events>,
-    pub(super) ranges: Ranges,
+    pub(super) sharding: Sharding,
     pub(super) rules: ChangeRules,
     /// How long a request is tried.
     pub(super) patience: Duration,
@@ -495,7 +495,7 @@ impl Work {
                 if departing.is_none() {
                     picture.check_remove(id)?;
                     if self.parts.rules.strict {
-                        (self.parts.ranges.check_removal(id)).map_err(Error::Refused)?;
+                        (self.parts.sharding.check_removal(id)).map_err(Error::Refused)?;
                     }
                 }
                 let removed = vec![id.0];

@@ -17,8 +17,8 @@ use flotilla_engine::Engine;
 use flotilla_engine::lsm::salvage::Hole;
 use flotilla_engine::lsm::{LsmEngine, LsmOptions};
 use flotilla_keyspace::mvcc::MAP_NAME;
-use flotilla_keyspace::ranged::{FIRST_RANGE, MAP_GROUP, is_range};
 use flotilla_keyspace::salvage::{Loss, list_conditional_writes, repair};
+use flotilla_keyspace::{FIRST_RANGE, MAP_GROUP, is_range};
 use flotilla_proto::command::Keyspace;
 
 const READ_BYTES: usize = 1 << 20;
@@ -149,7 +149,7 @@ fn verify_group(node: &Node, group: GroupId) -> Result<Option<(String, bool)>, N
         Err(error) => return Err(NodeError::Host(error.to_string())),
     }
     if group >= FIRST_RANGE {
-        return Ok(node.ranges().verify(group)?);
+        return Ok(node.running.sharding.verify(group)?);
     }
     let default = &node.keyspace.store;
     let store = (group == DATA_GROUP).then(|| Arc::clone(default));

@@ -13,7 +13,7 @@ use raft_log::vfs::sim::SimFs;
 
 use super::*;
 use crate::mvcc::read::Read as _;
-use crate::state::floors;
+use crate::state::kinds;
 use crate::state::repair::Repair;
 use crate::state::rig::small_engine;
 use flotilla_engine::lsm::salvage::Hole;
@@ -45,7 +45,7 @@ impl Range {
     /// Removes those of the expired rows that `goes` selects, as the engine may.
     fn drop_expired(&self, goes: &mut dyn FnMut(&[u8]) -> bool) {
         let snapshot = self.engine.snapshot();
-        for floor in self.engine.marks().iter().flat_map(floors::of) {
+        for floor in self.engine.marks().iter().flat_map(kinds::floors) {
             let rows = snapshot.scan(&floor.from, &floor.to).map(Result::unwrap);
             let expired = rows.filter(|(row, record)| {
                 floor

@@ -1,6 +1,7 @@
 //! This member and its cluster, as ranges see them.
 
 use std::sync::Arc;
+use std::sync::mpsc::Sender;
 use std::time::Duration;
 
 use multiraft::ranged::Timestamp;
@@ -9,30 +10,31 @@ use raft_node::driver::GroupConfig;
 use tracing::warn;
 
 use super::ages;
-use super::config::{CATCH_UP_ENTRIES, DATA_GROUP, core_config};
-use super::error::NodeError;
-use super::health::Counters;
-use super::health::backups::ranged_label;
-use super::keyspace::{GroupBootstrap, NodeContext};
-use super::levels::Level;
-use super::peers::PeerBook;
-use super::ranged::{Beginning, Member, Store};
-use super::roster::Roster;
+use crate::config::{CATCH_UP_ENTRIES, DATA_GROUP, core_config};
+use crate::error::NodeError;
+use crate::health::Counters;
+use crate::health::backups::ranged_label;
+use crate::keyspace::{GroupBootstrap, NodeContext};
+use crate::keyspaces::Event;
+use crate::levels::Level;
+use crate::peers::PeerBook;
+use crate::ranged::{Beginning, Member, Store};
+use crate::roster::Roster;
 use flotilla_keyspace::key_readers::KeyReaders;
 use flotilla_keyspace::mvcc::range::{FIRST_RANGE, RangeMachine};
 use flotilla_keyspace::mvcc::{self, MAP_NAME};
 use flotilla_proto::command::KeyspaceKind;
 
-pub(super) struct RangedMember {
-    pub(super) context: Arc<NodeContext>,
+pub(crate) struct RangedMember {
+    pub(crate) context: Arc<NodeContext>,
     /// The default keyspace, which has the members, and in which the map is registered.
-    pub(super) registry: Arc<mvcc::Store>,
-    pub(super) peers: Arc<PeerBook>,
-    pub(super) check_interval: Option<Duration>,
-    pub(super) zone: Option<String>,
-    pub(super) counters: Arc<Counters>,
-    pub(super) want_map: Box<dyn Fn() + Send + Sync>,
-    pub(super) fail: Box<dyn Fn(String) + Send + Sync>,
+    pub(crate) registry: Arc<mvcc::Store>,
+    pub(crate) peers: Arc<PeerBook>,
+    pub(crate) check_interval: Option<Duration>,
+    pub(crate) zone: Option<String>,
+    pub(crate) counters: Arc<Counters>,
+    /// Sends fail only while the node stops.
+    pub(crate) events: Sender<Event>,
 }
 
 impl Member for RangedMember {
@@ -76,7 +78,7 @@ impl Member for RangedMember {
     }
 
     fn want_map(&self) {
-        (self.want_map)();
+        drop(self.events.send(Event::wanted_map()));
     }
 
     fn check_level(&self) -> Result<(), String> {
@@ -181,6 +183,6 @@ impl Member for RangedMember {
     }
 
     fn fail(&self, reason: String) {
-        (self.fail)(reason);
+        drop(self.events.send(Event::Failed(reason)));
     }
 }

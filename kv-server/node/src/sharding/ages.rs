@@ -8,8 +8,8 @@ use std::time::Duration;
 use multiraft::ranged::Timestamp;
 use raft_log::vfs::Vfs;
 
-use super::identity::IdentityError;
-use super::text;
+use crate::identity::IdentityError;
+use crate::text;
 
 const FILE_NAME: &str = "AGES";
 const KIND: &str = "flotilla-ages";

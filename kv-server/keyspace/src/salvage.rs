@@ -126,7 +126,7 @@ pub fn list_conditional_writes(entry: &Entry, lost: &mut Vec<Loss>) {
             }
             return;
         }
-        Action::Txn(..) => return,
+        Action::Txn(..) | Action::Roles(_) => return,
     };
     match op {
         Op::Put(put) if put.ignore_value || put.ignore_lease || put.lease != 0 => {

@@ -58,7 +58,8 @@ impl Level {
     /// The member knows barriers in the lock service, locks SQL's descriptors apart from their tables, and obeys delete-only indexes.
     #[doc(hidden)]
     pub const SQL_ONLINE: Self = Self(15);
-    /// The member knows the entries of the library's transactions: write locks, drafts, range conditions and deadlines.
+    /// The member knows the entries of the library's transactions: write locks, drafts, range conditions and deadlines. It also
+    /// knows the entry for a change of SQL roles.
     #[doc(hidden)]
     pub const LIBRARY: Self = Self(16);
     /// That of this version.

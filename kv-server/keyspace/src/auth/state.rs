@@ -353,9 +353,6 @@ impl AuthState {
             Op::AssignToken(request) => return self.assign_token(request, index, news),
             Op::UserAdd(request) => self.add_user(request, touched)?,
             Op::UserDelete(request) => self.delete_user(&request.name, touched, news)?,
-            Op::UserChangePassword(request) if sql::is_change(request) => {
-                self.change_sql(request, touched, news)?
-            }
             Op::UserChangePassword(request) => self.change_password(request, touched, news)?,
             Op::UserGrantRole(request) => self.grant_role(request, touched)?,
             Op::UserRevokeRole(request) => self.revoke_role(request, touched)?,

@@ -39,7 +39,11 @@ pub use crate::state::claims::{SpaceClaim, SpaceClaims};
 pub use crate::state::full_disk::gives_space;
 #[doc(hidden)]
 pub use crate::state::full_disk::passes_full_disk;
+#[doc(hidden)]
+pub use crate::state::kinds::describe_entry;
 pub use crate::state::linear::LinearMachine;
+#[doc(hidden)]
+pub use crate::state::log_entry::change_roles;
 pub use crate::state::log_entry::{call, stamp};
 pub use crate::state::machine::KvStateMachine;
 pub use crate::state::options::KvOptions;
@@ -55,8 +59,6 @@ pub use crate::state::tables::keyspaces::{
     first_members, group_of,
 };
 pub use crate::state::tally::Tally;
-#[doc(hidden)]
-pub use crate::state::txn_entry::describe as describe_txn;
 pub use crate::state::types::{
     CommandOutput, CommandResult, Event, EventKind, EventSink, KeyspaceTable, LeaseInfo, LeaseSink,
     MemberTable, RangePart, RevisionEvents, Sinks,

@@ -223,6 +223,7 @@ impl Writer<'_> {
         let op = match action {
             Action::Op(op) => op,
             Action::FlatTxn(_) => return batch.spend(batch.limits.batch + 1),
+            Action::Roles(_) => return batch.spend(0),
             Action::Txn(op, summary) => {
                 let checks_leases = false;
                 return Cost {
@@ -372,6 +373,10 @@ impl Writer<'_> {
             Action::Op(op) => op,
             Action::FlatTxn(txn) => return self.flat_txn(&txn, caller, index),
             Action::Txn(op, summary) => return self.txn_op((op, summary), caller, index),
+            Action::Roles(change) => {
+                (self.tables.auth).change_roles(&change, caller, &mut self.batch.rows)?;
+                return Ok(CommandResult::None);
+            }
         };
         if changes_keys(&op) {
             self.tables.lock.check_free()?;

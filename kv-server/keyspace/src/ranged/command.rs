@@ -101,61 +101,63 @@ impl RangeCommand {
             Self::Transaction(_) | Self::Check | Self::Erase { .. } => self.gives_space(),
         }
     }
-}
 
-/// Describes an entry of a range for people. None if this version has no such entry.
-#[doc(hidden)]
-#[must_use]
-pub fn describe(payload: &Bytes, shown: fn(&[u8]) -> String) -> Option<String> {
-    let interval = |start: &[u8], end: &[u8]| format!("{} to {}", shown(start), shown(end));
-    let keys = |changes: &[pb::Change]| {
-        let first = changes.first().map_or(&[][..], |change| &change.key);
-        format!("{} keys from {}", changes.len(), shown(first))
-    };
-    let outcome = |is_committed| if is_committed { "committed" } else { "aborted" };
-    let at = |attempt: Option<pb::Attempt>| attempt.unwrap_or_default().timestamp;
-    Some(match RangeCommand::decode(payload).ok()?.1 {
-        RangeCommand::Transaction(op) => match op {
-            Op::Begin(span) => format!("start the range {}", interval(&span.start, &span.end)),
-            Op::Write(op) => format!("write {} at {}", keys(&op.changes), op.timestamp),
-            Op::Stage(op) => format!(
-                "write intents for {} at {}",
-                keys(&op.changes),
-                at(op.attempt)
-            ),
-            Op::Decide(op) => format!(
-                "record transaction {} as {}",
-                at(op.attempt),
-                outcome(op.committed)
-            ),
-            Op::Settle(op) => format!(
-                "resolve the intents of {} as {}",
-                op.timestamp,
-                outcome(op.committed)
-            ),
-            Op::Forget(op) => format!("remove the record of transaction {}", op.timestamp),
-            Op::Fail(op) => format!("record a failed request at {}", op.timestamp),
-            Op::Trim(op) => format!("expire the history below {}", op.floor),
-            Op::Split(op) => format!("split off range {} at {}", op.range, shown(&op.key)),
-            Op::EndSplit(range) => format!("finish the split of range {range}"),
-            Op::Reserve(edge) => format!("reserve timestamps up to {edge}"),
-        },
-        RangeCommand::Bulk(op) => match op {
-            BulkOp::Upload(op) => format!("add {} bytes to upload {}", op.piece.len(), op.number),
-            BulkOp::Adopt(op) => format!("commit upload {} of {} keys", op.id, op.keys),
-            BulkOp::Fold(id) => format!("turn a piece of upload {id} into versions"),
-            BulkOp::Discard(id) => format!("discard pieces of upload {id}"),
-            BulkOp::Write(op) => format!("write {} bytes of keys at {}", op.piece.len(), op.number),
-        },
-        RangeCommand::Merge(step) => match step {
-            Step::Seal(into) => format!("seal the range for a merge into range {}", into.range),
-            Step::Unseal(range) => format!("cancel the merge into range {range}"),
-            Step::Load(page) => format!("load {} rows of a merge", page.rows.len()),
-            Step::Loaded(_) => "finish loading a merge".to_owned(),
-        },
-        RangeCommand::Check => "compare the states of the replicas".to_owned(),
-        RangeCommand::Erase { span, .. } => format!("erase {}", interval(&span.start, &span.end)),
-    })
+    /// Describes it for people. `shown` formats a key.
+    pub(crate) fn describe(self, shown: fn(&[u8]) -> String) -> String {
+        let interval = |start: &[u8], end: &[u8]| format!("{} to {}", shown(start), shown(end));
+        let keys = |changes: &[pb::Change]| {
+            let first = changes.first().map_or(&[][..], |change| &change.key);
+            format!("{} keys from {}", changes.len(), shown(first))
+        };
+        let outcome = |is_committed| if is_committed { "committed" } else { "aborted" };
+        let at = |attempt: Option<pb::Attempt>| attempt.unwrap_or_default().timestamp;
+        match self {
+            Self::Transaction(op) => match op {
+                Op::Begin(span) => format!("start the range {}", interval(&span.start, &span.end)),
+                Op::Write(op) => format!("write {} at {}", keys(&op.changes), op.timestamp),
+                Op::Stage(op) => format!(
+                    "write intents for {} at {}",
+                    keys(&op.changes),
+                    at(op.attempt)
+                ),
+                Op::Decide(op) => format!(
+                    "record transaction {} as {}",
+                    at(op.attempt),
+                    outcome(op.committed)
+                ),
+                Op::Settle(op) => format!(
+                    "resolve the intents of {} as {}",
+                    op.timestamp,
+                    outcome(op.committed)
+                ),
+                Op::Forget(op) => format!("remove the record of transaction {}", op.timestamp),
+                Op::Fail(op) => format!("record a failed request at {}", op.timestamp),
+                Op::Trim(op) => format!("expire the history below {}", op.floor),
+                Op::Split(op) => format!("split off range {} at {}", op.range, shown(&op.key)),
+                Op::EndSplit(range) => format!("finish the split of range {range}"),
+                Op::Reserve(edge) => format!("reserve timestamps up to {edge}"),
+            },
+            Self::Bulk(op) => match op {
+                BulkOp::Upload(op) => {
+                    format!("add {} bytes to upload {}", op.piece.len(), op.number)
+                }
+                BulkOp::Adopt(op) => format!("commit upload {} of {} keys", op.id, op.keys),
+                BulkOp::Fold(id) => format!("turn a piece of upload {id} into versions"),
+                BulkOp::Discard(id) => format!("discard pieces of upload {id}"),
+                BulkOp::Write(op) => {
+                    format!("write {} bytes of keys at {}", op.piece.len(), op.number)
+                }
+            },
+            Self::Merge(step) => match step {
+                Step::Seal(into) => format!("seal the range for a merge into range {}", into.range),
+                Step::Unseal(range) => format!("cancel the merge into range {range}"),
+                Step::Load(page) => format!("load {} rows of a merge", page.rows.len()),
+                Step::Loaded(_) => "finish loading a merge".to_owned(),
+            },
+            Self::Check => "compare the states of the replicas".to_owned(),
+            Self::Erase { span, .. } => format!("erase {}", interval(&span.start, &span.end)),
+        }
+    }
 }
 
 #[cfg(test)]
@@ -198,7 +200,9 @@ mod tests {
     fn released_payloads_keep_their_meaning() {
         for (at, (rest, meaning, gives, passes)) in GOLDEN.into_iter().enumerate() {
             let payload = Bytes::from([b"\x08\x07", rest].concat());
-            let text = describe(&payload, |key| String::from_utf8_lossy(key).into_owned());
+            let text = RangeCommand::decode(&payload).ok().map(|(_, command)| {
+                command.describe(|key| String::from_utf8_lossy(key).into_owned())
+            });
             assert_eq!(text.as_deref(), Some(meaning));
             let (term, command) = RangeCommand::decode(&payload).unwrap();
             let found = (term, command.gives_space(), command.passes_full_disk());

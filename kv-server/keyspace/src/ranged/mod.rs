@@ -65,7 +65,6 @@ pub use transactions::{RangedBackend, RangedSource, RangedTransactions};
 pub use versions::convert;
 #[doc(hidden)]
 pub use {
-    command::describe,
     entry::BulkOp,
     piece::{Piece, PieceBuilder, key_after},
     uploads::{Upload, UploadState, Uploads},

@@ -1,28 +1,27 @@
 //! Which commands are taken while the disk is full.
 
 use bytes::Bytes;
-use prost::Message;
 
 use super::kinds::range_command;
-use super::log_entry::{Action, Proposed, split_flat_txn};
-use crate::auth::sql::only_deletes;
+use super::log_entry::{Action, Proposed};
 use crate::consul::{KeyVerb, Op as Remove, Operation, RestoreStep, Verb};
 use crate::mvcc::may_put;
-use flotilla_proto::command::{Command, auth_command, command::Op};
+use flotilla_proto::command::{auth_command, command::Op};
 
 /// True for a command that gives space back, whichever member it comes from: a compaction of the history, and where there is none a list
 /// that only removes. Of ranges, the entries that reads wait for are taken as well.
 #[must_use]
 pub fn gives_space(payload: &Bytes) -> bool {
-    if split_flat_txn(payload).is_some() {
-        return false;
+    match Proposed::decode(payload.clone()) {
+        Ok(command) => frees(&command.action),
+        Err(_) => range_command(payload).is_some_and(|command| command.gives_space()),
     }
-    let Ok(command) = Command::decode(payload.clone()) else {
-        return range_command(payload).is_some_and(|command| command.gives_space());
-    };
-    match command.op {
-        Some(Op::Compact(_)) => true,
-        Some(Op::Consul(list)) => {
+}
+
+fn frees(action: &Action) -> bool {
+    match action {
+        Action::Op(Op::Compact(_)) => true,
+        Action::Op(Op::Consul(list)) => {
             !list.operations.is_empty() && list.operations.iter().all(removes)
         }
         _ => false,
@@ -33,27 +32,20 @@ pub fn gives_space(payload: &Bytes) -> bool {
 /// that their proposer has checked against the free space (see `admission`).
 #[must_use]
 pub fn passes_full_disk(payload: &Bytes) -> bool {
-    if let Some((_, txn)) = split_flat_txn(payload) {
-        return txn.puts == 0;
-    }
-    let passes = match Command::decode(payload.clone()).map(|command| command.op) {
-        Ok(Some(Op::DeleteRange(_) | Op::LeaseRevoke(_) | Op::LeaseCheckpoint(_))) => true,
-        Ok(Some(Op::Txn(txn))) => !may_put(&txn),
-        Ok(Some(Op::Auth(auth))) => match auth.op {
-            Some(auth_command::Op::AssignToken(_)) => true,
-            // `DROP DATABASE` ends by deleting the record of its owner and privileges.
-            Some(auth_command::Op::UserChangePassword(request)) => only_deletes(&request),
-            _ => false,
-        },
-        Ok(None) => match Proposed::decode(payload.clone()).map(|command| command.action) {
-            // The proposer of a draft's commit has checked its size.
-            Ok(Action::Txn(_, summary)) => !summary.has_puts,
-            _ => false,
-        },
-        Ok(_) => false,
-        Err(_) => return range_command(payload).is_some_and(|of| of.passes_full_disk()),
+    let Ok(command) = Proposed::decode(payload.clone()) else {
+        return range_command(payload).is_some_and(|command| command.passes_full_disk());
     };
-    passes || gives_space(payload)
+    match &command.action {
+        Action::Op(Op::DeleteRange(_) | Op::LeaseRevoke(_) | Op::LeaseCheckpoint(_)) => true,
+        Action::Op(Op::Txn(txn)) => !may_put(txn),
+        Action::Op(Op::Auth(auth)) => matches!(auth.op, Some(auth_command::Op::AssignToken(_))),
+        Action::Op(_) => frees(&command.action),
+        Action::FlatTxn(txn) => txn.puts == 0,
+        // The proposer of a draft's commit has checked its size.
+        Action::Txn(_, summary) => !summary.has_puts,
+        // `DROP DATABASE` ends by deleting the record of its owner and privileges.
+        Action::Roles(change) => change.only_deletes(),
+    }
 }
 
 fn removes(operation: &Operation) -> bool {
@@ -76,7 +68,9 @@ fn removes(operation: &Operation) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use flotilla_proto::command::Command;
     use multiraft::forward::Origin;
+    use prost::Message;
     use raft_log::NodeId;
 
     use super::*;
@@ -152,9 +146,12 @@ mod tests {
                 to: to.map(str::to_owned),
                 ..Edit::default()
             };
-            let edits = names.iter().map(edit).collect();
-            let payload = call(Caller::default(), &Change { edits }.command());
-            assert_eq!(passes_full_disk(&payload), passes, "{names:?}");
+            for is_old in [false, true] {
+                let edits = names.iter().map(edit).collect();
+                let payload =
+                    crate::mvcc::change_roles(Caller::default(), Change { edits }, is_old);
+                assert_eq!(passes_full_disk(&payload), passes, "{names:?}");
+            }
         }
     }
 

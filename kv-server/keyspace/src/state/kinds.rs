@@ -3,12 +3,15 @@
 use bytes::Bytes;
 use flotilla_engine::expiry::Interval;
 use flotilla_engine::{Engine, EngineError, Mark};
+use flotilla_proto::command::{Command, command::Op};
+use prost::Message;
 use raft_node::Applied;
 
 use super::codec::Meta;
-use super::expiry;
 use super::groups::is_range;
+use super::log_entry::{Action, Proposed};
 use super::repair::Repair;
+use super::{expiry, txn_entry};
 use crate::ranged::{self, RangeCommand, RangeMeta};
 
 /// The position of a group's state.
@@ -54,4 +57,23 @@ pub(crate) fn range_command(payload: &Bytes) -> Option<RangeCommand> {
     RangeCommand::decode(payload)
         .ok()
         .map(|(_, command)| command)
+}
+
+/// Describes the payload of an entry of any group for people; none if this version has no such entry. `shown` formats a key, and `of_op`
+/// one of etcd's or Consul's commands.
+#[must_use]
+pub fn describe_entry(
+    payload: &Bytes,
+    shown: fn(&[u8]) -> String,
+    of_op: fn(&Op) -> String,
+) -> Option<String> {
+    let Ok(command) = Proposed::decode(payload.clone()) else {
+        return Some(range_command(payload)?.describe(shown));
+    };
+    Some(match command.action {
+        Action::Op(op) => of_op(&op),
+        Action::FlatTxn(_) => of_op(&Command::decode(payload.clone()).ok()?.op?),
+        Action::Txn(op, summary) => txn_entry::describe(op, summary, shown),
+        Action::Roles(_) => "change SQL roles".to_owned(),
+    })
 }

@@ -11,7 +11,9 @@ use raft_node::core::Membership;
 use raft_node::{ApplyError, Entry, EntryKind, Index};
 
 use super::flat_txn::{self, FlatTxn, split_field};
+use super::old_roles;
 use super::txn_entry::{Summary, TxnOp, deletion};
+use crate::auth::sql::Change;
 use crate::mistakes::{Mistake, is_made};
 use flotilla_proto::command::{self, Called, Caller, Forwarded, MemberChange, command::Op};
 use flotilla_proto::etcdserverpb::{LeaseRevokeRequest, PutRequest};
@@ -59,6 +61,26 @@ struct Whole {
     op: Option<Op>,
     #[prost(oneof = "TxnOp", tags = "19, 20, 21, 22, 23, 24")]
     txn: Option<TxnOp>,
+    #[prost(message, optional, tag = "25")]
+    roles: Option<Change>,
+}
+
+/// The command for a change of SQL roles, whose caller has to be root. `is_old` chooses the form that members below the protocol level
+/// `LIBRARY` understand.
+#[doc(hidden)]
+#[must_use]
+pub fn change_roles(caller: Caller, change: Change, is_old: bool) -> Bytes {
+    if is_old {
+        return call(caller, &old_roles::encode(&change));
+    }
+    let roles = Some(change);
+    call(
+        caller,
+        &Whole {
+            roles,
+            ..Whole::default()
+        },
+    )
 }
 
 /// Removes the secret from an entry that assigns a login token. Applying the result changes the state in the same way.
@@ -99,7 +121,8 @@ pub(crate) fn reduce_for_stores(payload: &mut Bytes) {
                 | Op::SetAlarm(_)
                 | Op::Auth(_)
                 | Op::RegisterKeyspace(_),
-            ),
+            )
+            | Action::Roles(_),
             _,
         ) => return,
         (_, None) => Bytes::new(),
@@ -127,6 +150,7 @@ pub(crate) enum Action {
     Op(Op),
     FlatTxn(FlatTxn),
     Txn(TxnOp, Summary),
+    Roles(Change),
 }
 
 impl Action {
@@ -152,14 +176,15 @@ impl Action {
             Self::Txn(
                 TxnOp::Begin(_) | TxnOp::Piece(_) | TxnOp::Discard(_) | TxnOp::Expire(_),
                 _,
-            ) => Box::new(std::iter::empty()),
+            )
+            | Self::Roles(_) => Box::new(std::iter::empty()),
         }
     }
 }
 
 /// Splits a payload into its origin and caller, and a transaction that stays encoded. None for any other payload.
 #[inline]
-pub(super) fn split_flat_txn(payload: &Bytes) -> Option<(Bytes, FlatTxn)> {
+fn split_flat_txn(payload: &Bytes) -> Option<(Bytes, FlatTxn)> {
     if payload.len() < flat_txn::BYTES_MIN {
         return None;
     }
@@ -205,6 +230,7 @@ impl Proposed {
             caller,
             op,
             txn,
+            roles,
         } = Whole::decode(payload).map_err(|error| error.to_string())?;
         let origin = origin.map(|origin| Origin {
             member: NodeId(origin.member),
@@ -212,12 +238,16 @@ impl Proposed {
             sequence: origin.sequence,
             lowest_open: origin.lowest_open,
         });
-        let action = match txn {
-            None => (op.map(Action::Op).or(flat)).ok_or("it has no operation")?,
-            Some(txn) => {
+        let action = match (txn, roles, op) {
+            (Some(txn), ..) => {
                 let summary = Summary::of(&txn).ok_or("its transaction is malformed")?;
                 Action::Txn(txn, summary)
             }
+            (_, Some(change), _) => Action::Roles(change),
+            (.., Some(Op::Auth(auth))) => {
+                old_roles::decode(&auth).map_or(Action::Op(Op::Auth(auth)), Action::Roles)
+            }
+            (.., op) => (op.map(Action::Op).or(flat)).ok_or("it has no operation")?,
         };
         Ok(Self {
             origin,
@@ -303,6 +333,28 @@ mod tests {
             }
         }
         assert!(accepted > 500);
+    }
+
+    #[test]
+    fn change_of_roles_has_one_meaning_in_both_forms_and_stores_keep_it() {
+        let released =
+            b"\x72\x00\x82\x01\x12\x32\x10\x12\x03sql\x1a\x09\x0a\x07\x1a\x00\x22\x01a\x2a\x00";
+        let edits = vec![crate::auth::sql::Edit {
+            to: Some("a".to_owned()),
+            ..Default::default()
+        }];
+        let change = Change { edits };
+        let [new, old] =
+            [false, true].map(|old| change_roles(Caller::default(), change.clone(), old));
+        assert_eq!(old, released[..]);
+        assert_eq!(new[..4], *b"\x72\x00\xca\x01");
+        for mut payload in [new, old] {
+            reduce_for_stores(&mut payload);
+            assert_eq!(
+                Proposed::decode(payload).unwrap().action,
+                Action::Roles(change.clone())
+            );
+        }
     }
 
     /// Bytes as they were written before there were users, and as they are now: what is in a log stays readable.

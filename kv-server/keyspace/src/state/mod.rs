@@ -28,6 +28,7 @@ pub(crate) mod log_entry;
 pub(crate) mod lookups;
 pub(crate) mod machine;
 mod meta;
+mod old_roles;
 pub(crate) mod opened;
 pub(crate) mod options;
 mod prepared;

@@ -30,7 +30,7 @@ pub(super) fn is_plain(entry: &Decoded) -> bool {
             Op::Put(_) | Op::DeleteRange(_) | Op::Txn(_) | Op::Compact(_)
         ),
         Action::Txn(TxnOp::Commit(commit), summary) => commit.nonce == 0 && !summary.has_deadlines,
-        Action::Txn(..) | Action::FlatTxn(_) => false,
+        Action::Txn(..) | Action::FlatTxn(_) | Action::Roles(_) => false,
     }
 }
 

@@ -18,6 +18,8 @@ struct Relevant {
     caller: Option<Bytes>,
     #[prost(oneof = "Op", tags = "6, 7, 8, 16, 18")]
     op: Option<Op>,
+    #[prost(bytes = "bytes", optional, tag = "25")]
+    roles: Option<Bytes>,
 }
 
 impl Backlog {
@@ -36,6 +38,7 @@ impl Backlog {
 impl Effects {
     fn add(&mut self, command: Relevant, store: &Store) {
         let is_granted = |id, index| store.lease(id).is_some_and(|one| one.granted.0 == index);
+        self.changes_users |= command.roles.is_some();
         match command.op {
             Some(Op::LeaseRevoke(revoke)) => {
                 (self.may_end).extend(store.lease(revoke.id).map(|lease| lease.id));

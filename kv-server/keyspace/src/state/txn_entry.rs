@@ -15,7 +15,6 @@ use prost::encoding::encode_varint;
 use prost::{Message, Oneof};
 
 use super::live::varint;
-use super::log_entry::{Action, Proposed};
 use crate::mvcc::check::KEY_BYTES_MAX;
 use flotilla_proto::command::command::Op;
 use flotilla_proto::etcdserverpb::request_op::Request;
@@ -396,13 +395,9 @@ impl Commit {
     }
 }
 
-/// Describes such an entry for people; `None` for any other payload. `shown` formats a key.
-#[must_use]
-pub fn describe(payload: &Bytes, shown: fn(&[u8]) -> String) -> Option<String> {
-    let Action::Txn(op, summary) = Proposed::decode(payload.clone()).ok()?.action else {
-        return None;
-    };
-    Some(match op {
+/// Describes such an entry for people. `shown` formats a key.
+pub(super) fn describe(op: TxnOp, summary: Summary, shown: fn(&[u8]) -> String) -> String {
+    match op {
         TxnOp::Commit(commit) => {
             let first = writes(&commit.writes).next();
             format!(
@@ -423,5 +418,5 @@ pub fn describe(payload: &Bytes, shown: fn(&[u8]) -> String) -> Option<String> {
         TxnOp::Discard(nonce) => format!("discard write lock {nonce:x}"),
         TxnOp::Rests(rests) => format!("record the remaining time of {} leases", rests.items.len()),
         TxnOp::Expire(expire) => format!("expire keys up to {} ms after 1970", expire.now_ms),
-    })
+    }
 }

@@ -6,11 +6,8 @@ use std::io::{BufWriter, ErrorKind, Write};
 use std::time::Duration;
 
 use clap::Args;
-use kv_server::pb::command::{
-    AuthCommand, Command, KeyspaceKind, auth_command::Op as AuthOp, command::Op,
-};
+use kv_server::pb::command::{AuthCommand, KeyspaceKind, auth_command::Op as AuthOp, command::Op};
 use kv_server::pb::etcdserverpb::alarm_request::AlarmAction;
-use prost::Message;
 use raft_log::log::inspect::{BatchInfo, DiskRecord, SegmentInfo};
 use raft_log::{Entry, EntryKind, GroupId, HardState, Incarnation, Record};
 use serde_json::{Value, json};
@@ -337,12 +334,7 @@ fn payload(entry: &Entry) -> String {
     if entry.payload.is_empty() {
         return "empty (a leader's first)".to_owned();
     }
-    let described = match Command::decode(entry.payload.clone()) {
-        Ok(Command { op: Some(op) }) => Some(describe_op(&op)),
-        Ok(_) => kv_server::mvcc::describe_txn(&entry.payload, shown),
-        // An entry of a range starts with a number in the place of a message.
-        Err(_) => kv_server::mvcc::range::describe(&entry.payload, shown),
-    };
+    let described = kv_server::mvcc::describe_entry(&entry.payload, shown, describe_op);
     let bytes = entry.payload.len();
     described.unwrap_or_else(|| format!("{bytes} bytes that are no command of this version"))
 }
@@ -422,9 +414,6 @@ fn auth(command: &AuthCommand) -> String {
         Some(AuthOp::AssignToken(assign)) => format!("a token for user {}", name(&assign.user)),
         Some(AuthOp::UserAdd(add)) => format!("add user {}", name(&add.name)),
         Some(AuthOp::UserDelete(delete)) => format!("delete user {}", name(&delete.name)),
-        Some(AuthOp::UserChangePassword(change)) if change.name.is_empty() => {
-            "change SQL roles".to_owned()
-        }
         Some(AuthOp::UserChangePassword(change)) => {
             format!("change the password of user {}", name(&change.name))
         }
@@ -476,7 +465,9 @@ pub(super) fn shown(bytes: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use kv_server::pb::command::Command;
     use kv_server::pb::etcdserverpb::PutRequest;
+    use prost::Message;
     use raft_log::{Index, Term};
 
     fn entry(payload: Vec<u8>) -> DiskRecord {

@@ -2,18 +2,15 @@
 //!
 //! This module is internal: any release may change it.
 
+use std::fmt;
+
 use bytes::Bytes;
 use prost::Message;
 
 use super::{AuthState, ROOT_ROLE, ROOT_USER, TokenNews, Touched, check_length};
 use crate::Error;
 use flotilla_proto::authpb::User;
-use flotilla_proto::command::{AuthCommand, Command, auth_command, command};
-use flotilla_proto::etcdserverpb::AuthUserChangePasswordRequest as Request;
 
-/// The kinds of commands are fixed. So a [`Change`] travels as a change of password for no user, with this in place of the verifier,
-/// which no client can choose.
-const MARK: &str = "sql";
 const USER: char = 'u';
 const DATABASE: char = 'd';
 
@@ -34,7 +31,7 @@ pub struct Record {
 }
 
 /// Creates, changes, renames or deletes one user, or the record of one database.
-#[derive(Clone, Message)]
+#[derive(Clone, PartialEq, Message)]
 #[prost(skip_debug)]
 pub struct Edit {
     #[prost(bool, tag = "1")]
@@ -63,46 +60,25 @@ impl Edit {
 }
 
 /// Edits that take effect together. They fail with [`Error::AuthOldRevision`] if one finds another record than it expects.
-#[derive(Message)]
+#[derive(Clone, PartialEq, Message)]
 #[prost(skip_debug)]
 pub struct Change {
     #[prost(message, repeated, tag = "1")]
     pub edits: Vec<Edit>,
 }
 
+/// It hides the verifiers.
+impl fmt::Debug for Change {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Change({} edits)", self.edits.len())
+    }
+}
+
 impl Change {
-    fn of(request: &Request) -> Result<Self, prost::DecodeError> {
-        let letters = request.hashed_password.chars();
-        Self::decode(letters.map(|letter| letter as u8).collect::<Bytes>())
+    /// Whether it only deletes users and records of databases.
+    pub(crate) fn only_deletes(&self) -> bool {
+        self.edits.iter().all(|edit| edit.to.is_none())
     }
-
-    fn op(&self) -> auth_command::Op {
-        let hashed_password = self.encode_to_vec().into_iter().map(char::from).collect();
-        auth_command::Op::UserChangePassword(Request {
-            name: String::new(),
-            password: MARK.to_owned(),
-            hashed_password,
-        })
-    }
-
-    /// The command, which needs the protocol level `SQL_OBJECTS`, and root as its caller.
-    pub fn command(&self) -> Command {
-        Command {
-            op: Some(command::Op::Auth(AuthCommand {
-                op: Some(self.op()),
-            })),
-        }
-    }
-}
-
-pub(super) fn is_change(request: &Request) -> bool {
-    request.name.is_empty() && request.password == MARK
-}
-
-/// Whether a request is a [`Change`] that only deletes users and records of databases.
-pub(crate) fn only_deletes(request: &Request) -> bool {
-    is_change(request)
-        && Change::of(request).is_ok_and(|change| change.edits.iter().all(|edit| edit.to.is_none()))
 }
 
 pub(super) fn user_key(name: &str) -> String {
@@ -184,14 +160,12 @@ impl AuthState {
         old.unwrap_or_default()
     }
 
-    pub(super) fn change_sql(
+    pub(crate) fn change_sql(
         &mut self,
-        request: &Request,
+        Change { edits }: &Change,
         touched: &mut Touched,
         news: &mut Vec<TokenNews>,
     ) -> Result<(), Error> {
-        let Change { edits } = Change::of(request)
-            .map_err(|_| Error::Invalid("the change of SQL roles cannot be decoded".to_owned()))?;
         let (mut new, mut changed, mut ended) = (self.clone(), Touched::default(), Vec::new());
         // All old names go first, because users may exchange them.
         for (edit, name) in edits
@@ -288,18 +262,10 @@ mod tests {
                 .map(|name| format!("SCRAM-SHA-256$é{name}")),
             ..Edit::default()
         };
-        let op = Change {
+        let change = Change {
             edits: names.iter().map(edit).collect(),
-        }
-        .op();
-        state
-            .execute(
-                &op,
-                raft_log::Index(1),
-                &mut Touched::default(),
-                &mut Vec::new(),
-            )
-            .map(drop)
+        };
+        state.change_sql(&change, &mut Touched::default(), &mut Vec::new())
     }
 
     #[test]

@@ -38,6 +38,7 @@ pub(crate) fn read_ahead(
             Action::Op(op) => op,
             // These look up their keys in chunks while they run.
             Action::FlatTxn(_) | Action::Txn(..) => continue,
+            Action::Roles(_) => continue,
         };
         match op {
             Op::Put(put) => wanted.put(put),

@@ -9,13 +9,14 @@ use raft_log::Index;
 
 use super::table::{Audience, Table};
 use crate::Error;
-use crate::auth::{AuthState, TokenNews, Touched};
+use crate::auth::sql::Change;
+use crate::auth::{AuthState, Identity, TokenNews, Touched};
 use crate::mvcc::read::Read;
 use crate::state::batch::Rows;
 use crate::state::codec::{self, AUTH, Fields, Keys, Meta, PREFIX, ROLE, USER, damaged};
 use flotilla_engine::EngineError;
 use flotilla_proto::authpb;
-use flotilla_proto::command::AuthCommand;
+use flotilla_proto::command::{AuthCommand, Caller};
 
 /// The tables, as the state machine keeps them.
 #[derive(Clone, Debug, Default)]
@@ -48,9 +49,35 @@ impl Auth {
         let Some(op) = &command.op else {
             return Ok(String::new());
         };
+        self.change(rows, |state, touched, news| {
+            state.execute(op, index, touched, news)
+        })
+    }
+
+    /// Executes a change of SQL roles, which only root may ask for. An error has changed nothing.
+    pub(crate) fn change_roles(
+        &mut self,
+        change: &Change,
+        caller: Option<&Caller>,
+        rows: &mut Rows,
+    ) -> Result<(), Error> {
+        if self.state.is_enabled() {
+            (self.state).check_root(caller.and_then(Identity::of).as_ref())?;
+        }
+        self.change(rows, |state, touched, news| {
+            state.change_sql(change, touched, news)
+        })
+    }
+
+    /// Runs a change of the state, and writes the rows that it has touched.
+    fn change<T>(
+        &mut self,
+        rows: &mut Rows,
+        change: impl FnOnce(&mut AuthState, &mut Touched, &mut Vec<TokenNews>) -> Result<T, Error>,
+    ) -> Result<T, Error> {
         let mut touched = Touched::default();
         let state = Arc::make_mut(&mut self.state);
-        let token = state.execute(op, index, &mut touched, &mut self.news)?;
+        let output = change(state, &mut touched, &mut self.news)?;
         for name in &touched.users {
             write(USER, name, encode_user(state, name), rows);
         }
@@ -65,7 +92,7 @@ impl Auth {
             rows.put(rows.keys.first(AUTH), record);
         }
         self.changed |= touched != Touched::default();
-        Ok(token)
+        Ok(output)
     }
 }
 

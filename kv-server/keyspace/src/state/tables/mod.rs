@@ -100,7 +100,7 @@ impl Tables {
             }
             let op = match &command.action {
                 Action::Op(op) => op,
-                Action::FlatTxn(_) => continue,
+                Action::FlatTxn(_) | Action::Roles(_) => continue,
                 Action::Txn(..) => {
                     load(&mut self.deadlines)?;
                     load(&mut self.lock)?;

@@ -7,6 +7,7 @@ use multiraft::HostError;
 use super::RangedStore;
 use super::errors::of_error;
 use crate::config::DATA_GROUP;
+use crate::levels::Level;
 use flotilla_keyspace::auth::sql::{self, Record};
 use flotilla_keyspace::{Error, mvcc};
 use flotilla_proto::command::Caller;
@@ -132,12 +133,14 @@ impl Directory for RangedStore {
             let change = sql::Change {
                 edits: edits.into_iter().map(encoded).collect(),
             };
-            let payload = mvcc::call(
+            let is_old = !(self.0.ranges.shared.disk.member).has_level(Level::LIBRARY);
+            let payload = mvcc::change_roles(
                 Caller {
                     user: ROOT.to_owned(),
                     revision: 1,
                 },
-                &change.command(),
+                change,
+                is_old,
             );
             if payload.len() > CHANGE_BYTES_MAX {
                 return Err(StoreError::new(

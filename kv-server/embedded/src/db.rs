@@ -189,9 +189,9 @@ impl Db {
             let text = format!("{} has no leader", dir.display());
             return Err(Error::new(ErrorKind::NoLeader, text));
         }
-        let (keep, dir) = (node.retention(), node.data_dir().to_owned());
+        let dir = node.data_dir().to_owned();
         let shared = Shared::new(node, dir, temporary, &options, failing, syncs);
-        let keyspace = shared.with_node(|node| Ok(keyspaces.begin(node, keep)))?;
+        let keyspace = shared.with_node(|node| Ok(keyspaces.begin(node)))?;
         let db = Self {
             shared: Arc::new(shared),
             keyspace,

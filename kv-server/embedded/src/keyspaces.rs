@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use flotilla_keyspace::auth::Access;
-use flotilla_keyspace::mvcc::{self, Demand, KEYSPACES_MAX, KvStateMachine, Retention, Store};
+use flotilla_keyspace::mvcc::{self, Cause, Demand, KEYSPACES_MAX, KvStateMachine, Store};
 use flotilla_keyspace::watch::WatchHub;
 use flotilla_keyspace::{Keyspace as _, LocalKeyspace, LocalState, ScanPool};
 use flotilla_node::{Front, GroupReplica, KeyspaceKind, Node, NodeView, WantedKeyspace};
@@ -69,11 +69,10 @@ pub(crate) struct Keyspace {
 }
 
 impl Keyspace {
-    pub(crate) fn of(front: Front, proposer: Proposer<KvStateMachine>, keep: Retention) -> Self {
+    pub(crate) fn of(front: Front, proposer: Proposer<KvStateMachine>) -> Self {
         #[cfg(feature = "serve")]
         let served = front.clone();
         let (store, hub) = (front.keyspace.store, front.keyspace.hub);
-        store.retain(keep);
         hub.start(store.revision());
         // Threads start with the first long read that is asked for in this way.
         let scans = ScanPool::start(1, SCANS_QUEUED_MAX).expect("no thread is started");
@@ -142,22 +141,20 @@ impl Keyspace {
         }
     }
 
-    /// Before the first write, compacts the surplus history of earlier runs. The state machine counts only the history of this run, and a
-    /// short run may end before its next tick.
+    /// Before the first write, compacts the surplus history of earlier runs. Unreadable history fails no write; the engine logs the cause.
     pub(crate) fn trim_once(&self) {
-        if self.has_written.load(Ordering::Relaxed)
-            || self.has_written.swap(true, Ordering::Relaxed)
+        if !self.has_written.load(Ordering::Relaxed)
+            && !self.has_written.swap(true, Ordering::Relaxed)
+            && let Ok(Some(floor)) = self.compaction_floor(Cause::FirstWrite)
         {
-            return;
-        }
-        if let Some(floor) = self.compactable(self.store.overdue_floor(&*self.hub).ok()) {
             self.compact_history(floor, Box::new(|| ()));
         }
     }
 
-    /// The floor, if this member may compact to it. Unreadable history gives no floor and fails no write; the engine logs the cause.
-    pub(crate) fn compactable(&self, floor: Option<i64>) -> Option<i64> {
-        floor.filter(|floor| *floor > self.store.compact_revision().max(1) && self.leads())
+    /// The revision to which this member may compact.
+    pub(crate) fn compaction_floor(&self, cause: Cause) -> Result<Option<i64>> {
+        let floor = self.store.compaction_floor(cause, &*self.hub)?;
+        Ok(floor.filter(|_| self.leads()))
     }
 
     pub(crate) fn leads(&self) -> bool {
@@ -218,8 +215,8 @@ impl Keyspaces {
     }
 
     /// The default one.
-    pub(crate) fn begin(&self, node: &Node, keep: Retention) -> Arc<Keyspace> {
-        self.add(DEFAULT, Keyspace::of(node.front(), node.proposer(), keep));
+    pub(crate) fn begin(&self, node: &Node) -> Arc<Keyspace> {
+        self.add(DEFAULT, Keyspace::of(node.front(), node.proposer()));
         let known = self.lock();
         Arc::clone(&known.open[DEFAULT])
     }
@@ -239,10 +236,9 @@ impl Keyspaces {
         if known.is_kept {
             return Ok(());
         }
-        let keep = known.open[DEFAULT].store.retention();
         let (opened, failed, proposer) = (self.clone(), self.clone(), node.proposer());
         let serve = move |name: &str, front| {
-            opened.add(name, Keyspace::of(front, proposer.clone(), keep));
+            opened.add(name, Keyspace::of(front, proposer.clone()));
             Ok(())
         };
         let fail = move |error: &str| {

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use flotilla_keyspace::Cluster;
-use flotilla_keyspace::mvcc::Retention;
+use flotilla_keyspace::mvcc::{Cause, Retention};
 use flotilla_proto::etcdserverpb::{AlarmMember, AlarmType};
 
 use crate::Result;
@@ -84,14 +84,6 @@ impl Keyspace {
         Ok(())
     }
 
-    /// The revision up to which history may go, if open watches keep theirs.
-    pub(crate) fn floor_for_watches(&self) -> Result<i64> {
-        Ok(match self.store.retention() {
-            Retention::Bytes(_) => self.store.overdue_floor(&*self.hub)?,
-            _ => self.store.history_floor()?,
-        })
-    }
-
     fn progress(&self) -> MutexGuard<'_, State> {
         self.room.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -137,11 +129,11 @@ impl Keyspace {
                 if last.is_some_and(|(_, at)| at.elapsed() < REPEAT_AFTER) {
                     return false;
                 }
-                let floor = match self.is_blocked(bytes) {
-                    true => self.store.history_floor().ok(),
-                    false => self.floor_for_watches().ok(),
+                let cause = match self.is_blocked(bytes) {
+                    true => Cause::Refusal,
+                    false => Cause::Space,
                 };
-                let floor = self.compactable(floor);
+                let floor = self.compaction_floor(cause).unwrap_or_default();
                 // The last round may have failed, or a snapshot may have held on to the space.
                 if last.is_some() && floor.is_none() && size.in_use >= nearly_full(quota) {
                     return false;

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use flotilla_keyspace::mvcc::Cause;
 use flotilla_keyspace::{Cluster as _, reply};
 use flotilla_node::NodeError;
 use multiraft::HostError;
@@ -45,7 +46,7 @@ impl Db {
             crate::room::sleep(PAUSE);
             shared.check()
         };
-        if let Some(floor) = keyspace.compactable(Some(keyspace.floor_for_watches()?))
+        if let Some(floor) = keyspace.compaction_floor(Cause::Space)?
             && let Err(error) = self.compact(floor)
             && error.kind() != ErrorKind::Compacted
         {

@@ -1,5 +1,6 @@
 //! One keyspace on this member: the state machine of its group, who hears of what it applies, and what looks after it.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -28,7 +29,8 @@ use flotilla_keyspace::auth::TokenTable;
 use flotilla_keyspace::key_readers::KeyReaders;
 use flotilla_keyspace::lease::{LeaseCalls, Lessor, StateReports};
 use flotilla_keyspace::mvcc::{
-    CommandOutput, KvOptions, KvStateMachine, RangeCache, Sinks, SpaceClaims, Store, first_members,
+    CommandOutput, KvOptions, KvStateMachine, RangeCache, Retention, Sinks, SpaceClaims, Store,
+    first_members,
 };
 use flotilla_keyspace::replay::Nobody;
 use flotilla_keyspace::upkeep::StateChecks;
@@ -92,8 +94,12 @@ pub(super) struct NodeContext {
     pub(super) is_frozen: bool,
     /// The directory was restored from this moment, without its ranged keyspaces.
     pub(super) unfinished: Option<Unfinished>,
+    /// The limit on history that a program has asked for. It replaces the server's schedule.
+    pub(super) retention: Option<Retention>,
     /// The limit on history that backups carry.
-    pub(super) saved_retention: flotilla_keyspace::mvcc::Retention,
+    pub(super) saved_retention: Retention,
+    /// The compaction schedules of the last run.
+    pub(super) schedules: BTreeMap<GroupId, String>,
     pub(super) vfs: SharedVfs,
     /// Keys of all keyspaces that ranges find in memory.
     pub(super) ranges: Arc<RangeCache>,
@@ -159,6 +165,18 @@ impl NodeContext {
         store.share_space(&self.space);
         store.limit_responses();
         store.save_retention(self.saved_retention);
+        // A Consul keyspace keeps no history.
+        if let Some(machine) = machine.linear().filter(|_| kind == KeyspaceKind::Etcd) {
+            match self.retention {
+                Some(retention) => store.retain(retention),
+                None if self.is_frozen => {}
+                None => machine.compact_on_schedule(
+                    self.config.upkeep.auto_compaction,
+                    self.schedules.get(&group).map(String::as_str),
+                    self.upkeep.save_schedule(group),
+                ),
+            }
+        }
         hub.share(&self.event_budget);
         store.changes().share(&self.event_budget);
         if let Some(snapshot) = restore(&mut machine, &self.log, &self.snapshots, group)? {
@@ -252,7 +270,7 @@ impl NodeContext {
             reports: Arc::clone(&keyspace.reports),
             lessor: Arc::clone(&keyspace.lessor),
         };
-        self.upkeep.look_after(&self.config.upkeep, parts);
+        self.upkeep.look_after(parts);
     }
 
     /// A keyspace for front ends. `members` is the store of the default one.

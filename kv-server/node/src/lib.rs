@@ -271,13 +271,6 @@ impl Node {
         &self.config.data_dir
     }
 
-    /// The limit of history that the directory has.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn retention(&self) -> Retention {
-        self.retention
-    }
-
     /// Whether this member and its cluster are well, as of the last second. A member that is alone and linked to nobody looks when it is
     /// asked: for it, conditions that have to hold for a while count from the first question on.
     #[must_use]

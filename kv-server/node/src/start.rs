@@ -38,13 +38,13 @@ use super::sharding::Opening;
 use super::sharding::member::RangedMember;
 use super::snapshots::open_snapshots;
 use super::upkeep::Upkeep;
+use super::upkeep::schedules::Schedules;
 use super::write_ahead::WriteAhead;
 use super::{Node, engine, recover, repair, unfinished, vacancy};
 use flotilla_engine::Engine;
 use flotilla_engine::lsm::{FlushObserver, LsmOptions};
 use flotilla_keyspace::key_readers::KeyReaders;
 use flotilla_keyspace::mvcc::{self, KvStateMachine, RangeCache, Retention, Survey};
-use flotilla_keyspace::upkeep::AutoCompaction;
 use flotilla_keyspace::{MAP_GROUP, is_range};
 use flotilla_proto::command::KeyspaceKind;
 
@@ -127,7 +127,7 @@ impl<'a> Start<'a> {
             Err(error) if error.kind() == io::ErrorKind::NotFound => dir,
             resolved => resolved.map_err(not_found)?,
         };
-        let mut config = NodeConfig {
+        let config = NodeConfig {
             data_dir: dir.clone(),
             ..config.clone()
         };
@@ -174,14 +174,9 @@ impl<'a> Start<'a> {
         if options.is_alone() && known_members(&vfs, dir)? > 1 {
             return Err(NodeError::NotAlone { dir: dir.clone() });
         }
-        let mut retention = Retention::All;
-        if let Some(wish) = options.history {
-            retention = wish.settle(&vfs, dir)?;
-            config.upkeep.auto_compaction = match retention {
-                Retention::All | Retention::Bytes(_) => AutoCompaction::Off,
-                Retention::Revisions(kept) => AutoCompaction::Revision(kept),
-            };
-        }
+        let retention = options
+            .history
+            .map_or(Ok(Retention::All), |wish| wish.settle(&vfs, dir))?;
         let write_ahead = WriteAhead::new(options.sync_interval().is_some());
         let (log_vfs, vfs) = (Arc::clone(&vfs), write_ahead.wrap(vfs));
         let (identity, peers) = identify(&vfs, &config, options.joins.as_deref())?;
@@ -531,7 +526,10 @@ impl<'a> Start<'a> {
         let (vfs, identity, memory) = (&self.vfs, &self.identity, options.shares());
         // The number of the run that begins.
         let boot = identity.boot + 1;
+        let schedules = Schedules::read(vfs, dir);
         Ok(NodeContext {
+            retention: options.history.map(|_| self.retention),
+            schedules: schedules.lines.clone(),
             memory,
             is_read_only: options.read_only,
             is_embedded: options.is_embedded() && !options.frozen,
@@ -558,7 +556,7 @@ impl<'a> Start<'a> {
             outcomes: Arc::new(Outcomes::new(identity.member, boot)),
             gets: Arc::new(KeyReaders::start("flotilla-get").map_err(no_thread(dir))?),
             ahead: Arc::new(KeyReaders::start("flotilla-ahead").map_err(no_thread(dir))?),
-            upkeep: Arc::new(Upkeep::start().map_err(no_thread(dir))?),
+            upkeep: Arc::new(Upkeep::start(schedules).map_err(no_thread(dir))?),
             hasher: Arc::new(Hasher::new().map_err(no_thread(dir))?),
             events: Arc::clone(events),
         })

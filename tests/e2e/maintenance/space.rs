@@ -28,8 +28,35 @@ fn history_older_than_the_retention_is_compacted_by_itself() {
     let text = "etcdserver: mvcc: required revision has been compacted";
     assert_eq!(old().unwrap_err().message(), text);
     assert_eq!(client.get("key", false).unwrap().as_deref(), Some("3"));
-    server.wait_for_line("compacted history");
+    server.wait_for_line("compacting history");
     stop(server);
+}
+
+#[test]
+fn retention_continues_through_runs_that_are_shorter_than_it() {
+    let (_dir, setup) = setup(&["--auto-compaction-retention", "3s"]);
+    let first = pb::RangeRequest {
+        key: "key".into(),
+        revision: 2,
+        ..Default::default()
+    };
+    let file = setup.data_dir.join("COMPACTION");
+    let is_compacted = |run| {
+        let (saved, server) = (std::fs::read(&file).ok(), setup.start());
+        let client = client_of(&server);
+        client.put("key", "1").unwrap();
+        client.put("key", "2").unwrap();
+        wait(
+            "saved schedule",
+            || server.log(),
+            || std::fs::read(&file).ok() != saved,
+        );
+        // Each run lasts about a second, and ends with a kill.
+        let is_compacted = range(&client, first.clone()).is_err();
+        eprintln!("run {run}: compacted: {is_compacted}");
+        is_compacted
+    };
+    assert!((0..12).any(is_compacted));
 }
 
 const QUOTA: usize = 2 << 20;

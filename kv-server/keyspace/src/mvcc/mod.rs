@@ -48,7 +48,7 @@ pub use crate::state::log_entry::{call, stamp};
 pub use crate::state::machine::KvStateMachine;
 pub use crate::state::options::KvOptions;
 #[doc(hidden)]
-pub use crate::state::retention::compaction;
+pub use crate::state::retention::{Cause, SaveSchedule, compaction};
 pub use crate::state::state_check::{CheckSink, StateCut};
 #[doc(hidden)]
 pub use crate::state::store::Retention;

@@ -24,7 +24,7 @@ use super::kinds;
 use super::log_entry::{Content, Decoded, Proposed};
 use super::options::KvOptions;
 use super::prepared::{Prepared, is_plain};
-use super::retention::{Trimmer, skips_events};
+use super::retention::{SaveSchedule, Scheduled, Trimmer, skips_events};
 use super::size;
 use super::snapshot::Generation;
 use super::spill::KEY_COST;
@@ -41,6 +41,7 @@ use crate::mvcc::read::Fail;
 use crate::mvcc::write::{Spare, Writer, Written, recycle};
 use crate::state::tables::table::Audience;
 use crate::testing::{Bug, bug};
+use crate::upkeep::AutoCompaction;
 use flotilla_engine::{Engine, EngineError, Trouble};
 use flotilla_proto::command::KeyspaceKind;
 
@@ -99,6 +100,18 @@ impl fmt::Debug for LinearMachine {
 }
 
 impl LinearMachine {
+    /// Compacts history on a schedule. `saved` is the last line that `save` has received in an earlier run.
+    #[doc(hidden)]
+    pub fn compact_on_schedule(
+        &mut self,
+        what: AutoCompaction,
+        saved: Option<&str>,
+        save: SaveSchedule,
+    ) {
+        let is_on = what != AutoCompaction::Off;
+        self.trimmer.scheduled = is_on.then(|| Box::new(Scheduled::new(what, saved, save)));
+    }
+
     /// Opens the keyspace of a group at what the engine holds of it, and tells the lessor of each lease. It is of etcd's kind.
     ///
     /// # Errors

@@ -73,7 +73,8 @@ impl KvStateMachine {
     }
 
     /// The machine of a linear keyspace. A range has none of the settings below.
-    fn linear(&mut self) -> Option<&mut LinearMachine> {
+    #[doc(hidden)]
+    pub fn linear(&mut self) -> Option<&mut LinearMachine> {
         match self {
             Self::Linear(machine) => Some(machine),
             Self::Range(_) => None,

@@ -1,11 +1,18 @@
-//! Limits the history of an embedded database: the leader proposes a compaction whenever enough history has accumulated.
+//! The policy that compacts history, for the library and the server. It alone decides up to which revision.
+//!
+//! | limit | the leader compacts |
+//! |---|---|
+//! | the library's [`Retention`] | whenever enough history has accumulated, and when the library names a [`Cause`] |
+//! | the server's [`AutoCompaction`] | on etcd's schedule, whose clock runs only while the member does, and continues after a restart |
 //!
 //! The setting only decides what is proposed. Applying entries never depends on it, so a follower, a server or a restore reaches the same
 //! state from the same log.
 
 use std::ops::Bound;
+use std::time::Duration;
 
 use bytes::Bytes;
+use multiraft::TICK_MS;
 use prost::Message;
 
 use super::codec::{PREFIX, REVISION, Superseded};
@@ -15,6 +22,7 @@ use super::types::EventSink;
 use crate::Error;
 use crate::mistakes::{Mistake, is_made};
 use crate::mvcc::read::{Fail, Read};
+use crate::upkeep::{AutoCompaction, CompactionSchedule};
 use flotilla_engine::{EngineError, lsm::BulkRead};
 use flotilla_proto::command::{Command, command::Op};
 use flotilla_proto::etcdserverpb::CompactionRequest;
@@ -32,6 +40,21 @@ const LAZY_TICKS: u64 = 100;
 const STEP_BYTES: usize = if cfg!(test) { 100 } else { 1 << 20 };
 /// The bytes that a step counts for each row, beside its record.
 const STEP_ROW_BYTES: usize = 64;
+
+/// A schedule is saved after a second, and then whenever the run has become twice as long, or longer by this. A crash loses the rest.
+const SAVE_PAUSE_MAX: Duration = Duration::from_secs(600);
+
+/// A reason to compact outside the ticks of the state machine.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub enum Cause {
+    /// The first write of a run. The ticks count only this run's history, and a short run may end before its next tick.
+    FirstWrite,
+    /// The user asks for space, or the quota is near.
+    Space,
+    /// A write does not fit, so open watches may lose their history.
+    Refusal,
+}
 
 /// About the bytes that a compaction past one change frees: its part of the revision record, and the version that it supersedes.
 #[inline]
@@ -159,29 +182,27 @@ impl Store {
         sums.iter().map(|sum| sum.1).sum::<u64>().min(self.bytes())
     }
 
-    /// The revision up to which its retention allows a compaction; not positive if there is none. A limit in bytes costs a read of
-    /// the retained revision records.
+    /// The revision to compact to, if there is history beyond the retention. A limit in bytes costs a read of the retained revision records.
     ///
     /// # Errors
     /// The engine's.
-    pub fn history_floor(&self) -> Result<i64, Error> {
-        match self.retention() {
-            Retention::All => Ok(0),
-            Retention::Revisions(kept) => Ok(self.revision() - kept),
-            Retention::Bytes(bytes) => self.floor_within(bytes),
-        }
-    }
-
-    /// The same, if earlier runs may have left enough history for a compaction. It leaves what open watches need.
-    ///
-    /// # Errors
-    /// The engine's.
-    pub fn overdue_floor(&self, events: &dyn EventSink) -> Result<i64, Error> {
-        match self.retention() {
-            Retention::Revisions(kept) if !has_surplus(self, kept, self.bytes()) => Ok(0),
-            Retention::Bytes(bytes) => self.floor_within(byte_limit(bytes, events)),
-            _ => self.history_floor(),
-        }
+    pub fn compaction_floor(
+        &self,
+        cause: Cause,
+        events: &dyn EventSink,
+    ) -> Result<Option<i64>, Error> {
+        let floor = match (self.retention(), cause) {
+            (Retention::All, _) => 0,
+            (Retention::Revisions(kept), Cause::FirstWrite)
+                if !has_surplus(self, kept, self.bytes()) =>
+            {
+                0
+            }
+            (Retention::Revisions(kept), _) => self.revision() - kept,
+            (Retention::Bytes(bytes), Cause::Refusal) => self.floor_within(bytes)?,
+            (Retention::Bytes(bytes), _) => self.floor_within(byte_limit(bytes, events))?,
+        };
+        Ok((floor > self.compact_revision().max(1)).then_some(floor))
     }
 
     fn floor_within(&self, bytes: u64) -> Result<i64, Error> {
@@ -203,6 +224,72 @@ pub fn compaction(revision: i64) -> Bytes {
     Command { op }.encode_to_vec().into()
 }
 
+/// Receives a schedule as one line of text, for the next run. It must not block.
+#[doc(hidden)]
+pub type SaveSchedule = Box<dyn Fn(String) + Send + Sync>;
+
+/// A [`CompactionSchedule`] in one run of a member.
+pub(super) struct Scheduled {
+    schedule: CompactionSchedule,
+    /// The time on its clock at the start of this run, and the first tick.
+    resumed: Duration,
+    first_tick: Option<u64>,
+    /// The time and the revision of the last proposal, until its outcome is known.
+    proposed: Option<(Duration, i64)>,
+    save: SaveSchedule,
+    save_at: Option<Duration>,
+}
+
+impl Scheduled {
+    pub(super) fn new(what: AutoCompaction, saved: Option<&str>, save: SaveSchedule) -> Self {
+        let resumed = saved.and_then(|saved| CompactionSchedule::resume(what, saved));
+        let (schedule, resumed) = resumed.unwrap_or((
+            CompactionSchedule::new(what, Duration::ZERO),
+            Duration::ZERO,
+        ));
+        let save_at = Some(resumed + Duration::from_secs(1));
+        Self {
+            schedule,
+            resumed,
+            first_tick: None,
+            proposed: None,
+            save,
+            save_at,
+        }
+    }
+
+    fn deadline(&self) -> Option<u64> {
+        let due = self.schedule.next().into_iter().chain(self.save_at).min()?;
+        let ticks = (due.saturating_sub(self.resumed).as_millis() as u64).div_ceil(TICK_MS);
+        Some(self.first_tick.map_or(0, |first| first + ticks))
+    }
+
+    fn tick(&mut self, tick: u64, leads: bool, store: &Store) -> Option<i64> {
+        let uptime = Duration::from_millis((tick - *self.first_tick.get_or_insert(tick)) * TICK_MS);
+        let now = self.resumed + uptime;
+        if let Some((at, to)) = self
+            .proposed
+            .take_if(|(_, to)| *to <= store.compact_revision())
+        {
+            self.schedule.done(at, to);
+        }
+        // A member that is catching up may lack the revisions of its last run.
+        let due =
+            (self.schedule.poll(now, store.revision(), leads)).filter(|to| *to <= store.revision());
+        self.proposed = due.map(|to| (now, to)).or(self.proposed);
+        if self.save_at.is_some_and(|at| at <= now) {
+            let saved = self.schedule.save(now).map(&self.save);
+            self.save_at = saved.map(|()| now + uptime.min(SAVE_PAUSE_MAX));
+        }
+        let to = due.filter(|to| *to > store.compact_revision())?;
+        tracing::info!(
+            revision = to,
+            "compacting history according to --auto-compaction-retention"
+        );
+        Some(to)
+    }
+}
+
 /// Decides when to compact, in the ticks of a state machine. If a proposal is lost, later writes lead to another one.
 #[derive(Default)]
 pub(super) struct Trimmer {
@@ -211,6 +298,8 @@ pub(super) struct Trimmer {
     /// The first tick of a round that is not urgent.
     lazy_from: u64,
     search: Option<Search>,
+    /// It counts only without a [`Retention`].
+    pub(super) scheduled: Option<Box<Scheduled>>,
 }
 
 impl Trimmer {
@@ -218,7 +307,7 @@ impl Trimmer {
     #[inline]
     pub(super) fn deadline(&self, store: &Store, events: &dyn EventSink) -> Option<u64> {
         match store.retention() {
-            Retention::All => None,
+            Retention::All => self.scheduled.as_ref()?.deadline(),
             _ if self.search.is_some() => Some(0),
             _ if self.added == 0 => None,
             Retention::Revisions(kept) => has_surplus(store, kept, self.added).then_some(0),
@@ -243,8 +332,8 @@ impl Trimmer {
             (self.added, self.lazy_from) = (0, now + LAZY_TICKS);
         }
         let floor = match store.retention() {
+            Retention::All => self.scheduled.as_mut()?.tick(now, leads, store)?,
             _ if !leads => return None,
-            Retention::All => return None,
             Retention::Revisions(_) if is_made(Mistake::BytesCutIntoRevisions) => store.revision(),
             Retention::Revisions(kept) => store.revision() - kept,
             Retention::Bytes(bytes) => {

@@ -65,6 +65,34 @@ impl CompactionSchedule {
         schedule
     }
 
+    /// The schedule as one line of numbers, with the time `now` on its clock. None unless it has to outlast a restart.
+    pub(crate) fn save(&self, now: Duration) -> Option<String> {
+        let AutoCompaction::Periodic(period) = self.what else {
+            return None;
+        };
+        let times = [period, now, self.next, self.compacted_at, self.wait]
+            .map(|time| time.as_millis().to_string());
+        let samples = self.samples.iter().map(i64::to_string);
+        Some(Vec::from_iter(times.into_iter().chain(samples)).join(" "))
+    }
+
+    /// Continues a saved schedule, and returns the time on its clock. None if it had another period.
+    pub(crate) fn resume(what: AutoCompaction, saved: &str) -> Option<(Self, Duration)> {
+        let mut words = saved.split(' ');
+        let mut time = || Some(Duration::from_millis(words.next()?.parse().ok()?));
+        let (period, now) = (time()?, time()?);
+        let schedule = Self {
+            what,
+            next: time()?,
+            last: 0,
+            compacted_at: time()?.min(now),
+            wait: time()?,
+            samples: words.map(|word| word.parse().ok()).collect::<Option<_>>()?,
+        };
+        matches!(what, AutoCompaction::Periodic(own) if own.as_millis() == period.as_millis())
+            .then_some((schedule, now))
+    }
+
     /// When to poll next; none for a schedule that is off.
     #[must_use]
     pub fn next(&self) -> Option<Duration> {
@@ -149,6 +177,24 @@ mod tests {
 
         let three_hours = run(AutoCompaction::Periodic(3 * HOUR), 6 * HOUR, always);
         assert_eq!(three_hours, [(180, 1), (240, 55), (300, 115), (360, 175)]);
+    }
+
+    #[test]
+    fn saved_schedule_continues_as_if_the_member_had_not_stopped() {
+        let what = AutoCompaction::Periodic(HOUR);
+        let (mut schedule, mut compacted) =
+            (CompactionSchedule::new(what, Duration::ZERO), Vec::new());
+        for minute in 0..=180 {
+            let saved = schedule.save(MINUTE * minute).unwrap();
+            assert!(CompactionSchedule::resume(AutoCompaction::Periodic(MINUTE), &saved).is_none());
+            let now;
+            (schedule, now) = CompactionSchedule::resume(what, &saved).unwrap();
+            if let Some(to) = schedule.poll(now, i64::from(minute) + 1, true) {
+                compacted.push((u64::from(minute), to));
+                schedule.done(now, to);
+            }
+        }
+        assert_eq!(compacted, run(what, 3 * HOUR, |_| true));
     }
 
     #[test]

@@ -119,8 +119,9 @@ fn move_aside(vfs: &SharedVfs, dir: &Path, leaving: Leaving) -> Result<(), NodeE
 
 /// Whether a name in a data directory belongs to one membership. Certificates, the lock and an operator's files stay in place.
 fn is_of_member(name: &str) -> bool {
-    const NAMES: [&str; 13] = [
+    const NAMES: [&str; 14] = [
         "AGES",
+        "COMPACTION",
         "EVENTS",
         "EVENTS.old",
         "HISTORY",

@@ -1,16 +1,16 @@
 //! The thread that looks after all keyspaces of a member: it reads the clock, asks `flotilla_keyspace::upkeep` what is due, and
 //! proposes it. It sleeps until the first deadline, or until it is told that something changed; a keyspace without other members,
-//! quota, alarm or schedule has no deadline.
+//! quota or alarm has no deadline.
 #![expect(
     clippy::disallowed_methods,
     reason = "this is where the time comes from; what it leads to is an entry of the log"
 )]
 
-mod compaction;
 mod consul;
 mod library;
 mod quota;
 mod repair;
+pub(crate) mod schedules;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -33,11 +33,12 @@ use super::replica::GroupReplica;
 use flotilla_engine::Engine;
 use flotilla_keyspace::Replica;
 use flotilla_keyspace::lease::Lessor;
-use flotilla_keyspace::mvcc::{CommandOutput, Store};
-use flotilla_keyspace::upkeep::{AutoCompaction, CompactionSchedule, QuotaWatch, Rebuild};
+use flotilla_keyspace::mvcc::{CommandOutput, SaveSchedule, Store};
+use flotilla_keyspace::upkeep::{AutoCompaction, QuotaWatch, Rebuild};
 use flotilla_proto::command::{Command, KeyspaceKind, command::Op};
 use library::InFlight;
 use repair::News;
+use schedules::Schedules;
 
 /// How long an outcome is waited for: longer than the host takes to give up what it passes on to a leader. A command that was
 /// accepted just before the disk was full has its outcome when there is space.
@@ -87,15 +88,17 @@ enum Told {
     Joined(GroupId, Box<Rounds>),
     /// Something of a keyspace has changed.
     Changed(GroupId),
+    /// A keyspace has a newer compaction schedule.
+    Schedule(GroupId, String),
     Stop,
 }
 
 impl Upkeep {
-    pub(super) fn start() -> io::Result<Self> {
+    pub(super) fn start(schedules: Schedules) -> io::Result<Self> {
         let (told, received) = channel();
         let thread = std::thread::Builder::new()
             .name("flotilla-upkeep".to_owned())
-            .spawn(move || run(&received))?;
+            .spawn(move || run(&received, schedules))?;
         Ok(Self {
             told,
             thread: Mutex::new(Some(thread)),
@@ -103,20 +106,14 @@ impl Upkeep {
     }
 
     /// Looks after a keyspace from now on.
-    pub(super) fn look_after(&self, config: &UpkeepConfig, parts: Parts) {
+    pub(super) fn look_after(&self, parts: Parts) {
         let group = parts.replica.group;
         parts.quota.on_refusal(self.changed(group));
         parts.store.on_upkeep_wanted(self.changed(group));
         // That of the default keyspace tells others too, and was set before.
         parts.store.on_members_changed(self.changed(group));
-        let auto_compaction = match parts.kind {
-            KeyspaceKind::Etcd => config.auto_compaction,
-            // It keeps no history.
-            KeyspaceKind::Consul | KeyspaceKind::Map => AutoCompaction::Off,
-        };
         let rounds = Rounds {
             begun: Instant::now(),
-            compaction: CompactionSchedule::new(auto_compaction, Duration::ZERO),
             quota_watch: QuotaWatch::default(),
             quarantined: false,
             rebuild: Rebuild::default(),
@@ -142,6 +139,11 @@ impl Upkeep {
         })
     }
 
+    pub(super) fn save_schedule(&self, group: GroupId) -> SaveSchedule {
+        let told = self.told.clone();
+        Box::new(move |line| drop(told.send(Told::Schedule(group, line))))
+    }
+
     /// Lets it begin nothing more.
     pub(super) fn stop(&self) {
         self.tell(Told::Stop);
@@ -162,7 +164,8 @@ impl Upkeep {
 }
 
 /// Looks at each keyspace when it is due.
-fn run(received: &Receiver<Told>) {
+fn run(received: &Receiver<Told>, mut schedules: Schedules) {
+    let mut saved_at = None::<Instant>;
     let mut all = BTreeMap::<GroupId, (Box<Rounds>, Option<Instant>)>::new();
     let mut queue = BTreeSet::<(Instant, GroupId)>::new();
     loop {
@@ -177,6 +180,15 @@ fn run(received: &Receiver<Told>) {
                 group
             }
             (Ok(Told::Changed(group)), _) => group,
+            (Ok(Told::Schedule(group, line)), _) => {
+                schedules.lines.insert(group, line);
+                // The keyspaces report together. The lines of the later ones go with the next write.
+                if saved_at.is_none_or(|at| at.elapsed() >= PAUSE_MAX) {
+                    schedules.write();
+                    saved_at = Some(Instant::now());
+                }
+                continue;
+            }
             (Err(RecvTimeoutError::Timeout), Some((_, group))) => group,
             (Ok(Told::Stop) | Err(_), _) => return,
         };
@@ -207,7 +219,6 @@ fn run(received: &Receiver<Told>) {
 /// What is looked at in each round.
 struct Rounds {
     begun: Instant,
-    compaction: CompactionSchedule,
     quota_watch: QuotaWatch,
     /// Whether this member's data is known to be wrong, as it was when last looked at.
     quarantined: bool,
@@ -220,27 +231,22 @@ struct Rounds {
     discard: InFlight,
     expiry: InFlight,
     locked_without_leader: Option<std::time::Instant>,
-    proposals: Asking<Op, Result<CommandOutput, HostError>>,
+    proposals: Asking<Result<CommandOutput, HostError>>,
     parts: Parts,
 }
 
 impl Rounds {
     /// Does what is due, and says how long nothing will be unless something changes; none for ever.
     fn look(&mut self) -> Option<Duration> {
-        // Of others that were late the state tells the next look.
-        if let Some((Op::Compact(request), outcome)) = self.proposals.take_late() {
-            self.compacted(request.revision, outcome);
-        }
+        // The state shows what a late proposal has done.
+        self.proposals.drop_late();
         let of_library = [self.discard_abandoned_lock(), self.expire_keys()];
         self.watch_quota();
         self.look_after_datacenter();
         self.compare_states();
         self.watch_quarantine();
         self.rebuild();
-        self.compact();
-        let now = self.begun.elapsed();
-        let due = self.compaction.next().map(|due| due.saturating_sub(now));
-        let pauses = due.into_iter().chain(self.polls().then_some(PAUSE_MAX));
+        let pauses = self.polls().then_some(PAUSE_MAX).into_iter();
         let has_agents = self.parts.lessor.agents().has_agents();
         let pauses = pauses.chain(has_agents.then_some(PAUSE_WITH_AGENTS));
         let pauses = pauses.chain(of_library.into_iter().flatten());
@@ -279,8 +285,8 @@ impl Rounds {
     /// Waits for the outcome for a while. While an earlier one is missing nothing is proposed.
     fn propose(&mut self, op: Op) -> Result<CommandOutput, HostError> {
         let replica = &self.parts.replica;
-        let outcome = self.proposals.ask(op, |op, sender| {
-            let op = Some(op.clone());
+        let outcome = self.proposals.ask(|sender| {
+            let op = Some(op);
             // Who does not wait any more looks for a late one.
             let reply = Box::new(move |output| drop(sender.send(output)));
             replica.propose(Command { op }.encode_to_vec().into(), reply);

@@ -1,6 +1,7 @@
 //! Checks of the repository itself: `cargo test --workspace --test repo`.
 #![expect(clippy::unwrap_used, reason = "a failed expectation is a failed test")]
 
+mod boundaries;
 mod circles;
 mod generated;
 mod limits;

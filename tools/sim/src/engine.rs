@@ -7,14 +7,14 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use flotilla_engine::expiry::IntervalsOf;
+use flotilla_engine::expiry::{FloorOf, IntervalsOf};
 use flotilla_engine::lsm::{FlushObserver, LsmEngine, LsmOptions};
 use flotilla_engine::memory::MemoryEngine;
-use flotilla_engine::{Engine, EngineBatch, EngineError, Mark, Snapshot};
+use flotilla_engine::{Encoded, Engine, EngineBatch, EngineError, Mark, Snapshot, Staged};
 use multiraft::{Task, Tasks};
 use raft_log::vfs::SimFs;
 use raft_log::vfs::sim::{CrashKind, Rng};
@@ -33,7 +33,11 @@ const OPEN_OPS: u64 = 12;
 
 /// A member's engine. A clone is another handle on the same engine.
 #[derive(Clone)]
-pub struct SimEngine(Kind);
+pub struct SimEngine(
+    Kind,
+    /// Present if the world decides when a flush ends. It is set while a request waits for that.
+    Option<Arc<AtomicBool>>,
+);
 
 #[derive(Clone)]
 enum Kind {
@@ -87,12 +91,29 @@ impl SimEngine {
 
     /// An empty engine in memory.
     pub(super) fn memory() -> Self {
-        Self(Kind::Memory(MemoryEngine::new()))
+        Self(Kind::Memory(MemoryEngine::new()), None)
     }
 
     /// An empty real engine, with options so small that a short run flushes and merges.
     pub(super) fn lsm(seed: u64) -> Self {
         Lsm::create(&Arc::new(Driver::new(seed))).into()
+    }
+
+    /// A handle whose flushes take time: it only notes requests, until [`Self::complete_persist`].
+    pub(super) fn deferring(&self) -> Self {
+        Self(self.0.clone(), Some(Arc::default()))
+    }
+
+    /// Whether such a handle was asked for a flush since the last call.
+    pub(super) fn take_request(&self) -> bool {
+        (self.1.as_ref()).is_some_and(|is_asked| is_asked.swap(false, Ordering::Relaxed))
+    }
+
+    fn after_write(&self) -> Result<(), EngineError> {
+        match &self.0 {
+            Kind::Memory(_) => Ok(()),
+            Kind::Lsm(lsm) => lsm.work(),
+        }
     }
 
     /// An empty engine of the same kind.
@@ -114,7 +135,7 @@ impl SimEngine {
     /// Crashes, and returns the engine of the next process. The engine in memory keeps the oldest `keep` of its unpersisted batches.
     pub(super) fn crash(&self, kind: CrashKind, keep: usize) -> Self {
         match &self.0 {
-            Kind::Memory(memory) => Self(Kind::Memory(memory.crash(keep))),
+            Kind::Memory(memory) => Self(Kind::Memory(memory.crash(keep)), None),
             Kind::Lsm(lsm) => lsm.crash(kind).into(),
         }
     }
@@ -132,7 +153,7 @@ impl SimEngine {
         let Kind::Lsm(lsm) = &self.0 else {
             return self.persist();
         };
-        self.request_persist()?;
+        self.inner().request_persist()?;
         let marks = self.marks();
         let is_durable = |mark: &Mark| self.durable_index(mark.group) == mark.index;
         for _ in 0..STEPS_MAX {
@@ -161,7 +182,7 @@ impl SimEngine {
 
 impl From<Lsm> for SimEngine {
     fn from(lsm: Lsm) -> Self {
-        Self(Kind::Lsm(Arc::new(lsm)))
+        Self(Kind::Lsm(Arc::new(lsm)), None)
     }
 }
 
@@ -297,22 +318,52 @@ impl Lsm {
 impl Engine for SimEngine {
     fn write(&self, batch: EngineBatch) -> Result<(), EngineError> {
         self.inner().write(batch)?;
-        match &self.0 {
-            Kind::Memory(_) => Ok(()),
-            Kind::Lsm(lsm) => lsm.work(),
-        }
+        self.after_write()
     }
 
-    fn stage(&self) -> Option<Box<dyn flotilla_engine::Staged>> {
+    fn write_encoded(&self, changes: Encoded, mark: Option<Mark>) -> Result<(), EngineError> {
+        self.inner().write_encoded(changes, mark)?;
+        self.after_write()
+    }
+
+    fn stage(&self) -> Option<Box<dyn Staged>> {
         self.inner().stage()
+    }
+
+    fn try_persist(&self) -> Result<(), EngineError> {
+        self.inner().try_persist()
+    }
+
+    fn is_saturated(&self) -> bool {
+        self.inner().is_saturated()
+    }
+
+    fn is_behind(&self) -> bool {
+        self.inner().is_behind()
+    }
+
+    fn tombstones(&self, from: &[u8], to: &[u8]) -> u64 {
+        self.inner().tombstones(from, to)
     }
 
     fn expire_intervals_by(&self, floor_of: IntervalsOf) -> bool {
         self.inner().expire_intervals_by(floor_of)
     }
 
+    fn expire_by(&self, floor_of: FloorOf) -> bool {
+        self.inner().expire_by(floor_of)
+    }
+
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         self.inner().get(key)
+    }
+
+    fn get_with(&self, key: &[u8], see: &mut dyn FnMut(&[u8])) -> Result<bool, EngineError> {
+        self.inner().get_with(key, see)
+    }
+
+    fn get_long(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        self.inner().get_long(key)
     }
 
     fn snapshot(&self) -> Arc<dyn Snapshot> {
@@ -328,7 +379,11 @@ impl Engine for SimEngine {
     }
 
     fn request_persist(&self) -> Result<(), EngineError> {
-        self.inner().request_persist()
+        let Some(is_asked) = &self.1 else {
+            return self.inner().request_persist();
+        };
+        is_asked.store(true, Ordering::Relaxed);
+        Ok(())
     }
 
     fn persist(&self) -> Result<(), EngineError> {
@@ -369,6 +424,34 @@ impl Engine for SimEngine {
 
     fn out_of_space(&self) -> bool {
         self.inner().out_of_space()
+    }
+
+    fn room_for_writes(&self) -> Option<u64> {
+        self.inner().room_for_writes()
+    }
+
+    fn room_for_deletes(&self) -> Option<u64> {
+        self.inner().room_for_deletes()
+    }
+
+    fn watch_space(&self, is_log_blocked: bool) {
+        self.inner().watch_space(is_log_blocked);
+    }
+
+    fn correct_pages(&self) {
+        self.inner().correct_pages();
+    }
+
+    fn compress_tables(&self) {
+        self.inner().compress_tables();
+    }
+
+    fn set_quota(&self, bytes: u64) {
+        self.inner().set_quota(bytes);
+    }
+
+    fn damage(&self) -> Option<String> {
+        self.inner().damage()
     }
 
     fn begin_close(&self) {

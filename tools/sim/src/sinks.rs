@@ -269,6 +269,14 @@ impl SnapshotState for Observed {
         Ok(done)
     }
 
+    fn cut_for_stores(&self) -> Option<Box<dyn Cut>> {
+        self.inner.cut_for_stores()
+    }
+
+    fn entry_for_stores(&self, payload: &mut Bytes) {
+        self.inner.entry_for_stores(payload);
+    }
+
     fn install_waits(&self) -> bool {
         self.inner.install_waits()
     }
@@ -322,6 +330,22 @@ impl StateMachine for Observed {
 
     fn pause(&mut self) -> Option<raft_node::Pause> {
         self.inner.pause()
+    }
+
+    fn space_needed(&self) -> u64 {
+        self.inner.space_needed()
+    }
+
+    fn abandon(&mut self) -> Option<CommandOutput> {
+        self.inner.abandon()
+    }
+
+    fn roll_back(&mut self, error: &ApplyError, entries: &[Entry]) -> Option<CommandOutput> {
+        self.inner.roll_back(error, entries)
+    }
+
+    fn take_failure(&mut self) -> Option<ApplyError> {
+        self.inner.take_failure()
     }
 
     fn preview(&mut self, entries: &[Entry]) -> bool {

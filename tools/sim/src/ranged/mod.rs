@@ -3,7 +3,7 @@
 //! A store runs the product's own code: the host, log and snapshots on a simulated disk, a storage engine, and the node's `Ranges`. All stores
 //! hold the map. There is no default keyspace, so the members of the cluster never change. Time is counted in milliseconds.
 //!
-//! - `settings`: the choices of a seed. - `store`, `runtime`, `engine`: one process, its tasks, and its engine.
+//! - `settings`: the choices of a seed. - `store`, `runtime`: one process, and its tasks.
 //! - `world`: the queue of events. - `post`, `transfers`: messages and snapshots on the network.
 //! - `workload`: clients. - `operator`: splits, moves and the like. - `faults`: the trouble, and when it comes.
 //! - `history`: the checkers *order*, *bank* and *requests*. - `votes`: one vote and one leader in a term. - `rest`: the state in the end.
@@ -21,7 +21,6 @@
 mod corruption;
 #[cfg(test)]
 mod cuts;
-mod engine;
 mod faults;
 mod feeds;
 #[cfg(test)]

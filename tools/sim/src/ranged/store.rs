@@ -20,7 +20,6 @@ use raft_log::{GroupId, Index, IoMode, Log, LogOptions, NodeId, StoreId};
 use raft_node::core::{Config, Membership};
 use raft_node::driver::{Group, GroupConfig, bootstrap};
 
-use super::engine::SlowEngine;
 use super::post::Wire;
 use super::runtime::{Clock, Executor};
 use super::settings::{ELECTION_TICKS, HEARTBEAT_TICKS, Settings, id_of};
@@ -59,7 +58,7 @@ pub(super) struct Process {
     pub(super) handle: HostHandle<KvStateMachine>,
     pub(super) ranges: Ranges,
     pub(super) disk: Disk,
-    pub(super) engine: Arc<SlowEngine>,
+    pub(super) engine: Arc<SimEngine>,
     pub(super) wire: Wire,
     /// The reason that the product gave for stopping.
     pub(super) failure: Shared<Option<String>>,
@@ -209,7 +208,7 @@ impl Store {
         if rebuilds {
             self.engine = self.engine.emptied();
         }
-        let engine = Arc::new(SlowEngine::new(self.engine.clone()));
+        let engine = Arc::new(self.engine.deferring());
         let failure = Shared::default();
         let seed = self.rng.next_u64();
         let executor = Executor::new(clock, self.rng.split());

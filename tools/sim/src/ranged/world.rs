@@ -264,7 +264,7 @@ impl World {
             }
             Event::Flushed(store, boot) => {
                 if let Some(process) = self.process_of(store, boot) {
-                    let completed = process.engine.complete_request();
+                    let completed = process.engine.complete_persist();
                     completed.expect("the engine is in use");
                 }
             }

@@ -13,7 +13,7 @@ use raft_node::driver::OpenError;
 use raft_log::snapshot::SnapshotError;
 use raft_node::ApplyError;
 
-use super::identity::IdentityError;
+use crate::files::identity::IdentityError;
 use flotilla_engine::{EngineError, Trouble};
 
 /// Why a node does not start or stop.

@@ -13,82 +13,24 @@
 //! The links to other members come last: `Node::connect`, with the default feature `net`. It opens no socket itself; the binary
 //! does. Without the feature a node runs a member that is alone, and brings neither tokio nor TLS.
 
-mod asking;
 #[doc(hidden)]
 pub mod backup;
-mod calls;
-mod checks;
-mod clock;
-mod config;
-mod datacenter;
-mod directory;
-mod engine;
 mod error;
-#[cfg(feature = "net")]
-#[doc(hidden)]
-pub mod forming;
+mod files;
 pub mod health;
-mod history;
-mod identity;
-mod initial;
-mod initial_check;
-mod keeping;
-mod keyspace;
-#[cfg(test)]
-#[cfg(feature = "net")]
-mod keyspace_crashes;
 mod keyspaces;
-mod large;
-mod leadership;
-#[cfg(feature = "net")]
-mod leaving;
-mod levels;
-mod memory_limit;
+mod membership;
 #[cfg(feature = "net")]
 mod net;
 #[cfg(not(feature = "net"))]
-#[path = "alone.rs"]
+#[path = "net/alone.rs"]
 mod net;
-mod options;
-mod overlay;
-mod owner;
-mod pacer;
-mod peers;
-mod publish;
-mod quorum;
-mod quota;
 pub mod ranged;
-mod recover;
-mod refusals;
-mod repair;
-mod replica;
-#[cfg(test)]
-#[cfg(feature = "net")]
-mod restarts;
-mod restore;
-#[doc(hidden)]
-pub mod restored_name;
-mod rests;
-mod roster;
-mod running;
-#[doc(hidden)]
-pub mod salvage;
+mod recovery;
 mod sharding;
-mod snapshots;
-mod start;
-mod sync_times;
-#[doc(hidden)]
-pub mod testing;
-mod text;
-mod unfinished;
+mod startup;
+mod support;
 mod upkeep;
-mod uploads;
-mod vacancy;
-mod view;
-#[doc(hidden)]
-pub mod wait;
-pub mod words;
-mod write_ahead;
 
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::SystemTime;
@@ -99,45 +41,59 @@ use raft_log::snapshot::SnapshotStore;
 use raft_log::vfs::{RealFs, VfsLock};
 use tracing::debug;
 
-use calls::NodeCalls;
 use flotilla_engine::Engine;
 use flotilla_keyspace::mvcc::{self, KvStateMachine, Retention};
 use health::{Events, Health, Monitor};
-use keyspace::NodeContext;
-use roster::Roster;
-use running::Running;
+use keyspaces::keyspace::NodeContext;
+use keyspaces::reconciler::Event;
+use membership::calls::NodeCalls;
+use membership::roster::Roster;
+use startup::running::Running;
 
-pub use datacenter::{NameTaken, claim};
-pub use flotilla_proto::command::KeyspaceKind;
-
-pub use config::{ChangeRules, DATA_GROUP, NodeConfig, Observers};
-pub use engine::survey;
-pub use error::NodeError;
-pub use identity::{FORMAT_VERSION, Identity, IdentityError, random_id};
-pub use initial::{InitialCluster, InitialState};
-pub use keyspace::Keyspace;
 #[doc(hidden)]
-pub use keyspaces::cluster_of;
-pub use keyspaces::{Front, Serve, WantedKeyspace};
-pub use levels::Level;
-pub use memory_limit::{is_memory_exhausted, memory_limit};
-pub use options::NodeOptions;
-pub use peers::{PeerBook, known_members};
+pub use backup::restored_name;
+pub use flotilla_proto::command::KeyspaceKind;
+pub use keyspaces::datacenter::{NameTaken, claim};
+#[cfg(feature = "net")]
+#[doc(hidden)]
+pub use membership::forming;
+#[doc(hidden)]
+pub use recovery::salvage;
+#[doc(hidden)]
+pub use support::testing;
+#[doc(hidden)]
+pub use support::wait;
+pub use support::words;
+
+pub use error::NodeError;
+pub use files::engine::survey;
+pub use files::identity::{FORMAT_VERSION, Identity, IdentityError};
+#[doc(hidden)]
+pub use files::unfinished::{read as unfinished_restore, remove as end_restore};
+pub use keyspaces::keyspace::Keyspace;
+#[doc(hidden)]
+pub use keyspaces::reconciler::cluster_of;
+pub use keyspaces::reconciler::{Front, Serve, WantedKeyspace};
+pub use keyspaces::replica::GroupReplica;
+pub use keyspaces::view::NodeView;
+pub use membership::initial::{InitialCluster, InitialState};
+pub use membership::levels::Level;
+pub use membership::peers::{PeerBook, known_members};
+pub use membership::refusals::refusal;
 pub use ranged::Ranges;
-pub use recover::{
+pub use recovery::recover::{
     RecoverOptions, RecoveredGroup, Recovery, pending as pending_recovery, recover, recover_with,
 };
-pub use refusals::refusal;
-pub use replica::GroupReplica;
-pub use restore::{OpenBackup, RestoreOptions, restore_backup};
+pub use recovery::restore::{OpenBackup, RestoreOptions, restore_backup};
 #[doc(hidden)]
-pub use restore::{
+pub use recovery::restore::{
     RestoredKeyspace, WriteKeyspace, WriteRestored, check_restore, restore_from, restore_keyspaces,
 };
-#[doc(hidden)]
-pub use unfinished::{read as unfinished_restore, remove as end_restore};
+pub use startup::config::{ChangeRules, DATA_GROUP, NodeConfig, Observers};
+pub use startup::memory_limit::{is_memory_exhausted, memory_limit};
+pub use startup::options::NodeOptions;
+pub use support::random::random_id;
 pub use upkeep::UpkeepConfig;
-pub use view::NodeView;
 
 /// A node that runs. Front ends use the parts; [`Node::stop`] ends it. So does dropping it, which tells nobody of failures: either
 /// way its threads have ended then, and the data directory can be opened again, also by this process.
@@ -168,10 +124,7 @@ pub struct Node {
     events: Arc<Events>,
     calls: Arc<NodeCalls>,
     /// The way to the thread that keeps the other keyspaces, until that runs.
-    others: (
-        mpsc::Sender<keyspaces::Event>,
-        Option<mpsc::Receiver<keyspaces::Event>>,
-    ),
+    others: (mpsc::Sender<Event>, Option<mpsc::Receiver<Event>>),
     /// The last to go.
     _lock: Box<dyn VfsLock>,
 }
@@ -209,12 +162,12 @@ impl Node {
         match attempt(|_| ()) {
             // The failed read has marked its table as suspect, so the next attempt rebuilds the engine, or corrects the page.
             Err(error) if error.engine_damage().is_some() => {
-                attempt(|options| options.corrects_pages = true).map_err(engine::not_rebuilt)
+                attempt(|options| options.corrects_pages = true).map_err(files::engine::not_rebuilt)
             }
             Err(error)
                 if error.is_full_disk()
                     && options.writes_real_files()
-                    && directory::reserve(&RealFs::new(), &config.data_dir).is_some() =>
+                    && files::directory::reserve(&RealFs::new(), &config.data_dir).is_some() =>
             {
                 attempt(|options| options.releases_reserve = true)
             }

@@ -5,7 +5,7 @@
 //! must have been sent the whole history of these keys, in order and once, with every acknowledged write at its revision.
 //!
 //! Changes of the members wait for etcd's five seconds of health between two of them. What a crash within a change leaves is tested without
-//! processes, in `kv-server/node/src/change_crashes.rs` and `keyspace_crashes.rs`.
+//! processes, in `kv-server/node/src/net/change_crashes.rs` and `keyspaces/keyspace_crashes.rs`.
 #![expect(
     clippy::unwrap_used,
     reason = "a failed expectation of a test harness is a failed test"

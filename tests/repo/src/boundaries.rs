@@ -34,8 +34,8 @@ fn naming_ranges(src: &str) -> BTreeSet<String> {
             "::ranged",
             "mvcc::range",
             " range::{",
-            "::Ranges",
-            ".ranges()",
+            "crate::Ranges",
+            "node.ranges()",
         ];
         code.any(|line| paths.iter().any(|path| line.contains(path)))
     };

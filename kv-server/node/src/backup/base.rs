@@ -5,7 +5,7 @@ use std::io::{self, BufWriter, Write};
 use bytes::Bytes;
 
 use super::{Backups, CallError, Result, Sink, record, unavailable};
-use crate::wait::block_on;
+use crate::support::wait::block_on;
 use flotilla_proto::backup::record::Is;
 use flotilla_proto::backup::{Keyspace, Kind, Position};
 

@@ -6,13 +6,13 @@ use raft_log::GroupId;
 use raft_log::sort::ColdSort;
 
 use super::{Backups, CallError, Result, sleep, unavailable};
-use crate::clock::today;
-use crate::config::DATA_GROUP;
 use crate::health::backups::DEFAULT;
-use crate::levels::Level;
+use crate::membership::levels::Level;
+use crate::membership::roster::Roster;
 use crate::ranged::CutError;
-use crate::roster::Roster;
-use crate::wait::block_on;
+use crate::startup::config::DATA_GROUP;
+use crate::support::clock::today;
+use crate::support::wait::block_on;
 use flotilla_proto::backup::{Cut, Keyspace, Kind, Member, Position};
 use flotilla_proto::command::KeyspaceKind;
 
@@ -63,7 +63,7 @@ impl Backups {
             keyspaces,
             level: Level::NEWEST.0,
             unfinished: self.context.unfinished.clone().filter(|_| is_unfinished),
-            retention: crate::history::to_archive(self.context.saved_retention),
+            retention: crate::files::history::to_archive(self.context.saved_retention),
         })
     }
 

@@ -6,6 +6,8 @@
 mod base;
 mod cut;
 mod restore;
+#[doc(hidden)]
+pub mod restored_name;
 mod tail;
 
 use std::fmt;
@@ -17,13 +19,13 @@ use multiraft::store_members::is_store;
 use multiraft::{HostError, HostHandle, Reply};
 use raft_log::GroupId;
 
-use crate::config::DATA_GROUP;
 use crate::health::backups::{DEFAULT, label, ranged_label};
-use crate::keyspace::NodeContext;
-use crate::keyspaces::Hosted;
-use crate::peers::PeerBook;
-use crate::testing::{Bug, bug};
-use crate::wait::block_within;
+use crate::keyspaces::keyspace::NodeContext;
+use crate::keyspaces::reconciler::Hosted;
+use crate::membership::peers::PeerBook;
+use crate::startup::config::DATA_GROUP;
+use crate::support::testing::{Bug, bug};
+use crate::support::wait::block_within;
 use crate::{Node, Ranges};
 use flotilla_keyspace::mvcc::{KvStateMachine, Store};
 use flotilla_keyspace::ranged::RangedError;

@@ -9,10 +9,10 @@ use raft_log::{EntryKind, GroupId, Index, Term};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Backups, CallError, Result, Sink, record, unavailable};
-use crate::clock::now;
-use crate::config::DATA_GROUP;
-use crate::roster::Roster;
-use crate::wait::block_on;
+use crate::membership::roster::Roster;
+use crate::startup::config::DATA_GROUP;
+use crate::support::clock::now;
+use crate::support::wait::block_on;
 use flotilla_keyspace::ranged::{RangedError, RangedKeyspaces};
 use flotilla_keyspace::replay::without_token;
 use flotilla_proto::backup::record::Is;

@@ -16,7 +16,7 @@ use super::events::Event;
 use super::report::BackupTime;
 use super::sample::Sample;
 use super::sentences::{listed, spell};
-use crate::clock::today;
+use crate::support::clock::today;
 
 /// The kind of the event that records a backup.
 pub(super) const EVENT: &str = "backup";

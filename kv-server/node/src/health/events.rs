@@ -13,7 +13,7 @@ use std::time::{Duration, SystemTime};
 use raft_log::vfs::{OpenMode, SharedVfs, VfsFile};
 
 use super::backups::{self, Backups};
-use crate::clock::today;
+use crate::support::clock::today;
 
 /// Events in memory.
 const KEPT: usize = 1_000;

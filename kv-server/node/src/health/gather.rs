@@ -11,14 +11,14 @@ use super::monitor::lock;
 use super::redundancy::{Census, Redundancy};
 use super::report::Report;
 use super::{BadLink, Figures, KeyspaceSample, MemberSample, Sample};
-use crate::clock::now;
-use crate::config::{CATCH_UP_ENTRIES, DATA_GROUP};
-use crate::keyspace::{Keyspace as Parts, NodeContext};
-use crate::keyspaces::Hosted;
-use crate::peers::PeerBook;
-use crate::quorum::KeyspaceQuorums;
-use crate::roster::Roster;
+use crate::health::quorum::KeyspaceQuorums;
+use crate::keyspaces::keyspace::{Keyspace as Parts, NodeContext};
+use crate::keyspaces::reconciler::Hosted;
+use crate::membership::peers::PeerBook;
+use crate::membership::roster::Roster;
 use crate::sharding::{Sharding, Summary};
+use crate::startup::config::{CATCH_UP_ENTRIES, DATA_GROUP};
+use crate::support::clock::now;
 use flotilla_keyspace::durations::Durations;
 use flotilla_keyspace::mvcc::{KvStateMachine, MAP_NAME};
 use flotilla_keyspace::{FIRST_RANGE, MAP_GROUP};
@@ -33,7 +33,7 @@ const LEADERLESS_MAX: usize = 4;
 /// How long things take, as those that do them tell.
 #[derive(Default)]
 pub(crate) struct Counters {
-    pub(crate) last_syncs: crate::sync_times::SyncTimes,
+    pub(crate) last_syncs: crate::health::sync_times::SyncTimes,
     pub(crate) syncs: Durations,
     pub(crate) flushes: Durations,
     pub(super) puts: Arc<Durations>,

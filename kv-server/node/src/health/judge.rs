@@ -60,7 +60,7 @@ impl Memory {
         for member in &sample.members {
             let has_all = member
                 .behind
-                .is_some_and(|behind| behind < crate::config::CATCH_UP_ENTRIES);
+                .is_some_and(|behind| behind < crate::startup::config::CATCH_UP_ENTRIES);
             let snapshots = self.caught_up.entry(member.id);
             let snapshots = snapshots.or_insert((member.snapshots_taken, 0));
             if has_all {

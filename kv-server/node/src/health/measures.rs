@@ -17,7 +17,7 @@ const QUARTER: Duration = Duration::from_secs(900);
 const GROWTH: Duration = Duration::from_secs(4 * 3_600);
 const GROWTH_KNOWN: Duration = Duration::from_secs(1_800);
 /// A follower that lacks more entries is behind: what the log keeps for it.
-const BEHIND: u64 = crate::config::CATCH_UP_ENTRIES;
+const BEHIND: u64 = crate::startup::config::CATCH_UP_ENTRIES;
 /// Snapshots in a row that are one too many.
 const SNAPSHOTS: u64 = 3;
 const SPACE_MIN: u64 = 100 << 20;
@@ -301,7 +301,7 @@ pub(super) fn missing_replicas(look: &Look<'_>) -> Vec<Measured> {
 
 pub(super) fn restores(look: &Look<'_>) -> Vec<Measured> {
     let names = look.sample.restoring.iter();
-    let names = names.map(|name| crate::restored_name::shown(name));
+    let names = names.map(|name| crate::backup::restored_name::shown(name));
     names.map(|name| Measured::is(name, true, "")).collect()
 }
 

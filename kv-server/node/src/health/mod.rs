@@ -18,11 +18,13 @@ mod gather;
 mod judge;
 mod measures;
 mod monitor;
+pub(crate) mod quorum;
 mod redundancy;
 mod report;
 mod rules;
 mod sample;
 mod sentences;
+pub(crate) mod sync_times;
 #[cfg(test)]
 mod tests;
 mod verdict;
@@ -131,7 +133,7 @@ impl Alert {
             name: "history-large",
             title: "History takes more space than the data",
             severity: Severity::Warning,
-            since: SystemTime::UNIX_EPOCH + crate::clock::today(),
+            since: SystemTime::UNIX_EPOCH + crate::support::clock::today(),
             subject: String::new(),
             what: format!("the keyspace's old values and its records of changed keys take {history} MiB, and its data takes {data} MiB"),
             effect: "the directory is larger than it needs to be, unless the program reads the past or resumes watches".to_owned(),

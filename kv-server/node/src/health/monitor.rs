@@ -20,7 +20,7 @@ use super::{
     Event, Events, Figures, Health, Judge, Keyspace, KeyspaceSample, Member, Moment, Performance,
     Role, Sample,
 };
-use crate::clock::{now, today};
+use crate::support::clock::{now, today};
 use flotilla_keyspace::durations::{Durations, Spread};
 use raft_log::sort::ColdSort;
 

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use raft_log::{GroupId, NodeId};
 
 use super::sample::MemberSample;
-use crate::quorum::KeyspaceQuorums;
+use crate::health::quorum::KeyspaceQuorums;
 
 /// The state of the groups of one keyspace, or of the range directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -137,7 +137,7 @@ impl Census<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::quorum::Quorum;
+    use crate::health::quorum::Quorum;
 
     /// One letter for the zone of each voter, or a blank for none.
     fn vital(zones: &str, range: &[u64]) -> Vec<String> {

@@ -9,7 +9,7 @@ use raft_log::{GroupId, NodeId};
 use super::backups::BackupSample;
 use super::redundancy::Redundancy;
 use super::report::Report;
-use crate::quorum::RangedCondition;
+use crate::health::quorum::RangedCondition;
 
 /// A moment on two clocks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

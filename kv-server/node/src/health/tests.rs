@@ -7,7 +7,7 @@ use raft_log::{GroupId, NodeId};
 use super::redundancy::Census;
 use super::report::{Report, ToldAlert};
 use super::*;
-use crate::quorum::{KeyspaceQuorums, Quorum};
+use crate::health::quorum::{KeyspaceQuorums, Quorum};
 
 const DATE: Duration = Duration::from_secs(1_766_400_000);
 

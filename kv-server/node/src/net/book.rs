@@ -9,10 +9,10 @@ use raft_log::vfs::SharedVfs;
 use raft_log::{NodeId, StoreId};
 
 use super::join::Joining;
-use crate::identity::IdentityError;
-use crate::levels::Level;
-use crate::peers::{Content, FailureObserver, Joined, Peer, PeerBook, Peers};
-use crate::roster::Roster;
+use crate::files::identity::IdentityError;
+use crate::membership::levels::Level;
+use crate::membership::peers::{Content, FailureObserver, Joined, Peer, PeerBook, Peers};
+use crate::membership::roster::Roster;
 
 impl PeerBook {
     /// Begins the book of a new member of the cluster that it was told of, durably.

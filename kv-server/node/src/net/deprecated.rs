@@ -3,7 +3,7 @@
 use multiraft::transport::StoreGate;
 use raft_log::{NodeId, StoreId};
 
-use crate::peers::PeerBook;
+use crate::membership::peers::PeerBook;
 
 impl StoreGate for PeerBook {
     #[inline]

@@ -6,9 +6,9 @@ use multiraft::transport::{ClusterView, Directory, ListedMember, StoreGate};
 use raft_log::{NodeId, StoreId};
 
 use super::book::other_disk;
-use crate::levels::Level;
-use crate::peers::PeerBook;
-use crate::roster::Roster;
+use crate::membership::levels::Level;
+use crate::membership::peers::PeerBook;
+use crate::membership::roster::Roster;
 use flotilla_keyspace::mvcc::Store;
 
 /// Lists the members as applied state and `PEERS` have them.

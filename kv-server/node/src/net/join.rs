@@ -14,11 +14,12 @@ use raft_log::vfs::SharedVfs;
 use raft_log::{NodeId, StoreId};
 use tracing::{info, warn};
 
-use crate::config::NodeConfig;
 use crate::error::NodeError;
-use crate::identity::{Identity, random_u64};
-use crate::initial::InitialCluster;
-use crate::peers::PeerBook;
+use crate::files::identity::Identity;
+use crate::membership::initial::InitialCluster;
+use crate::membership::peers::PeerBook;
+use crate::startup::config::NodeConfig;
+use crate::support::random::random_u64;
 
 /// How long the others are asked, again and again: they may be about to start, and whoever answers may not have heard of
 /// this member yet.

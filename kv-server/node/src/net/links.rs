@@ -15,11 +15,11 @@ use super::directory::{MemberDirectory, MemberGate};
 use super::membership::{self, Event, MembershipReconciler};
 use super::reports::{Reached, Receiver};
 use crate::Node;
-use crate::config::{DATA_GROUP, election_ticks};
 use crate::error::NodeError;
 use crate::health::Keeper;
-use crate::identity::random_u64;
-use crate::roster::Roster;
+use crate::membership::roster::Roster;
+use crate::startup::config::{DATA_GROUP, election_ticks};
+use crate::support::random::random_u64;
 
 impl Node {
     /// Links this member to the others, which call on `listeners`, and lets it follow the members: also one that is alone,

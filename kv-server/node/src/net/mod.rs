@@ -24,7 +24,7 @@ use multiraft::transport::{Between, Links, Members, QueueLimits, Transport};
 use raft_log::NodeId;
 
 use crate::NodeOptions;
-use crate::calls::{MemberCalls, MemberRequest};
+use crate::membership::calls::{MemberCalls, MemberRequest};
 use membership::{Event, MembershipReconciler};
 
 pub(crate) use join::join;

@@ -10,7 +10,7 @@ use raft_log::sort::ColdSort;
 use raft_log::{NodeId, Term};
 
 use crate::health::listed;
-use crate::words::plain;
+use crate::support::words::plain;
 
 /// How often the reconciler looks where there are other members.
 pub(super) const LOOK_EVERY: Duration = Duration::from_millis(100);

@@ -12,8 +12,8 @@ use std::time::Duration;
 use multiraft::store_members::is_store;
 use raft_log::NodeId;
 
-use crate::config::ChangeRules;
-use crate::roster::{Member, Roster};
+use crate::membership::roster::{Member, Roster};
+use crate::startup::config::ChangeRules;
 use flotilla_keyspace::Error;
 
 /// A member that was not connected for so long does not count as there.

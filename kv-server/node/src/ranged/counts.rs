@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use multiraft::ranged::{Done, No, Refusal, Taken, View as _};
 
-use super::{Ranges, Shared};
+use super::Shared;
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
 use flotilla_keyspace::ranged::RangedCounts;
 use flotilla_keyspace::series::{Series, SeriesSource, Value};
@@ -49,10 +49,9 @@ impl Counts {
     }
 }
 
-impl Ranges {
-    /// Gives the figures for metrics, without a read of the disk. It keeps nothing of the node alive.
-    pub fn counter(&self) -> impl Fn() -> RangedCounts + Send + Sync + use<> {
-        let weak = Arc::downgrade(&self.shared);
+impl Shared {
+    pub(super) fn counter(self: &Arc<Self>) -> impl Fn() -> RangedCounts + Send + Sync + use<> {
+        let weak = Arc::downgrade(self);
         move || {
             weak.upgrade()
                 .map(|ranges| ranges.counts())
@@ -60,11 +59,8 @@ impl Ranges {
         }
     }
 
-    /// The metric that tells whether this member is the timestamp oracle, and those of uploads.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn oracle_series(&self) -> SeriesSource {
-        let weak = Arc::downgrade(&self.shared);
+    pub(super) fn oracle_series(self: &Arc<Self>) -> SeriesSource {
+        let weak = Arc::downgrade(self);
         Box::new(move || {
             let directory = weak.upgrade().and_then(|ranges| ranges.held(MAP_GROUP));
             let series = directory.map(|held| Series { name: "flotilla_ranged_is_oracle", help: "1 if this member leads the range directory, and so allocates timestamps and holds the SQL locks.", value: Value::Gauge(held.ground().place.leads().into()) });
@@ -78,9 +74,7 @@ impl Ranges {
                 .collect()
         })
     }
-}
 
-impl Shared {
     fn counts(&self) -> RangedCounts {
         let named = |names: &[&'static str], counts: &[AtomicU64]| {
             let counts = counts.iter().map(|count| count.load(Ordering::Relaxed));

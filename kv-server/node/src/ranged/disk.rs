@@ -10,8 +10,8 @@ use raft_node::driver::Group;
 use tracing::{info, warn};
 
 use super::seam::{Beginning, Member};
-use crate::config::LOG_BYTES;
 use crate::error::NodeError;
+use crate::startup::config::LOG_BYTES;
 use flotilla_engine::Engine;
 use flotilla_keyspace::mvcc::KvStateMachine;
 use flotilla_keyspace::mvcc::range::{AFTER_SPLIT, MAP_GROUP, RangeMachine, RangeStore, marks};

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use multiraft::reply;
 
 use super::seam::{Runtime, Task};
-use crate::clock::{now, today};
+use crate::support::clock::{now, today};
 use flotilla_keyspace::ScanPool;
 
 /// Threads for long reads and for waits on the disk, and the jobs that wait for them.

@@ -24,7 +24,7 @@ use super::routing::{self, PATIENCE};
 use super::seam::Timing;
 use super::session_calls::Receivers;
 use super::{Shared, map};
-use crate::levels::Level;
+use crate::membership::levels::Level;
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
 use flotilla_sql_store::service::{
     Action, Client, Completion, Delivery, EpochRow, Request, RowChange, Server, TICKS_PER_ELECTION,

@@ -54,6 +54,12 @@ pub(super) struct Quota {
     pub(super) is_full: bool,
 }
 
+pub(super) fn being_restored(name: &str) -> RangedError {
+    RangedError::NotReady(format!(
+        "the keyspace {name:?} is being restored; if the restore was interrupted, run it again or drop the keyspace"
+    ))
+}
+
 /// A keyspace with its ranges, by their first keys.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Row {

@@ -44,14 +44,16 @@ use multiraft::ranged::{Span, Timestamp};
 use raft_log::sort::ColdSort;
 use raft_log::{GroupId, NodeId};
 
+use crate::membership::levels::Level;
 use checks::Checks;
 use feed::Feeds;
 use flotilla_keyspace::mvcc::KvStateMachine;
 use flotilla_keyspace::mvcc::range::{MAP_GROUP, RangeStore};
-use flotilla_keyspace::ranged::Feed;
+use flotilla_keyspace::ranged::{Feed, RangedCounts};
 use flotilla_keyspace::series::SeriesSource;
 use placement::Placement;
 use shared::{Held, Shared};
+use upgrade::Confirmers;
 
 pub use disk::Disk;
 pub(crate) use executor::Executor;
@@ -129,6 +131,30 @@ impl Ranges {
     #[must_use]
     pub fn check_series(&self) -> SeriesSource {
         self.checks.series()
+    }
+
+    /// Gives the figures for metrics, without a read of the disk. It keeps nothing of the node alive.
+    pub fn counter(&self) -> impl Fn() -> RangedCounts + Send + Sync + use<> {
+        self.shared.counter()
+    }
+
+    /// The metric that tells whether this member is the timestamp oracle, and those of uploads.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn oracle_series(&self) -> SeriesSource {
+        self.shared.oracle_series()
+    }
+
+    /// Makes the members record the level `LIBRARY`, unless this one has. The error says what prevents it.
+    #[doc(hidden)]
+    pub async fn require_library(&self) -> Result<(), String> {
+        if self.shared.disk.member.has_level(Level::LIBRARY) {
+            return Ok(());
+        }
+        let settled = self
+            .shared
+            .settle_level(Level::LIBRARY, Confirmers::Reachable);
+        settled.await.map(drop)
     }
 
     pub(crate) fn disk(&self) -> &Disk {

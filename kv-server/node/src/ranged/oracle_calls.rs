@@ -17,7 +17,7 @@ use super::Shared;
 use super::lock_session::outcome;
 use super::locks::{Effect, LockCall, LockOp, State};
 use super::timestamps::Mark;
-use crate::levels::Level;
+use crate::membership::levels::Level;
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
 use flotilla_sql_store::service::{Client, Delivery, Request, Response, Server};
 use flotilla_sql_store::testing::{Bug, bug};

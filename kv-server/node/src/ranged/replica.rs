@@ -17,7 +17,7 @@ use super::feed::recent::RecentWrites;
 use super::seam::Runtime;
 use super::size::Measured;
 use super::timestamps::Draws;
-use crate::levels::Level;
+use crate::membership::levels::Level;
 use flotilla_keyspace::mvcc::range::{
     MAP_GROUP, RangeStore, RangeView, encode, encode_check, encode_erase,
 };

@@ -135,7 +135,7 @@ impl Calls for Ranges {
             PeerRequest::Backup(op) => self.answer_backup(group, op, reply),
             PeerRequest::Advance(past) => self.answer_advance(past, reply),
             PeerRequest::Placement(op) => self.placement.answer(group, op, reply),
-            PeerRequest::Measure(call) => self.answer_measure(call, reply),
+            PeerRequest::Measure(call) => self.shared.answer_measure(call, reply),
         }
     }
 }
@@ -149,7 +149,7 @@ mod tests {
     use super::super::placement::messages::PlacementCall;
     use super::super::routing::batches::BatchCall;
     use super::*;
-    use crate::calls::PeerCall;
+    use crate::membership::calls::PeerCall;
 
     /// The field numbers that a message reads. A field of another wire type fails to decode, and an unknown one is skipped.
     fn numbers<M: Message + Default>() -> Vec<u32> {

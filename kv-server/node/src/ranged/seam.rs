@@ -12,7 +12,7 @@ use raft_node::core::Membership;
 use raft_node::driver::GroupConfig;
 
 use crate::error::NodeError;
-use crate::levels::Level;
+use crate::membership::levels::Level;
 use flotilla_keyspace::key_readers::KeyReaders;
 use flotilla_keyspace::mvcc::SpaceClaims;
 use flotilla_keyspace::ranged::RangeMachine;

@@ -8,7 +8,7 @@ use raft_log::NodeId;
 
 use super::Shared;
 use super::locks::{LockOp, encode};
-use crate::levels::Level;
+use crate::membership::levels::Level;
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
 use flotilla_sql_store::{ConnectionId, Responder};
 

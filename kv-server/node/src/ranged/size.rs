@@ -10,7 +10,7 @@ use multiraft::ranged::{Timestamp, View as _};
 use prost::Message;
 use raft_log::{GroupId, Index, NodeId};
 
-use super::{Ranges, Shared};
+use super::Shared;
 use flotilla_engine::lsm::BulkRead;
 use flotilla_keyspace::ranged::{RangeStore, RangeView};
 use flotilla_proto::peer::{MeasureAnswer, MeasureCall};
@@ -129,13 +129,11 @@ impl Shared {
         }
         Some(bytes)
     }
-}
 
-impl Ranges {
     /// Responds to another member's [`Shared::size_of`].
-    pub(super) fn answer_measure(&self, call: MeasureCall, reply: CallReply) {
-        let ranges = Arc::clone(&self.shared);
-        self.shared.runtime.spawn(Box::pin(async move {
+    pub(super) fn answer_measure(self: &Arc<Self>, call: MeasureCall, reply: CallReply) {
+        let ranges = Arc::clone(self);
+        self.runtime.spawn(Box::pin(async move {
             let count = match call.estimate {
                 true => Count::UpperBound,
                 false => Count::UpTo(call.bytes_max),

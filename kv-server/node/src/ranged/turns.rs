@@ -16,7 +16,7 @@ use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use super::Shared;
 use super::locks::LockSession;
-use crate::levels::Level;
+use crate::membership::levels::Level;
 use flotilla_sql_store::{LockRequest, Mode, Scope, Wait};
 
 /// A transaction that does not commit keeps its locks for so long after its last grant.

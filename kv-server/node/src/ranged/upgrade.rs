@@ -8,9 +8,9 @@ use multiraft::ranged::Surroundings as _;
 use multiraft::{HostError, reply};
 use prost::Message;
 
+use super::Shared;
 use super::map::{Map, RANGES_MAX_BEFORE_UPGRADE};
-use super::{Ranges, Shared};
-use crate::levels::{Level, understood};
+use crate::membership::levels::{Level, understood};
 use flotilla_keyspace::ranged::RangedError;
 use flotilla_proto::peer::LevelCall;
 
@@ -98,19 +98,5 @@ impl Shared {
                 }
             }
         })
-    }
-}
-
-impl Ranges {
-    /// Makes the members record the level `LIBRARY`, unless this one has. The error says what prevents it.
-    #[doc(hidden)]
-    pub async fn require_library(&self) -> Result<(), String> {
-        if self.shared.disk.member.has_level(Level::LIBRARY) {
-            return Ok(());
-        }
-        let settled = self
-            .shared
-            .settle_level(Level::LIBRARY, Confirmers::Reachable);
-        settled.await.map(drop)
     }
 }

@@ -16,8 +16,9 @@ use raft_log::{GroupId, NodeId};
 use raft_node::driver::Group;
 
 use crate::error::NodeError;
-use crate::keyspace::{GroupBootstrap, NodeContext};
-use crate::quorum::{KeyspaceQuorums, RangedCondition};
+use crate::health::quorum::{KeyspaceQuorums, RangedCondition};
+use crate::keyspaces::keyspace::NodeContext;
+use crate::membership::bootstrap::GroupBootstrap;
 use crate::ranged::{Beginning, Disk, Executor, Member, Ranges, Timing};
 use flotilla_engine::EngineError;
 use flotilla_keyspace::mvcc::KvStateMachine;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tracing::{debug, info, warn};
 
 use super::Rounds;
-use crate::datacenter;
+use crate::keyspaces::datacenter;
 use flotilla_keyspace::consul::{self, Operation, Operations};
 use flotilla_proto::command::{KeyspaceKind, command::Op};
 

@@ -9,7 +9,7 @@ use tracing::warn;
 
 use super::{PAUSE_MAX, Rounds};
 use crate::GroupReplica;
-use crate::clock::{now, today};
+use crate::support::clock::{now, today};
 use flotilla_keyspace::Replica;
 use flotilla_keyspace::mvcc::{CommandOutput, Store};
 use flotilla_keyspace::txn::{Claim, Expire, Guard, TxnOp};

@@ -6,6 +6,7 @@
     reason = "this is where the time comes from; what it leads to is an entry of the log"
 )]
 
+pub(crate) mod asking;
 mod consul;
 mod library;
 mod quota;
@@ -25,11 +26,11 @@ use prost::Message;
 use raft_log::{GroupId, NodeId};
 use tracing::error;
 
-use super::asking::{Asking, Unanswered};
-use super::checks::Reports;
-use super::datacenter::{Findings, Restores};
-use super::quota::Quota;
-use super::replica::GroupReplica;
+use crate::keyspaces::checks::Reports;
+use crate::keyspaces::datacenter::{Findings, Restores};
+use crate::keyspaces::quota::Quota;
+use crate::keyspaces::replica::GroupReplica;
+use crate::upkeep::asking::{Asking, Unanswered};
 use flotilla_engine::Engine;
 use flotilla_keyspace::Replica;
 use flotilla_keyspace::lease::Lessor;

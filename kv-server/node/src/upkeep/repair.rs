@@ -7,7 +7,7 @@ use raft_log::NodeId;
 use tracing::{debug, error, warn};
 
 use super::Rounds;
-use crate::replica::GroupReplica;
+use crate::keyspaces::replica::GroupReplica;
 use flotilla_keyspace::Replica;
 use flotilla_keyspace::lease::{decode_answer, encode_call};
 use flotilla_keyspace::upkeep::{Finding, RebuildAct, RebuildLook};

@@ -1,9 +1,11 @@
-//! The facts from the range directory that the health rules need, apart from the voters of ranges.
+//! The condition of ranges, for the health rules and for a salvage. `quorums` has their voters.
 
-use crate::quorum::RangedCondition;
+use crate::health::quorum::RangedCondition;
 use crate::ranged::Ranges;
 use crate::ranged::keyspaces::names::backup_name;
-use flotilla_keyspace::mvcc::range::MAP_GROUP;
+use flotilla_engine::EngineError;
+use flotilla_keyspace::MAP_GROUP;
+use raft_log::GroupId;
 
 impl Ranges {
     /// As this member has applied the directory.
@@ -28,5 +30,16 @@ impl Ranges {
                 .map(|(name, row)| backup_name(name, row.database.as_deref()))
                 .collect(),
         }
+    }
+
+    /// For a salvaged copy: reads a whole range, and returns the name of its keyspace and whether that is a SQL database.
+    pub(crate) fn verify(&self, range: GroupId) -> Result<Option<(String, bool)>, EngineError> {
+        self.shared
+            .view(range)
+            .map(|view| view.hash())
+            .transpose()?;
+        let map = self.shared.map();
+        let is_sql = map.of(range).is_some_and(|row| row.database.is_some());
+        Ok(map.name_around(range).map(|name| (name.to_owned(), is_sql)))
     }
 }

@@ -26,7 +26,7 @@ use super::Shared;
 use super::map::{self, Map};
 use super::routing::client::pause_after;
 use super::upgrade::Confirmers;
-use crate::levels::Level;
+use crate::membership::levels::Level;
 use flotilla_keyspace::series::{Series, SeriesSource, Value};
 use flotilla_keyspace::upkeep::{StateChecks, Verdict};
 use flotilla_proto::peer::check_call::Op;

@@ -4,7 +4,7 @@
 
 use raft_log::{GroupId, NodeId};
 
-use crate::quorum::{KeyspaceQuorums, Quorum};
+use crate::health::quorum::{KeyspaceQuorums, Quorum};
 use crate::ranged::Ranges;
 use crate::ranged::placement::Places;
 use flotilla_keyspace::mvcc::range::MAP_GROUP;

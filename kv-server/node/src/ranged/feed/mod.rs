@@ -20,11 +20,11 @@ use std::time::Duration;
 use multiraft::ranged::{Layout, Operation, Refusal, Span, Surroundings as _, Timestamp, together};
 use raft_log::GroupId;
 
-use super::keyspaces::admin::being_restored;
+use super::map::being_restored;
 use super::routing::client::Client;
 use super::routing::hashed;
 use super::{MAP_GROUP, Shared};
-use crate::levels::Level;
+use crate::membership::levels::Level;
 use candidates::Position;
 use flotilla_keyspace::ranged::{Feed, RangedError};
 use flotilla_proto::peer::ChangesRead;

@@ -10,7 +10,7 @@ use raft_log::GroupId;
 use raft_log::sort::ColdSort;
 
 use super::{create, quota};
-use crate::levels::Level;
+use crate::membership::levels::Level;
 use crate::ranged::Ranges;
 use crate::ranged::map::{self, Map, Row};
 use crate::ranged::size::{Count, MEASURE_WAIT};
@@ -22,12 +22,6 @@ use flotilla_proto::v1::{
     ConfigureRequest, CreateRequest, Database, KeyspaceQuota, MemberZone, OverviewResponse,
     RestoreResponse,
 };
-
-pub(in crate::ranged) fn being_restored(name: &str) -> RangedError {
-    RangedError::NotReady(format!(
-        "the keyspace {name:?} is being restored; if the restore was interrupted, run it again or drop the keyspace"
-    ))
-}
 
 fn superseded(name: &str) -> RangedError {
     RangedError::Invalid(format!(

@@ -5,7 +5,7 @@ use multiraft::ranged::{Operation, Outcome, Refusal, RequestId, Surroundings as 
 use prost::Message;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::levels::Level;
+use crate::membership::levels::Level;
 use crate::ranged::map::{RESTORED, Row};
 use crate::ranged::upgrade::Confirmers;
 use crate::ranged::{MAP_GROUP, Ranges, history};

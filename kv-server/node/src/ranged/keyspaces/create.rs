@@ -5,8 +5,8 @@ use flotilla_sql_store::Pending;
 use multiraft::ranged::{Refusal, Surroundings as _};
 use raft_log::GroupId;
 
-use super::admin::being_restored;
 use super::backup::UNFINISHED;
+use crate::ranged::map::being_restored;
 use crate::ranged::placement::split::KEY_BYTES_MAX;
 use crate::ranged::routing::hashed;
 use crate::ranged::{Ranges, history, map};

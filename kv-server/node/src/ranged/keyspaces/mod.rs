@@ -18,13 +18,13 @@ use multiraft::ranged::{
 };
 use raft_log::{GroupId, NodeId};
 
-use super::map::{Map, Row};
+use super::map::{Map, Row, being_restored};
 use super::placement::split;
 use super::routing::ahead::Page;
 use super::routing::client::Client;
 use super::routing::hashed;
 use super::{Ranges, Shared, feed, history};
-use admin::{being_restored, check_past};
+use admin::check_past;
 use backup::UNFINISHED;
 use create::Purpose;
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
@@ -311,7 +311,7 @@ impl RangedKeyspaces for Ranges {
             }
             let is_put = |one: &Operation| matches!(one, Operation::Put(..));
             if row.is_full() && transaction.operations.iter().any(is_put) {
-                self.check_quota(row.keyspace.creation).await?;
+                self.shared.check_quota(row.keyspace.creation).await?;
             }
             if let Some(done) = self.execute_in(row, &transaction).await? {
                 return Ok(done);

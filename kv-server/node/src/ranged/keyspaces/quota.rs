@@ -10,9 +10,9 @@ use flotilla_sql_store::Pending;
 use raft_log::GroupId;
 use tracing::{info, warn};
 
+use crate::ranged::Shared;
 use crate::ranged::map::{Map, Quota, Row};
 use crate::ranged::size::{Count, MEASURE_WAIT};
-use crate::ranged::{Ranges, Shared};
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
 use flotilla_keyspace::ranged::RangedError;
 
@@ -119,15 +119,15 @@ impl Shared {
     }
 }
 
-impl Ranges {
+impl Shared {
     /// Refuses a put into a keyspace that is full. It reads the current directory, because another member may just have raised the quota.
     #[inline(never)]
     pub(in crate::ranged) fn check_quota(
-        &self,
+        self: &Arc<Self>,
         creation: u64,
     ) -> Pending<'_, Result<(), RangedError>> {
         Box::pin(async move {
-            match self.shared.fresh().await?.is_full(creation) {
+            match self.fresh().await?.is_full(creation) {
                 true => Err(RangedError::Beyond(RangedError::OVER_QUOTA.to_owned())),
                 false => Ok(()),
             }

@@ -25,7 +25,7 @@ use tracing::{info, warn};
 use super::state::{Placement, lock};
 use super::sweeping;
 use crate::error::NodeError;
-use crate::identity::IdentityError;
+use crate::files::identity::IdentityError;
 use crate::ranged::map::{self, Map, Touched};
 use crate::ranged::seam::Beginning;
 use flotilla_engine::{EngineError, Trouble};

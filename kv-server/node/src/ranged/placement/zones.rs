@@ -9,7 +9,7 @@ use std::time::Duration;
 use tracing::{info, warn};
 
 use super::Placement;
-use crate::levels::Level;
+use crate::membership::levels::Level;
 use crate::ranged::Shared;
 use crate::ranged::map::{self, Map};
 use crate::ranged::upgrade::Confirmers;

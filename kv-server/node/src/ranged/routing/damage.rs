@@ -9,8 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use multiraft::ranged::Refusal;
 use raft_log::GroupId;
 
-use crate::ranged::{Ranges, Shared};
-use flotilla_engine::EngineError;
+use crate::ranged::Shared;
 use flotilla_keyspace::ranged::RangedError;
 
 /// The first failure turns correction on, and some may be those of other requests.
@@ -58,18 +57,5 @@ impl Damage {
         };
         let text = self.seen().1.clone().filter(|_| is_cause)?;
         Some(RangedError::NotReady(text.to_string()))
-    }
-}
-
-impl Ranges {
-    /// For a salvaged copy: reads a whole range, and returns the name of its keyspace and whether that is a SQL database.
-    pub(crate) fn verify(&self, range: GroupId) -> Result<Option<(String, bool)>, EngineError> {
-        self.shared
-            .view(range)
-            .map(|view| view.hash())
-            .transpose()?;
-        let map = self.shared.map();
-        let is_sql = map.of(range).is_some_and(|row| row.database.is_some());
-        Ok(map.name_around(range).map(|name| (name.to_owned(), is_sql)))
     }
 }

@@ -6,8 +6,8 @@ use multiraft::HostError;
 
 use super::RangedStore;
 use super::errors::of_error;
-use crate::config::DATA_GROUP;
-use crate::levels::Level;
+use crate::membership::levels::Level;
+use crate::startup::config::DATA_GROUP;
 use flotilla_keyspace::auth::sql::{self, Record};
 use flotilla_keyspace::{Error, mvcc};
 use flotilla_proto::command::Caller;

@@ -317,6 +317,7 @@ impl Data {
         let map = self.map_with(database).await?;
         if map.is_full(database.0) && commit.puts_rows() {
             self.ranges
+                .shared
                 .check_quota(database.0)
                 .await
                 .map_err(of_error)?;

@@ -8,7 +8,7 @@ use multiraft::ranged::{Refusal, Surroundings as _};
 use raft_log::GroupId;
 
 use super::errors::{no_database, of_error};
-use crate::levels::Level;
+use crate::membership::levels::Level;
 use crate::ranged::Ranges;
 use crate::ranged::keyspaces::create::Purpose;
 use crate::ranged::upgrade::Confirmers;

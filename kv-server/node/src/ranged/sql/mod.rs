@@ -116,7 +116,7 @@ impl Store for RangedStore {
         Box::pin(
             self.0
                 .ranges
-                .require_sql_level(crate::levels::Level::SQL_RULES),
+                .require_sql_level(crate::membership::levels::Level::SQL_RULES),
         )
     }
 
@@ -124,12 +124,12 @@ impl Store for RangedStore {
         Box::pin(
             self.0
                 .ranges
-                .require_sql_level(crate::levels::Level::SQL_OBJECTS),
+                .require_sql_level(crate::membership::levels::Level::SQL_OBJECTS),
         )
     }
 
     fn has_online_changes(&self) -> Pending<'_, bool> {
-        let level = crate::levels::Level::SQL_ONLINE;
+        let level = crate::membership::levels::Level::SQL_ONLINE;
         Box::pin(async move { self.0.ranges.require_sql_level(level).await.is_ok() })
     }
 

@@ -8,7 +8,7 @@ use multiraft::ranged::{Full, Refusal};
 use super::RangedConnection;
 use super::data::{check_lengths, disordered, of_check};
 use super::errors::{of_error, of_refusal, stalled};
-use crate::levels::Level;
+use crate::membership::levels::Level;
 use crate::ranged::upgrade::Confirmers;
 use crate::ranged::uploads::sender::Sender;
 use flotilla_keyspace::ranged::RangedError;
@@ -78,6 +78,7 @@ impl SessionUpload<'_> {
             && map.is_full(database.0)
         {
             data.ranges
+                .shared
                 .check_quota(database.0)
                 .await
                 .map_err(of_error)?;

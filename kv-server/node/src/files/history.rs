@@ -1,0 +1,167 @@
+//! How much history a data directory is to keep: the file `HISTORY`, of databases that live inside a program. A server's flags say
+//! what it keeps; it only passes the file's content on to its backups.
+
+use std::path::Path;
+
+use flotilla_keyspace::mvcc::Retention;
+use flotilla_proto::backup::cut::Retention as Saved;
+use raft_log::vfs::{SharedVfs, Vfs};
+
+use crate::error::NodeError;
+use crate::files::identity::{Identity, IdentityError};
+use crate::files::owner::has_files;
+use crate::files::text;
+use crate::support::testing::{Bug, bug};
+
+const FILE_NAME: &str = "HISTORY";
+const KIND: &str = "flotilla-history";
+const FILE_BYTES_MAX: u64 = 4096;
+
+/// A number of revisions, where 0 means all.
+pub(crate) fn of_revisions(kept: i64) -> Retention {
+    match kept {
+        0 => Retention::All,
+        kept => Retention::Revisions(kept),
+    }
+}
+
+/// The form that an archive has.
+pub(crate) fn to_archive(kept: Retention) -> Option<Saved> {
+    match kept {
+        Retention::All => None,
+        Retention::Revisions(kept) => Some(Saved::KeepRevisions(kept)),
+        Retention::Bytes(bytes) => Some(Saved::KeepBytes(bytes)),
+    }
+}
+
+pub(crate) fn from_archive(saved: Option<Saved>) -> Retention {
+    match saved {
+        None => Retention::All,
+        Some(Saved::KeepRevisions(kept)) => of_revisions(kept.max(0)),
+        Some(Saved::KeepBytes(bytes)) => Retention::Bytes(bytes),
+    }
+}
+
+/// The retention for the backups of a server. The server does not need the file itself, so it starts even if that is damaged.
+pub(crate) fn for_backups(vfs: &dyn Vfs, dir: &Path) -> Retention {
+    let read = read(vfs, dir).inspect_err(|error| {
+        tracing::warn!(%error, "backups will lack the library's limit on history; stop the server, delete the file, and set `Options::history` again");
+    });
+    read.ok().flatten().unwrap_or(Retention::All)
+}
+
+/// Records the retention of a backup in a directory that is being restored, and has no such file.
+pub(crate) fn restore(vfs: &dyn Vfs, dir: &Path, kept: Retention) -> Result<(), IdentityError> {
+    match kept {
+        Retention::All => Ok(()),
+        kept => write(vfs, dir, kept),
+    }
+}
+
+/// None for a directory without the file.
+///
+/// # Errors
+/// The file cannot be read, or is damaged.
+fn read(vfs: &dyn Vfs, dir: &Path) -> Result<Option<Retention>, IdentityError> {
+    let path = dir.join(FILE_NAME);
+    let Some(content) = text::read(vfs, &path, FILE_BYTES_MAX)? else {
+        return Ok(None);
+    };
+    let lines = text::unseal(&content, KIND, &path)?;
+    let kept = lines.lines().find_map(|line| match line.split_once(' ')? {
+        ("revisions", kept) => kept
+            .parse()
+            .ok()
+            .filter(|kept| *kept >= 0)
+            .map(of_revisions),
+        ("bytes", kept) => kept.parse().ok().map(Retention::Bytes),
+        _ => None,
+    });
+    let expected = "expected a line `revisions <number>` or `bytes <number>`";
+    let damaged = || text::damaged(&path, expected.to_owned());
+    kept.map(Some).ok_or_else(damaged)
+}
+
+/// Replaces the file durably.
+///
+/// # Errors
+/// The file cannot be written.
+fn write(vfs: &dyn Vfs, dir: &Path, kept: Retention) -> Result<(), IdentityError> {
+    let line = match kept {
+        Retention::All => "revisions 0\n".to_owned(),
+        Retention::Revisions(revisions) => format!("revisions {revisions}\n"),
+        Retention::Bytes(0) if bug(Bug::NoHistoryStoredAsAll) => "revisions 0\n".to_owned(),
+        Retention::Bytes(bytes) => format!("bytes {bytes}\n"),
+    };
+    let text = text::seal(KIND, &line);
+    text::write(vfs, dir, FILE_NAME, &text)
+}
+
+/// The history that a program asks for.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Wish {
+    /// None for as much as the directory is known to keep.
+    pub(crate) retention: Option<Retention>,
+    /// For a directory that is created.
+    pub(crate) of_new: i64,
+}
+
+impl Wish {
+    /// Revisions to keep. A directory without a member notes them at once: a crash leaves no database, or one that knows them.
+    pub(crate) fn settle(self, vfs: &SharedVfs, dir: &Path) -> Result<Retention, NodeError> {
+        let known = read(vfs.as_ref(), dir)?;
+        let is_new =
+            Identity::read(vfs.as_ref(), dir)?.is_none() && !has_files(vfs, &dir.join("log"))?;
+        let of_new = is_new.then_some(of_revisions(self.of_new));
+        let kept = self
+            .retention
+            .or(of_new)
+            .or(known)
+            .unwrap_or(Retention::All);
+        if is_new && known != Some(kept) {
+            write(vfs.as_ref(), dir, kept)?;
+        }
+        Ok(kept)
+    }
+
+    /// Notes what was asked for, once nothing can refuse the start any more.
+    pub(crate) fn note(
+        self,
+        vfs: &SharedVfs,
+        dir: &Path,
+        kept: Retention,
+    ) -> Result<(), NodeError> {
+        if self.retention.is_some() && read(vfs.as_ref(), dir)? != Some(kept) {
+            write(vfs.as_ref(), dir, kept)?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_log::vfs::SimFs;
+
+    use super::*;
+
+    #[test]
+    fn what_is_kept_reads_back_and_damage_is_told() {
+        let (fs, dir) = (SimFs::new(1), Path::new(""));
+        assert_eq!(read(&fs, dir).unwrap(), None);
+        let revisions = [0, 10_000, i64::MAX].map(of_revisions);
+        let all = [revisions, [0, 1, u64::MAX].map(Retention::Bytes)].concat();
+        let misread = || {
+            all.iter().find(|kept| {
+                write(&fs, dir, **kept).unwrap();
+                read(&fs, dir).unwrap() != Some(**kept)
+            })
+        };
+        assert_eq!(misread(), None);
+        assert!(crate::support::testing::with_bug(Bug::NoHistoryStoredAsAll, misread).is_some());
+        for bad in ["revisions -1\n", "revisions x\n", "bytes -1\n", ""] {
+            text::write(&fs, dir, FILE_NAME, &text::seal(KIND, bad)).unwrap();
+            let error = read(&fs, dir).unwrap_err();
+            assert!(error.to_string().contains("HISTORY"), "{error}");
+        }
+    }
+}

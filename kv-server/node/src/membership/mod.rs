@@ -1,0 +1,17 @@
+//! The members of a cluster: what this one remembers of them, their protocol levels, the calls between them, and how a cluster forms.
+//!
+//! `net` has the links themselves.
+
+pub(crate) mod bootstrap;
+pub(crate) mod calls;
+#[cfg(feature = "net")]
+#[doc(hidden)]
+pub mod forming;
+pub(crate) mod initial;
+#[cfg(feature = "net")]
+pub(crate) mod leaving;
+pub(crate) mod levels;
+pub(crate) mod peers;
+pub(crate) mod publish;
+pub(crate) mod refusals;
+pub(crate) mod roster;

@@ -1,0 +1,170 @@
+//! What a node is started with, and what follows from it for its parts.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use multiraft::liveness::{Liveness, LivenessConfig};
+#[cfg(feature = "net")]
+use multiraft::tls::ClientTls;
+use raft_log::{GroupId, IoMode, LogOptions, NodeId, StoreId};
+use raft_node::core::{Config, ValidConfig};
+
+use crate::error::NodeError;
+use crate::files::identity::Identity;
+use crate::membership::initial::{InitialCluster, InitialState};
+use crate::support::random::random_u64;
+use crate::upkeep::UpkeepConfig;
+
+/// The group that holds the default keyspace.
+pub const DATA_GROUP: GroupId = GroupId(1);
+
+/// Entries that stay in the log below the applied index, so that a member that lags needs no snapshot.
+pub(crate) const CATCH_UP_ENTRIES: u64 = 5_000;
+/// Bytes that the log is kept to: that of a member alone whole, as a damaged engine is rebuilt from it, that of others for members
+/// that lag.
+pub(crate) const LOG_BYTES: u64 = 64 << 20;
+/// The least budget of an embedded database's log. A smaller one would cause a flush for every segment.
+const LOG_BYTES_MIN: u64 = 3 << 20;
+/// Bytes proposed and not committed. With what an inbox holds it stays below what the engine takes in memory after its
+/// disk became full, so that what was accepted can always be applied.
+const UNCOMMITTED_BYTES_MAX: usize = 32 << 20;
+
+/// Nothing protects links where there are none.
+#[cfg(not(feature = "net"))]
+#[derive(Clone, Debug)]
+pub enum ClientTls {}
+
+/// What a node is started with.
+#[derive(Clone, Debug)]
+pub struct NodeConfig {
+    /// The data directory; created when missing.
+    pub data_dir: PathBuf,
+    /// The member's name.
+    pub name: String,
+    /// The first configuration; counts when the directory is new, as the next three do.
+    pub initial: InitialCluster,
+    /// Whether that configuration is new.
+    pub initial_state: InitialState,
+    /// Tells clusters apart that have the same URLs.
+    pub initial_token: String,
+    /// The peer URLs of this member.
+    pub peer_urls: Vec<String>,
+    /// Milliseconds between heartbeats of a leader.
+    pub heartbeat_ms: u64,
+    /// Milliseconds without a leader until a member campaigns.
+    pub election_ms: u64,
+    /// Applied entries between two requests to make the engine durable.
+    pub snapshot_entries: u64,
+    /// How changes of the members are checked.
+    pub change_rules: ChangeRules,
+    /// Accept that the very last batch of the log may be damaged, after its report was read.
+    pub accept_suspect_tail: bool,
+    /// What the member does on its own.
+    pub upkeep: UpkeepConfig,
+    /// Protects calls to members whose URLs begin with `https`.
+    pub peer_tls: Option<ClientTls>,
+}
+
+/// How changes are checked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ChangeRules {
+    /// Refuse what could cost the quorum. Default true.
+    pub strict: bool,
+    /// Learners at a time. Default 1.
+    pub learners_max: usize,
+}
+
+impl Default for ChangeRules {
+    fn default() -> Self {
+        let strict = true;
+        Self {
+            strict,
+            learners_max: 1,
+        }
+    }
+}
+
+impl NodeConfig {
+    /// A member alone, called as `flotilla server` calls one that is given no flags, so that either can go on with the directory.
+    /// Links to others can be added later.
+    #[must_use]
+    pub fn alone(data_dir: impl Into<PathBuf>) -> Self {
+        let name = "default".to_owned();
+        let peer_urls = vec!["http://localhost:2380".to_owned()];
+        Self {
+            data_dir: data_dir.into(),
+            initial: InitialCluster::of_one(&name, &peer_urls),
+            name,
+            initial_state: InitialState::New,
+            initial_token: "etcd-cluster".to_owned(),
+            peer_urls,
+            heartbeat_ms: 100,
+            election_ms: 1_000,
+            snapshot_entries: 100_000,
+            change_rules: ChangeRules::default(),
+            accept_suspect_tail: false,
+            upkeep: UpkeepConfig::default(),
+            peer_tls: None,
+        }
+    }
+}
+
+/// Who sees how long the disk takes.
+#[derive(Clone)]
+pub struct Observers {
+    /// Each sync of the log.
+    pub sync: Arc<dyn Fn(Duration) + Send + Sync>,
+    /// Each flush of the engine.
+    pub flush: Arc<dyn Fn(Duration) + Send + Sync>,
+}
+
+pub(crate) fn election_ticks(config: &NodeConfig) -> u64 {
+    config.election_ms.div_ceil(multiraft::TICK_MS)
+}
+
+/// A store that was silent for an election timeout is dead, as a leader is.
+pub(crate) fn liveness(config: &NodeConfig, identity: &Identity) -> Liveness {
+    let settings = LivenessConfig::default();
+    let settings = LivenessConfig {
+        timeout_ticks: election_ticks(config).max(3 * settings.interval_ticks),
+        ..settings
+    };
+    Liveness::new(identity.store, identity.boot, settings)
+}
+
+pub(crate) fn core_config(
+    config: &NodeConfig,
+    group: GroupId,
+    id: NodeId,
+    boot: u64,
+) -> Result<ValidConfig, NodeError> {
+    let core = Config {
+        id,
+        group,
+        seed: random_u64()?,
+        boot,
+        heartbeat_ticks: config.heartbeat_ms.div_ceil(multiraft::TICK_MS),
+        uncommitted_bytes_max: UNCOMMITTED_BYTES_MAX,
+        election_ticks: election_ticks(config),
+        ..Config::default()
+    };
+    Ok(core.validate()?)
+}
+
+/// The bytes of entries that the log of an embedded database may hold. It stays whole while most of its entries are still data.
+pub(crate) fn log_budget(data_bytes: u64, quota_bytes: u64) -> u64 {
+    let most = match quota_bytes {
+        0 => LOG_BYTES,
+        quota => LOG_BYTES.min(quota / 4),
+    };
+    (data_bytes + data_bytes / 2).min(most).max(LOG_BYTES_MIN)
+}
+
+pub(crate) fn log_options(config: &NodeConfig, store: StoreId, cache_bytes: u64) -> LogOptions {
+    let mut options = LogOptions::new(config.data_dir.join("log"), store);
+    options.cache_bytes = usize::try_from(cache_bytes).unwrap_or(usize::MAX);
+    options.io = IoMode::Thread;
+    options.accept_suspect_tail = config.accept_suspect_tail;
+    options
+}

@@ -1,0 +1,9 @@
+//! Small helpers that know nothing of a node.
+
+pub(crate) mod clock;
+pub(crate) mod random;
+#[doc(hidden)]
+pub mod testing;
+#[doc(hidden)]
+pub mod wait;
+pub mod words;

@@ -108,7 +108,8 @@ with_each_feature() {
     "$@" -p raft-log --features sim
     "$@" -p multiraft --no-default-features --all-targets
     "$@" -p flotilla-client
-    "$@" -p flotilla-db --all-targets
+    "$@" -p flotilla-db --no-default-features --all-targets
+    "$@" -p flotilla-db --no-default-features --features lean
     for feature in json postcard stream sql cluster serve; do "$@" -p flotilla-db --features "$feature"; done
     "$@" -p flotilla --no-default-features
 }

@@ -16,6 +16,10 @@
 //! - `sockets` and `tls` limit and protect connections, those of clients too.
 //!
 //! The feature `tap` adds `tap`, which listens to what members say to each other, and can make their network a bad one.
+#![cfg_attr(
+    all(feature = "lean", not(feature = "sharding")),
+    expect(dead_code, reason = "only ranges need some of the code")
+)]
 
 mod error;
 pub mod forward;
@@ -26,6 +30,7 @@ mod inbox;
 pub mod liveness;
 mod promise;
 mod proposer;
+#[cfg(any(feature = "sharding", not(feature = "lean")))]
 pub mod ranged;
 pub mod reply;
 mod rests;

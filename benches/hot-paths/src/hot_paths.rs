@@ -13,7 +13,7 @@ use bytes::Bytes;
 use flotilla_engine::lsm::{LsmEngine, LsmOptions};
 use flotilla_engine::{Change, Engine, EngineBatch};
 use flotilla_keyspace::lease::Lessor;
-use flotilla_keyspace::mvcc::{KvOptions, KvStateMachine, Sinks, Store};
+use flotilla_keyspace::mvcc::{CommandResult, KvOptions, KvStateMachine, Sinks, Store};
 use flotilla_keyspace::watch::WatchHub;
 use flotilla_proto::command::{Command, command::Op};
 use flotilla_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -36,7 +36,7 @@ const BATCH: u64 = 64;
 /// Does something so many times, in a directory of its own.
 type Run = fn(&Path, u64);
 
-const PATHS: [(&str, Run); 13] = [
+const PATHS: [(&str, Run); 14] = [
     // A proposal from `step` to its application, on the leader of three voters: alone, or one of 64.
     ("core-proposal-alone", |_, count| propose(1, count)),
     ("core-proposal-of-64", |_, count| propose(BATCH, count)),
@@ -77,6 +77,8 @@ const PATHS: [(&str, Run); 13] = [
     ("apply-txn", |dir, count| {
         Keyspace::filled(dir).apply(count, |n| Op::Txn(txn(n)));
     }),
+    // A write of one key to a range, one of 64 that are applied together.
+    ("apply-ranged-write", write_to_range),
     // An answer, encoded. Those with 100 keys also count the keys behind their limit, of 2,000 keys with two versions each.
     ("read-key", |dir, count| {
         Keyspace::filled(dir).read(1, count)
@@ -149,6 +151,30 @@ fn write_rows(engine: &LsmEngine, count: u64) {
         };
         let (changes, mark) = ((first..first + BATCH).map(row).collect(), None);
         engine.write(EngineBatch { changes, mark }).unwrap();
+    }
+}
+
+fn write_to_range(dir: &Path, count: u64) {
+    use flotilla_keyspace::ranged::{FIRST_RANGE, RangeMachine, encode};
+    use multiraft::ranged::{Change, Command, Span, Timestamp};
+    let (mut machine, _) = RangeMachine::open(Arc::new(engine(dir)), FIRST_RANGE).unwrap();
+    let command = |index| match index {
+        1 => Command::Begin(Span::default()),
+        _ => Command::Write {
+            at: Timestamp(index),
+            changes: vec![Change {
+                key: key(index),
+                value: Some(value(index)),
+            }],
+            request: None,
+        },
+    };
+    for first in (1..=count).step_by(BATCH as usize) {
+        let entries =
+            (first..first + BATCH).map(|index| entry(index, encode(Term(1), command(index))));
+        let (entries, mut outputs) = (Vec::from_iter(entries), Vec::new());
+        machine.apply(&entries, None, &mut outputs).unwrap();
+        assert!(matches!(outputs[0], Ok(CommandResult::Range(true))));
     }
 }
 

@@ -4,16 +4,16 @@
 //! that state.
 
 use std::ops::ControlFlow;
+use std::sync::Arc;
 
 use flotilla_keyspace::mvcc::{Store, group_of};
-use flotilla_keyspace::ranged::RangedKeyspaces;
 use flotilla_node::KeyspaceKind as Registered;
 use flotilla_proto::command::command::Op;
 use flotilla_proto::etcdserverpb::LeaseRevokeRequest;
 use raft_log::sort::ColdSort;
 
 use crate::keyspaces::DEFAULT;
-use crate::ranged::{explain, ranges};
+use crate::shared::Shared;
 use crate::wait::block_on;
 use crate::{Db, Error, ErrorKind, Result};
 
@@ -63,6 +63,14 @@ impl Db {
         self.list_keyspaces(true)
     }
 
+    /// The node, once it holds all its keyspaces.
+    pub(crate) fn with_ranges(&self) -> Result<Arc<Shared>> {
+        let shared = Arc::clone(self.shared());
+        // The thread that keeps keyspaces also begins ranges.
+        shared.with_node(|node| shared.keyspaces().keep(node))?;
+        Ok(shared)
+    }
+
     fn list_keyspaces(&self, includes_dropped: bool) -> Result<Vec<KeyspaceInfo>> {
         let first = self.first();
         first.fresh()?;
@@ -90,8 +98,9 @@ impl Db {
                 Registered::Map => {}
             }
         }
-        for known in block_on(ranges(&shared)?.list("")).map_err(explain)? {
-            add(&known.name, KeyspaceKind::Ranged);
+        #[cfg(any(feature = "sharding", not(feature = "lean")))]
+        for name in crate::ranged::names(&shared)? {
+            add(&name, KeyspaceKind::Ranged);
         }
         all.cold_sort();
         Ok(all)
@@ -209,26 +218,6 @@ impl Db {
         match self.compact(self.store().revision()) {
             Err(error) if error.kind() != ErrorKind::Compacted => Err(error),
             _ => Ok(()),
-        }
-    }
-
-    /// Drops a keyspace of [`Db::ranged`] with all its keys, and frees its name. Returns whether the keyspace existed.
-    ///
-    /// ```
-    /// let db = flotilla::Db::temporary()?;
-    /// db.ranged("jobs", flotilla::Spread::Hashed(1))?;
-    /// assert!(db.drop_ranged("jobs")?);
-    /// # Ok::<(), flotilla::Error>(())
-    /// ```
-    ///
-    /// # Errors
-    /// As for [`Db::put`].
-    pub fn drop_ranged(&self, name: &str) -> Result<bool> {
-        self.shared().check_writable()?;
-        let ranges = ranges(&*self.with_ranges()?)?;
-        match block_on(ranges.drop_keyspace(name)).map_err(explain) {
-            Err(error) if error.kind() == ErrorKind::Missing => Ok(false),
-            dropped => dropped.map(|()| true),
         }
     }
 }

@@ -6,12 +6,10 @@ use bytes::Bytes;
 use flotilla_keyspace::Keyspace as _;
 use flotilla_keyspace::consul::{self, KeyOperation, KeyQuery, KeyVerb, Operation, Operations};
 use flotilla_keyspace::mvcc::CommandResult;
-use flotilla_keyspace::ranged::RangedKeyspaces;
 use flotilla_node::{KeyspaceKind, WantedKeyspace};
 use flotilla_proto::command::command::Op;
 
 use crate::keyspaces::Keyspace;
-use crate::ranged::{explain, ranges};
 use crate::shared::Shared;
 use crate::wait::block_on;
 use crate::{Db, Error, ErrorKind, Result};
@@ -23,14 +21,6 @@ pub struct Datacenter {
 }
 
 impl Db {
-    /// Whether a ranged keyspace is sharded by hash, and so can be scanned only as a whole.
-    #[doc(hidden)]
-    pub fn is_hashed(&self, name: &str) -> Result<bool> {
-        let shared = self.with_ranges()?;
-        let listed = block_on(ranges(&shared)?.list(name)).map_err(explain)?;
-        Ok(listed.iter().any(|keyspace| keyspace.hashed))
-    }
-
     /// Opens a datacenter that a server has created.
     #[doc(hidden)]
     pub fn datacenter(&self, name: &str) -> Result<Datacenter> {

@@ -183,8 +183,8 @@ impl Db {
             return Ok(());
         }
         self.shared().check_writable()?;
-        let ranges = self.shared().with_node(|node| Ok(node.ranges().clone()))?;
-        if let Err(reason) = ranges.require_library().await {
+        let settled = self.shared().with_node(|node| Ok(node.require_library()))?;
+        if let Err(reason) = settled.await {
             self.shared().check()?;
             let kind = match &reason {
                 _ if reason.contains("older version") => ErrorKind::Invalid,

@@ -59,8 +59,14 @@
 //! wait for a running transaction.
 //!
 //! The features `postcard` and `json` store your own structs. `sql` adds PostgreSQL's dialect, `serve` a server for etcd's clients, and
-//! `cluster` replication. In the repository, `docs/manual/library.md` is the manual, and `docs/manual/switch.md` shows the calls of redb,
+//! `cluster` replication; `lean` leaves out ranged keyspaces. In the repository, `docs/manual/library.md` is the manual, and `docs/manual/switch.md` shows the calls of redb,
 //! sled and fjall beside these.
+#![cfg_attr(
+    all(feature = "lean", not(feature = "sharding")),
+    expect(dead_code, reason = "only ranges need some of the code")
+)]
+#[cfg(any(feature = "sharding", not(feature = "lean")))]
+mod archive;
 mod backup;
 mod batch;
 mod catalog;
@@ -87,6 +93,7 @@ mod map;
 mod options;
 mod pending;
 mod proposal;
+#[cfg(any(feature = "sharding", not(feature = "lean")))]
 mod ranged;
 mod room;
 mod salvage;
@@ -133,6 +140,7 @@ pub use map::{
 };
 pub use options::{Keep, Options};
 pub use pending::Pending;
+#[cfg(any(feature = "sharding", not(feature = "lean")))]
 pub use ranged::{Page, Ranged, RangedChanges, RangedTxn, RangedWatch, Savepoint, Spread};
 #[cfg(feature = "serve")]
 pub use serve::Server;

@@ -1,4 +1,4 @@
-//! Shows that a directory moves between systems: `.ci/portable` compares the output of this program on each.
+//! Shows that a directory moves between systems and builds: `.ci/portable` and `.ci/long state` compare the outputs of this program.
 //!
 //! `show DIR` prints a digest of each keyspace, without a change to the directory. `write DIR` adds data of each kind, and ends without a
 //! close.
@@ -6,7 +6,7 @@
 
 use std::io::Read;
 
-use flotilla::{BlobMap, Db, KeyspaceKind, Map, Spread};
+use flotilla::{BlobMap, Db, KeyspaceKind, Map};
 
 type Outcome = Result<(), Box<dyn std::error::Error>>;
 
@@ -34,11 +34,12 @@ fn show(dir: &str) -> Outcome {
                             .map(|entry| format!("{:?}", (entry.key, entry.value, entry.version))),
                     )
                 }
+                #[cfg(feature = "sharding")]
                 KeyspaceKind::Ranged
                     if keyspace.name == "moved-ranges" || keyspace.name == "bank" =>
                 {
                     let rows = db
-                        .ranged(&keyspace.name, Spread::Hashed(1))?
+                        .ranged(&keyspace.name, flotilla::Spread::Hashed(1))?
                         .begin()?
                         .range(..)?;
                     digest(rows.iter().map(|row| format!("{row:?}")))
@@ -64,7 +65,8 @@ fn write(dir: &str) -> Outcome {
     rows.put(7, "changed")?;
     let blobs = moved.blobs(BlobMap::<u64>::new("blobs"))?;
     blobs.put_from(1, std::io::repeat(7).take(1 << 20))?;
-    db.ranged("moved-ranges", Spread::Hashed(2))?
+    #[cfg(feature = "sharding")]
+    db.ranged("moved-ranges", flotilla::Spread::Hashed(2))?
         .transact(|txn| {
             txn.put("a", "1").put("z", "2");
             Ok(())

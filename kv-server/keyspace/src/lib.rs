@@ -5,6 +5,10 @@
 //! named ones is needed: front ends bring those.
 //!
 //! Front ends stand on the traits [`Keyspace`], [`LinearKeyspace`] and [`Cluster`].
+#![cfg_attr(
+    all(feature = "lean", not(feature = "sharding")),
+    expect(dead_code, reason = "only ranges need some of the code")
+)]
 pub mod auth;
 mod cluster;
 pub mod consul;
@@ -22,6 +26,7 @@ pub mod lease;
 mod local;
 mod mistakes;
 pub mod mvcc;
+#[cfg(any(feature = "sharding", not(feature = "lean")))]
 pub mod ranged;
 #[doc(hidden)]
 pub mod replay;
@@ -48,4 +53,4 @@ pub use multiraft::reply;
 pub use replica::Replica;
 pub use scan::ScanPool;
 #[doc(hidden)]
-pub use state::groups::{FIRST_RANGE, MAP_GROUP, is_range};
+pub use state::groups::{FIRST_RANGE, MAP_GROUP, RANGE_TABLES, is_range};

@@ -12,8 +12,13 @@
 //!
 //! The links to other members come last: `Node::connect`, with the default feature `net`. It opens no socket itself; the binary
 //! does. Without the feature a node runs a member that is alone, and brings neither tokio nor TLS.
+#![cfg_attr(
+    all(feature = "lean", not(feature = "sharding")),
+    expect(dead_code, reason = "only ranges need some of the code")
+)]
 
 #[doc(hidden)]
+#[cfg(any(feature = "sharding", not(feature = "lean")))]
 pub mod backup;
 mod error;
 mod files;
@@ -25,8 +30,13 @@ mod net;
 #[cfg(not(feature = "net"))]
 #[path = "net/alone.rs"]
 mod net;
+#[cfg(any(feature = "sharding", not(feature = "lean")))]
 pub mod ranged;
 mod recovery;
+#[cfg_attr(
+    all(feature = "lean", not(feature = "sharding")),
+    path = "sharding/unsharded.rs"
+)]
 mod sharding;
 mod startup;
 mod support;
@@ -50,8 +60,6 @@ use membership::calls::NodeCalls;
 use membership::roster::Roster;
 use startup::running::Running;
 
-#[doc(hidden)]
-pub use backup::restored_name;
 pub use flotilla_proto::command::KeyspaceKind;
 pub use keyspaces::datacenter::{NameTaken, claim};
 #[cfg(feature = "net")]
@@ -59,6 +67,8 @@ pub use keyspaces::datacenter::{NameTaken, claim};
 pub use membership::forming;
 #[doc(hidden)]
 pub use recovery::salvage;
+#[doc(hidden)]
+pub use support::restored_name;
 #[doc(hidden)]
 pub use support::testing;
 #[doc(hidden)]
@@ -80,6 +90,7 @@ pub use membership::initial::{InitialCluster, InitialState};
 pub use membership::levels::Level;
 pub use membership::peers::{PeerBook, known_members};
 pub use membership::refusals::refusal;
+#[cfg(any(feature = "sharding", not(feature = "lean")))]
 pub use ranged::Ranges;
 pub use recovery::recover::{
     RecoverOptions, RecoveredGroup, Recovery, pending as pending_recovery, recover, recover_with,
@@ -272,8 +283,15 @@ impl Node {
 
     /// All ranged keyspaces of the cluster.
     #[must_use]
+    #[cfg(any(feature = "sharding", not(feature = "lean")))]
     pub fn ranges(&self) -> &Ranges {
         &self.running.sharding.ranges
+    }
+
+    /// Makes all members record [`Level::LIBRARY`], unless this one has. The error says what prevents it.
+    #[doc(hidden)]
+    pub fn require_library(&self) -> impl Future<Output = Result<(), String>> + Send + use<> {
+        self.running.sharding.clone().require_library()
     }
 
     /// The applied state of the default keyspace.

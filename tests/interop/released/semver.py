@@ -24,7 +24,7 @@ Json = Any
 
 # Packages in these directories are not for users.
 INTERNAL_DIRECTORIES = {"benches", "tests", "tools"}
-INTERNAL_FEATURES = {"default", "fuzzing", "processes", "seeded-bugs"}
+INTERNAL_FEATURES = {"default", "fuzzing", "lean", "processes", "seeded-bugs"}
 # The keys of rustdoc JSON whose numbers are item ids.
 ID_KEYS = {"id", "parent", "items", "fields", "tuple", "variants", "impls", "implementations"}
 
@@ -60,13 +60,13 @@ def print_checked(checkout: Path) -> None:
 
 
 def print_manifest(checkout: Path, release: Path) -> None:
-    """Enables the features of `release`, so that a removed feature fails, and so does an item that needs a new feature."""
+    """Enables the features of `release`, without defaults. So a removed feature fails, and so does an item that needs a new one."""
     print('[package]\nname = "user"\nedition = "2024"\n[workspace]\n[profile.dev]\ndebug = false\n[dependencies]')
     released = library_packages(release)
     for name, package in library_packages(checkout).items():
         features = sorted(set(released[name]["features"]) - INTERNAL_FEATURES) if name in released else []
         path = str(Path(package["manifest_path"]).parent)
-        print(f"{name} = {{ path = {json.dumps(path)}, features = {json.dumps(features)} }}")
+        print(f"{name} = {{ path = {json.dumps(path)}, default-features = false, features = {json.dumps(features)} }}")
 
 
 def map_ids(value: Json, change: Callable[[int], int], key: str = "") -> Json:

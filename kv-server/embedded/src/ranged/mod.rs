@@ -15,7 +15,7 @@ use flotilla_proto::v1 as pb;
 use crate::keyspaces::cannot_create;
 use crate::shared::Shared;
 use crate::wait::block_on;
-use crate::{Db, Result};
+use crate::{Db, ErrorKind, Result};
 pub use flotilla_proto::txn::{Page, Savepoint};
 pub(crate) use layer::explain;
 pub use txn::RangedTxn;
@@ -89,13 +89,38 @@ impl Db {
         })
     }
 
-    /// The node, once it serves its ranges.
-    pub(crate) fn with_ranges(&self) -> Result<Arc<Shared>> {
-        let shared = Arc::clone(self.shared());
-        // The thread that keeps keyspaces also begins ranges.
-        shared.with_node(|node| shared.keyspaces().keep(node))?;
-        Ok(shared)
+    /// Drops a keyspace of [`Db::ranged`] with all its keys, and frees its name. Returns whether the keyspace existed.
+    ///
+    /// ```
+    /// let db = flotilla::Db::temporary()?;
+    /// db.ranged("jobs", flotilla::Spread::Hashed(1))?;
+    /// assert!(db.drop_ranged("jobs")?);
+    /// # Ok::<(), flotilla::Error>(())
+    /// ```
+    ///
+    /// # Errors
+    /// As for [`Db::put`].
+    pub fn drop_ranged(&self, name: &str) -> Result<bool> {
+        self.shared().check_writable()?;
+        let ranges = ranges(&*self.with_ranges()?)?;
+        match block_on(ranges.drop_keyspace(name)).map_err(explain) {
+            Err(error) if error.kind() == ErrorKind::Missing => Ok(false),
+            dropped => dropped.map(|()| true),
+        }
     }
+
+    /// Whether a ranged keyspace is sharded by hash, and so can be scanned only as a whole.
+    #[doc(hidden)]
+    pub fn is_hashed(&self, name: &str) -> Result<bool> {
+        let shared = self.with_ranges()?;
+        let listed = block_on(ranges(&shared)?.list(name)).map_err(explain)?;
+        Ok(listed.iter().any(|keyspace| keyspace.hashed))
+    }
+}
+
+pub(crate) fn names(shared: &Shared) -> Result<Vec<String>> {
+    let listed = block_on(ranges(shared)?.list("")).map_err(explain)?;
+    Ok(listed.into_iter().map(|known| known.name).collect())
 }
 
 pub(crate) fn ranges(shared: &Shared) -> Result<Ranges> {

@@ -14,7 +14,9 @@ use bytes::Bytes;
 use flotilla_keyspace::txn::{Cursor, Life, Put, Savepoint, Transaction, TxnOp, View, lock};
 use flotilla_proto::mvccpb::KeyValue;
 
-pub(crate) use self::begin::{conflict, until_committed};
+pub(crate) use self::begin::conflict;
+#[cfg(any(feature = "sharding", not(feature = "lean")))]
+pub(crate) use self::begin::until_committed;
 use self::exclusive::{BUFFER_BYTES, Exclusive, Slot, locked};
 use crate::db::committed;
 use crate::entry::Entry;

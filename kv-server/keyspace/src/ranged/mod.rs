@@ -41,12 +41,8 @@ mod uploads;
 mod versions;
 pub mod wire;
 
-use std::ops::RangeInclusive;
-
 use bytes::Bytes;
 use raft_log::{Index, Term};
-
-use crate::state::codec::{RANGE_EXTENT, RANGE_PIECE};
 
 pub use crate::state::groups::{FIRST_RANGE, MAP_GROUP, is_range};
 pub use admin::RangedAdmin;
@@ -72,10 +68,6 @@ pub use {
 
 /// The key of the map that counts the keyspaces that were dropped.
 pub const DROPS: Bytes = Bytes::from_static(b"gone");
-
-/// The first bytes of the engine keys that belong to ranges.
-#[doc(hidden)]
-pub const TABLES: RangeInclusive<u8> = RANGE_PIECE..=RANGE_EXTENT;
 
 /// The entry at which the state of the right half of a split stands when it is made. No log has that entry.
 pub const AFTER_SPLIT: (Index, Term) = (Index(1), Term(1));

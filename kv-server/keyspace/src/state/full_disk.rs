@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::kinds::range_command;
+use super::kinds;
 use super::log_entry::{Action, Proposed};
 use crate::consul::{KeyVerb, Op as Remove, Operation, RestoreStep, Verb};
 use crate::mvcc::may_put;
@@ -14,7 +14,7 @@ use flotilla_proto::command::{auth_command, command::Op};
 pub fn gives_space(payload: &Bytes) -> bool {
     match Proposed::decode(payload.clone()) {
         Ok(command) => frees(&command.action),
-        Err(_) => range_command(payload).is_some_and(|command| command.gives_space()),
+        Err(_) => kinds::range::gives_space(payload),
     }
 }
 
@@ -33,7 +33,7 @@ fn frees(action: &Action) -> bool {
 #[must_use]
 pub fn passes_full_disk(payload: &Bytes) -> bool {
     let Ok(command) = Proposed::decode(payload.clone()) else {
-        return range_command(payload).is_some_and(|command| command.passes_full_disk());
+        return kinds::range::passes_full_disk(payload);
     };
     match &command.action {
         Action::Op(Op::DeleteRange(_) | Op::LeaseRevoke(_) | Op::LeaseCheckpoint(_)) => true,

@@ -12,12 +12,74 @@ use super::groups::is_range;
 use super::log_entry::{Action, Proposed};
 use super::repair::Repair;
 use super::{expiry, txn_entry};
-use crate::ranged::{self, RangeCommand, RangeMeta};
+
+#[cfg(any(feature = "sharding", not(feature = "lean")))]
+pub(super) mod range {
+    use super::*;
+    use crate::ranged::{RangeCommand, RangeMeta};
+
+    pub(super) use crate::ranged::salvage::repair;
+
+    pub(super) fn applied(mark: Mark) -> Result<Applied, EngineError> {
+        Ok(RangeMeta::decode(mark.record)?.applied())
+    }
+
+    pub(super) fn floor(mark: &Mark) -> Option<Interval> {
+        RangeMeta::decode(mark.record.clone()).ok()?.floor()
+    }
+
+    /// An entry of a range starts with a number where those of other groups have a message, so none is both.
+    fn command(payload: &Bytes) -> Option<RangeCommand> {
+        Some(RangeCommand::decode(payload).ok()?.1)
+    }
+
+    pub(crate) fn gives_space(payload: &Bytes) -> bool {
+        command(payload).is_some_and(|command| command.gives_space())
+    }
+
+    pub(crate) fn passes_full_disk(payload: &Bytes) -> bool {
+        command(payload).is_some_and(|command| command.passes_full_disk())
+    }
+
+    pub(super) fn describe(payload: &Bytes, shown: fn(&[u8]) -> String) -> Option<String> {
+        Some(command(payload)?.describe(shown))
+    }
+}
+
+#[cfg(all(feature = "lean", not(feature = "sharding")))]
+pub(super) mod range {
+    use super::*;
+
+    pub(super) fn repair(_: &mut Repair<'_>, mark: Mark) -> Result<(), EngineError> {
+        applied(mark).map(drop)
+    }
+
+    pub(super) fn applied(_: Mark) -> Result<Applied, EngineError> {
+        Err(EngineError {
+            context: "read a range".to_owned(),
+            source: "this build lacks the feature `sharding`".into(),
+        })
+    }
+
+    pub(super) fn floor(_: &Mark) -> Option<Interval> {
+        None
+    }
+
+    pub(crate) fn gives_space(_: &Bytes) -> bool {
+        false
+    }
+
+    pub(crate) use gives_space as passes_full_disk;
+
+    pub(super) fn describe(_: &Bytes, _: fn(&[u8]) -> String) -> Option<String> {
+        None
+    }
+}
 
 /// The position of a group's state.
 pub(crate) fn applied(mark: Mark) -> Result<Applied, EngineError> {
     if is_range(mark.group) {
-        return Ok(RangeMeta::decode(mark.record)?.applied());
+        return range::applied(mark);
     }
     let meta = Meta::decode(mark.record)?;
     Ok(Applied {
@@ -32,8 +94,7 @@ pub(crate) fn floors(mark: &Mark) -> Vec<Interval> {
     if !is_range(mark.group) {
         return expiry::floor_of(mark);
     }
-    let meta = RangeMeta::decode(mark.record.clone()).ok();
-    Vec::from_iter(meta.and_then(|meta| meta.floor()))
+    Vec::from_iter(range::floor(mark))
 }
 
 /// Tells the engine how to find the [`floors`]. False if rows never expire in this engine.
@@ -47,16 +108,9 @@ pub(crate) fn repair_range(
     mark: Mark,
 ) -> Result<Option<Mark>, EngineError> {
     match is_range(mark.group) {
-        true => ranged::salvage::repair(repair, mark).map(|()| None),
+        true => range::repair(repair, mark).map(|()| None),
         false => Ok(Some(mark)),
     }
-}
-
-/// Decodes an entry of a range. It starts with a number where the entries of other groups have a message, so none is both.
-pub(crate) fn range_command(payload: &Bytes) -> Option<RangeCommand> {
-    RangeCommand::decode(payload)
-        .ok()
-        .map(|(_, command)| command)
 }
 
 /// Describes the payload of an entry of any group for people; none if this version has no such entry. `shown` formats a key, and `of_op`
@@ -68,7 +122,7 @@ pub fn describe_entry(
     of_op: fn(&Op) -> String,
 ) -> Option<String> {
     let Ok(command) = Proposed::decode(payload.clone()) else {
-        return Some(range_command(payload)?.describe(shown));
+        return range::describe(payload, shown);
     };
     Some(match command.action {
         Action::Op(op) => of_op(&op),

@@ -17,7 +17,6 @@ use super::store::Store;
 use super::types::{CommandOutput, Sinks};
 use crate::auth::TokenSink;
 use crate::key_readers::KeyReaders;
-use crate::ranged::RangeMachine;
 use flotilla_engine::{Engine, EngineError};
 use flotilla_proto::command::KeyspaceKind;
 
@@ -26,6 +25,7 @@ macro_rules! each {
     ($self:expr, $machine:ident => $work:expr) => {
         match $self {
             Self::Linear($machine) => $work,
+            #[cfg(any(feature = "sharding", not(feature = "lean")))]
             Self::Range($machine) => $work,
         }
     };
@@ -36,7 +36,8 @@ pub enum KvStateMachine {
     /// A linear keyspace, of etcd's or of Consul's kind.
     Linear(Box<LinearMachine>),
     /// A range, or the map of all ranges.
-    Range(Box<RangeMachine>),
+    #[cfg(any(feature = "sharding", not(feature = "lean")))]
+    Range(Box<crate::ranged::RangeMachine>),
 }
 
 impl fmt::Debug for KvStateMachine {
@@ -77,6 +78,7 @@ impl KvStateMachine {
     pub fn linear(&mut self) -> Option<&mut LinearMachine> {
         match self {
             Self::Linear(machine) => Some(machine),
+            #[cfg(any(feature = "sharding", not(feature = "lean")))]
             Self::Range(_) => None,
         }
     }

@@ -6,8 +6,6 @@
 mod base;
 mod cut;
 mod restore;
-#[doc(hidden)]
-pub mod restored_name;
 mod tail;
 
 use std::fmt;

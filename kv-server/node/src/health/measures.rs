@@ -301,7 +301,7 @@ pub(super) fn missing_replicas(look: &Look<'_>) -> Vec<Measured> {
 
 pub(super) fn restores(look: &Look<'_>) -> Vec<Measured> {
     let names = look.sample.restoring.iter();
-    let names = names.map(|name| crate::backup::restored_name::shown(name));
+    let names = names.map(|name| crate::support::restored_name::shown(name));
     names.map(|name| Measured::is(name, true, "")).collect()
 }
 

@@ -31,3 +31,13 @@ pub(crate) struct RangedCondition {
     /// The ranges whose replicas differ: a name for each, and the members that a majority has outvoted. Without a majority there are none.
     pub(crate) mismatches: Vec<(String, Vec<NodeId>)>,
 }
+
+/// The ranged keyspaces, as the health rules need them.
+#[derive(Default)]
+pub(crate) struct Summary {
+    pub(crate) quorums: Vec<KeyspaceQuorums>,
+    pub(crate) condition: RangedCondition,
+    /// The keyspaces whose restore has not finished.
+    pub(crate) restoring: Vec<String>,
+    pub(crate) lacks_restored_keyspaces: bool,
+}

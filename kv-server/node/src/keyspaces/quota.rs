@@ -17,7 +17,8 @@ use raft_log::{Log, Space};
 
 use flotilla_engine::Engine;
 use flotilla_keyspace::DataSize;
-use flotilla_keyspace::mvcc::{SpaceLimits, Store, range, write_fits};
+use flotilla_keyspace::RANGE_TABLES;
+use flotilla_keyspace::mvcc::{SpaceLimits, Store, write_fits};
 
 /// The data directory of a member, and how many keyspaces share it.
 #[derive(Clone)]
@@ -70,7 +71,7 @@ impl SharedDirectory {
     /// An equal share of its bytes.
     fn share(&self) -> u64 {
         let bytes = match self.has_ranges.load(Ordering::Relaxed) {
-            true => self.engine.data_bytes_without(range::TABLES),
+            true => self.engine.data_bytes_without(RANGE_TABLES),
             false => self.engine.data_bytes(),
         };
         bytes / self.keyspaces.load(Ordering::Relaxed).max(1)

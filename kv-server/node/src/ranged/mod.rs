@@ -145,9 +145,7 @@ impl Ranges {
         self.shared.oracle_series()
     }
 
-    /// Makes the members record the level `LIBRARY`, unless this one has. The error says what prevents it.
-    #[doc(hidden)]
-    pub async fn require_library(&self) -> Result<(), String> {
+    pub(crate) async fn require_library(&self) -> Result<(), String> {
         if self.shared.disk.member.has_level(Level::LIBRARY) {
             return Ok(());
         }

@@ -26,16 +26,16 @@ use flotilla_keyspace::mvcc::range::{FIRST_RANGE, RangeMachine};
 use flotilla_keyspace::mvcc::{self, MAP_NAME};
 use flotilla_proto::command::KeyspaceKind;
 
-pub(crate) struct RangedMember {
-    pub(crate) context: Arc<NodeContext>,
+pub(super) struct RangedMember {
+    pub(super) context: Arc<NodeContext>,
     /// The default keyspace, which has the members, and in which the map is registered.
-    pub(crate) registry: Arc<mvcc::Store>,
-    pub(crate) peers: Arc<PeerBook>,
-    pub(crate) check_interval: Option<Duration>,
-    pub(crate) zone: Option<String>,
-    pub(crate) counters: Arc<Counters>,
+    pub(super) registry: Arc<mvcc::Store>,
+    pub(super) peers: Arc<PeerBook>,
+    pub(super) check_interval: Option<Duration>,
+    pub(super) zone: Option<String>,
+    pub(super) counters: Arc<Counters>,
     /// Sends fail only while the node stops.
-    pub(crate) events: Sender<Event>,
+    pub(super) events: Sender<Event>,
 }
 
 impl Member for RangedMember {

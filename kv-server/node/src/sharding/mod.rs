@@ -1,28 +1,34 @@
 //! The node's interface to ranges. The rest of the node uses only [`Opening`] and [`Sharding`]; `backup` belongs to sharding too.
 //!
-//! `member` is the other direction: it shows the node to the ranges.
+//! `member` is the other direction: it shows the node to the ranges. `unsharded.rs` replaces this module in a build without sharding.
 
 mod ages;
-pub(crate) mod member;
+mod member;
 
 use std::io;
 use std::sync::Arc;
+use std::sync::mpsc::Sender;
 use std::time::Duration;
 
 use bytes::Bytes;
 use multiraft::HostHandle;
 use multiraft::forward::{CallReply, Calls as _};
-use raft_log::{GroupId, NodeId};
+use raft_log::{GroupId, Log, NodeId};
 use raft_node::driver::Group;
 
 use crate::error::NodeError;
-use crate::health::quorum::{KeyspaceQuorums, RangedCondition};
+use crate::health::Counters;
+use crate::health::quorum::Summary;
 use crate::keyspaces::keyspace::NodeContext;
+use crate::keyspaces::reconciler::Event;
 use crate::membership::bootstrap::GroupBootstrap;
-use crate::ranged::{Beginning, Disk, Executor, Member, Ranges, Timing};
+use crate::membership::peers::PeerBook;
+use crate::ranged::{Beginning, Disk, Executor, Ranges, Timing};
+use crate::startup::options::NodeOptions;
 use flotilla_engine::EngineError;
-use flotilla_keyspace::mvcc::KvStateMachine;
+use flotilla_keyspace::mvcc::{KvStateMachine, Store};
 use flotilla_keyspace::ranged::{RangeStore, RangedAdmin as _};
+use member::RangedMember;
 
 pub(crate) use crate::ranged::missing_ranges;
 
@@ -47,12 +53,34 @@ pub(crate) struct Opening {
 }
 
 impl Opening {
+    /// Refuses a directory that this build cannot serve.
+    pub(crate) fn check_log(_: &Log) -> Result<(), NodeError> {
+        Ok(())
+    }
+
     /// Converts the rows of an older format. Call it before any thread writes to the engine.
     pub(crate) fn convert(context: &NodeContext) -> Result<(), EngineError> {
         flotilla_keyspace::ranged::convert(context.engine.as_ref())
     }
 
-    pub(crate) fn new(context: &NodeContext, member: Arc<dyn Member>) -> io::Result<Self> {
+    /// `registry` is the default keyspace, and `events` leads to the keyspace reconciler.
+    pub(crate) fn new(
+        context: &Arc<NodeContext>,
+        registry: &Arc<Store>,
+        peers: &Arc<PeerBook>,
+        options: &NodeOptions,
+        counters: &Arc<Counters>,
+        events: &Sender<Event>,
+    ) -> io::Result<Self> {
+        let member = Arc::new(RangedMember {
+            context: Arc::clone(context),
+            registry: Arc::clone(registry),
+            peers: Arc::clone(peers),
+            zone: options.zone.clone(),
+            counters: Arc::clone(counters),
+            check_interval: options.range_check_interval(),
+            events: events.clone(),
+        });
         let disk = Disk {
             log: context.log.clone(),
             engine: Arc::clone(&context.engine),
@@ -84,15 +112,6 @@ impl Opening {
         let ranges = Ranges::start(host, self.disk, executor.clone(), timing, self.opened);
         Sharding { ranges, executor }
     }
-}
-
-/// The ranged keyspaces, as the health rules need them.
-pub(crate) struct Summary {
-    pub(crate) quorums: Vec<KeyspaceQuorums>,
-    pub(crate) condition: RangedCondition,
-    /// The keyspaces whose restore has not finished.
-    pub(crate) restoring: Vec<String>,
-    pub(crate) lacks_restored_keyspaces: bool,
 }
 
 /// The ranges of a running node, and their threads. Cheap to clone.
@@ -154,8 +173,12 @@ impl Sharding {
     }
 
     /// Reads a whole range of a salvaged copy. Returns the name of its keyspace, and whether that is a SQL database.
-    pub(crate) fn verify(&self, range: GroupId) -> Result<Option<(String, bool)>, EngineError> {
-        self.ranges.verify(range)
+    pub(crate) fn verify(&self, range: GroupId) -> Result<Option<(String, bool)>, NodeError> {
+        Ok(self.ranges.verify(range)?)
+    }
+
+    pub(crate) async fn require_library(self) -> Result<(), String> {
+        self.ranges.require_library().await
     }
 
     pub(crate) fn close_feeds(&self) {

@@ -35,7 +35,6 @@ use crate::membership::roster::{Roster, check_members};
 use crate::net::Network;
 use crate::recovery::{recover, repair};
 use crate::sharding::Opening;
-use crate::sharding::member::RangedMember;
 use crate::startup::config::{
     DATA_GROUP, LOG_BYTES, NodeConfig, Observers, election_ticks, liveness, log_budget, log_options,
 };
@@ -290,7 +289,7 @@ impl<'a> Start<'a> {
         let dir = &self.config.data_dir;
         match self.identity.boot > 0 && log.group(DATA_GROUP).is_none() {
             true => Err(NodeError::LogLost { dir: dir.clone() }),
-            false => Ok(()),
+            false => Opening::check_log(log),
         }
     }
 
@@ -320,16 +319,15 @@ impl<'a> Start<'a> {
             cuts,
         } = self.open_default(&context)?;
         let (for_others, others_received) = mpsc::channel();
-        let member = Arc::new(RangedMember {
-            context: Arc::clone(&context),
-            registry: Arc::clone(&keyspace.store),
-            peers: Arc::clone(peers),
-            zone: options.zone.clone(),
-            counters: Arc::clone(&counters),
-            check_interval: options.range_check_interval(),
-            events: for_others.clone(),
-        });
-        let mut ranges = Opening::new(&context, member).map_err(no_thread(dir))?;
+        let ranges = Opening::new(
+            &context,
+            &keyspace.store,
+            peers,
+            options,
+            &counters,
+            &for_others,
+        );
+        let mut ranges = ranges.map_err(no_thread(dir))?;
         let (mut groups, mut others) = (vec![group], Vec::new());
         for (group, beginning) in other_groups(&log, &keyspace.store) {
             if !reconciler::belongs(identity.member, group) {

@@ -3,6 +3,8 @@
 pub(crate) mod clock;
 pub(crate) mod random;
 #[doc(hidden)]
+pub mod restored_name;
+#[doc(hidden)]
 pub mod testing;
 #[doc(hidden)]
 pub mod wait;

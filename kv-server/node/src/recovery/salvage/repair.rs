@@ -149,7 +149,7 @@ fn verify_group(node: &Node, group: GroupId) -> Result<Option<(String, bool)>, N
         Err(error) => return Err(NodeError::Host(error.to_string())),
     }
     if group >= FIRST_RANGE {
-        return Ok(node.running.sharding.verify(group)?);
+        return node.running.sharding.verify(group);
     }
     let default = &node.keyspace.store;
     let store = (group == DATA_GROUP).then(|| Arc::clone(default));

@@ -99,6 +99,48 @@ fn results_are_aligned_tables_or_json_without_control_characters() {
 }
 
 #[test]
+fn dump_is_loaded_described_and_printed_as_csv_through_a_url() {
+    let running = alone(&[]);
+    let url = running.server.url();
+    let dump = "\\restrict k\nCREATE DATABASE \"my db\";\n\\unrestrict k\n\\connect -reuse-previous=on \"dbname='my db'\"\n\
+        CREATE TABLE boats (id int PRIMARY KEY, name text DEFAULT 'x'); CREATE INDEX by_name ON boats (name);\n\
+        INSERT INTO boats VALUES (1, NULL), (2, ''), (3, 'a,\"b');";
+    succeeded(run(url, &[], dump.as_bytes()));
+    failed(run(url, &[], b"\\restrict k\n\\c other\n"), "refused until");
+    failed(
+        run(url, &["-c", "SHOW TABLES"], b""),
+        "\\dt lists the tables",
+    );
+    failed(run(url, &["-c", "\\d nothing"], b""), "does not exist");
+
+    let named = format!(
+        "{}/my%20db?sslmode=disable",
+        url.replace("http://", "postgres://postgres@")
+    );
+    let csv = |statement: &str| {
+        let args = ["sql", &named, "--csv", "-c", statement];
+        succeeded(Command::new(binary()).args(args).output().unwrap())
+    };
+    assert_eq!(
+        csv("TABLE boats ORDER BY 1"),
+        "id,name\n1,\n2,\"\"\n3,\"a,\"\"b\"\n"
+    );
+    for (command, line) in [
+        ("\\dt", "public,boats,table,"),
+        ("\\di public.by*", "public,by_name,index,"),
+        ("\\d boats", "id,integer,not null,"),
+        ("\\d boats", "boats_pkey,PRIMARY KEY (id)"),
+        ("\\d boats", "by_name,CREATE INDEX by_name ON"),
+        ("\\l", "my db\npostgres"),
+        ("\\dn", "public"),
+        ("\\du", "name"),
+    ] {
+        let text = csv(command);
+        assert!(text.contains(line), "{command}: {text}");
+    }
+}
+
+#[test]
 fn script_stops_at_its_first_error_and_points_to_it() {
     let running = alone(&[]);
     let (url, dir) = (running.server.url(), tempfile::tempdir().unwrap());
@@ -119,8 +161,8 @@ fn script_stops_at_its_first_error_and_points_to_it() {
         "stdin:2: the text is not UTF-8",
     );
     failed(
-        run(url, &[], b"\\d t\nINSERT INTO t VALUES (1);"),
-        "unknown command \\d",
+        run(url, &[], b"\\x t\nINSERT INTO t VALUES (1);"),
+        "unknown command \\x",
     );
     let open = run(url, &[], b"BEGIN; INSERT INTO t VALUES (1);");
     assert!(

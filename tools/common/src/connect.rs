@@ -39,7 +39,7 @@ pub struct ConnectArgs {
         value_name = "URLS",
         value_delimiter = ','
     )]
-    endpoints: Vec<String>,
+    pub endpoints: Vec<String>,
     /// The TLS flags.
     #[command(flatten)]
     pub tls: TlsArgs,

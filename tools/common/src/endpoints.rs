@@ -119,6 +119,10 @@ pub fn tls_advice(error: &str) -> Option<&'static str> {
         Some("; name the server's CA certificate with --cacert")
     } else if error.starts_with("http://") && CUT_OFF.iter().any(|part| error.contains(part)) {
         Some("; if the server uses TLS, use https://")
+    } else if error.contains("CertificateRequired")
+        || CUT_OFF.iter().any(|part| error.contains(part))
+    {
+        Some("; if the server requires a client certificate, name it with --cert and --key")
     } else {
         None
     }
@@ -147,7 +151,7 @@ mod tests {
             (DEFAULT, REFUSED, START_A_SERVER),
             ("http://b:2", REFUSED, CHECK_THE_ADDRESS),
             ("http://b:2", "broken pipe", "use https://"),
-            ("https://b:2", "broken pipe", "broken pipe"),
+            ("https://b:2", "connection closed", "--cert and --key"),
             ("https://b:2", "UnknownIssuer", "--cacert"),
         ];
         for (url, reason, end) in cases {

@@ -6,22 +6,23 @@ use clap::Args;
 use multiraft::tls::{ClientTls, ClientTlsOptions, KeyPairFiles, ShownCertificate, is_protected};
 
 use crate::failure::Failure;
+use crate::user::VARIABLES;
 
 /// What protects a call to an https endpoint.
 #[derive(Args, Clone, Debug, Default)]
 pub struct TlsArgs {
     /// CA certificates (PEM) for verifying https endpoints [default: the system's CAs]
-    #[arg(long, value_name = "FILE")]
-    cacert: Option<PathBuf>,
+    #[arg(long, value_name = "FILE", hide_env_values = true, env = VARIABLES[3])]
+    pub cacert: Option<PathBuf>,
     /// Client certificate (PEM)
-    #[arg(long, value_name = "FILE", requires = "key")]
-    cert: Option<PathBuf>,
+    #[arg(long, value_name = "FILE", hide_env_values = true, env = VARIABLES[4], requires = "key")]
+    pub cert: Option<PathBuf>,
     /// Private key for --cert (PEM)
-    #[arg(long, value_name = "FILE", requires = "cert")]
-    key: Option<PathBuf>,
+    #[arg(long, value_name = "FILE", hide_env_values = true, env = VARIABLES[5], requires = "cert")]
+    pub key: Option<PathBuf>,
     /// Do not verify the server's certificate. An attacker on the network can then read and change all traffic
     #[arg(long, conflicts_with = "cacert")]
-    insecure_skip_tls_verify: bool,
+    pub insecure_skip_tls_verify: bool,
 }
 
 impl TlsArgs {

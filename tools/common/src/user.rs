@@ -18,10 +18,13 @@ use crate::Boxed;
 use crate::failure::Failure;
 
 /// The environment variables of client commands. The server does not report them as unknown.
-pub const VARIABLES: [&str; 3] = [
+pub const VARIABLES: [&str; 6] = [
     "FLOTILLA_USER",
     "FLOTILLA_PASSWORD",
     crate::endpoints::VARIABLE,
+    "FLOTILLA_CACERT",
+    "FLOTILLA_CERT",
+    "FLOTILLA_KEY",
 ];
 
 /// Text that is not shown.
@@ -66,6 +69,12 @@ pub struct User {
 }
 
 impl User {
+    /// A user with a password.
+    pub fn new(name: String, password: String) -> Self {
+        let password = Arc::new(Secret(password));
+        Self { name, password }
+    }
+
     /// The user's name.
     pub fn name(&self) -> &str {
         &self.name
@@ -120,10 +129,7 @@ impl UserArgs {
         if name.is_empty() {
             return Err(Failure::Usage("--user: the name is empty".to_owned()));
         }
-        Ok(Some(User {
-            name: name.to_owned(),
-            password: Arc::new(Secret(password)),
-        }))
+        Ok(Some(User::new(name.to_owned(), password)))
     }
 }
 

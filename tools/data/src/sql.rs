@@ -2,7 +2,9 @@
 
 pub mod connection;
 mod input;
+mod meta;
 mod output;
+mod url;
 
 use std::fs::File;
 use std::io::{self, IsTerminal, Write};
@@ -12,11 +14,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::Args;
 use flotilla_cli_common::connect::{ConnectArgs, runtime};
+use flotilla_cli_common::user::User;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use self::connection::{Connection, Report, Target, take_text};
 use self::input::{Input, Statement};
-use self::output::{Printer, explain};
+use self::meta::{HELP, Meta};
+use self::output::{Format, Printer, explain};
 use crate::failure::{Failure, chain, print, warn};
 use crate::text::one_line;
 
@@ -30,21 +34,17 @@ COPY FROM STDIN reads standard input with -c. Otherwise it reads the lines after
 Examples:
   flotilla sql
   flotilla sql -d shop -f schema.sql
+  flotilla sql postgresql://alice@db.example:2379/shop -c '\\dt'
   flotilla sql --json -c 'SELECT * FROM orders'
   flotilla sql -c 'COPY orders FROM STDIN (FORMAT csv, HEADER)' < orders.csv";
-
-const HELP: &str = "\
-End each statement with a semicolon.
-  \\q, Ctrl-D   quit
-  Ctrl-C       cancel the running statement, or discard the one that you are typing
-  Up, Ctrl-R   recall or search earlier statements
-  \\?           show this help
-";
 
 /// The flags of `flotilla sql`.
 #[derive(Args, Debug)]
 #[command(after_help = AFTER_HELP)]
 pub struct SqlArgs {
+    /// A database, or a connection URL: postgresql://USER:PASSWORD@HOST:PORT/DATABASE?sslmode=MODE
+    #[arg(value_name = "URL", conflicts_with = "database")]
+    url: Option<String>,
     /// Run this SQL and exit; may be repeated. The statements of one -c are one transaction
     #[arg(
         long,
@@ -57,12 +57,15 @@ pub struct SqlArgs {
     /// Run the statements of this file and exit; - is standard input
     #[arg(long, short, value_name = "FILE")]
     file: Option<PathBuf>,
-    /// The database to connect to
+    /// The database to connect to, or a connection URL
     #[arg(long, short, value_name = "NAME", default_value = "postgres")]
     database: String,
     /// Print one line of JSON for each statement
     #[arg(long)]
     json: bool,
+    /// Print rows as CSV with a header; NULL is an empty field, and empty text is ""
+    #[arg(long, conflicts_with = "json")]
+    csv: bool,
     /// Do not read or write the history file, ~/.local/state/flotilla/sql_history
     #[arg(long)]
     no_history: bool,
@@ -86,20 +89,7 @@ pub fn run(args: &SqlArgs) -> Result<(), Failure> {
         }
         _ => Input::script("stdin".to_owned(), Box::new(io::stdin())),
     };
-    let connector = args.connect.open(Duration::from_secs(args.timeout))?;
-    let user = match &connector.user {
-        Some(user) => user.name().to_owned(),
-        None => args
-            .connect
-            .tls
-            .common_name()?
-            .unwrap_or_else(|| "postgres".to_owned()),
-    };
-    let target = Target {
-        connector,
-        user,
-        database: args.database.clone(),
-    };
+    let target = target(args)?;
     let runtime = runtime()?;
     let outcome = runtime.block_on(async {
         let connection = Some(target.connect().await?);
@@ -110,16 +100,12 @@ pub fn run(args: &SqlArgs) -> Result<(), Failure> {
             target,
             connection,
             input,
+            restricted: None,
             interrupts,
         };
         let outcome = shell.run().await;
         if let Some(connection) = shell.connection {
-            if connection.status != b'I' && outcome.is_ok() {
-                warn(
-                    "the open transaction was rolled back; end it with COMMIT to keep its changes",
-                );
-            }
-            connection.close().await;
+            close(connection, outcome.is_ok()).await;
         }
         outcome
     });
@@ -128,12 +114,50 @@ pub fn run(args: &SqlArgs) -> Result<(), Failure> {
     outcome
 }
 
+/// Combines the flags with the connection URL, if there is one.
+fn target(args: &SqlArgs) -> Result<Target, Failure> {
+    let (named, mut connect) = (
+        args.url.as_ref().unwrap_or(&args.database),
+        args.connect.clone(),
+    );
+    let login = match url::body_of(named) {
+        Some(body) => url::apply(body, &mut connect)?,
+        None => url::Login {
+            database: Some(named.clone()),
+            ..url::Login::default()
+        },
+    };
+    let mut connector = connect.open(Duration::from_secs(args.timeout))?;
+    let user = match (login.user, &connector.user) {
+        (Some(name), Some(user)) if name != user.name() && login.password.is_none() => {
+            return Err(Failure::Usage(format!(
+                "the URL names the user {name:?}, and --user names {:?}",
+                user.name()
+            )));
+        }
+        (Some(name), _) => name,
+        (None, Some(user)) => user.name().to_owned(),
+        (None, None) => (connect.tls.common_name()?).unwrap_or_else(|| "postgres".to_owned()),
+    };
+    if let Some(password) = login.password {
+        connector.user = Some(User::new(user.clone(), password));
+    }
+    let database = login.database.unwrap_or_else(|| "postgres".to_owned());
+    Ok(Target {
+        connector,
+        user,
+        database,
+    })
+}
+
 struct Shell<'a> {
     args: &'a SqlArgs,
     target: Target,
     /// Missing after it was lost. On a terminal, the next statement connects again.
     connection: Option<Connection>,
     input: Input,
+    /// The key of `\restrict`, while backslash commands are refused.
+    restricted: Option<String>,
     interrupts: Signal,
 }
 
@@ -148,6 +172,13 @@ struct Progress {
     error: Option<Report>,
 }
 
+async fn close(connection: Connection, warns: bool) {
+    if connection.status != b'I' && warns {
+        warn("the open transaction was rolled back; end it with COMMIT to keep its changes");
+    }
+    connection.close().await;
+}
+
 fn interrupted() -> Failure {
     Failure::Failed("interrupted".to_owned())
 }
@@ -156,7 +187,9 @@ impl Shell<'_> {
     async fn run(&mut self) -> Result<(), Failure> {
         if !self.args.command.is_empty() {
             for text in self.args.command.clone() {
-                self.execute(&Statement { text, origin: None }).await?;
+                if !self.obey(&Statement { text, origin: None }).await? {
+                    break;
+                }
             }
             return Ok(());
         }
@@ -188,10 +221,12 @@ impl Shell<'_> {
                 None => Err(interrupted()),
                 Some(None) => return Ok(()),
                 Some(Some(statement)) => match statement.text.trim().trim_end_matches(';') {
-                    "\\q" => return Ok(()),
                     "exit" | "quit" if is_terminal => return Ok(()),
-                    "\\?" | "help" if is_terminal => print(HELP),
-                    _ => self.execute(&statement).await,
+                    "help" if is_terminal => print(HELP),
+                    _ => match self.obey(&statement).await {
+                        Ok(false) => return Ok(()),
+                        outcome => outcome.map(drop),
+                    },
                 },
             };
             match outcome {
@@ -201,18 +236,51 @@ impl Shell<'_> {
         }
     }
 
+    /// Runs a statement or a backslash command. Returns whether the shell continues.
+    async fn obey(&mut self, statement: &Statement) -> Result<bool, Failure> {
+        match meta::parse(&statement.text)? {
+            None => self.execute(statement).await?,
+            Some(Meta::Unrestrict(key)) if self.restricted.as_ref() == Some(&key) => {
+                self.restricted = None
+            }
+            Some(Meta::Unrestrict(_)) => {
+                return Err(Failure::Failed(
+                    "\\unrestrict does not match a \\restrict".to_owned(),
+                ));
+            }
+            Some(_) if self.restricted.is_some() => {
+                return Err(Failure::Failed(
+                    "backslash commands are refused until \\unrestrict".to_owned(),
+                ));
+            }
+            Some(Meta::Restrict(key)) => self.restricted = Some(key),
+            Some(Meta::Quit) => return Ok(false),
+            Some(Meta::Help) => print(HELP)?,
+            Some(Meta::Connect(database)) => self.connect(database).await?,
+            Some(Meta::Query(text)) => {
+                // A position in the generated query would not help.
+                let first_line = |text: String| text.lines().next().unwrap_or_default().to_owned();
+                let outcome = self.execute(&Statement { text, origin: None }).await;
+                outcome.map_err(|failure| failure.map(first_line))?;
+            }
+        }
+        Ok(true)
+    }
+
+    /// Keeps the old session if the new one fails.
+    async fn connect(&mut self, database: Option<String>) -> Result<(), Failure> {
+        let database = database.unwrap_or_else(|| self.target.database.clone());
+        let before = std::mem::replace(&mut self.target.database, database);
+        let connected = self.target.connect().await;
+        let connection = connected.inspect_err(|_| self.target.database = before)?;
+        if let Some(old) = self.connection.replace(connection) {
+            close(old, true).await;
+        }
+        Ok(())
+    }
+
     /// Sends a query, and prints its results.
     async fn execute(&mut self, statement: &Statement) -> Result<(), Failure> {
-        if let Some(command) = statement
-            .text
-            .split_whitespace()
-            .next()
-            .filter(|word| word.starts_with('\\'))
-        {
-            return Err(Failure::Failed(format!(
-                "unknown command {command}; this shell has only \\q and \\?, and psql has the others"
-            )));
-        }
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
             None => self
@@ -221,7 +289,12 @@ impl Shell<'_> {
                 .await
                 .inspect_err(|_| self.input.discard())?,
         };
-        let (mut printer, mut progress) = (Printer::new(self.args.json), Progress::default());
+        let format = match (self.args.json, self.args.csv) {
+            (true, _) => Format::Json,
+            (_, true) => Format::Csv,
+            _ => Format::Table,
+        };
+        let (mut printer, mut progress) = (Printer::new(format), Progress::default());
         connection.send(b'Q', &[statement.text.as_bytes(), &[0]].concat());
         let ended = self
             .exchange(&mut connection, &mut printer, &mut progress)
@@ -236,7 +309,9 @@ impl Shell<'_> {
                 self.input.discard();
             }
         }
-        let error = progress.error.map(|report| explain(&report, statement));
+        let error = progress
+            .error
+            .map(|report| explain(&report, statement) + meta::hint(&statement.text));
         if let Err(cause) = ended {
             let lost = format!(
                 "lost the connection to {}: {}; this statement may or may not have taken effect, and a transaction that was still open is rolled back",

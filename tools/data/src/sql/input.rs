@@ -197,7 +197,8 @@ impl Input {
     fn is_command(&self, text: &str) -> bool {
         let word = text.trim().trim_end_matches(';');
         text.trim_start().starts_with('\\')
-            || (self.is_terminal() && matches!(word, "exit" | "quit" | "help"))
+            || (self.is_terminal()
+                && matches!(word, "exit" | "quit" | "help" | ".help" | ".tables"))
     }
 
     fn failed(&self, error: &io::Error) -> Failure {

@@ -1,4 +1,4 @@
-//! Results as aligned tables or JSON, COPY data, and errors with their position. Memory does not grow with the number of rows.
+//! Results as aligned tables, JSON or CSV, COPY data, and errors with their position. Memory does not grow with the number of rows.
 
 use std::io::{self, ErrorKind, IsTerminal, Write};
 
@@ -32,10 +32,18 @@ struct Column {
     width: usize,
 }
 
+#[derive(Clone, Copy, Default, PartialEq)]
+pub(super) enum Format {
+    #[default]
+    Table,
+    Json,
+    Csv,
+}
+
 /// The output of one query.
 #[derive(Default)]
 pub(super) struct Printer {
-    is_json: bool,
+    format: Format,
     /// Present from the description of a result to its end.
     columns: Option<Vec<Column>>,
     /// The rows that are not printed yet.
@@ -59,9 +67,9 @@ fn width(text: &str) -> usize {
 }
 
 impl Printer {
-    pub(super) fn new(is_json: bool) -> Self {
+    pub(super) fn new(format: Format) -> Self {
         Self {
-            is_json,
+            format,
             ..Self::default()
         }
     }
@@ -119,15 +127,17 @@ impl Printer {
             self.print_page()?;
         }
         let Self {
-            is_json,
+            format,
             columns,
             rows_printed,
             copied,
             ..
-        } = std::mem::replace(self, Self::new(self.is_json));
+        } = std::mem::replace(self, Self::new(self.format));
+        let is_json = format == Format::Json;
         print(&match (tag, columns) {
-            // The output of COPY is only the data.
+            // The output of COPY and CSV is only the data.
             _ if copied.is_some() => return Ok(()),
+            _ if format == Format::Csv => return Ok(()),
             (None, _) if is_json && rows_printed > 0 => "],\"tag\":null}\n".to_owned(),
             (None, _) => return Ok(()),
             (Some(tag), Some(_)) if is_json => format!("],\"tag\":{}}}\n", Value::from(tag)),
@@ -160,11 +170,11 @@ impl Printer {
         };
         let (rows, is_first) = (std::mem::take(&mut self.page), self.rows_printed == 0);
         self.rows_printed += rows.len();
-        print(&if self.is_json {
-            json(columns, &rows, is_first)
-        } else {
-            table(columns, &rows, is_first)
-        })
+        match self.format {
+            Format::Table => print(&table(columns, &rows, is_first)),
+            Format::Json => print(&json(columns, &rows, is_first)),
+            Format::Csv => print_data(csv(columns, &rows, is_first).as_bytes()),
+        }
     }
 }
 
@@ -180,6 +190,24 @@ fn print_data(data: &[u8]) -> Result<(), Failure> {
         }
         _ => Ok(()),
     }
+}
+
+/// As `COPY TO` writes it, so that `COPY FROM` reads the same values.
+fn csv(columns: &[Column], rows: &[Vec<Option<String>>], is_first: bool) -> String {
+    let field = |value: &Option<String>| match value.as_deref() {
+        Some(text) if matches!(text, "" | "\\.") || text.contains([',', '"', '\n', '\r']) => {
+            format!("\"{}\"", text.replace('"', "\"\""))
+        }
+        text => text.unwrap_or_default().to_owned(),
+    };
+    let header = is_first.then(|| {
+        columns
+            .iter()
+            .map(|column| Some(column.name.clone()))
+            .collect()
+    });
+    let line = |row: &Vec<_>| row.iter().map(field).collect::<Vec<_>>().join(",") + "\n";
+    header.iter().chain(rows).map(line).collect()
 }
 
 fn json(columns: &[Column], rows: &[Vec<Option<String>>], is_first: bool) -> String {

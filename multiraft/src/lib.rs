@@ -66,7 +66,10 @@ pub use inbox::InboxLimits;
 #[cfg(feature = "net")]
 pub use multiraft_net::{sockets, tls, urls};
 pub use proposer::Proposer;
-pub use snapshots::{Cut, HOLD_TICKS, Pace, SnapshotSetup, SnapshotState, install, restore};
+pub use snapshots::{
+    Cut, HOLD_TICKS, Pace, SnapshotSetup, SnapshotState, install, restore,
+    snapshots_being_installed,
+};
 pub use status::GroupStatus;
 pub use tasks::{InlineTasks, Task, TaskThread, Tasks};
 pub use thread::Host;

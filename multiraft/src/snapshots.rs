@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::error::Error;
 use std::fmt;
 use std::io;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -169,6 +170,32 @@ pub(crate) struct Taking {
     pending: Option<PendingSnapshot>,
     /// Until it begins.
     reply: Option<Promise<()>>,
+    _counted: Counted,
+}
+
+static BEING_INSTALLED: AtomicUsize = AtomicUsize::new(0);
+
+/// The number of snapshots that this process is installing.
+#[doc(hidden)]
+#[must_use]
+pub fn snapshots_being_installed() -> usize {
+    BEING_INSTALLED.load(Ordering::Relaxed)
+}
+
+/// Counts in [`snapshots_being_installed`] while it exists.
+struct Counted;
+
+impl Counted {
+    fn new() -> Self {
+        BEING_INSTALLED.fetch_add(1, Ordering::Relaxed);
+        Self
+    }
+}
+
+impl Drop for Counted {
+    fn drop(&mut self) {
+        BEING_INSTALLED.fetch_sub(1, Ordering::Relaxed);
+    }
 }
 
 impl Taking {
@@ -178,6 +205,7 @@ impl Taking {
             installing: Some(installing),
             pending: None,
             reply: Some(reply),
+            _counted: Counted::new(),
         }
     }
 
@@ -187,6 +215,7 @@ impl Taking {
             installing: None,
             pending: Some(pending),
             reply: Some(reply),
+            _counted: Counted::new(),
         }
     }
 }

@@ -14,7 +14,7 @@ pub struct Series {
 pub enum Value {
     /// A gauge without labels.
     Gauge(i64),
-    /// The name of a label, and a counter for each of its values.
+    /// The name of a label, and a counter for each of its values. With an empty name, one counter without labels.
     Counters(&'static str, Vec<(&'static str, u64)>),
 }
 

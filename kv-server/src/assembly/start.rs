@@ -115,6 +115,7 @@ pub(super) fn serve(
         parts.services = parts.services.into_axum_router().merge(routes).into();
     }
     metrics.show_ranges(node.ranges().counter());
+    metrics.show_log(node.log.bytes_written_source());
     metrics.show_series("oracle", node.ranges().oracle_series());
     metrics.show_series("range checks", node.ranges().check_series());
     let backup_every = Arc::<Expected>::default();

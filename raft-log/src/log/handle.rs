@@ -363,6 +363,16 @@ impl Log {
         self.0.core().groups.last_before(id, bytes)
     }
 
+    /// A function that returns [`LogStats::bytes_written`], and does not keep the log open.
+    #[doc(hidden)]
+    pub fn bytes_written_source(&self) -> impl Fn() -> u64 + Send + Sync + use<> {
+        let log = Arc::downgrade(&self.0.0);
+        move || {
+            log.upgrade()
+                .map_or(0, |log| log.core().stats.bytes_written)
+        }
+    }
+
     /// Counters since the log was opened.
     #[must_use]
     pub fn stats(&self) -> LogStats {

@@ -3,12 +3,13 @@
 use std::sync::Arc;
 
 use prometheus::{IntCounter, IntCounterVec};
+use tokio::time::Instant;
 use tonic::{Code, Response, Status};
 
 use super::large::LargeAnswers;
 use super::methods::{Call, code_label};
 use super::metrics::Metrics;
-use super::series::Durations;
+use super::series::{Durations, RequestType};
 use super::tallies::Tallies;
 use super::ui::SlowCalls;
 use crate::ApiError;
@@ -57,6 +58,18 @@ impl Calls {
                 Err(error.into())
             }
         }
+    }
+
+    /// Records the duration of a request that began then, and passes its result on.
+    pub(super) fn timed<T>(
+        &self,
+        kind: RequestType,
+        begun: Instant,
+        result: Result<T, ApiError>,
+    ) -> Result<T, ApiError> {
+        self.durations
+            .request(kind, begun.elapsed(), result.is_ok());
+        result
     }
 
     pub(super) fn count(&self, call: Call, code: Code) {

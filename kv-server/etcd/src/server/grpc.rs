@@ -15,6 +15,7 @@ use tonic::{Code, Request, Response, Status};
 use super::calls::{Answer, Calls, Outcome};
 use super::methods::Call;
 use super::range::Chunks;
+use super::series::RequestType;
 use super::snapshot::Parts;
 use super::ui::Read;
 use crate::ApiError;
@@ -227,7 +228,10 @@ impl<A: Api> pb::kv_server::Kv for Front<A> {
 
     async fn put(&self, request: Request<pb::PutRequest>) -> Answer<pb::PutResponse> {
         let (api, request) = self.admit(Call::Put, request)?;
-        self.calls.done(Call::Put, api.put(request).await)
+        let done = self
+            .calls
+            .timed(RequestType::Put, Instant::now(), api.put(request).await);
+        self.calls.done(Call::Put, done)
     }
 
     async fn delete_range(
@@ -237,14 +241,25 @@ impl<A: Api> pb::kv_server::Kv for Front<A> {
         let (api, request) = self.admit(Call::DeleteRange, request)?;
         let any_size = request.prev_kv && !request.range_end.is_empty();
         let turn = self.turn(Call::DeleteRange, any_size).await?;
-        let deleted = api.delete_range(request).await;
+        let deleted = self.calls.timed(
+            RequestType::DeleteRange,
+            Instant::now(),
+            api.delete_range(request).await,
+        );
         self.counted(Call::DeleteRange, deleted, 0, turn, true)
     }
 
     async fn txn(&self, request: Request<pb::TxnRequest>) -> Answer<pb::TxnResponse> {
         let (api, request) = self.admit(Call::Txn, request)?;
         let turn = self.turn(Call::Txn, has_range(&request)).await?;
-        let done = api.txn(request).await;
+        let mut ops = request.success.iter().chain(&request.failure);
+        let kind = match ops.all(|op| matches!(op.request, Some(OpKind::RequestRange(_)))) {
+            true => RequestType::ReadonlyTxn,
+            false => RequestType::Txn,
+        };
+        let done = self
+            .calls
+            .timed(kind, Instant::now(), api.txn(request).await);
         self.counted(Call::Txn, done, 0, turn, true)
     }
 
@@ -253,7 +268,12 @@ impl<A: Api> pb::kv_server::Kv for Front<A> {
         request: Request<pb::CompactionRequest>,
     ) -> Answer<pb::CompactionResponse> {
         let (api, request) = self.admit(Call::Compact, request)?;
-        self.calls.done(Call::Compact, api.compact(request).await)
+        let done = self.calls.timed(
+            RequestType::Compaction,
+            Instant::now(),
+            api.compact(request).await,
+        );
+        self.calls.done(Call::Compact, done)
     }
 }
 
@@ -300,8 +320,16 @@ impl<A: Api> pb::cluster_server::Cluster for Front<A> {
         request: Request<pb::MemberPromoteRequest>,
     ) -> Answer<pb::MemberPromoteResponse> {
         let (api, request) = self.admit(Call::MemberPromote, request)?;
-        self.calls
-            .done(Call::MemberPromote, api.member_promote(request).await)
+        let done = self
+            .calls
+            .done(Call::MemberPromote, api.member_promote(request).await);
+        // Only etcd's own errors have a fixed text, which bounds the number of labels.
+        let reason = done.as_ref().err().map(|status| match status.message() {
+            text if text.starts_with("etcdserver: ") => text,
+            _ => "other",
+        });
+        self.calls.durations.promotion(reason);
+        done
     }
 }
 
@@ -324,10 +352,9 @@ impl<A: Api> pb::maintenance_server::Maintenance for Front<A> {
         request: Request<pb::DefragmentRequest>,
     ) -> Answer<pb::DefragmentResponse> {
         let (api, request) = self.admit_voter(Call::Defragment, request)?;
-        let begun = Instant::now();
-        let done = api.defragment(request).await;
-        self.calls.durations.defragmentation(begun.elapsed());
-        self.calls.done(Call::Defragment, done)
+        let _running = self.calls.durations.defragmentation();
+        self.calls
+            .done(Call::Defragment, api.defragment(request).await)
     }
 
     async fn hash(&self, request: Request<pb::HashRequest>) -> Answer<pb::HashResponse> {

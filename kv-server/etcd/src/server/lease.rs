@@ -6,12 +6,14 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
+use tokio::time::Instant;
 use tokio_stream::Stream;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::calls::{Answer, Outcome};
 use super::grpc::{Front, wants_leader};
 use super::methods::Call;
+use super::series::RequestType;
 use crate::ApiError;
 use crate::api::Api;
 use crate::pb::etcdserverpb as pb;
@@ -27,8 +29,12 @@ impl<A: Api> pb::lease_server::Lease for Front<A> {
         request: Request<pb::LeaseGrantRequest>,
     ) -> Answer<pb::LeaseGrantResponse> {
         let (api, request) = self.admit(Call::LeaseGrant, request)?;
-        self.calls
-            .done(Call::LeaseGrant, api.lease_grant(request).await)
+        let done = self.calls.timed(
+            RequestType::LeaseGrant,
+            Instant::now(),
+            api.lease_grant(request).await,
+        );
+        self.calls.done(Call::LeaseGrant, done)
     }
 
     async fn lease_revoke(
@@ -36,8 +42,12 @@ impl<A: Api> pb::lease_server::Lease for Front<A> {
         request: Request<pb::LeaseRevokeRequest>,
     ) -> Answer<pb::LeaseRevokeResponse> {
         let (api, request) = self.admit(Call::LeaseRevoke, request)?;
-        self.calls
-            .done(Call::LeaseRevoke, api.lease_revoke(request).await)
+        let done = self.calls.timed(
+            RequestType::LeaseRevoke,
+            Instant::now(),
+            api.lease_revoke(request).await,
+        );
+        self.calls.done(Call::LeaseRevoke, done)
     }
 
     async fn lease_keep_alive(

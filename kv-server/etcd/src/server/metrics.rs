@@ -208,7 +208,7 @@ impl Metrics {
         registry.register(Box::new(alarms.clone())).expect(VALID);
         let certificate_ends = Opts::new(
             "flotilla_tls_certificate_expiry_timestamp_seconds",
-            "Earliest expiry in the certificate chain of an address, in seconds since 1970.",
+            "Earliest expiry in the certificate chain of an address, or among its trusted CAs (client-ca, peer-ca), in seconds since 1970.",
         );
         let certificate_ends = IntGaugeVec::new(certificate_ends, &["address"]).expect(VALID);
         registry
@@ -254,6 +254,13 @@ impl Metrics {
             registry
                 .unregister(Box::new(resident.clone()))
                 .expect(VALID);
+        }
+        if let Some(seconds) = process_start() {
+            gauge(
+                "process_start_time_seconds",
+                "Start of the process, in seconds since 1970.",
+            )
+            .set(seconds);
         }
         Self {
             has_leader: gauge("etcd_server_has_leader", "1 when a leader is known."),
@@ -416,6 +423,17 @@ impl Metrics {
         self.show_series(RANGES, Box::new(move || counts().series()));
     }
 
+    /// Shows the bytes that were written to the log.
+    #[doc(hidden)]
+    pub fn show_log(&self, bytes: impl Fn() -> u64 + Send + Sync + 'static) {
+        let series = move || flotilla_keyspace::series::Series {
+            name: "etcd_disk_wal_write_bytes_total",
+            help: "Bytes written to the log, which all keyspaces share.",
+            value: flotilla_keyspace::series::Value::Counters("", vec![("", bytes())]),
+        };
+        self.show_series("log", Box::new(move || vec![series()]));
+    }
+
     /// Adds the metrics of another front end to the page. Only the first call for each `front_end` has an effect.
     #[doc(hidden)]
     pub fn show_series(&self, front_end: &'static str, source: SeriesSource) {
@@ -459,12 +477,20 @@ impl Metrics {
         kib.unwrap_or(0) * 1024
     }
 
-    /// When the certificate of each address ends: time since 1970.
+    /// When the certificate of each address ends, and its trusted authority (`client-ca`, `peer-ca`): time since 1970.
     #[must_use]
     pub fn certificate_ends(&self) -> Vec<(&'static str, Duration)> {
         let shown = (self.certificates.lock()).unwrap_or_else(PoisonError::into_inner);
         let ends = shown.iter().map(|(address, tls)| (*address, tls.expires()));
-        ends.collect()
+        let authorities = shown.iter().filter_map(|(address, tls)| {
+            let name = if *address == "peer" {
+                "peer-ca"
+            } else {
+                "client-ca"
+            };
+            Some((name, tls.authority_expires()?))
+        });
+        ends.chain(authorities).collect()
     }
 
     /// Shows browsers a page at the addresses that are served from now on; only the first options count.
@@ -609,6 +635,23 @@ impl Metrics {
             self.series.set_files(open, limit);
         }
     }
+}
+
+/// Seconds since 1970; none without `/proc`.
+fn process_start() -> Option<i64> {
+    /// Linux counts in hundredths of a second on all processors.
+    const TICKS: i64 = 100;
+    let (system, own) = (
+        fs::read_to_string("/proc/stat").ok()?,
+        fs::read_to_string("/proc/self/stat").ok()?,
+    );
+    let boot: i64 = system
+        .lines()
+        .find_map(|line| line.strip_prefix("btime "))?
+        .parse()
+        .ok()?;
+    let ticks: i64 = own.rsplit_once(") ")?.1.split(' ').nth(19)?.parse().ok()?;
+    Some(boot + ticks / TICKS)
 }
 
 /// gRPC's codes count from 0.

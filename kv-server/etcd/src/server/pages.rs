@@ -83,7 +83,7 @@ pub(super) async fn answer<A: Api>(api: &A, metrics: &Metrics, line: &Line) -> P
             checks(
                 api,
                 metrics,
-                &["serializable_read", "progress"],
+                ("livez", &["serializable_read", "progress"]),
                 check,
                 line,
             )
@@ -96,7 +96,7 @@ pub(super) async fn answer<A: Api>(api: &A, metrics: &Metrics, line: &Line) -> P
                 "linearizable_read",
                 "non_learner",
             ];
-            checks(api, metrics, &all, check, line).await
+            checks(api, metrics, ("readyz", &all), check, line).await
         }
     }
 }
@@ -226,7 +226,7 @@ async fn check<A: Api>(api: &A, metrics: &Metrics, name: &str) -> Result<(), Str
 async fn checks<A: Api>(
     api: &A,
     metrics: &Metrics,
-    all: &[&str],
+    (page, all): (&str, &[&str]),
     only: &str,
     line: &Line,
 ) -> PageResponse {
@@ -236,7 +236,9 @@ async fn checks<A: Api>(
     let wanted = all.iter().filter(|name| only.is_empty() || **name == only);
     let (mut report, mut failed) = (String::new(), false);
     for name in wanted.filter(|name| !line.excludes(name)) {
-        let line = match check(api, metrics, name).await {
+        let result = check(api, metrics, name).await;
+        metrics.series.count_check(page, name, result.is_ok());
+        let line = match result {
             Ok(()) => format!("[+]{name} ok"),
             Err(reason) => {
                 failed = true;

@@ -1,6 +1,6 @@
 //! Series that count operations, say who the member is and how long its work takes, under etcd's names. Part of `metrics`.
 
-use std::sync::{PoisonError, RwLock};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
 use http::{HeaderMap, HeaderName};
@@ -9,6 +9,8 @@ use prometheus::{
     Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts,
     Registry, exponential_buckets,
 };
+
+use tokio::time::Instant;
 
 use crate::api::{Details, VERSION};
 use flotilla_keyspace::mvcc::Tally;
@@ -26,6 +28,11 @@ pub(super) fn families(all: impl Iterator<Item = series::Series>) -> Vec<MetricF
                 let gauge = IntGauge::new(name, help).expect(VALID);
                 gauge.set(value);
                 registry.register(Box::new(gauge))
+            }
+            Value::Counters("", counts) => {
+                let counter = IntCounter::new(name, help).expect(VALID);
+                counter.inc_by(counts.iter().map(|(_, count)| count).sum());
+                registry.register(Box::new(counter))
             }
             Value::Counters(label, counts) => {
                 let counter = IntCounterVec::new(Opts::new(name, help), &[label]).expect(VALID);
@@ -72,21 +79,71 @@ const OPERATIONS: [Operation; 7] = [
     ),
 ];
 
-/// How long two kinds of calls took.
+/// The label `type` of `etcd_server_request_duration_seconds`.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum RequestType {
+    Range,
+    Put,
+    DeleteRange,
+    Txn,
+    ReadonlyTxn,
+    Compaction,
+    LeaseGrant,
+    LeaseRevoke,
+}
+
+/// The durations and outcomes of some kinds of calls.
 #[derive(Clone)]
 pub(super) struct Durations {
     /// Ranges that failed, and others.
     ranges: [Histogram; 2],
     defragmentations: Histogram,
+    defragmenting: IntGauge,
+    requests: HistogramVec,
+    /// The histograms of `requests` that were used, by type and success.
+    used: Arc<[[OnceLock<Histogram>; 2]; RequestType::LeaseRevoke as usize + 1]>,
+    promotions: IntCounter,
+    failed_promotions: IntCounterVec,
+}
+
+/// A defragmentation under way, which ends when this is dropped.
+pub(super) struct Defragmentation<'a>(&'a Durations, Instant);
+
+impl Drop for Defragmentation<'_> {
+    fn drop(&mut self) {
+        self.0.defragmenting.dec();
+        self.0
+            .defragmentations
+            .observe(self.1.elapsed().as_secs_f64());
+    }
 }
 
 impl Durations {
     pub(super) fn range(&self, took: Duration, succeeded: bool) {
         self.ranges[usize::from(succeeded)].observe(took.as_secs_f64());
+        self.request(RequestType::Range, took, succeeded);
     }
 
-    pub(super) fn defragmentation(&self, took: Duration) {
-        self.defragmentations.observe(took.as_secs_f64());
+    pub(super) fn request(&self, kind: RequestType, took: Duration, succeeded: bool) {
+        let create = || {
+            self.requests
+                .with_label_values(&[&format!("{kind:?}"), &succeeded.to_string()])
+        };
+        let histogram = self.used[kind as usize][usize::from(succeeded)].get_or_init(create);
+        histogram.observe(took.as_secs_f64());
+    }
+
+    pub(super) fn defragmentation(&self) -> Defragmentation<'_> {
+        self.defragmenting.inc();
+        Defragmentation(self, Instant::now())
+    }
+
+    /// Counts a request to promote a learner, with the reason of its failure.
+    pub(super) fn promotion(&self, failure: Option<&str>) {
+        match failure {
+            Some(reason) => self.failed_promotions.with_label_values(&[reason]).inc(),
+            None => self.promotions.inc(),
+        }
     }
 }
 
@@ -96,6 +153,9 @@ pub(super) struct Series {
     known_peers: IntGaugeVec,
     /// Requests to `/health` that failed, and those that succeeded.
     health: [IntCounter; 2],
+    /// The last result of each check of `/livez` and `/readyz`, and all results.
+    checks: (IntGaugeVec, IntCounterVec),
+    installing: IntGauge,
     slow_read_indexes: IntCounter,
     failed_read_indexes: IntCounter,
     pub(super) durations: Durations,
@@ -155,7 +215,35 @@ impl Series {
         registry
             .register(Box::new(known_peers.clone()))
             .expect(VALID);
+        let counters = |name: &str, help: &str, labels: &[&str]| {
+            let counters = IntCounterVec::new(Opts::new(name, help), labels).expect(VALID);
+            registry.register(Box::new(counters.clone())).expect(VALID);
+            counters
+        };
+        let requests = HistogramOpts::new(
+            "etcd_server_request_duration_seconds",
+            "Latency of requests about keys and leases.",
+        );
+        let requests = requests.buckets(exponential_buckets(0.001, 2.0, 14).expect(VALID));
+        let requests = HistogramVec::new(requests, &["type", "success"]).expect(VALID);
+        registry.register(Box::new(requests.clone())).expect(VALID);
+        let passed = Opts::new(
+            "etcd_server_healthcheck",
+            "1 if a check of /livez or /readyz passed the last time.",
+        );
+        let passed = IntGaugeVec::new(passed, &["type", "name"]).expect(VALID);
+        registry.register(Box::new(passed.clone())).expect(VALID);
+        let results = counters(
+            "etcd_server_healthchecks_total",
+            "Checks of /livez and /readyz, by result.",
+            &["type", "name", "status"],
+        );
         Self {
+            checks: (passed, results),
+            installing: gauge(
+                "etcd_server_snapshot_apply_in_progress_total",
+                "Snapshots that the member is installing.",
+            ),
             operations,
             known_peers,
             health: [
@@ -184,6 +272,18 @@ impl Series {
             durations: Durations {
                 ranges: ["false", "true"].map(|success| ranges.with_label_values(&[success])),
                 defragmentations,
+                defragmenting: gauge("etcd_disk_defrag_inflight", "Defragment calls under way."),
+                requests,
+                used: Arc::default(),
+                promotions: counter(
+                    "etcd_server_learner_promote_successes",
+                    "Learners promoted at a client's request to this member.",
+                ),
+                failed_promotions: counters(
+                    "etcd_server_learner_promote_failures",
+                    "Requests to promote a learner that failed.",
+                    &["Reason"],
+                ),
             },
             open_files: gauge("os_fd_used", "Open file descriptors."),
             files_max: gauge("os_fd_limit", "Maximum number of open file descriptors."),
@@ -195,6 +295,11 @@ impl Series {
             let seen = of(&details.tally);
             counter.inc_by(seen.saturating_sub(counter.get()));
         }
+        self.installing.set(
+            multiraft::snapshots_being_installed()
+                .try_into()
+                .unwrap_or(i64::MAX),
+        );
         let id = format!("{:x}", details.member);
         self.member.with_label_values(&[&id]).set(1);
         for (counter, seen) in [
@@ -217,6 +322,15 @@ impl Series {
 
     pub(super) fn count_health(&self, is_healthy: bool) {
         self.health[usize::from(is_healthy)].inc();
+    }
+
+    pub(super) fn count_check(&self, page: &str, name: &str, has_passed: bool) {
+        let status = if has_passed { "success" } else { "error" };
+        self.checks
+            .0
+            .with_label_values(&[page, name])
+            .set(has_passed.into());
+        self.checks.1.with_label_values(&[page, name, status]).inc();
     }
 
     pub(super) fn set_files(&self, open: i64, most: i64) {

@@ -1,7 +1,7 @@
 //! The side that takes connections.
 
 use std::net::{IpAddr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -71,6 +71,7 @@ struct Inner {
 struct Shown {
     config: Arc<ServerConfig>,
     expires: Duration,
+    authority_expires: Option<Duration>,
 }
 
 impl std::fmt::Debug for ServerTls {
@@ -107,6 +108,7 @@ impl ServerTls {
             Ok(Shown {
                 config: Arc::new(config(&options)?),
                 expires: expires(&options.identity)?,
+                authority_expires: options.client_ca.as_deref().and_then(authority_expires),
             })
         };
         let shown = Reloaded::new(files, Box::new(make))?;
@@ -124,6 +126,13 @@ impl ServerTls {
     #[must_use]
     pub fn expires(&self) -> Duration {
         self.0.shown.get().expires
+    }
+
+    /// When the next of the trusted authorities ends: time since 1970.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn authority_expires(&self) -> Option<Duration> {
+        self.0.shown.get().authority_expires
     }
 
     /// Whether each client must present a certificate.
@@ -231,6 +240,15 @@ fn expires(identity: &KeyPairFiles) -> Result<Duration, String> {
         first = first.min(end_of(&certificate)?);
     }
     Ok(first)
+}
+
+/// Bundles often keep authorities that have ended. Those count only if no other is left.
+fn authority_expires(path: &Path) -> Option<Duration> {
+    let all = certificates(path).ok()?;
+    let ends = all.iter().filter_map(|authority| end_of(authority).ok());
+    let now = UnixTime::now().as_secs();
+    let next = ends.clone().filter(|end| end.as_secs() > now).min();
+    next.or_else(|| ends.max())
 }
 
 /// As etcd's: a certificate without hosts and addresses is good from everywhere. Others are for the address that calls, for a

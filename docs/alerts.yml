@@ -169,7 +169,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: A restore has not finished
+          summary: A restore is under way
           description: "a ranged keyspace is being restored, or its restore was interrupted. Run `flotilla status` for details and advice."
       - alert: FlotillaQuotaFull
         expr: max without (instance) (flotilla_alert_active{alert="quota-full", level="critical"}) > 0
@@ -212,14 +212,14 @@ groups:
           severity: warning
         annotations:
           summary: A certificate is expiring
-          description: "a certificate expires within 21 days. Run `flotilla status` for details and advice."
+          description: "a certificate or a trusted CA expires within 21 days. Run `flotilla status` for details and advice."
       - alert: FlotillaCertificateEndsCritical
         expr: max without (instance) (flotilla_alert_active{alert="certificate-ends", level="critical"}) > 0
         labels:
           severity: critical
         annotations:
           summary: A certificate is expiring
-          description: "a certificate expires within 3 days. Run `flotilla status` for details and advice."
+          description: "a certificate or a trusted CA expires within 3 days. Run `flotilla status` for details and advice."
       - alert: FlotillaBackupOld
         expr: max without (instance) (flotilla_alert_active{alert="backup-old", level="warning"}) > 0
         labels:
@@ -255,3 +255,17 @@ groups:
         annotations:
           summary: Members run different versions
           description: "members run different versions. Run `flotilla status` for details and advice."
+      - alert: FlotillaAddressDiffers
+        expr: max without (instance) (flotilla_alert_active{alert="address-differs", level="warning"}) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: A member has moved
+          description: "a member advertises other peer URLs than the cluster lists. Run `flotilla status` for details and advice."
+      - alert: FlotillaSettingsDiffer
+        expr: max without (instance) (flotilla_alert_active{alert="settings-differ", level="warning"}) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: Members have different settings
+          description: "members differ in their heartbeat interval, election timeout or retention of history. Run `flotilla status` for details and advice."

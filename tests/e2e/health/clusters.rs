@@ -34,6 +34,37 @@ fn members_that_die_and_come_back_are_told_of_until_all_is_well() {
     watched.server.stop().unwrap();
 }
 
+#[test]
+fn other_settings_and_another_address_are_told_of() {
+    let retention = "--auto-compaction-retention=1h".to_owned();
+    let (_dir, mut cluster, mut watched) =
+        cluster(|cluster| cluster.setups[1].flags.push(retention));
+    let told = watched.begins("settings-differ", Watched::sample);
+    let what = "the retention of history is unlimited on m0, and 60 minutes on m1";
+    assert!(
+        told.alerts.iter().any(|alert| alert.what == what),
+        "{:?}",
+        told.alerts
+    );
+
+    let listed = cluster.setups[0].peer_url.clone().unwrap();
+    let update = |url: &str| {
+        cluster.wait("update", || {
+            cluster.client(0).member_update(cluster.id(0), url).is_ok()
+        })
+    };
+    update(&format!(
+        "http://127.0.0.1:{}",
+        flotilla_tests::process::free_port()
+    ));
+    watched.begins("address-differs", Watched::sample);
+    update(&listed);
+    watched.ends("address-differs", Watched::sample);
+    cluster.kill(1);
+    watched.ends("settings-differ", with_two);
+    watched.server.stop().unwrap();
+}
+
 /// While one of three is dead.
 fn with_two(watched: &Watched) -> Sample {
     watched.when("silent member", |sample| {

@@ -74,7 +74,11 @@ impl Backups {
             // Events of older versions name no keyspace.
             let at = date(event).unwrap_or_default();
             if at <= today() {
-                backups.raise(hash(label.unwrap_or(DEFAULT)), at.as_secs());
+                let label = label.unwrap_or(DEFAULT);
+                let database = label
+                    .strip_prefix("sql:")
+                    .map(|name| format!("{name}{SQL}"));
+                backups.raise(hash(database.as_deref().unwrap_or(label)), at.as_secs());
             }
         }
         backups
@@ -98,7 +102,7 @@ impl Backups {
     /// Records a backup that has just completed. Returns the text of its event.
     pub(crate) fn complete(&self, label: &str) -> String {
         self.raise(hash(label), today().as_secs());
-        format!("a backup of {label} was completed")
+        format!("a backup of {} was completed", shown(label))
     }
 
     fn raise(&self, keyspace: u64, at: u64) {
@@ -157,6 +161,11 @@ pub(crate) fn ranged_label(name: &str) -> String {
     }
 }
 
+/// A label for people, who know a database as `sql:NAME`.
+fn shown(label: &str) -> String {
+    (label.strip_suffix(SQL)).map_or_else(|| label.to_owned(), |name| format!("sql:{name}"))
+}
+
 /// Identifies a keyspace in reports, so it must be the same in all versions.
 fn hash(label: &str) -> u64 {
     let mut hasher = Sha256::new();
@@ -193,7 +202,7 @@ pub(super) fn overdue(sample: &Sample, now: Duration, every: Duration) -> Option
         .collect();
     let newest = late.iter().map(|(_, at)| *at).max()?;
     let named = late.iter().take(NAMED_MAX);
-    let mut names: Vec<_> = named.map(|(label, _)| (*label).to_owned()).collect();
+    let mut names: Vec<_> = named.map(|(label, _)| shown(label)).collect();
     if late.len() > NAMED_MAX {
         names.push(format!("{} more", late.len() - NAMED_MAX));
     }

@@ -30,7 +30,7 @@ const OLD: &str = "EVENTS.old";
 pub struct Event {
     /// When, by the clock of the member that tells.
     pub at: SystemTime,
-    /// What it is about: `leader`, `member`, `link`, `alert`, `alert-end`, `snapshot`, `compaction`, `backup`, `pause`, `start`, `stop`.
+    /// What it is about: `leader`, `member`, `access`, `link`, `alert`, `alert-end`, `snapshot`, `compaction`, `backup`, `pause`, `start`, `stop`.
     /// There may be more some day.
     pub kind: String,
     /// A sentence.

@@ -9,7 +9,8 @@ use raft_log::{GroupId, NodeId};
 
 use super::monitor::lock;
 use super::redundancy::{Census, Redundancy};
-use super::report::Report;
+use super::report::{Report, Settings};
+use super::standby::{Lags, Standbys};
 use super::{BadLink, Figures, KeyspaceSample, MemberSample, Sample};
 use crate::health::quorum::KeyspaceQuorums;
 use crate::health::quorum::Summary;
@@ -18,7 +19,6 @@ use crate::keyspaces::reconciler::Hosted;
 use crate::membership::peers::PeerBook;
 use crate::membership::roster::Roster;
 use crate::sharding::Sharding;
-use crate::startup::config::{CATCH_UP_ENTRIES, DATA_GROUP};
 use crate::support::clock::now;
 use flotilla_keyspace::durations::Durations;
 use flotilla_keyspace::mvcc::{KvStateMachine, MAP_NAME};
@@ -26,8 +26,8 @@ use flotilla_keyspace::{FIRST_RANGE, MAP_GROUP};
 
 /// What a leader says of others counts for so long.
 const TOLD_FOR: Duration = Duration::from_secs(5);
-/// A voter that is far behind for a shorter time has only had a slow sync, or has a new leader.
-const LAGGING_AFTER: Duration = Duration::from_secs(2);
+/// A voter that lacks an entry for a shorter time has only had a slow sync.
+const LAG_WINDOW_MIN: Duration = Duration::from_secs(1);
 /// Ranges without a leader that get an alert each: thousands can lose theirs together.
 const LEADERLESS_MAX: usize = 4;
 
@@ -88,18 +88,6 @@ pub(crate) struct Sources {
     pub(crate) sharding: Sharding,
 }
 
-/// The entries that a member lacks.
-#[derive(Clone, Copy, Default)]
-struct Lag {
-    entries: u64,
-    /// The member has confirmed nothing to this leader, so `entries` is the whole log.
-    is_unconfirmed: bool,
-}
-
-type Lacking = Arc<Mutex<BTreeMap<NodeId, Lag>>>;
-/// Since when each voter has been far behind.
-type FarSince = BTreeMap<NodeId, Instant>;
-
 /// Everything that a sample is made of.
 pub(super) struct Known {
     pub(super) sources: Sources,
@@ -107,8 +95,10 @@ pub(super) struct Known {
     pub(super) heard: Arc<Heard>,
     pub(super) reach: OnceLock<Box<dyn Reach>>,
     pub(super) figures: OnceLock<Box<dyn Fn() -> Figures + Send + Sync>>,
-    /// What the members of the groups that are led here lack, by group, and the end of the log when that was asked last.
-    lacking: Mutex<BTreeMap<GroupId, (u64, Lacking, FarSince)>>,
+    /// The peer URLs that this member advertises.
+    pub(super) own_urls: OnceLock<Vec<String>>,
+    pub(super) begun: Instant,
+    standbys: Mutex<Standbys>,
 }
 
 impl Known {
@@ -119,7 +109,9 @@ impl Known {
             heard: Arc::default(),
             reach: OnceLock::new(),
             figures: OnceLock::new(),
-            lacking: Mutex::default(),
+            own_urls: OnceLock::new(),
+            begun: now(),
+            standbys: Mutex::default(),
         }
     }
 
@@ -138,7 +130,12 @@ impl Known {
             let parts = hosted.get(GroupId(row.group));
             keyspaces.extend(parts.map(|parts| self.keyspace(name, &parts)));
         }
-        let (behind, lagging, leads) = self.behind();
+        let Lags {
+            of_others: behind,
+            lagging,
+            ..
+        } = self.lags();
+        let leads = keyspaces[0].leader == Some(context.member);
         let others = self.reach.get().map(|reach| reach.others());
         let others = others.unwrap_or_default();
         let mut heard = lock(&self.heard.0);
@@ -165,7 +162,7 @@ impl Known {
             let mut sample = MemberSample {
                 id: member.id,
                 name: match member.name.as_str() {
-                    "" => member.id.to_string(),
+                    "" => format!("{:x}", member.id.0),
                     name => name.to_owned(),
                 },
                 votes: member.votes,
@@ -205,6 +202,8 @@ impl Known {
         Sample {
             me: context.member,
             election: Duration::from_millis(context.config.election_ms),
+            moved: self.moved(&roster),
+            settings: Settings::of(context),
             leaderless_ranges: self.leaderless_ranges(&census, &quorums),
             redundancy: self.redundancy(&census, &keyspaces, &quorums),
             restoring,
@@ -302,63 +301,18 @@ impl Known {
         }
     }
 
-    /// The entries that others lack of the groups that are led here, as their leaders knew at the last look; the voters that are catching
-    /// up; and whether the default group is led here. A group that rests is not asked.
-    fn behind(&self) -> (BTreeMap<NodeId, Lag>, BTreeSet<NodeId>, bool) {
-        let handle = &self.sources.handle;
-        let mut all = lock(&self.lacking);
-        let mut lags = BTreeMap::<NodeId, Lag>::new();
-        let (mut led, mut lagging) = (Vec::new(), BTreeSet::new());
-        for group in handle.groups() {
-            let Some(status) = handle.status(group) else {
-                continue;
-            };
-            if status.guarded && status.voters.contains(&status.node) {
-                lagging.insert(status.node);
-            }
-            if status.leader != Some(status.node) {
-                continue;
-            }
-            led.push(group);
-            if status.voters.len() + status.learners.len() < 2 {
-                continue;
-            }
-            let (asked, lacking, far_since) = all.entry(group).or_default();
-            for (member, lag) in &*lock(lacking) {
-                let known = lags.entry(*member).or_default();
-                known.entries = known.entries.max(lag.entries);
-                known.is_unconfirmed |= lag.is_unconfirmed;
-                if lag.entries < CATCH_UP_ENTRIES || !status.voters.contains(member) {
-                    far_since.remove(member);
-                } else if *far_since.entry(*member).or_insert_with(now) + LAGGING_AFTER <= now() {
-                    lagging.insert(*member);
-                }
-            }
-            let is_still = lock(lacking).values().all(|lag| lag.entries == 0);
-            let end = status.last_index.0;
-            if *asked == end && is_still {
-                continue;
-            }
-            *asked = end;
-            let (answer, me) = (Arc::clone(lacking), status.node);
-            handle.matched(
-                group,
-                Box::new(move |matched| {
-                    let matched = matched.unwrap_or_default().into_iter();
-                    *lock(&answer) = matched
-                        .filter(|(id, _)| *id != me)
-                        .map(|(id, at)| {
-                            let lag = Lag {
-                                entries: end.saturating_sub(at.0),
-                                is_unconfirmed: at.0 == 0,
-                            };
-                            (id, lag)
-                        })
-                        .collect();
-                }),
-            );
-        }
-        all.retain(|group, _| led.contains(group));
-        (lags, lagging, led.contains(&DATA_GROUP))
+    /// Looks for voters that lag.
+    pub(super) fn lags(&self) -> Lags {
+        let election = Duration::from_millis(self.sources.context.config.election_ms);
+        let (now, window) = (self.begun.elapsed(), election.max(LAG_WINDOW_MIN));
+        lock(&self.standbys).look(&self.sources.handle, now, window)
+    }
+
+    /// The listed peer URLs of this member and its own, if they differ. They do not matter to a member that is alone.
+    fn moved(&self, roster: &Roster) -> Option<[String; 2]> {
+        let own = self.own_urls.get().filter(|urls| !urls.is_empty())?;
+        let listed = roster.get(self.sources.context.member)?;
+        (roster.has_others() && !listed.peer_urls.is_empty() && !listed.is_at(own))
+            .then(|| [listed.peer_urls.join(","), own.join(",")])
     }
 }

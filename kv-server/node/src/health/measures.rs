@@ -373,7 +373,10 @@ pub(super) fn certificates(look: &Look<'_>) -> Vec<Measured> {
                 Some(left) => format!("expires in {}", spell(left)),
                 None => "has expired".to_owned(),
             };
-            let subject = format!("the {address} address of {}", look.me());
+            let subject = match address.strip_suffix("-ca") {
+                Some(side) => format!("the {side} CA of {}", look.me()),
+                None => format!("the {address} address of {}", look.me()),
+            };
             Measured::new(subject, -left / 86_400.0, detail)
         })
         .collect()
@@ -423,4 +426,30 @@ pub(super) fn versions(look: &Look<'_>) -> Vec<Measured> {
         .map(|version| (*version).to_owned())
         .collect();
     vec![Measured::is("", names.len() > 1, listed(&names, "and"))]
+}
+
+pub(super) fn moved(look: &Look<'_>) -> Vec<Measured> {
+    let moved = look.sample.moved.iter().map(|[listed, own]| {
+        Measured::is(look.me(), true, format!("{own}, but is listed at {listed}"))
+    });
+    moved.collect()
+}
+
+pub(super) fn settings(look: &Look<'_>) -> Vec<Measured> {
+    let sample = look.sample;
+    let others = sample
+        .members
+        .iter()
+        .filter(|one| !one.is_silent(sample.me));
+    let others = others.filter_map(|one| Some((&one.name, one.heard.as_ref()?.1.settings?)));
+    let mut differences = Vec::<Measured>::new();
+    for (member, settings) in others.filter(|(_, settings)| *settings != sample.settings) {
+        for ((name, own), (_, other)) in sample.settings.named().into_iter().zip(settings.named()) {
+            if own != other && differences.iter().all(|known| known.subject != name) {
+                let detail = format!("{own} on {}, and {other} on {member}", look.me());
+                differences.push(Measured::is(name, true, detail));
+            }
+        }
+    }
+    differences
 }

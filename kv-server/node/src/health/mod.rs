@@ -24,6 +24,7 @@ mod report;
 mod rules;
 mod sample;
 mod sentences;
+mod standby;
 pub(crate) mod sync_times;
 #[cfg(test)]
 mod tests;
@@ -48,6 +49,8 @@ pub use sample::{CallFigures, Figures, KeyspaceSample, MemberSample, Moment, Sam
 #[cfg(feature = "net")]
 pub(crate) use sentences::listed;
 pub use sentences::spell;
+#[doc(hidden)]
+pub use standby::{Lags, Standbys};
 
 /// The one word for a cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]

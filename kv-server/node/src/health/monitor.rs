@@ -22,12 +22,15 @@ use super::{
 };
 use crate::support::clock::{now, today};
 use flotilla_keyspace::durations::{Durations, Spread};
+use raft_log::Index;
 use raft_log::sort::ColdSort;
 
 /// The pause between two looks of a member that is looked after.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// The look before is as old, even where this one came a little early.
 const A_SECOND: Duration = Duration::from_millis(900);
+/// The time that the host gets to report the progress of followers before a look.
+const HOST_ANSWERS: Duration = Duration::from_millis(20);
 /// The time for percentiles of this moment.
 const MOMENT: Duration = Duration::from_secs(5);
 /// Automatic compactions come by the second where few revisions are kept: one event tells of so many.
@@ -40,21 +43,22 @@ pub struct Monitor {
     known: Known,
     events: Arc<Events>,
     watchers: Mutex<Vec<Watcher>>,
-    begun: Instant,
     judge: Mutex<Judge>,
-    newest: Mutex<Option<(Instant, Arc<Health>)>>,
+    /// With the index of the member list that it saw.
+    newest: Mutex<Option<(Instant, Index, Arc<Health>)>>,
     is_kept: AtomicBool,
     compaction: Mutex<(i64, Option<Instant>)>,
+    had_auth: AtomicBool,
 }
 
 impl Monitor {
     pub(crate) fn new(sources: Sources, counters: Arc<Counters>, events: Arc<Events>) -> Self {
         let compacted = sources.keyspace.store.compact_revision();
         Self {
+            had_auth: AtomicBool::new(sources.keyspace.store.auth_enabled()),
             known: Known::new(sources, counters),
             events,
             watchers: Mutex::default(),
-            begun: now(),
             judge: Mutex::new(Judge::new(env!("CARGO_PKG_VERSION"))),
             newest: Mutex::default(),
             is_kept: AtomicBool::new(false),
@@ -70,8 +74,9 @@ impl Monitor {
 
     /// Lets it see the other members.
     #[cfg(feature = "net")]
-    pub(crate) fn reach_by(&self, reach: Box<dyn Reach>) {
+    pub(crate) fn reach_by(&self, reach: Box<dyn Reach>, own_urls: Vec<String>) {
         // A node is connected once.
+        drop(self.known.own_urls.set(own_urls));
         drop(self.known.reach.set(reach));
     }
 
@@ -114,24 +119,30 @@ impl Monitor {
         self.events.after(count)
     }
 
-    /// How the member and its cluster are, as of the last second.
+    /// How the member and its cluster are, as of the last second and the last change of members.
     #[must_use]
     pub fn health(&self) -> Arc<Health> {
         let newest = lock(&self.newest).clone();
         let is_kept = self.is_kept.load(Ordering::Relaxed);
         match newest {
-            Some((at, health)) if is_kept || at.elapsed() < LOOK_EVERY => health,
+            Some((_, members, _)) if members != self.members_index() => self.look(),
+            Some((at, _, health)) if is_kept || at.elapsed() < LOOK_EVERY => health,
             _ => self.look(),
         }
+    }
+
+    fn members_index(&self) -> Index {
+        self.known.sources.keyspace.store.members().index
     }
 
     /// Looks now.
     pub(crate) fn look(&self) -> Arc<Health> {
         let mut judge = lock(&self.judge);
         let moment = Moment {
-            up: self.begun.elapsed(),
+            up: self.known.begun.elapsed(),
             date: today(),
         };
+        let members = self.members_index();
         let sample = Arc::new(self.sample());
         let judged = judge.judge(moment, &sample);
         let own = own_report(&sample, &judge.memory, moment, &judged);
@@ -140,12 +151,13 @@ impl Monitor {
             self.events.note(kind, &change.text);
         }
         self.watch_compaction(&sample);
+        self.watch_access();
         (self.known.sources.context.space).set_peers_free(free_of_peers(&sample));
         if let Some(reach) = self.known.reach.get() {
             reach.tell(own.clone().encode_within());
         }
         let health = Arc::new(describe(&sample, &judge.memory, moment, judged, &own));
-        *lock(&self.newest) = Some((now(), Arc::clone(&health)));
+        *lock(&self.newest) = Some((now(), members, Arc::clone(&health)));
         drop(judge);
         lock(&self.watchers)
             .iter()
@@ -160,6 +172,14 @@ impl Monitor {
         let labels = backups.labels(&self.known.sources.keyspace.store);
         backups.fill(&mut sample, &labels);
         sample
+    }
+
+    fn watch_access(&self) {
+        let has_auth = self.known.sources.keyspace.store.auth_enabled();
+        if self.had_auth.swap(has_auth, Ordering::Relaxed) != has_auth {
+            let state = if has_auth { "enabled" } else { "disabled" };
+            (self.events).note("access", format!("authentication was {state}"));
+        }
     }
 
     fn watch_compaction(&self, sample: &Sample) {
@@ -228,6 +248,7 @@ fn own_report(sample: &Sample, memory: &Memory, moment: Moment, judged: &Judged)
         backup_at: sample.backup_at.as_secs(),
         backups: backups::reported(sample, moment.up.as_secs()),
         alerts: judged.told.clone(),
+        settings: Some(sample.settings),
         lagging: sample.lagging.iter().map(|id| id.0).collect(),
     }
 }
@@ -368,6 +389,9 @@ impl Keeper {
             monitor.look();
             monitor.is_kept.store(true, Ordering::Relaxed);
             while stopped.recv_timeout(LOOK_EVERY) == Err(RecvTimeoutError::Timeout) {
+                if monitor.known.lags().has_asked {
+                    std::thread::park_timeout(HOST_ANSWERS);
+                }
                 monitor.look();
                 monitor.events.write();
             }

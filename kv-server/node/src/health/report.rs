@@ -1,7 +1,14 @@
 //! How a member is, as it tells the others once a second: at most 1 KiB, mostly less than 100 bytes. It goes with the beats that go
 //! there anyway, wakes no group and is not durable. Fields are added, never renumbered: members of two versions talk to each other.
 
+use std::time::Duration;
+
+use flotilla_keyspace::mvcc::Retention;
+use flotilla_keyspace::upkeep::AutoCompaction;
 use prost::Message;
+
+use super::sentences::{bytes, spell};
+use crate::keyspaces::keyspace::NodeContext;
 
 /// The longest report; a test compares it with the transport's bound.
 pub(super) const BYTES_MAX: usize = 1 << 10;
@@ -47,12 +54,66 @@ pub struct Report {
     /// Alerts that only it can know of.
     #[prost(message, repeated, tag = "12")]
     pub alerts: Vec<ToldAlert>,
-    /// Voters that are catching up: far behind in a group that it leads, or itself while it is being repaired.
+    /// Voters that are catching up: see `standby.rs`.
     #[prost(fixed64, repeated, tag = "24")]
     pub lagging: Vec<u64>,
     /// The latest backups of some keyspaces. Empty only in reports of older versions.
     #[prost(message, repeated, tag = "20")]
     pub backups: Vec<BackupTime>,
+    /// None in reports of older versions.
+    #[prost(message, optional, tag = "25")]
+    pub settings: Option<Settings>,
+}
+
+/// The settings that should be equal on all members. Of the limits on history, at most one is not 0.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Message)]
+pub struct Settings {
+    #[prost(uint64, tag = "1")]
+    heartbeat_ms: u64,
+    #[prost(uint64, tag = "2")]
+    election_ms: u64,
+    #[prost(uint64, tag = "3")]
+    keep_ms: u64,
+    #[prost(int64, tag = "4")]
+    keep_revisions: i64,
+    #[prost(uint64, tag = "5")]
+    keep_bytes: u64,
+}
+
+impl Settings {
+    pub(super) fn of(context: &NodeContext) -> Self {
+        let mut settings = Self {
+            heartbeat_ms: context.config.heartbeat_ms,
+            election_ms: context.config.election_ms,
+            ..Self::default()
+        };
+        match (context.retention, context.config.upkeep.auto_compaction) {
+            (Some(Retention::All), _) | (None, AutoCompaction::Off) => {}
+            (Some(Retention::Revisions(count)), _) | (None, AutoCompaction::Revision(count)) => {
+                settings.keep_revisions = count;
+            }
+            (Some(Retention::Bytes(bytes)), _) => settings.keep_bytes = bytes,
+            (None, AutoCompaction::Periodic(time)) => {
+                settings.keep_ms = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+            }
+        }
+        settings
+    }
+
+    /// The name and the value of each setting, for people.
+    pub(super) fn named(self) -> [(&'static str, String); 3] {
+        let retention = match (self.keep_ms, self.keep_revisions, self.keep_bytes) {
+            (0, 0, 0) => "unlimited".to_owned(),
+            (0, 0, size) => bytes(size),
+            (0, count, _) => format!("{count} revisions"),
+            (ms, ..) => spell(Duration::from_millis(ms)),
+        };
+        [
+            ("heartbeat interval", format!("{} ms", self.heartbeat_ms)),
+            ("election timeout", format!("{} ms", self.election_ms)),
+            ("retention of history", retention),
+        ]
+    }
 }
 
 /// The latest backup of a keyspace that the sender knows of.

@@ -336,7 +336,7 @@ pub const RULES: &[Rule] = &[
         what: "the keyspace {subject} uses only {detail} of its allocated space",
         effect: "the disk has less free space than it could have",
         advice: "the server reclaims the space over time; to reclaim it now, call `Db::shrink` in the library, or defragment a server",
-        command: "etcdctl defrag",
+        command: "flotilla defrag",
         scope: Scope::All,
         measure: measure::unused,
         ..BASE
@@ -349,9 +349,9 @@ pub const RULES: &[Rule] = &[
         effect: "{detail}",
         advice: "for NOSPACE, free disk space, or delete keys and then compact (`Db::compact` in the library); a member then clears the \
                  alarm that it has raised. A CORRUPT member is repaired automatically if other members have its data. For CORRUPT of the \
-                 cluster, choose the correct data as docs/manual/recover.md describes. Then run `etcdctl alarm disarm`, against the default \
+                 cluster, choose the correct data as docs/manual/recover.md describes. Then run `flotilla alarm disarm`, against the default \
                  keyspace if the alarm is a Consul datacenter's. To see the alarms of a server",
-        command: "etcdctl alarm list",
+        command: "flotilla alarm list",
         scope: Scope::All,
         measure: measure::alarms,
         ..BASE
@@ -421,13 +421,13 @@ pub const RULES: &[Rule] = &[
     },
     Rule {
         name: "restore-unfinished",
-        title: "A restore has not finished",
+        title: "A restore is under way",
         grades: &[warning(
             "a ranged keyspace is being restored, or its restore was interrupted",
             SO,
             Hold::AT_ONCE,
         )],
-        what: "the restore of the keyspace {subject} has not finished",
+        what: "the keyspace {subject} is being restored",
         effect: "this keyspace refuses all requests",
         advice: "wait for the restore; if it was interrupted, run it again or drop the keyspace",
         command: "flotilla ranges list",
@@ -519,12 +519,20 @@ pub const RULES: &[Rule] = &[
         name: "certificate-ends",
         title: "A certificate is expiring",
         grades: &[
-            warning("a certificate expires within 21 days", -21.0, Hold::AT_ONCE),
-            critical("a certificate expires within 3 days", -3.0, Hold::AT_ONCE),
+            warning(
+                "a certificate or a trusted CA expires within 21 days",
+                -21.0,
+                Hold::AT_ONCE,
+            ),
+            critical(
+                "a certificate or a trusted CA expires within 3 days",
+                -3.0,
+                Hold::AT_ONCE,
+            ),
         ],
         what: "the certificate of {subject} {detail}",
         effect: "clients and members refuse an expired certificate",
-        advice: "overwrite the file with a new certificate; the server reloads it automatically",
+        advice: "overwrite the file with a new certificate, and remove a replaced CA from its file; the server reloads it automatically",
         measure: measure::certificates,
         ..BASE
     },
@@ -600,6 +608,36 @@ pub const RULES: &[Rule] = &[
         advice: "finish the upgrade, one member at a time",
         scope: Scope::All,
         measure: measure::versions,
+        ..BASE
+    },
+    Rule {
+        name: "address-differs",
+        title: "A member has moved",
+        grades: &[warning(
+            "a member advertises other peer URLs than the cluster lists",
+            SO,
+            Hold::Seconds(10),
+        )],
+        what: "{subject} runs at {detail}",
+        effect: "the others cannot connect to it; it takes part only while it can connect to them",
+        advice: "start {subject} at its listed URL, or tell the cluster the new one",
+        command: "flotilla member update NAME --peer-urls URL",
+        measure: measure::moved,
+        ..BASE
+    },
+    Rule {
+        name: "settings-differ",
+        title: "Members have different settings",
+        grades: &[warning(
+            "members differ in their heartbeat interval, election timeout or retention of history",
+            SO,
+            Hold::minutes(1),
+        )],
+        what: "the {subject} is {detail}",
+        effect: "the leader's retention applies to all members, and unequal timeouts cause needless elections",
+        advice: "restart the members one at a time with the same --heartbeat-interval, --election-timeout and --auto-compaction-retention",
+        scope: Scope::All,
+        measure: measure::settings,
         ..BASE
     },
 ];

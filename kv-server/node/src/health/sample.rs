@@ -8,7 +8,7 @@ use raft_log::{GroupId, NodeId};
 
 use super::backups::BackupSample;
 use super::redundancy::Redundancy;
-use super::report::Report;
+use super::report::{Report, Settings};
 use crate::health::quorum::RangedCondition;
 
 /// A moment on two clocks.
@@ -59,6 +59,9 @@ pub struct Sample {
     pub(super) vital_zones: Vec<(String, String)>,
     /// The voters that this member knows to be catching up in some group, itself included.
     pub(super) lagging: Vec<NodeId>,
+    /// The listed peer URLs of this member and those that it advertises, if they differ.
+    pub(super) moved: Option<[String; 2]>,
+    pub(super) settings: Settings,
     /// Damage in a table of the engine.
     pub(super) damage: Option<String>,
     /// Of the whole cluster.
@@ -224,7 +227,7 @@ impl Sample {
     #[must_use]
     pub fn name(&self, id: NodeId) -> String {
         self.member(id)
-            .map_or_else(|| id.to_string(), |member| member.name.clone())
+            .map_or_else(|| format!("{:x}", id.0), |member| member.name.clone())
     }
 
     /// Voters, and those of them that answer.

@@ -88,8 +88,7 @@ pub(super) fn of(sample: &Sample, alerts: &[Alert], early: &[Alert], spare: Stri
             }
         },
         Some(first) if first.name == "no-leader" => {
-            let time = first.what.rsplit("for ").next().unwrap_or_default();
-            let reason = format!("electing a leader, for {time}; writes wait for it");
+            let reason = "electing a leader; writes wait for it".to_owned();
             (Overall::Degraded, reason)
         }
         Some(first)

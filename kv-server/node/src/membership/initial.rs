@@ -95,6 +95,11 @@ impl InitialCluster {
         self.0.values().flatten()
     }
 
+    #[cfg(feature = "net")]
+    pub(crate) fn by_name(&self) -> &BTreeMap<String, Vec<String>> {
+        &self.0
+    }
+
     /// The peer URLs of each member, sorted.
     #[cfg(feature = "net")]
     pub(crate) fn members(&self) -> impl Iterator<Item = &Vec<String>> {

@@ -8,6 +8,8 @@
 //! 2. the member that needs the level asks the others to, until a look at the members that a majority confirmed finds none that has not
 //!    answered (`settling.rs`). A member that was added after that look hears of the level in the first hello, before anything of the log.
 //!
+//! A member with a new data directory begins step 1 by itself, so a cluster that is created at this version has nothing to upgrade.
+//!
 //! A crash in between leaves members that have noted a level which nothing uses yet. It is asked for again.
 //!
 //! To add something, take the next number here, and go on reading what was sent and written before.

@@ -325,6 +325,12 @@ impl PeerBook {
             match told.get(id) {
                 Some(told) if *told >= level => None,
                 Some(_) => Some(format!("{name} runs an older version: upgrade it")),
+                // A founder that has never run holds no log. If it starts with an older version, the others refuse it.
+                None if named
+                    .is_some_and(|one| one.store.is_none() && one.client_urls.is_empty()) =>
+                {
+                    None
+                }
                 None => Some(format!(
                     "{name} has not been reachable since this member started"
                 )),

@@ -46,6 +46,16 @@ impl Member {
         !self.name.is_empty()
     }
 
+    /// Whether one of these peer URLs is listed for it.
+    pub(crate) fn is_at(&self, urls: &[String]) -> bool {
+        let spelled = |url: &String| {
+            url.trim_end_matches('/')
+                .replace("//localhost:", "//127.0.0.1:")
+        };
+        (urls.iter().map(spelled))
+            .any(|url| self.peer_urls.iter().any(|listed| spelled(listed) == url))
+    }
+
     /// As clients see it.
     pub(crate) fn describe(&self) -> pb::Member {
         pb::Member {

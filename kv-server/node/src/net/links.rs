@@ -13,6 +13,7 @@ use tracing::warn;
 
 use super::directory::{MemberDirectory, MemberGate};
 use super::membership::{self, Event, MembershipReconciler};
+use super::moved;
 use super::reports::{Reached, Receiver};
 use crate::Node;
 use crate::error::NodeError;
@@ -55,7 +56,9 @@ impl Node {
         {
             warn!(%error, "cannot save the member list yet");
         }
-        let others = membership::others(&roster, &self.peers, self.identity.member);
+        let own_urls = moved::own_urls(&self.config, &listeners);
+        let moved = moved::new_addresses(&self.config, &roster, self.identity.member);
+        let others = membership::others(&roster, &self.peers, self.identity.member, &moved);
         self.running.network.links.update(&others);
         let info = self.log.group(DATA_GROUP);
         // All groups of a log begin anew together, and this one is there for as long as the directory.
@@ -94,10 +97,11 @@ impl Node {
         let transport = transport.map_err(|error| {
             NodeError::io("cannot start the peer transport thread for", dir, error)
         })?;
-        self.monitor.reach_by(Box::new(Reached {
+        let reached = Reached {
             links: links.clone(),
             watcher: transport.watcher(),
-        }));
+        };
+        self.monitor.reach_by(Box::new(reached), own_urls);
         let forward = ForwardLimits::new(election_ticks(&self.config));
         let parts = membership::Parts {
             me: self.identity.member,
@@ -108,6 +112,8 @@ impl Node {
             watcher: transport.watcher(),
             events: Arc::clone(&self.events),
             sharding: self.running.sharding.clone(),
+            moved,
+            is_first_run: self.identity.boot == 1,
             rules: self.config.change_rules,
             patience: Duration::from_millis(forward.timeout_ticks * multiraft::TICK_MS),
         };

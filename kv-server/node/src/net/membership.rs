@@ -25,7 +25,8 @@ use raft_log::{Index, NodeId};
 use raft_node::core::{Change, ChangeError, ChangeStep};
 use tracing::{info, warn};
 
-use super::news::{LOOK_EVERY, Look, News};
+use super::moved::Addresses;
+use super::news::{LOOK_EVERY, Look, News, changes};
 use super::rules::Picture;
 use crate::health::Events;
 use crate::membership::levels::Level;
@@ -39,7 +40,7 @@ use departure::Departure;
 use flotilla_keyspace::Error;
 use flotilla_keyspace::mvcc::{KvStateMachine, Store};
 use flotilla_proto::command::{MemberChange, PublishMember};
-use flotilla_proto::peer::{LevelAnswer, MemberAnswer, MemberCall, member_call::Op};
+use flotilla_proto::peer::{LevelAnswer, LevelCall, MemberAnswer, MemberCall, member_call::Op};
 
 /// Requests that wait for the one that is done; more are asked again.
 const CALLS_MAX: usize = 64;
@@ -87,6 +88,9 @@ pub(super) struct Parts {
     pub(super) watcher: TransportWatcher,
     pub(super) events: Arc<Events>,
     pub(super) sharding: Sharding,
+    pub(super) moved: Addresses,
+    /// This run has created the data directory.
+    pub(super) is_first_run: bool,
     pub(super) rules: ChangeRules,
     /// How long a request is tried.
     pub(super) patience: Duration,
@@ -200,6 +204,7 @@ impl Work {
             self.drive_departure();
             self.serve();
             self.promote();
+            self.settle_new_cluster();
             self.tell();
             self.check_refused()?;
             match received.recv_timeout(self.rest()) {
@@ -242,7 +247,7 @@ impl Work {
             let known = self.roster.get(id).map(|member| member.name.clone());
             known
                 .filter(|name| !name.is_empty())
-                .unwrap_or_else(|| id.to_string())
+                .unwrap_or_else(|| format!("{:x}", id.0))
         };
         let lines = self.news.look(&Look {
             now: self.begun.elapsed(),
@@ -293,11 +298,23 @@ impl Work {
                 self.stop_at = Some(now + LAST_MOMENTS);
                 self.stop_last = Some(now + LAST_MOMENTS_MAX);
             }
+            // A log that is being replayed names old changes.
+            if !self.roster.members.is_empty() && !self.parts.peers.is_ahead_of(roster.table.index)
+            {
+                for line in changes(&self.roster, &roster) {
+                    self.parts.events.note("member", line);
+                }
+            }
             self.roster = roster;
             self.note_at = Some(now);
         }
         self.note(now);
-        let mut members = others(&self.roster, &self.parts.peers, self.parts.me);
+        let mut members = others(
+            &self.roster,
+            &self.parts.peers,
+            self.parts.me,
+            &self.parts.moved,
+        );
         // A member on its way out still decides, and one that left hears of it on the links that it has.
         for (id, urls) in &self.told.urls {
             if !members.urls.contains_key(id) {
@@ -370,6 +387,33 @@ impl Work {
         };
         let refusal = settled.err().unwrap_or_default();
         reply(Some(LevelAnswer { refusal }.encode_to_vec().into()));
+    }
+
+    /// A new member records the newest level as soon as all others have announced it, and asks them to do the same. A majority can then use
+    /// every feature, even if the others have been unreachable since its last restart.
+    fn settle_new_cluster(&mut self) {
+        let Parts {
+            handle, peers, me, ..
+        } = &self.parts;
+        let others = || self.told.urls.keys();
+        let has_it = |id: &NodeId| peers.has_told(*id, Level::NEWEST);
+        let is_due = self.parts.is_first_run && self.roster.has_others() && others().all(has_it);
+        if !is_due
+            || handle.leader(DATA_GROUP).is_none()
+            || peers.is_ahead_of(self.roster.table.index)
+        {
+            return;
+        }
+        // After a failure, such as a full disk, the first use of a feature tries again.
+        if peers.settle_level(Level::NEWEST, &self.roster, *me).is_ok() {
+            let call = LevelCall {
+                settle: Level::NEWEST.0,
+            };
+            for id in others() {
+                handle.call_member(DATA_GROUP, *id, call.encode_to_vec().into(), Box::new(drop));
+            }
+        }
+        self.parts.is_first_run = false;
     }
 
     /// Proposes what was asked for, when nothing else is proposed.
@@ -618,7 +662,7 @@ impl Work {
 }
 
 /// The members to link to, and those that were removed.
-pub(super) fn others(roster: &Roster, peers: &PeerBook, me: NodeId) -> Members {
+pub(super) fn others(roster: &Roster, peers: &PeerBook, me: NodeId, moved: &Addresses) -> Members {
     let removed = roster.table.removed.keys().copied().collect();
     let mut members = Members {
         urls: BTreeMap::new(),
@@ -631,6 +675,13 @@ pub(super) fn others(roster: &Roster, peers: &PeerBook, me: NodeId) -> Members {
         let noted = roster.members.iter().filter(noted);
         noted.map(|one| (one.id, one.peer_urls.clone())).collect()
     };
+    for (id, urls) in &mut members.urls {
+        let new = peers.get(*id).and_then(|peer| moved.get(&peer.name));
+        if let Some(new) = new {
+            urls.retain(|url| !new.contains(url));
+            urls.splice(..0, new.iter().cloned());
+        }
+    }
     let others = |id: &NodeId, urls: &mut Vec<String>| *id != me && !urls.is_empty();
     members.urls.retain(others);
     members.urls.retain(|id, _| !members.removed.contains(id));

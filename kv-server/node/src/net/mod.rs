@@ -11,6 +11,7 @@ mod directory;
 pub(crate) mod join;
 mod links;
 mod membership;
+mod moved;
 mod news;
 mod refused;
 mod reports;

@@ -10,6 +10,7 @@ use raft_log::sort::ColdSort;
 use raft_log::{NodeId, Term};
 
 use crate::health::listed;
+use crate::membership::roster::{Member, Roster};
 use crate::support::words::plain;
 
 /// How often the reconciler looks where there are other members.
@@ -54,6 +55,38 @@ pub(super) struct Look<'a> {
     pub(super) elected_by: &'a [NodeId],
     pub(super) links: &'a [PeerStatus],
     pub(super) name: &'a dyn Fn(NodeId) -> String,
+}
+
+/// The changes between two lists of members, as events.
+pub(super) fn changes(before: &Roster, now: &Roster) -> Vec<String> {
+    let name = |member: &Member| match member.is_started() {
+        true => plain(&member.name).to_string(),
+        false => format!("member {:x}", member.id.0),
+    };
+    let gone = before
+        .members
+        .iter()
+        .filter(|one| now.get(one.id).is_none());
+    let mut lines: Vec<_> = gone
+        .map(|one| format!("{} was removed", name(one)))
+        .collect();
+    for member in &now.members {
+        let (name, urls) = (name(member), member.peer_urls.join(","));
+        let Some(old) = before.get(member.id) else {
+            lines.push(format!("{name} was added at {urls}"));
+            continue;
+        };
+        if member.is_started() && !old.is_started() {
+            lines.push(format!("{name} joined as member {:x}", member.id.0));
+        }
+        if member.votes && !old.votes {
+            lines.push(format!("{name} became a voter"));
+        }
+        if !old.is_at(&member.peer_urls) && !old.peer_urls.is_empty() {
+            lines.push(format!("{name} moved to {urls}"));
+        }
+    }
+    lines
 }
 
 impl News {

@@ -88,8 +88,12 @@ impl Shared {
                     let call = LevelCall { settle: level.0 }.encode_to_vec();
                     let done = Box::new(move |answer| sender.send(answer));
                     self.handle.call_member(registry, id, call.into(), done);
-                    if let Err(reason) = understood(answer.await.unwrap_or(Err(HostError::Stopped)))
-                    {
+                    let answer = answer.await.unwrap_or(Err(HostError::Stopped));
+                    // It may have stopped a moment ago.
+                    if who == Confirmers::Reachable && answer.is_err() && !self.is_heard(id) {
+                        continue;
+                    }
+                    if let Err(reason) = understood(answer) {
                         return Err(format!(
                             "member {:x}: {reason}; member {:x} has recorded the new protocol version, and cannot be downgraded",
                             id.0, self.me.0

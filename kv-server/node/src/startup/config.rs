@@ -11,7 +11,6 @@ use raft_log::{GroupId, IoMode, LogOptions, NodeId, StoreId};
 use raft_node::core::{Config, ValidConfig};
 
 use crate::error::NodeError;
-use crate::files::identity::Identity;
 use crate::membership::initial::{InitialCluster, InitialState};
 use crate::support::random::random_u64;
 use crate::upkeep::UpkeepConfig;
@@ -124,13 +123,13 @@ pub(crate) fn election_ticks(config: &NodeConfig) -> u64 {
 }
 
 /// A store that was silent for an election timeout is dead, as a leader is.
-pub(crate) fn liveness(config: &NodeConfig, identity: &Identity) -> Liveness {
+pub(crate) fn liveness(config: &NodeConfig, store: raft_log::StoreId, boot: u64) -> Liveness {
     let settings = LivenessConfig::default();
     let settings = LivenessConfig {
         timeout_ticks: election_ticks(config).max(3 * settings.interval_ticks),
         ..settings
     };
-    Liveness::new(identity.store, identity.boot, settings)
+    Liveness::new(store, boot, settings)
 }
 
 pub(crate) fn core_config(

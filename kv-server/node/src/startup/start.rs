@@ -494,7 +494,7 @@ impl<'a> Start<'a> {
         }
         context.large.wake(handle);
         context.large_of_ranges.wake(handle);
-        core.watch_stores(liveness(config, &self.identity));
+        core.watch_stores(liveness(config, self.identity.store, context.boot));
         let on_same_disk = Arc::clone(engine);
         core.share_disk(Box::new(move || on_same_disk.out_of_space()));
         core.take_on_full_disk(mvcc::passes_full_disk);

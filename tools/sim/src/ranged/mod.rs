@@ -11,6 +11,7 @@
 //! - `uploads`: requests that commit as large transactions do.
 //! - `cuts`: the cuts of backups, with two etcd keyspaces beside the ranged ones.
 //! - `growth`: balance, silence, slow disks and automatic merges.
+//! - `standby`: the promise that a member may fail.
 //! - `partitions`: liveness under partial partitions. - `mesh`: its network, with relays.
 //! - `scenarios`: tests of restores and of the expiry of history, on the same stores. - `sql`: tests of SQL sessions on them.
 //!
@@ -41,6 +42,8 @@ mod script;
 mod settings;
 #[cfg(test)]
 mod sql;
+#[cfg(test)]
+mod standby;
 mod store;
 mod transfers;
 #[cfg(test)]

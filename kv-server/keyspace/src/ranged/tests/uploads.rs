@@ -13,6 +13,7 @@ use raft_log::vfs::sim::SimFs;
 
 use super::*;
 use crate::mvcc::read::Read as _;
+use crate::state::codec::{RANGE_EXTENT, RANGE_PIECE};
 use crate::state::kinds;
 use crate::state::repair::Repair;
 use crate::state::rig::small_engine;

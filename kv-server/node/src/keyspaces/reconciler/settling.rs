@@ -5,6 +5,7 @@
 //! of the level from all that it could get the log from.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use bytes::Bytes;
 use multiraft::HostError;
@@ -18,6 +19,9 @@ use crate::membership::roster::Roster;
 use crate::startup::config::DATA_GROUP;
 use flotilla_proto::command::KeyspaceKind;
 use flotilla_proto::peer::LevelCall;
+
+/// A member that has been silent for so long is not asked.
+const DOWN_AFTER: Duration = Duration::from_secs(3);
 
 /// How far the members are.
 #[derive(Default)]
@@ -97,7 +101,12 @@ impl Work {
         let roster = Roster::of(&self.parts.store, peers);
         let all = roster.members.iter().map(|member| member.id);
         let all = all.chain(roster.leaving.iter().copied());
-        let missing: Vec<_> = all.filter(|id| !self.settling.noted.contains(id)).collect();
+        // Once this member has noted the level, all have announced it. A member that is down notes it at its next hello.
+        let is_down =
+            |id| (self.parts.handle.silent_for(id)).is_some_and(|time| time >= DOWN_AFTER);
+        let is_excused = |id| id != me && peers.level() >= self.settling.level && is_down(id);
+        let missing = all.filter(|id| !self.settling.noted.contains(id) && !is_excused(*id));
+        let missing: Vec<_> = missing.collect();
         if missing.is_empty() {
             info!(
                 level = self.settling.level.0,

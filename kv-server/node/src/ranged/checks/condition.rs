@@ -17,7 +17,14 @@ impl Ranges {
         let full = map.keyspaces.iter().filter(|(_, row)| row.is_full());
         let mismatches = map.mismatches.iter().map(|(range, corrupt)| {
             let name = match map.name_around(*range) {
-                Some(keyspace) => format!("range {} of the keyspace {keyspace}", range.0),
+                Some(keyspace) => {
+                    let database = map.of(*range).and_then(|row| row.database.as_deref());
+                    format!(
+                        "range {} of the keyspace {}",
+                        range.0,
+                        backup_name(keyspace, database)
+                    )
+                }
                 None => "the range directory".to_owned(),
             };
             (name, corrupt.clone())

@@ -6,6 +6,7 @@ use raft_log::{GroupId, NodeId};
 
 use crate::health::quorum::{KeyspaceQuorums, Quorum};
 use crate::ranged::Ranges;
+use crate::ranged::keyspaces::names::backup_name;
 use crate::ranged::placement::Places;
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
 use flotilla_proto::range::Range;
@@ -45,7 +46,7 @@ impl Ranges {
             }
         };
         let keyspaces = map.keyspaces.iter().map(|(name, row)| KeyspaceQuorums {
-            name: name.clone(),
+            name: backup_name(name, row.database.as_deref()),
             wanted: (row.keyspace.replicas != 0)
                 .then_some(stores.min(row.keyspace.replicas as usize)),
             ranges: row.ranges.values().map(quorum).collect(),

@@ -144,10 +144,11 @@ impl Ranges {
 
     /// Makes all members record a level. The error names a member that is down or older.
     pub(crate) async fn require_level(&self, level: Level) -> Result<(), String> {
-        self.shared
-            .settle_level(level, Confirmers::All)
-            .await
-            .map(drop)
+        let who = match self.shared.disk.member.has_level(level) {
+            true => Confirmers::Reachable,
+            false => Confirmers::All,
+        };
+        self.shared.settle_level(level, who).await.map(drop)
     }
 
     /// Ends that state.

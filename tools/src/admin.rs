@@ -1,10 +1,11 @@
-//! The flags and the output that `flotilla member`, `user`, `role` and `auth` share.
+//! The flags and the output that the commands for members, access and upkeep share.
 
 use std::time::Duration;
 
 use clap::Args;
 use flotilla_cli_common::connect::{ConnectArgs, Connection, Connector, runtime};
 use flotilla_cli_common::failure::{Failure, print};
+use flotilla_cli_common::text::one_line;
 use serde_json::Value;
 
 #[derive(Args, Debug)]
@@ -25,6 +26,13 @@ pub(crate) struct Report {
     pub(crate) json: Value,
 }
 
+impl Report {
+    pub(crate) fn of_lines(lines: &[String], json: Value) -> Self {
+        let text = lines.iter().map(|line| one_line(line) + "\n").collect();
+        Self { text, json }
+    }
+}
+
 impl ServerArgs {
     /// Connects, runs a command, and prints its report.
     pub(crate) fn run(
@@ -36,9 +44,13 @@ impl ServerArgs {
             let connection = connector.connect().await?;
             command(&connector, &connection).await
         })?;
-        print(&match self.json {
+        print(&self.shown(report))
+    }
+
+    pub(crate) fn shown(&self, report: Report) -> String {
+        match self.json {
             true => format!("{}\n", report.json),
             false => report.text,
-        })
+        }
     }
 }

@@ -6,12 +6,11 @@ pub(crate) mod user;
 use clap::{Args, Subcommand};
 use kv_server::pb::etcdserverpb as pb;
 use pb::auth_client::AuthClient;
-use serde_json::{Value, json};
+use serde_json::json;
 use tonic::Status;
 
 use crate::admin::{Report, ServerArgs};
 use crate::failure::Failure;
-use crate::text::one_line;
 use crate::user::Caller;
 
 type Client = AuthClient<Caller>;
@@ -86,7 +85,7 @@ pub(crate) fn run(args: &AuthArgs) -> Result<(), Failure> {
             },
         };
         let state = if is_enabled { "enabled" } else { "disabled" };
-        Ok(report(
+        Ok(Report::of_lines(
             &[format!("authentication is {state}")],
             json!({ "enabled": is_enabled }),
         ))
@@ -125,9 +124,4 @@ fn call(
                 }
             })
     })
-}
-
-fn report(lines: &[String], json: Value) -> Report {
-    let text = lines.iter().map(|line| one_line(line) + "\n").collect();
-    Report { text, json }
 }

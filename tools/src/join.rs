@@ -152,7 +152,7 @@ pub(crate) fn admit(
             "--join names only this server; name a running member, or omit --join to start a new cluster".to_owned(),
         ));
     }
-    let mut reported = String::new();
+    let mut reported = std::collections::BTreeSet::new();
     while !should_stop() {
         let reason = match joiner.attempt() {
             Ok(admission) => return Ok(Some(admission)),
@@ -165,9 +165,10 @@ pub(crate) fn admit(
             let doing = format!("--join: giving up after {} s", DEADLINE.as_secs());
             return Err(Failure::failed(doing, reason));
         }
-        if reason != reported {
+        // How a connection to a TLS port fails depends on timing; the advice does not.
+        let advice = reason.rsplit("; ").next().unwrap_or_default();
+        if reported.insert(advice.to_owned()) {
             warn!(reason, "cannot join the cluster yet; retrying");
-            reported = reason;
         }
         std::thread::sleep(RETRY_PAUSE);
     }

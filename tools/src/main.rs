@@ -9,6 +9,7 @@ mod config;
 mod consul;
 mod demo;
 mod forming;
+mod help;
 #[cfg(feature = "sim")]
 mod hot_paths;
 mod join;
@@ -21,6 +22,7 @@ mod server;
 mod sim;
 mod status;
 mod systemd;
+mod upkeep;
 mod words;
 
 use std::convert::Infallible;
@@ -60,7 +62,7 @@ fn derived<A: Args + 'static>(run: fn(&A) -> Result<(), Failure>) -> Derived {
     }
 }
 
-/// The derived subcommands with their names and summaries, in the order of the help.
+/// The derived subcommands with their names and summaries.
 fn subcommands() -> impl Iterator<Item = (&'static str, &'static str, Derived)> {
     [
         (
@@ -92,6 +94,32 @@ fn subcommands() -> impl Iterator<Item = (&'static str, &'static str, Derived)> 
             "member",
             "List, add, remove or replace the members of a cluster",
             derived(member::run),
+        ),
+        (
+            "move-leader",
+            "Make another member the leader",
+            derived(upkeep::move_leader),
+        ),
+        (
+            "compact",
+            "Discard the history before a revision",
+            derived(upkeep::compact),
+        ),
+        (
+            "defrag",
+            "Return unused disk space, on one member after another",
+            derived(upkeep::defrag),
+        ),
+        ("alarm", "List or clear alarms", derived(upkeep::alarm)),
+        (
+            "hash",
+            "Print a hash of each member's keys, to compare them",
+            derived(upkeep::hash),
+        ),
+        (
+            "lease",
+            "List, grant, renew or revoke leases",
+            derived(upkeep::lease),
         ),
         (
             "user",
@@ -163,7 +191,6 @@ fn command() -> Command {
     let command = Command::new("flotilla")
         .version(VERSION)
         .about("A replicated key-value store with the APIs of etcd, Consul and PostgreSQL")
-        .after_help("etcdctl and other clients of etcd and Consul work too.")
         .max_term_width(100)
         .subcommand_required(true)
         .arg_required_else_help(true)
@@ -190,7 +217,7 @@ fn command() -> Command {
                 .allow_hyphen_values(true),
         ),
     );
-    command
+    help::grouped(command)
 }
 
 fn run(matches: &ArgMatches) -> Result<(), Failure> {

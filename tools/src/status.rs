@@ -10,11 +10,13 @@ mod warnings;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{IsTerminal, stdout};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use flotilla_cli_common::connect::{ConnectArgs, Connector, runtime};
 use flotilla_cli_common::endpoints::{nobody_answers, with_scheme};
+use flotilla_cli_common::members::name_of;
+use kv_server::node::health::Overall;
 use kv_server::pb::etcdserverpb as pb;
 use tokio::task::JoinSet;
 
@@ -23,6 +25,11 @@ use ask::{Answer, ask, ask_first};
 
 /// Between two looks of `--follow`.
 const FOLLOW_PAUSE: Duration = Duration::from_secs(1);
+/// A report of a member may be so much older than its `age` says: the age is rounded down, and the page is a second old.
+const AGE_ERROR: Duration = Duration::from_millis(2_100);
+/// The longest wait for the cluster's word on a member that this command cannot reach.
+const WITNESS_PATIENCE: Duration = Duration::from_secs(5);
+const WITNESS_PAUSE: Duration = Duration::from_millis(200);
 /// Begins a screen of a terminal anew.
 const CLEAR: &str = "\x1b[H\x1b[2J";
 
@@ -54,6 +61,8 @@ struct Row {
     cluster: u64,
     /// The URL that answered, and what it said; else why there is no answer.
     seen: Result<(String, Answer), String>,
+    /// This command cannot reach the member, but the other members have heard from it since.
+    is_hidden: bool,
 }
 
 impl Row {
@@ -62,10 +71,12 @@ impl Row {
     }
 
     fn name(&self) -> String {
-        match self.member.name.as_str() {
-            "" => format!("{:x}", self.member.id),
-            name => name.to_owned(),
-        }
+        name_of(&self.member)
+    }
+
+    /// Whether the member is known to run.
+    fn runs(&self) -> bool {
+        self.seen.is_ok() || self.is_hidden
     }
 }
 
@@ -106,7 +117,8 @@ pub(crate) fn run(args: &StatusArgs) -> Result<(), Failure> {
         runtime.block_on(tokio::time::sleep(FOLLOW_PAUSE));
     };
     print(&show(args, &report))?;
-    if report.problems.is_empty() && (!args.strict || page::is_healthy(&report)) {
+    if report.problems.is_empty() && (!args.strict || page::verdict(&report).0 == Overall::Healthy)
+    {
         Ok(())
     } else {
         Err(Failure::Told)
@@ -204,8 +216,10 @@ async fn look(access: &Connector) -> Result<Report, Failure> {
             seen: answered
                 .remove(&id)
                 .ok_or_else(|| missing.remove(&id).unwrap_or_default()),
+            is_hidden: false,
         })
         .collect();
+    find_hidden(&mut rows, access).await;
     rows.sort_by(|a, b| (&a.member.name, a.member.id).cmp(&(&b.member.name, b.member.id)));
     // An endpoint that is a member's is in that member's row.
     for row in &rows {
@@ -216,6 +230,44 @@ async fn look(access: &Connector) -> Result<Report, Failure> {
     let mut problems: Vec<String> = failed.into_values().collect();
     problems.extend(wrong_with(&rows));
     Ok(Report { rows, problems })
+}
+
+/// Asks a member that answers about those that do not. A tunnel, a firewall or a certificate may keep only this command from them. A member that
+/// stopped a moment ago still looks alive, so only a health report from after the failed call counts.
+async fn find_hidden(rows: &mut [Row], access: &Connector) {
+    let (begun, Some(witness)) = (Instant::now(), page::witness(rows)) else {
+        return;
+    };
+    let is_open = |row: &Row| !row.runs() && !row.member.client_ur_ls.is_empty();
+    while rows.iter().any(is_open) && begun.elapsed() < WITNESS_PATIENCE {
+        let (Ok((url, _)), waited) = (&rows[witness].seen, begun.elapsed()) else {
+            return;
+        };
+        let Ok(answer) = ask(url, access).await else {
+            return;
+        };
+        let mut may_run = false;
+        for row in rows.iter_mut().filter(|row| is_open(row)) {
+            let seen = answer
+                .health
+                .as_ref()
+                .and_then(|health| health.of(&row.member));
+            if let Some(age) = seen
+                .filter(|seen| seen.role != "silent")
+                .and_then(|seen| seen.age)
+            {
+                row.is_hidden = Duration::from_secs(age).saturating_add(AGE_ERROR) < waited;
+                may_run |= !row.is_hidden;
+            }
+        }
+        if let Ok((_, known)) = &mut rows[witness].seen {
+            known.health = answer.health;
+        }
+        if !may_run {
+            return;
+        }
+        tokio::time::sleep(WITNESS_PAUSE).await;
+    }
 }
 
 /// What keeps the members from being a healthy cluster.
@@ -231,6 +283,7 @@ fn wrong_with(rows: &[Row]) -> Vec<String> {
     }
     for row in rows {
         match &row.seen {
+            Err(_) if row.is_hidden => {}
             // Such an error begins with the URL that was asked.
             Err(error) if !row.member.client_ur_ls.is_empty() => {
                 problems.push(format!("{} does not answer at {error}", row.name()));
@@ -286,6 +339,7 @@ mod tests {
             },
             cluster,
             seen: Ok((String::new(), answer)),
+            is_hidden: false,
         }
     }
 
@@ -297,7 +351,7 @@ mod tests {
 
     fn verdict(rows: Vec<Row>) -> String {
         let problems = wrong_with(&rows);
-        page::verdict(&Report { rows, problems })
+        page::verdict(&Report { rows, problems }).1
     }
 
     #[test]
@@ -305,6 +359,10 @@ mod tests {
         let gone = |id| Row {
             seen: Err("http://127.0.0.1:1: connection refused".to_owned()),
             ..row(id, 9, 0, &[])
+        };
+        let hidden = |id| Row {
+            is_hidden: true,
+            ..gone(id)
         };
         let well = |leader| vec![row(1, 9, leader, &[]), row(2, 9, leader, &[])];
         let with = |mut rows: Vec<Row>, more: Row| {
@@ -323,6 +381,10 @@ mod tests {
             (
                 with(well(2), gone(3)),
                 "degraded: m3 does not answer; reads and writes go on, until one more fails",
+            ),
+            (
+                with(vec![row(1, 9, 2, &[]), hidden(2)], hidden(3)),
+                "healthy: 3 of 3 voters answer, 1 may fail",
             ),
             (
                 with(well(3), gone(3)),

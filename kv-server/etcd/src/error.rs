@@ -173,7 +173,7 @@ macro_rules! same_names {
                     Error::Refused(text) => (Code::FailedPrecondition, text),
                     Error::Full(text) => {
                         let advice = flotilla_keyspace::mvcc::COMPACT_ADVICE;
-                        (Code::ResourceExhausted, text.replace(advice, &format!("{advice} (`etcdctl compaction`)")))
+                        (Code::ResourceExhausted, text.replace(advice, &format!("{advice} (`flotilla compact`)")))
                     }
                     Error::Internal(text) | Error::Damaged(text) => (Code::Internal, text),
                     Error::TooLarge => return Self::RequestTooLarge,

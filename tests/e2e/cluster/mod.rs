@@ -27,6 +27,7 @@ pub(crate) mod repair;
 mod replace;
 mod status;
 mod upgrade;
+mod upkeep;
 
 use std::time::Duration;
 

@@ -51,7 +51,7 @@ fn backup_of_a_database_is_restored_under_a_free_name_with_rows_indexes_and_sequ
     app.run("INSERT INTO t (name) SELECT 'n' || i FROM generate_series(1, 99) i");
     // This row is longer than a request of `Ranged`, and than gRPC's usual limit.
     app.run("UPDATE t SET body = repeat('x', 5000000) WHERE id = 70");
-    ranges("list").with(0, r#"sql-1 is the SQL database "app""#);
+    ranges("list").with(0, "sql:app");
     ranges("list --json").with(0, r#""database":"app""#);
     flotilla("status --strict --endpoint", url).with(0, "healthy");
 
@@ -103,9 +103,9 @@ fn commands_take_and_show_a_database_by_its_sql_name() {
     }
     ranges("list other").with(1, "ranges create other");
     ranges("list sql:other").with(1, r#"there is no database "other""#);
-    ranges("set sql:app --history 200").with(0, "sql-1: history 200 s");
+    ranges("set sql:app --history 200").with(0, "sql:app: history 200 s");
     ranges("split sql:app m").with(0, "from m to the end");
-    ranges("list sql:app").with(0, r#"sql-1 is the SQL database "app""#);
+    ranges("list sql:app").with(0, "sql:app");
     ranges("drop sql:app --yes").with(0, "dropped sql:app");
     admin.run("CREATE DATABASE app");
 }

@@ -82,7 +82,7 @@ fn restored_keyspace_serves_only_when_complete_and_has_no_past() {
     }
     run("ranges create bank").with(1, "is being restored");
     run("ranges list").with(0, "bank is being restored");
-    let unfinished = "degraded: the restore of the keyspace bank has not finished";
+    let unfinished = "degraded: the keyspace bank is being restored";
     cluster.wait("the alert", || run("status").1.contains(unfinished));
     run("status").with(0, unfinished);
     run("status --strict").with(1, unfinished);

@@ -175,6 +175,10 @@ impl ArchiveArgs {
             None if resembles_url(&text) => Err(Failure::Usage(format!(
                 "{text:?}: expected s3://BUCKET/PREFIX; for a directory of this name, start with ./"
             ))),
+            None if self.archive.is_file() => Err(Failure::Failed(format!(
+                "{text} is a file, and an archive is a directory; to restore a file of one keyspace, run `flotilla snapshot restore`, or \
+                 `flotilla ranges restore` for a ranged keyspace"
+            ))),
             None => Ok(Archive::new(Arc::new(Directory::new(&self.archive)))),
             #[cfg(feature = "s3")]
             Some(("s3", rest)) => Ok(Archive::new(Arc::new(s3::Bucket::open(rest, background)?))),

@@ -1,4 +1,4 @@
-//! `flotilla put`, `get`, `ls`, `del`, `watch`, `export` and `import`: keys from a shell.
+//! `flotilla put`, `get`, `ls`, `del`, `watch`, `export`, `import` and `keyspaces`: keys from a shell.
 //!
 //! `target` turns the flags into a `Store`, which hides the kind of the keyspace and whether a server or a directory holds it.
 
@@ -7,6 +7,7 @@ mod etcd;
 mod import;
 mod input;
 mod json;
+mod keyspaces;
 mod list;
 mod local;
 mod out;
@@ -29,7 +30,7 @@ use crate::text::escaped;
 use import::ImportArgs;
 use out::{Out, Progress, count_of_keys};
 use record::{HEADER, INCOMPLETE, Record, trailer};
-use store::{Event, Kind, Store, Visit, Watch};
+use store::{Event, Expiry, Kind, Store, Visit, Watch};
 use target::{Access, TargetArgs};
 
 /// The exit code of `get` for a key that does not exist, so that scripts can tell it from a failure.
@@ -47,6 +48,12 @@ enum KeysCommand {
         /// The value; if it is "-" or left out, every byte of standard input
         #[arg(allow_negative_numbers = true)]
         value: Option<OsString>,
+        /// Delete the key after this many seconds (etcd keyspaces only)
+        #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..))]
+        ttl: Option<u32>,
+        /// Attach the key to this lease, by its hexadecimal id (etcd keyspaces only)
+        #[arg(long, value_name = "ID", conflicts_with = "ttl", value_parser = lease_id)]
+        lease: Option<i64>,
         #[command(flatten)]
         target: TargetArgs,
     },
@@ -55,6 +62,12 @@ enum KeysCommand {
         /// The key
         #[arg(value_name = "KEY")]
         name: OsString,
+        /// Print all keys that begin with KEY, each on a line with its value
+        #[arg(long)]
+        prefix: bool,
+        /// Read as of this revision (etcd keyspaces only)
+        #[arg(long, value_name = "REVISION", visible_alias = "revision", value_parser = clap::value_parser!(i64).range(1..))]
+        rev: Option<i64>,
         /// Print the key and its value as JSON, in the format of `export`
         #[arg(long)]
         json: bool,
@@ -130,6 +143,15 @@ enum KeysCommand {
         #[command(flatten)]
         target: TargetArgs,
     },
+    /// List the keyspaces and SQL databases
+    Keyspaces(keyspaces::KeyspacesArgs),
+}
+
+/// Reads a lease id, which is hexadecimal as in etcdctl.
+pub fn lease_id(text: &str) -> Result<i64, String> {
+    let id = u64::from_str_radix(text, 16).ok().filter(|id| *id != 0);
+    (id.map(u64::cast_signed))
+        .ok_or_else(|| "expected a hexadecimal id, as `flotilla lease list` prints".to_owned())
 }
 
 /// Adds the key commands to the binary's.
@@ -151,17 +173,43 @@ pub fn run(matches: &ArgMatches) -> Result<(), Failure> {
         KeysCommand::Put {
             name,
             value,
+            ttl,
+            lease,
             target,
         } => {
             let record = Record::new(key_of(&name)?, value_of(value.as_deref())?);
             let store = target.open(flags, Access::Create)?;
             store.kind().check(&record).map_err(Failure::Usage)?;
-            store.write(&[record])?;
+            match ttl.map(Expiry::Seconds).or(lease.map(Expiry::Lease)) {
+                Some(expiry) => store.write_expiring(&record, expiry)?,
+                None => store.write(&[record])?,
+            }
             store.close()
         }
-        KeysCommand::Get { name, json, target } => {
-            let key = key_of(&name)?;
-            let found = target.open(flags, Access::Read)?.get(&key)?;
+        KeysCommand::Keyspaces(args) => keyspaces::run(&args),
+        KeysCommand::Get {
+            name,
+            prefix,
+            rev,
+            json,
+            target,
+        } => {
+            let key = key_or_prefix(name, prefix)?;
+            let mut store = target.open(flags, Access::Read)?;
+            if let Some(revision) = rev {
+                store.read_at(revision)?;
+            }
+            if prefix {
+                let line = |record: Record| match json {
+                    true => record.to_json(),
+                    false => format!("{} {}", escaped(&record.key), escaped(&record.value)),
+                };
+                return Out::print(&mut |out| {
+                    store.scan(&key, &mut |record| out.line(&line(record)))
+                });
+            }
+            let found = store.get(&key)?;
+            drop(store);
             let Some(record) = found else {
                 Failure::Failed(format!("the key {} does not exist", escaped(&key))).report();
                 std::process::exit(NOT_FOUND);
@@ -192,10 +240,7 @@ pub fn run(matches: &ArgMatches) -> Result<(), Failure> {
                 let text = "an empty prefix deletes every key of the keyspace; confirm with --yes";
                 return Err(Failure::Usage(text.to_owned()));
             }
-            let key = match prefix {
-                true => prefix_of(Some(name)),
-                false => key_of(&name)?,
-            };
+            let key = key_or_prefix(name, prefix)?;
             let store = target.open(flags, Access::Write)?;
             let deleted = store.delete(&key, prefix)?;
             store.close()?;
@@ -253,6 +298,13 @@ fn key_of(argument: &OsStr) -> Result<Bytes, Failure> {
     match argument.is_empty() {
         true => Err(Failure::Usage("the key is empty".to_owned())),
         false => Ok(Bytes::copy_from_slice(argument.as_bytes())),
+    }
+}
+
+fn key_or_prefix(argument: OsString, is_prefix: bool) -> Result<Bytes, Failure> {
+    match is_prefix {
+        true => Ok(prefix_of(Some(argument))),
+        false => key_of(&argument),
     }
 }
 

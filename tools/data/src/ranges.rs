@@ -16,7 +16,7 @@ use pb::change_request::Change;
 
 use crate::failure::{Failure, print, warn};
 use crate::text::escaped;
-pub(crate) use admin::keyspace_of_database;
+pub(crate) use admin::{databases, keyspace_of_database};
 use ask::ServerArgs;
 pub(crate) use backup::summarize_backup;
 

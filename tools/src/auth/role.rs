@@ -9,7 +9,7 @@ use kv_server::pb::etcdserverpb as pb;
 use serde_json::{Value, json};
 use tonic::Status;
 
-use super::{Client, call, report};
+use super::{Client, call};
 use crate::admin::{Report, ServerArgs};
 use crate::failure::Failure;
 use crate::text::escaped;
@@ -198,7 +198,7 @@ async fn execute(
                 .await?
                 .into_inner()
                 .roles;
-            return Ok(report(&roles, json!({ "roles": roles })));
+            return Ok(Report::of_lines(&roles, json!({ "roles": roles })));
         }
         Action::Get(_) => {
             let held = client
@@ -207,7 +207,10 @@ async fn execute(
                 .into_inner()
                 .perm;
             let (lines, all): (Vec<_>, Vec<_>) = held.iter().map(describe_permission).unzip();
-            return Ok(report(&lines, json!({ "role": name, "permissions": all })));
+            return Ok(Report::of_lines(
+                &lines,
+                json!({ "role": name, "permissions": all }),
+            ));
         }
         Action::Add(_) => {
             client
@@ -257,5 +260,5 @@ async fn execute(
             )
         }
     };
-    Ok(report(&[line], json))
+    Ok(Report::of_lines(&[line], json))
 }

@@ -6,7 +6,7 @@ use kv_server::pb::etcdserverpb as pb;
 use serde_json::json;
 use tonic::Status;
 
-use super::{Client, call, report};
+use super::{Client, call};
 use crate::admin::{Report, ServerArgs};
 use crate::failure::Failure;
 use crate::user::ask_new_password;
@@ -126,7 +126,7 @@ async fn execute(
                 .await?
                 .into_inner()
                 .users;
-            return Ok(report(&users, json!({ "users": users })));
+            return Ok(Report::of_lines(&users, json!({ "users": users })));
         }
         Action::Get(_) => {
             let roles = client
@@ -134,7 +134,10 @@ async fn execute(
                 .await?
                 .into_inner()
                 .roles;
-            return Ok(report(&roles, json!({ "user": user, "roles": roles })));
+            return Ok(Report::of_lines(
+                &roles,
+                json!({ "user": user, "roles": roles }),
+            ));
         }
         &Action::Add { no_password, .. } => {
             let options = Some(UserAddOptions { no_password });
@@ -191,5 +194,5 @@ async fn execute(
             )
         }
     };
-    Ok(report(&[line], json))
+    Ok(Report::of_lines(&[line], json))
 }

@@ -77,6 +77,10 @@ impl Settings {
     }
 }
 
+/// The options that `-h` shows. `--help` shows all.
+const EVERYDAY: &str = "name data-dir address ports join dev consul auto-compaction-retention quota-backend-bytes cache-bytes \
+                        cert-file key-file trusted-ca-file log-level";
+
 /// Adds the flag of every option to a subcommand.
 pub(crate) fn add_flags(mut command: Command) -> Command {
     command = command.arg(
@@ -101,6 +105,7 @@ pub(crate) fn add_flags(mut command: Command) -> Command {
             .long(opt.name)
             .value_name("VALUE")
             .aliases(aliases(opt.name))
+            .hide_short_help(!EVERYDAY.split_whitespace().any(|name| name == opt.name))
             .help(help);
         let arg = match opt.support {
             Support::Idle(..) => {

@@ -433,7 +433,11 @@ pub(crate) fn server_command() -> Command {
         .long("version")
         .action(clap::ArgAction::SetTrue)
         .help("Print the compatible etcd version and Flotilla's version, in etcd's format");
-    add_flags(Command::new("server").about("Run a server")).arg(version)
+    let command = Command::new("server").about("Run a server");
+    let command = command
+        .after_help("`--help` has all flags.")
+        .after_long_help("");
+    add_flags(command).arg(version)
 }
 
 /// The `config` subcommand's flags.

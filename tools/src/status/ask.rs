@@ -1,11 +1,9 @@
 //! One member's own view: two calls, and its pages of metrics and health.
 
 use flotilla_cli_common::connect::{Connector, explain};
-use http::Request;
-use http::header::HOST;
-use http_body_util::{BodyExt, Full, Limited};
+use flotilla_cli_common::http::page;
 use kv_server::pb::etcdserverpb as pb;
-use multiraft::tls::{self, ClientTls};
+use multiraft::tls;
 use pb::cluster_client::ClusterClient;
 use pb::maintenance_client::MaintenanceClient;
 use serde::{Deserialize, Serialize};
@@ -13,9 +11,6 @@ use tokio::time::timeout;
 
 use crate::failure::chain;
 use crate::user::log_in;
-
-/// A page of metrics is some tens of kilobytes.
-const PAGE_BYTES_MAX: usize = 4 << 20;
 
 /// The verdict, without a read that waits for a leader.
 const HEALTH: &str = "/health?detail&serializable=true";
@@ -47,6 +42,13 @@ pub(super) struct Health {
     pub(super) members: Vec<Seen>,
 }
 
+impl Health {
+    pub(super) fn of(&self, member: &pb::Member) -> Option<&Seen> {
+        let id = format!("{:x}", member.id);
+        self.members.iter().find(|seen| seen.id == id)
+    }
+}
+
 /// Something that somebody should look at.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
@@ -66,6 +68,9 @@ pub(super) struct Alert {
 #[serde(default)]
 pub(super) struct Seen {
     pub(super) id: String,
+    pub(super) role: String,
+    /// Whole seconds since its last health report.
+    pub(super) age: Option<u64>,
     pub(super) behind: Option<u64>,
     pub(super) disk_free_bytes: Option<u64>,
 }
@@ -159,20 +164,6 @@ async fn call(url: &str, access: &Connector) -> Result<Answer, String> {
 pub(super) async fn events(url: &str, access: &Connector) -> Option<String> {
     let asked = page(url, "/health?events", access.tls.as_ref());
     timeout(access.timeout, asked).await.ok()?
-}
-
-/// A page. A server without it is healthy all the same.
-async fn page(url: &str, path: &str, tls: Option<&ClientTls>) -> Option<String> {
-    let uri = format!("{url}{path}").parse().ok()?;
-    let mut sender = flotilla_cli_common::http::connect(&uri, tls).await.ok()?;
-    let request = Request::get(path)
-        .header(HOST, uri.authority()?.as_str())
-        .body(Full::default())
-        .ok()?;
-    let page = sender.send_request(request).await.ok()?;
-    let body = Limited::new(page.into_body(), PAGE_BYTES_MAX);
-    let page = body.collect().await.ok()?.to_bytes();
-    String::from_utf8(page.to_vec()).ok()
 }
 
 fn figures(page: &str) -> Figures {

@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use kv_server::node::health::rule;
+use kv_server::node::health::{Overall, rule};
 use serde_json::{Value, json};
 
 use super::ask::{Alert, Answer, Health};
@@ -11,8 +11,7 @@ use crate::member::calls::Role;
 use crate::text::one_line;
 use flotilla_cli_common::table::{INTO_STRING, columns, size};
 
-const HEALTHY: &str = "healthy";
-const UNAVAILABLE: &str = "unavailable";
+const GO_ON: &str = "reads and writes go on";
 /// The rule of members that do not answer.
 const SILENT: &str = "member-silent";
 
@@ -58,23 +57,30 @@ fn count(number: u64) -> String {
     groups.join(",")
 }
 
-/// The verdict of the member that knows most: of a leader, if one answers.
+/// The row of the member that knows most: a leader, if one answers.
+pub(super) fn witness(rows: &[Row]) -> Option<usize> {
+    let judges = |row: &Row| row.answer().is_some_and(|answer| answer.health.is_some());
+    let leads = |row: &Row| judges(row) && role(row) == "leader";
+    (rows.iter().position(leads)).or_else(|| rows.iter().position(judges))
+}
+
 fn health(report: &Report) -> Option<&Health> {
-    let answers = || report.rows.iter().filter_map(Row::answer);
-    let leader = answers().find(|answer| answer.status.leader == answer.member());
-    let all = leader.into_iter().chain(answers());
-    all.filter_map(|answer| answer.health.as_ref()).next()
+    report.rows[witness(&report.rows)?]
+        .answer()?
+        .health
+        .as_ref()
 }
 
 fn cells(report: &Report, row: &Row) -> Vec<String> {
-    let (name, role) = match role(row) {
-        "leader" => (format!("{} ★", row.name()), "leader"),
-        "unreachable" => (row.name(), "silent"),
-        other => (row.name(), other),
+    let seen = health(report).and_then(|health| health.of(&row.member));
+    let role = match (role(row), seen) {
+        (_, Some(seen)) if row.is_hidden => &seen.role,
+        ("unreachable", _) => "silent",
+        (role, _) => role,
     };
-    let id = format!("{:x}", row.member.id);
-    let seen = health(report).and_then(|health| health.members.iter().find(|seen| seen.id == id));
-    let behind = lag(&report.rows, row).or_else(|| seen?.behind);
+    let name = row.name() + if role == "leader" { " ★" } else { "" };
+    // The members also know the other keyspaces and the ranges.
+    let behind = lag(&report.rows, row).max(seen.and_then(|seen| seen.behind));
     let mut cells = vec![name, role.to_owned(), behind.map_or_else(unknown, count)];
     let free = seen.and_then(|seen| seen.disk_free_bytes);
     let free = free.map_or_else(unknown, size);
@@ -111,12 +117,20 @@ pub(super) fn to_text(report: &Report) -> String {
         "VERSION",
         "ENDPOINT",
     ];
-    let mut out = format!("{}\n\n", one_line(&verdict(report)));
+    let mut out = format!("{}\n\n", one_line(&verdict(report).1));
     let rows = report.rows.iter().map(|row| cells(report, row)).collect();
     columns(&mut out, &header, rows);
     out += &super::warnings::to_text(&report.rows);
-    if !report.problems.is_empty() {
+    if report.rows.iter().any(|row| row.is_hidden) || !report.problems.is_empty() {
         out.push('\n');
+    }
+    for row in report.rows.iter().filter(|row| row.is_hidden) {
+        let cause = row.seen.as_ref().err().map_or("", String::as_str);
+        let note = format!(
+            "{} runs, but is not reachable from here: {cause}",
+            row.name()
+        );
+        writeln!(out, "note: {}", one_line(&note)).expect(INTO_STRING);
     }
     for problem in &report.problems {
         writeln!(out, "problem: {}", one_line(problem)).expect(INTO_STRING);
@@ -164,79 +178,70 @@ fn advices(report: &Report) -> Vec<String> {
     let silent = |row: &&Row| {
         let name = row.name();
         let is_told = |alert: &Alert| alert.name == SILENT && alert.subject == name;
-        row.seen.is_err() && !alerts.iter().any(is_told)
+        !row.runs() && (row.member.client_ur_ls.is_empty() || !alerts.iter().any(is_told))
     };
     let rule = rule(SILENT).expect("it is one of the rules");
     let gone = report.rows.iter().filter(silent).map(|row| {
+        if row.member.client_ur_ls.is_empty() {
+            let urls = row.member.peer_ur_ls.join(",");
+            return one_line(&format!(
+                "{} has never started: start it at {urls}",
+                row.name()
+            ))
+            .into_owned();
+        }
         let advice = rule.advice.replace("{subject}", &row.name());
         format!("{advice}: {}", rule.command)
     });
     told.chain(gone).collect()
 }
 
-/// Whether the verdict is "healthy".
-pub(super) fn is_healthy(report: &Report) -> bool {
-    verdict(report).starts_with(HEALTHY)
-}
-
-/// Whether the cluster is well, and what its clients notice: what the members say, unless more than that is seen from here.
-pub(super) fn verdict(report: &Report) -> String {
+/// Whether the cluster is well, and a sentence on what its clients notice: the members' own verdict, unless this command sees worse.
+pub(super) fn verdict(report: &Report) -> (Overall, String) {
     let rows = &report.rows;
+    let with = |overall: Overall, why: &str| (overall, format!("{}: {why}", overall.name()));
     let voters = || rows.iter().filter(|row| !row.member.is_learner);
-    let (all, here) = (
-        voters().count(),
-        voters().filter(|row| row.seen.is_ok()).count(),
-    );
+    let (all, here) = (voters().count(), voters().filter(|row| row.runs()).count());
     let answer = if here == 1 { "answers" } else { "answer" };
+    let counted = format!("{here} of {all} voters {answer}");
     let Some(spare) = here.checked_sub(all / 2 + 1) else {
-        return format!(
-            "unavailable: {here} of {all} voters {answer}, fewer than a majority; nothing can be written"
-        );
+        let why = format!("{counted}, fewer than a majority; nothing can be written");
+        return with(Overall::Unavailable, &why);
     };
+    let told = health(report);
+    if let Some(told) = told.filter(|told| told.overall == Overall::Unavailable.name()) {
+        return with(Overall::Unavailable, &told.verdict);
+    }
+    if let Some(why) = no_leader(rows) {
+        return with(Overall::Degraded, &format!("no writes for a moment: {why}"));
+    }
     // Only the members know the other keyspaces and the ranges, which may survive fewer failures.
-    let spare = health(report).map_or(spare, |health| spare.min(health.may_fail));
-    let told = health(report).filter(|health| health.overall != HEALTHY);
-    if told.is_none_or(|told| told.overall != UNAVAILABLE)
-        && let Some(why) = no_leader(rows)
-    {
-        return format!("degraded: no writes for a moment: {why}");
-    }
-    let spare_text = match spare {
-        0 if all > 1 => ", until one more fails",
-        _ => "",
+    let spare = told.map_or(spare, |told| spare.min(told.may_fail));
+    let mut why = match (
+        told,
+        report.problems.first(),
+        rows.iter().find(|row| !row.runs()),
+    ) {
+        (Some(told), ..) if told.overall != Overall::Healthy.name() => told.verdict.clone(),
+        (_, _, Some(gone)) => format!("{} does not answer; {GO_ON}", gone.name()),
+        (_, Some(problem), _) => problem.clone(),
+        (Some(told), ..) if told.voters < all => format!("a new member does not vote yet; {GO_ON}"),
+        _ if all == 1 => {
+            let text = "healthy; a single member: when it stops, so does the database";
+            return (Overall::Healthy, text.to_owned());
+        }
+        _ => return with(Overall::Healthy, &format!("{counted}, {spare} may fail")),
     };
-    if let Some(Health {
-        overall, verdict, ..
-    }) = told
-    {
-        let until = if overall == UNAVAILABLE {
-            ""
-        } else {
-            spare_text
-        };
-        return format!("{overall}: {verdict}{until}");
+    if spare == 0 && all > 1 && why.ends_with(GO_ON) {
+        why += ", until one more fails";
     }
-    let gone = rows.iter().find(|row| row.seen.is_err());
-    match (report.problems.first(), gone) {
-        (Some(_), Some(gone)) => {
-            let name = gone.name();
-            format!("degraded: {name} does not answer; reads and writes go on{spare_text}")
-        }
-        (Some(problem), None) => format!("degraded: {problem}"),
-        (None, _) if health(report).is_some_and(|health| health.voters < all) => {
-            format!("degraded: a new member does not vote yet; reads and writes go on{spare_text}")
-        }
-        (None, _) if all == 1 => {
-            "healthy; a single member: when it stops, so does the database".to_owned()
-        }
-        (None, _) => format!("healthy: {here} of {all} voters {answer}, {spare} may fail"),
-    }
+    with(Overall::Degraded, &why)
 }
 
 /// Why nobody leads at this moment, if nobody does: whoever answers may still name a leader that is gone.
 fn no_leader(rows: &[Row]) -> Option<String> {
     let answers = || rows.iter().filter_map(Row::answer);
-    let is_led = |id| answers().any(|answer| answer.member() == id);
+    let is_led = |id| rows.iter().any(|row| row.member.id == id && row.runs());
     let named: Vec<u64> = answers()
         .map(|answer| answer.status.leader)
         .filter(|leader| *leader != 0)
@@ -282,12 +287,11 @@ pub(super) fn to_json(report: &Report) -> String {
         writeln!(out, "{}", row_json(rows, row)).expect(INTO_STRING);
     }
     let problems = &report.problems;
-    let text = verdict(report);
-    let overall = text.split([':', ';']).next();
+    let (overall, text) = verdict(report);
     let mut last = json!({
         "healthy": problems.is_empty(),
         "problems": problems,
-        "overall": overall,
+        "overall": overall.name(),
         "verdict": text,
     });
     if let Some(health) = health(report) {
@@ -308,6 +312,7 @@ fn row_json(rows: &[Row], row: &Row) -> Value {
         "peer_urls": row.member.peer_ur_ls,
         "client_urls": row.member.client_ur_ls,
         "reachable": row.seen.is_ok(),
+        "running": row.runs(),
     });
     let more = match &row.seen {
         Err(error) => json!({"error": error}),

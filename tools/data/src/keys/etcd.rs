@@ -11,6 +11,7 @@ use kv_server::pb::etcdserverpb as pb;
 use kv_server::pb::mvccpb::KeyValue;
 use kv_server::pb::mvccpb::event::EventType;
 use pb::kv_client::KvClient;
+use pb::lease_client::LeaseClient;
 use pb::watch_client::WatchClient;
 use pb::watch_request::RequestUnion;
 use tokio::runtime::Runtime;
@@ -22,7 +23,9 @@ use tonic::{Code, Request, Response, Status};
 
 use super::out::note;
 use super::record::Record;
-use super::store::{Event, Kind, Notify, Store, Visit, Watch, WriteError, end_of, outcome_unknown};
+use super::store::{
+    Event, Expiry, Kind, Notify, Store, Visit, Watch, WriteError, end_of, outcome_unknown,
+};
 use crate::failure::Failure;
 use crate::user::Caller;
 
@@ -38,6 +41,8 @@ pub(super) struct Etcd {
     connector: Connector,
     connection: RefCell<Connection>,
     runtime: Runtime,
+    /// The revision that is read; 0 for the newest.
+    revision: i64,
 }
 
 /// The end of one watch stream.
@@ -65,6 +70,7 @@ impl Etcd {
             connector,
             connection: RefCell::new(connection),
             runtime,
+            revision: 0,
         }
     }
 
@@ -109,7 +115,7 @@ impl Etcd {
 
     fn failed(&self, status: &Status) -> Failure {
         let advice = match status.message() {
-            text if text.ends_with("has been compacted") => {
+            text if text.ends_with("has been compacted") && self.revision == 0 => {
                 "; the server compacted the snapshot while it was being read, so run the command again"
             }
             _ => "",
@@ -337,8 +343,38 @@ impl Store for Etcd {
         Kind::Etcd
     }
 
+    fn read_at(&mut self, revision: i64) -> Result<(), Failure> {
+        self.revision = revision;
+        Ok(())
+    }
+
+    fn write_expiring(&self, record: &Record, expiry: Expiry) -> Result<(), Failure> {
+        let lease = match expiry {
+            Expiry::Lease(id) => id,
+            Expiry::Seconds(seconds) => {
+                let (mut client, ttl) = (LeaseClient::new(self.caller()), seconds.into());
+                let granted = self
+                    .runtime
+                    .block_on(client.lease_grant(pb::LeaseGrantRequest { ttl, id: 0 }));
+                granted
+                    .map_err(|status| self.failed(&status))?
+                    .into_inner()
+                    .id
+            }
+        };
+        let request = pb::PutRequest {
+            lease,
+            ..put(record)
+        };
+        let response = self.call(&|mut kv| self.runtime.block_on(kv.put(request.clone())));
+        response
+            .map(drop)
+            .map_err(|status| self.write_failed(&status))
+    }
+
     fn get(&self, key: &Bytes) -> Result<Option<Record>, Failure> {
         let request = pb::RangeRequest {
+            revision: self.revision,
             key: key.clone(),
             ..pb::RangeRequest::default()
         };
@@ -351,6 +387,7 @@ impl Store for Etcd {
         let request = pb::RangeRequest {
             key,
             range_end,
+            revision: self.revision,
             ..pb::RangeRequest::default()
         };
         let open =

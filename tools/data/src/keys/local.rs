@@ -1,6 +1,7 @@
 //! A keyspace in the data directory of a stopped server, through the library. Users and ACLs do not apply.
 
 use std::path::Path;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use flotilla::{Batch, Datacenter, Db, Entry, Error, ErrorKind, Keep, KeyspaceKind, Spread};
@@ -8,13 +9,15 @@ use flotilla::{Batch, Datacenter, Db, Entry, Error, ErrorKind, Keep, KeyspaceKin
 use super::out::note;
 use super::ranged::{delete_prefix, scan_pages};
 use super::record::Record;
-use super::store::{Kind, Notify, Store, Visit, Watch, WriteError};
+use super::store::{Expiry, Kind, Notify, Store, Visit, Watch, WriteError, needs_etcd};
 use super::target::{Access, ambiguous};
 use crate::failure::Failure;
 
 struct Local {
     keyspace: Keyspace,
     is_hashed: bool,
+    /// What `get` and `scan` read instead of the newest revision.
+    past: Option<flotilla::Snapshot>,
     db: Db,
 }
 
@@ -24,7 +27,7 @@ enum Keyspace {
     Ranged(flotilla::Ranged),
 }
 
-fn failed(error: Error) -> Failure {
+pub(super) fn failed(error: Error) -> Failure {
     match error.kind() {
         ErrorKind::Damaged => Failure::Damaged(error.to_string()),
         ErrorKind::InUse => Failure::Failed(
@@ -67,6 +70,7 @@ pub(super) fn open(
     Ok(Box::new(Local {
         keyspace,
         is_hashed,
+        past: None,
         db,
     }))
 }
@@ -140,9 +144,33 @@ impl Store for Local {
         !self.is_hashed
     }
 
+    fn read_at(&mut self, revision: i64) -> Result<(), Failure> {
+        let Keyspace::Etcd(db) = &self.keyspace else {
+            return Err(needs_etcd("--rev"));
+        };
+        self.past = Some(db.at(revision).map_err(failed)?);
+        Ok(())
+    }
+
+    fn write_expiring(&self, record: &Record, expiry: Expiry) -> Result<(), Failure> {
+        let (Keyspace::Etcd(db), Expiry::Seconds(seconds)) = (&self.keyspace, expiry) else {
+            return Err(Failure::Usage(
+                "--ttl needs an etcd keyspace, and --lease also a running server".to_owned(),
+            ));
+        };
+        let end = SystemTime::now() + Duration::from_secs(seconds.into());
+        db.put_until(&record.key, &record.value, end)
+            .map(drop)
+            .map_err(failed)
+    }
+
     fn get(&self, key: &Bytes) -> Result<Option<Record>, Failure> {
         Ok(match &self.keyspace {
-            Keyspace::Etcd(db) => db.entry(key).map_err(failed)?.map(of_etcd),
+            Keyspace::Etcd(db) => {
+                let found =
+                    (self.past.as_ref()).map_or_else(|| db.entry(key), |past| past.entry(key));
+                found.map_err(failed)?.map(of_etcd)
+            }
             Keyspace::Consul(datacenter) => {
                 let found = datacenter.get(key.clone()).map_err(failed)?;
                 found.map(|entry| of_consul(key.clone(), entry.value, entry.session, entry.flags))
@@ -157,7 +185,11 @@ impl Store for Local {
     fn scan(&self, prefix: &Bytes, visit: Visit<'_>) -> Result<(), Failure> {
         match &self.keyspace {
             Keyspace::Etcd(db) => {
-                for entry in db.range(flotilla::prefix(prefix)) {
+                let entries = match &self.past {
+                    Some(past) => past.range(flotilla::prefix(prefix)),
+                    None => db.range(flotilla::prefix(prefix)),
+                };
+                for entry in entries {
                     visit(of_etcd(entry.map_err(failed)?))?;
                 }
                 Ok(())

@@ -63,6 +63,17 @@ pub(super) struct Event {
     pub(super) record: Record,
 }
 
+/// When a key is deleted.
+#[derive(Clone, Copy)]
+pub(super) enum Expiry {
+    Seconds(u32),
+    Lease(i64),
+}
+
+pub(super) fn needs_etcd(flag: &str) -> Failure {
+    Failure::Usage(format!("{flag} needs an etcd keyspace"))
+}
+
 /// A failed write.
 pub(super) enum WriteError {
     /// The request exceeds a limit, and nothing was written. A smaller one may succeed.
@@ -95,6 +106,11 @@ pub(super) trait Store {
         true
     }
 
+    /// Makes `get` and `scan` read this revision.
+    fn read_at(&mut self, _revision: i64) -> Result<(), Failure> {
+        Err(needs_etcd("--rev"))
+    }
+
     fn get(&self, key: &Bytes) -> Result<Option<Record>, Failure>;
 
     /// Visits the keys with a prefix, all from one snapshot. Fails if that snapshot becomes unreadable.
@@ -107,6 +123,10 @@ pub(super) trait Store {
 
     /// Writes distinct keys atomically, without leases.
     fn write(&self, records: &[Record]) -> Result<(), WriteError>;
+
+    fn write_expiring(&self, _record: &Record, _expiry: Expiry) -> Result<(), Failure> {
+        Err(needs_etcd("--ttl or --lease"))
+    }
 
     /// Returns the number of keys deleted.
     fn delete(&self, key: &Bytes, is_prefix: bool) -> Result<u64, Failure>;

@@ -211,7 +211,7 @@ impl TargetArgs {
 
 /// Why an endpoint does not locate a keyspace.
 #[derive(PartialEq, Eq)]
-enum Unlocated {
+pub(super) enum Unlocated {
     NoSuchKeyspace,
     /// It is etcd, an older server, or the listener of a named keyspace.
     Unsupported,
@@ -239,7 +239,7 @@ async fn cluster_id(connection: &Connection) -> Result<u64, Failure> {
 }
 
 /// Asks for an etcd or Consul keyspace.
-async fn locate(
+pub(super) async fn locate(
     connection: &Connection,
     name: &str,
 ) -> Result<Result<LocateResponse, Unlocated>, Failure> {

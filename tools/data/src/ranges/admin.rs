@@ -16,6 +16,7 @@ use super::ask::{DATABASE_PREFIX, ServerArgs};
 use super::line;
 use super::names::Names;
 use crate::failure::{Failure, print};
+use crate::text::one_line;
 use crate::user::Caller;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
@@ -117,6 +118,11 @@ impl Admin {
     }
 }
 
+/// The SQL databases, with their keyspaces.
+pub(crate) async fn databases(connection: &Connection) -> Result<Vec<pb::Database>, Failure> {
+    Admin::new(connection, Duration::ZERO).databases().await
+}
+
 /// The keyspace that a name such as `sql:shop` stands for; none for any other name.
 pub(crate) async fn keyspace_of_database(
     connection: &Connection,
@@ -151,13 +157,18 @@ pub(super) fn finish_upgrade(server: &ServerArgs) -> Result<(), Failure> {
 
 /// Runs `flotilla ranges set`.
 pub(super) fn configure(server: &ServerArgs, request: pb::ConfigureRequest) -> Result<(), Failure> {
-    let (response, overview) = server.connected_to_admin(async |_: Client, mut admin: Admin| {
-        let response = admin.client.configure(request).await;
-        let response = response.map_err(|status| admin.failed(&status))?;
-        Ok((response.into_inner(), admin.overview().await?))
-    })?;
+    let (response, overview, databases) =
+        server.connected_to_admin(async |_: Client, mut admin: Admin| {
+            let response = admin.client.configure(request).await;
+            let response = response.map_err(|status| admin.failed(&status))?;
+            Ok((
+                response.into_inner(),
+                admin.overview().await?,
+                admin.databases().await?,
+            ))
+        })?;
     let settings = |keyspace: &pb::RangedKeyspace| {
-        let (name, history) = (&keyspace.name, keyspace.history_seconds);
+        let (name, history) = (name_of(keyspace, &databases), keyspace.history_seconds);
         let quota =
             quota_of(&overview, keyspace).map(|quota| format!(", quota {}", size(quota.bytes)));
         let quota = quota.unwrap_or_default();
@@ -230,6 +241,22 @@ fn ranges(listed: &pb::RangesResponse) -> impl Iterator<Item = u64> {
     ranges.map(|range| range.number)
 }
 
+/// The name of a keyspace for people, who know that of a database as `sql:NAME`.
+fn name_of(keyspace: &pb::RangedKeyspace, databases: &[pb::Database]) -> String {
+    match databases.iter().find(|one| one.keyspace == keyspace.name) {
+        Some(database) => format!("{DATABASE_PREFIX}{}", one_line(&database.name)),
+        None => keyspace.name.clone(),
+    }
+}
+
+fn named(listed: &pb::RangesResponse, databases: &[pb::Database]) -> pb::RangesResponse {
+    let mut listed = listed.clone();
+    for keyspace in &mut listed.keyspaces {
+        keyspace.name = name_of(keyspace, databases);
+    }
+    listed
+}
+
 fn quota_of<'a>(
     overview: &'a pb::OverviewResponse,
     keyspace: &pb::RangedKeyspace,
@@ -285,7 +312,13 @@ impl Listing {
             .total(keyspace)
             .map(|bytes| format!("{bytes} bytes in total"));
         let facts: Vec<_> = total.into_iter().chain(quota).collect();
-        (!facts.is_empty()).then(|| format!("{} has {}\n", keyspace.name, facts.join(" and ")))
+        (!facts.is_empty()).then(|| {
+            format!(
+                "{} has {}\n",
+                name_of(keyspace, &self.databases),
+                facts.join(" and ")
+            )
+        })
     }
 
     fn text(&self, names: &Names) -> String {
@@ -297,16 +330,13 @@ impl Listing {
         };
         let closed = (self.restoring.iter())
             .map(|name| format!("{name} is being restored, and refuses requests\n"));
-        let database =
-            |one: &pb::Database| format!("{} is the SQL database {:?}\n", one.keyspace, one.name);
         let zone = |one: &pb::MemberZone| {
             format!("{} is in the zone {}\n", names.label(one.member), one.zone)
         };
-        line::keyspaces(&self.listed, names)
+        line::keyspaces(&named(&self.listed, &self.databases), names)
             .lines()
             .map(with_size)
             .chain(closed)
-            .chain(self.databases.iter().map(database))
             .chain((self.listed.keyspaces.iter()).filter_map(|one| self.usage(one)))
             .chain(self.overview.zones.iter().map(zone))
             .collect()

@@ -373,6 +373,12 @@ pub(super) fn restore(args: &RestoreArgs, settings: ServerSettings) -> Result<()
             database.display()
         )));
     }
+    if args.file.is_dir() {
+        return Err(Failure::Failed(format!(
+            "{} is a directory, and a snapshot is a file; to restore an archive of `flotilla backup save`, run `flotilla backup restore`",
+            args.file.display()
+        )));
+    }
     let (mut imported, mut _lock) = (String::new(), None);
     let restored = match etcd::is_etcd_file(&args.file) {
         false => restore_backup(&vfs, &|| open(&args.file), &options),

@@ -14,7 +14,13 @@ use crate::testing::{Bug, bug};
 
 /// A member that sends no request for so long loses its epoch.
 const SILENCE_TICKS: u32 = 4 * TICKS_PER_ELECTION;
-/// The same for an unreachable member whose declaration all others wait for.
+/// A member asks in each tick. One that has missed so many counts as stalling, for twice an election timeout.
+const LATE_TICKS: u32 = 3;
+const STALLING_TICKS: u32 = 2 * TICKS_PER_ELECTION;
+/// A stalling member loses its epoch once it has kept the sessions of others waiting for so long. Each of its transactions holds its locks for
+/// several round trips, and all of them that are in a queue come before a later waiter.
+const OBSTRUCTION_TICKS: u32 = 3 * TICKS_PER_ELECTION;
+/// The same as `SILENCE_TICKS`, for an unreachable member whose declaration all others wait for.
 const DECLARATION_TICKS: u32 = TICKS_PER_ELECTION;
 /// A revoked row stays for so long: longer than the member keeps its advisory locks.
 const REVOKED_TICKS: u32 = LEASE_TICKS + TICKS_PER_ELECTION;
@@ -44,6 +50,10 @@ struct Peer {
     ticks: u32,
     /// Since its declaration last advanced. Its requests may arrive while all responses are lost.
     stalled_ticks: u32,
+    /// The ticks for which it still counts as stalling.
+    stalling_ticks: u32,
+    /// Rises in each tick in which it stalls and blocks another member, and falls in the others.
+    obstruction: u32,
     /// The buckets of the advisory locks that it may hold.
     buckets: u64,
     applied: u64,
@@ -90,6 +100,8 @@ impl Peer {
             is_awaited: is_awaited && !row.is_revoked,
             ticks: 0,
             stalled_ticks: 0,
+            stalling_ticks: 0,
+            obstruction: 0,
             buckets: u64::MAX,
             sent: 0,
             applied: 0,
@@ -201,8 +213,24 @@ impl Server {
     /// member for an election timeout.
     pub fn tick(&mut self, is_unreachable: impl Fn(u64) -> bool) -> Vec<RowChange> {
         let mut changes = Vec::new();
+        let stalling = self
+            .peers
+            .iter()
+            .filter(|(_, peer)| peer.stalling_ticks > 0);
+        let obstructing: Vec<u64> = stalling
+            .map(|(id, _)| *id)
+            .filter(|id| self.blocks_others(*id))
+            .collect();
         for (&member, peer) in &mut self.peers {
             peer.ticks = peer.ticks.saturating_add(1);
+            peer.stalling_ticks = match peer.ticks >= LATE_TICKS {
+                true => STALLING_TICKS,
+                false => peer.stalling_ticks.saturating_sub(1),
+            };
+            peer.obstruction = match obstructing.contains(&member) {
+                true => peer.obstruction.saturating_add(1),
+                false => peer.obstruction.saturating_sub(1),
+            };
             peer.stalled_ticks = peer.stalled_ticks.saturating_add(1);
             let is_revoked = true;
             let revoked = EpochRow {
@@ -216,7 +244,11 @@ impl Server {
                 }
                 false => (SILENCE_TICKS, Some(revoked)),
             };
-            if peer.ticks > limit || (peer.is_awaited && peer.stalled_ticks > limit) {
+            let is_obstructing = !peer.row.is_revoked && peer.obstruction > OBSTRUCTION_TICKS;
+            if peer.ticks > limit
+                || (peer.is_awaited && peer.stalled_ticks > limit)
+                || is_obstructing
+            {
                 let old = Some(peer.row);
                 changes.push(RowChange { member, old, new });
             }
@@ -230,6 +262,17 @@ impl Server {
             self.deliver_resolved();
         }
         changes
+    }
+
+    /// Whether a session of another member waits for one of this member. Waiting for an advisory lock is normal, and does not count.
+    fn blocks_others(&self, member: u64) -> bool {
+        let mut others = self.peers.iter().filter(|(id, _)| **id != member);
+        others.any(|(id, peer)| {
+            peer.sessions.iter().any(|(session, newest)| {
+                newest.request.as_ref().is_some_and(|one| !one.is_advisory)
+                    && (self.table.blockers((*id, *session)).iter()).any(|owner| owner.0 == member)
+            })
+        })
     }
 
     /// Applies a request. `allocate` returns the first of so many new timestamps of this term; without them there is no response, and

@@ -277,3 +277,73 @@ fn one_cut_link_stops_requests_only_without_relays() {
     assert_eq!(with, Ok(()));
     assert!(without.unwrap_err().contains("does not serve"));
 }
+
+/// The loss in percent, and the longest time in which no store with sound links commits on rows that all stores update, while the third store loses packets.
+fn longest_gap_on_contended_rows(seed: u64) -> (u64, u64) {
+    let mut rng = Rng::new(seed);
+    let mut settings = Settings::draw(&mut rng);
+    (
+        settings.stores,
+        settings.voters,
+        settings.replicas,
+        settings.stalls,
+    ) = (3, 3, 3, 0);
+    let mut world = World::with_settings(settings, rng, is_narrowed());
+    (0..3).for_each(|store| world.start(store));
+    world.create_keyspaces();
+    let (lossy, committed_at) = ((seed % 3) as usize, Shared::new(0));
+    for store in 0..3 {
+        let process = world.stores[store].up.as_ref().unwrap();
+        let engine = Engine::new(process.ranges.sql_store(), Limits::default());
+        let spawner = process.executor.spawner.clone();
+        if store == 0 {
+            let (engine, is_ready) = (engine.clone(), Shared::new(false));
+            let for_task = is_ready.clone();
+            spawner.run(async move {
+                for text in SCHEMA {
+                    run_script(&engine, text).await.unwrap();
+                }
+                *for_task.get() = true;
+            });
+            world.wait_for(|_| is_ready.get().then_some(()).ok_or("no table".to_owned()));
+        }
+        // Most sessions in the queue of a row are those of the lossy store.
+        for _ in 0..if store == lossy { 4 } else { 1 } {
+            let (engine, timer, clock) = (engine.clone(), spawner.clone(), world.clock.clone());
+            let committed_at = committed_at.clone();
+            spawner.run(async move {
+                let transfer =
+                    "UPDATE t SET n = n - 1 WHERE id = 1; UPDATE t SET n = n + 1 WHERE id = 21";
+                loop {
+                    timer.sleep(100).await;
+                    if run_script(&engine, transfer).await.is_ok() && store != lossy {
+                        *committed_at.get() = clock.now();
+                    }
+                }
+            });
+        }
+    }
+    world.mesh = Some(Mesh::new(3, true, world.rng.split()));
+    world.run_mesh(SECOND);
+    let percent = pick(&mut world.rng, &[10, 20, 30, 50]);
+    let others = (0..3).filter(|other| *other != lossy);
+    let loss = others.flat_map(|other| [((lossy, other), percent), ((other, lossy), percent)]);
+    world.mesh().set_loss(loss.collect());
+    let (start, mut longest) = (world.now, 0);
+    while world.now < start + 20 * SECOND {
+        world.run_mesh(100);
+        longest = longest.max(world.now - start.max(*committed_at.get()));
+    }
+    world.end();
+    (percent, longest)
+}
+
+#[test]
+fn lossy_member_does_not_stop_the_others_on_contended_rows() {
+    each_seed(1, flotilla_effort::pick(1, 4, 11), |seed| {
+        let (percent, gap) = longest_gap_on_contended_rows(seed);
+        // A small loss makes few stalls, so the oracle notices it late.
+        let limit = if percent < 20 { GAP_MS_MAX } else { 3 * SECOND };
+        assert!(gap <= limit, "{gap} ms at {percent} % loss");
+    });
+}

@@ -78,8 +78,7 @@ impl Settings {
 }
 
 /// The options that `-h` shows. `--help` shows all.
-const EVERYDAY: &str = "name data-dir address ports join dev consul auto-compaction-retention quota-backend-bytes cache-bytes \
-                        cert-file key-file trusted-ca-file log-level";
+const EVERYDAY: &str = "name data-dir address ports join dev consul auto-compaction-retention cert-file key-file trusted-ca-file log-level";
 
 /// Adds the flag of every option to a subcommand.
 pub(crate) fn add_flags(mut command: Command) -> Command {

@@ -11,6 +11,7 @@ use super::monitor::lock;
 use super::redundancy::{Census, Redundancy};
 use super::report::{Report, Settings};
 use super::standby::{Lags, Standbys};
+use super::sync_times::Counters;
 use super::{BadLink, Figures, KeyspaceSample, MemberSample, Sample};
 use crate::health::quorum::KeyspaceQuorums;
 use crate::health::quorum::Summary;
@@ -20,7 +21,6 @@ use crate::membership::peers::PeerBook;
 use crate::membership::roster::Roster;
 use crate::sharding::Sharding;
 use crate::support::clock::now;
-use flotilla_keyspace::durations::Durations;
 use flotilla_keyspace::mvcc::{KvStateMachine, MAP_NAME};
 use flotilla_keyspace::{FIRST_RANGE, MAP_GROUP};
 
@@ -30,15 +30,6 @@ const TOLD_FOR: Duration = Duration::from_secs(5);
 const LAG_WINDOW_MIN: Duration = Duration::from_secs(1);
 /// Ranges without a leader that get an alert each: thousands can lose theirs together.
 const LEADERLESS_MAX: usize = 4;
-
-/// How long things take, as those that do them tell.
-#[derive(Default)]
-pub(crate) struct Counters {
-    pub(crate) last_syncs: crate::health::sync_times::SyncTimes,
-    pub(crate) syncs: Durations,
-    pub(crate) flushes: Durations,
-    pub(super) puts: Arc<Durations>,
-}
 
 /// What a member knows of another one by their link.
 #[derive(Clone, Debug, Default)]
@@ -203,7 +194,7 @@ impl Known {
             me: context.member,
             election: Duration::from_millis(context.config.election_ms),
             moved: self.moved(&roster),
-            settings: Settings::of(context),
+            settings: Settings::of(&context.config, context.retention),
             leaderless_ranges: self.leaderless_ranges(&census, &quorums),
             redundancy: self.redundancy(&census, &keyspaces, &quorums),
             restoring,

@@ -37,7 +37,7 @@ use raft_log::NodeId;
 
 pub use events::Event;
 pub(crate) use events::Events;
-pub(crate) use gather::{Counters, Sources};
+pub(crate) use gather::Sources;
 #[cfg(feature = "net")]
 pub(crate) use gather::{Heard, Other, Reach};
 pub use judge::Judge;
@@ -51,6 +51,7 @@ pub(crate) use sentences::listed;
 pub use sentences::spell;
 #[doc(hidden)]
 pub use standby::{Lags, Standbys};
+pub(crate) use sync_times::Counters;
 
 /// The one word for a cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]

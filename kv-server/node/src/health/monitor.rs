@@ -11,11 +11,12 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime};
 
 use super::backups;
-use super::gather::{Counters, Known, Sources};
 #[cfg(feature = "net")]
 use super::gather::{Heard, Reach};
+use super::gather::{Known, Sources};
 use super::judge::{Judged, Memory};
 use super::report::{Behind, Report};
+use super::sync_times::Counters;
 use super::{
     Event, Events, Figures, Health, Judge, Keyspace, KeyspaceSample, Member, Moment, Performance,
     Role, Sample,

@@ -8,7 +8,7 @@ use flotilla_keyspace::upkeep::AutoCompaction;
 use prost::Message;
 
 use super::sentences::{bytes, spell};
-use crate::keyspaces::keyspace::NodeContext;
+use crate::startup::config::NodeConfig;
 
 /// The longest report; a test compares it with the transport's bound.
 pub(super) const BYTES_MAX: usize = 1 << 10;
@@ -81,13 +81,13 @@ pub struct Settings {
 }
 
 impl Settings {
-    pub(super) fn of(context: &NodeContext) -> Self {
+    pub(super) fn of(config: &NodeConfig, retention: Option<Retention>) -> Self {
         let mut settings = Self {
-            heartbeat_ms: context.config.heartbeat_ms,
-            election_ms: context.config.election_ms,
+            heartbeat_ms: config.heartbeat_ms,
+            election_ms: config.election_ms,
             ..Self::default()
         };
-        match (context.retention, context.config.upkeep.auto_compaction) {
+        match (retention, config.upkeep.auto_compaction) {
             (Some(Retention::All), _) | (None, AutoCompaction::Off) => {}
             (Some(Retention::Revisions(count)), _) | (None, AutoCompaction::Revision(count)) => {
                 settings.keep_revisions = count;

@@ -1,10 +1,21 @@
 //! The durations of the last syncs, by which the cluster recognises a slow disk.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use flotilla_keyspace::durations::Durations;
+
 const KEPT: usize = 9;
+
+/// How long things take, as those that do them tell.
+#[derive(Default)]
+pub(crate) struct Counters {
+    pub(crate) last_syncs: SyncTimes,
+    pub(crate) syncs: Durations,
+    pub(crate) flushes: Durations,
+    pub(super) puts: Arc<Durations>,
+}
 
 #[derive(Default)]
 pub(crate) struct SyncTimes(Mutex<VecDeque<Duration>>);

@@ -107,7 +107,7 @@ fn silent_member_is_a_reason_at_once_an_alert_after_its_time_and_over_after_it_a
 }
 
 #[test]
-fn election_is_told_by_its_time_and_unavailable_begins_after_three_timeouts() {
+fn election_is_told_at_once_and_unavailable_begins_after_three_timeouts() {
     let clock = &mut Clock::new();
     let mut electing = sample(&[true, true]);
     electing.keyspaces[0].leader = None;
@@ -115,7 +115,7 @@ fn election_is_told_by_its_time_and_unavailable_begins_after_three_timeouts() {
     let (overall, text, alerts) = clock.after(0.8, &electing);
     assert_eq!((overall, alerts.len()), (Overall::Degraded, 0));
     assert!(
-        text.starts_with("electing a leader, for 0.8 s; writes wait for it"),
+        text.starts_with("electing a leader; writes wait for it"),
         "{text}"
     );
     let (overall, text, alerts) = clock.after(2.2, &electing);

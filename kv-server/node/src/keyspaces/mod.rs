@@ -12,6 +12,7 @@ pub(crate) mod large;
 pub(crate) mod quota;
 pub(crate) mod reconciler;
 pub(crate) mod replica;
+pub(crate) mod requests;
 pub(crate) mod rests;
 pub(crate) mod uploads;
 pub(crate) mod view;

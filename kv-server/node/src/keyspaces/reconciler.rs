@@ -184,6 +184,17 @@ pub(crate) enum Event {
     Stop,
 }
 
+// A node that stops hears nothing.
+impl super::requests::Requests for Sender<Event> {
+    fn want_map(&self) {
+        drop(self.send(Event::wanted_map()));
+    }
+
+    fn fail(&self, reason: String) {
+        drop(self.send(Event::Failed(reason)));
+    }
+}
+
 impl Event {
     /// The group of the map of ranges is to begin.
     pub(crate) fn wanted_map() -> Self {

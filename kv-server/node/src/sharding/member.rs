@@ -1,7 +1,6 @@
 //! This member and its cluster, as ranges see them.
 
 use std::sync::Arc;
-use std::sync::mpsc::Sender;
 use std::time::Duration;
 
 use multiraft::ranged::Timestamp;
@@ -14,7 +13,7 @@ use crate::error::NodeError;
 use crate::health::Counters;
 use crate::health::backups::ranged_label;
 use crate::keyspaces::keyspace::NodeContext;
-use crate::keyspaces::reconciler::Event;
+use crate::keyspaces::requests::Requests;
 use crate::membership::bootstrap::GroupBootstrap;
 use crate::membership::levels::Level;
 use crate::membership::peers::PeerBook;
@@ -35,7 +34,7 @@ pub(super) struct RangedMember {
     pub(super) zone: Option<String>,
     pub(super) counters: Arc<Counters>,
     /// Sends fail only while the node stops.
-    pub(super) events: Sender<Event>,
+    pub(super) events: Box<dyn Requests>,
 }
 
 impl Member for RangedMember {
@@ -79,7 +78,7 @@ impl Member for RangedMember {
     }
 
     fn want_map(&self) {
-        drop(self.events.send(Event::wanted_map()));
+        self.events.want_map();
     }
 
     fn check_level(&self) -> Result<(), String> {
@@ -184,6 +183,6 @@ impl Member for RangedMember {
     }
 
     fn fail(&self, reason: String) {
-        drop(self.events.send(Event::Failed(reason)));
+        self.events.fail(reason);
     }
 }

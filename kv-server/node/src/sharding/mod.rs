@@ -7,7 +7,6 @@ mod member;
 
 use std::io;
 use std::sync::Arc;
-use std::sync::mpsc::Sender;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,7 +19,7 @@ use crate::error::NodeError;
 use crate::health::Counters;
 use crate::health::quorum::Summary;
 use crate::keyspaces::keyspace::NodeContext;
-use crate::keyspaces::reconciler::Event;
+use crate::keyspaces::requests::Requests;
 use crate::membership::bootstrap::GroupBootstrap;
 use crate::membership::peers::PeerBook;
 use crate::ranged::{Beginning, Disk, Executor, Ranges, Timing};
@@ -70,7 +69,7 @@ impl Opening {
         peers: &Arc<PeerBook>,
         options: &NodeOptions,
         counters: &Arc<Counters>,
-        events: &Sender<Event>,
+        events: Box<dyn Requests>,
     ) -> io::Result<Self> {
         let member = Arc::new(RangedMember {
             context: Arc::clone(context),
@@ -79,7 +78,7 @@ impl Opening {
             zone: options.zone.clone(),
             counters: Arc::clone(counters),
             check_interval: options.range_check_interval(),
-            events: events.clone(),
+            events,
         });
         let disk = Disk {
             log: context.log.clone(),

@@ -2,7 +2,6 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::mpsc::Sender;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,7 +15,7 @@ use crate::error::NodeError;
 use crate::health::Counters;
 use crate::health::quorum::Summary;
 use crate::keyspaces::keyspace::NodeContext;
-use crate::keyspaces::reconciler::Event;
+use crate::keyspaces::requests::Requests;
 use crate::membership::bootstrap::GroupBootstrap;
 use crate::membership::levels::Level;
 use crate::membership::peers::PeerBook;
@@ -65,7 +64,7 @@ impl Sharding {
         peers: &Arc<PeerBook>,
         _: &NodeOptions,
         _: &Counters,
-        _: &Sender<Event>,
+        _: Box<dyn Requests>,
     ) -> io::Result<Self> {
         let (me, registry, peers) = (context.member, Arc::clone(registry), Arc::clone(peers));
         Ok(Self {

@@ -325,7 +325,7 @@ impl<'a> Start<'a> {
             peers,
             options,
             &counters,
-            &for_others,
+            Box::new(for_others.clone()),
         );
         let mut ranges = ranges.map_err(no_thread(dir))?;
         let (mut groups, mut others) = (vec![group], Vec::new());

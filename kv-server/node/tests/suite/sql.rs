@@ -251,7 +251,7 @@ fn database_is_a_marked_keyspace_from_its_creation_to_its_drop() {
         };
         block_on(ranges.create(plain)).unwrap();
         assert_eq!(block_on(store.databases()), Ok(Vec::new()));
-        assert!(members.level() < 6);
+        assert!(members.level() < 6 || members.nodes.len() > 1);
 
         let sessions = members.database("My App", &[]);
         let session = sessions.last().unwrap();

@@ -332,6 +332,7 @@ fn roster(ids: &[u64]) -> Roster {
     let member = |id: &u64| Member {
         id: NodeId(*id),
         name: format!("m{id}"),
+        client_urls: vec!["http://localhost:2379".to_owned()],
         ..Member::default()
     };
     Roster {

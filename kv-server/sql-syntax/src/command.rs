@@ -75,6 +75,7 @@ pub enum PropertyChange {
     Storage(Name, Name),
     Compression(Name, Name),
     Logged(bool),
+    RowSecurity(bool),
     /// `ENABLE TRIGGER ALL`, or with `false` `DISABLE TRIGGER ALL`.
     AllTriggers(bool),
     /// Sets `tgenabled` of a trigger, or of all that users have created.

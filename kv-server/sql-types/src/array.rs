@@ -1,4 +1,4 @@
-//! The text form and the binary form of arrays with one dimension, whose first index is 1.
+//! The text form and the binary form of arrays, whose subscripts start at 1.
 
 use std::iter::Peekable;
 use std::str::Chars;
@@ -9,7 +9,7 @@ use crate::error::{Error, Result};
 use crate::reader::{Reader, is_space, trim_space};
 use crate::types::Type;
 use crate::value::Value;
-use crate::{binary, budget, code, text};
+use crate::{binary, budget, code, shape, text};
 
 /// The most memory of an array from a client. A short `numeric` such as `1e99999` is large.
 const ARRAY_BYTES_MAX: usize = 256 << 20;
@@ -49,10 +49,6 @@ impl Elements {
     }
 }
 
-fn multidimensional() -> Error {
-    Error::unsupported("a multidimensional array")
-}
-
 fn other_lower_bound() -> Error {
     Error::unsupported("an array with a lower bound other than 1")
 }
@@ -65,40 +61,72 @@ pub(crate) fn from_text(element: Type, text: &str, cx: &Context) -> Result<Value
         )
     };
     let mut body = trim_space(text);
-    let mut declared = None;
-    if let Some((bounds, rest)) = body.strip_prefix('[').and_then(|rest| rest.split_once('=')) {
-        let bounds = trim_space(bounds).strip_suffix(']').ok_or_else(malformed)?;
+    let mut declared = Vec::new();
+    while let Some((bounds, rest)) = body.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
         match bounds.split_once(':').unwrap_or(("1", bounds)) {
-            _ if bounds.contains('[') => return Err(multidimensional()),
-            ("1", upper) => declared = Some(upper.parse::<usize>().map_err(|_| malformed())?),
+            ("1", upper) => declared.push(upper.parse::<usize>().map_err(|_| malformed())?),
             _ => return Err(other_lower_bound()),
         }
+        shape::check_dimensions(declared.len())?;
         body = trim_space(rest);
     }
-    let inner = body
-        .strip_prefix('{')
-        .and_then(|b| b.strip_suffix('}'))
-        .ok_or_else(malformed)?;
-    if trim_space(inner).starts_with('{') {
-        return Err(multidimensional());
+    if !declared.is_empty() {
+        body = trim_space(body.strip_prefix('=').ok_or_else(malformed)?);
     }
-    let mut elements = Elements::default();
-    let mut characters = inner.chars().peekable();
-    let mut has_more = !trim_space(inner).is_empty();
-    while has_more {
-        elements.push(match read_element(&mut characters).ok_or_else(malformed)? {
-            Some(text) => text::from_text(element, &text, cx)?,
-            None => Value::Null,
-        })?;
-        has_more = characters.next().is_some();
-    }
-    if declared.is_some_and(|length| length != elements.values.len()) {
-        return Err(malformed());
-    }
-    Ok(Value::Array(elements.values.into()))
+    let (mut elements, mut characters) = (Elements::default(), body.chars().peekable());
+    let mut add = |text: Option<String>| {
+        elements.push(text.map_or(Ok(Value::Null), |text| text::from_text(element, &text, cx))?)
+    };
+    let lengths =
+        read_braces(&mut characters, 1, &mut add)?.filter(|_| characters.next().is_none());
+    let lengths = lengths.filter(|found| declared.is_empty() || *found == declared);
+    Ok(shape::shaped(
+        elements.values,
+        &lengths.ok_or_else(malformed)?,
+    ))
 }
 
-/// Reads up to the next comma. Returns `None` for bad syntax, and `Some(None)` for null.
+/// Reads one pair of braces, and returns the lengths of its dimensions; `None` for bad syntax.
+fn read_braces(
+    characters: &mut Peekable<Chars<'_>>,
+    depth: usize,
+    add: &mut dyn FnMut(Option<String>) -> Result<()>,
+) -> Result<Option<Vec<usize>>> {
+    let next = |characters: &mut Peekable<Chars<'_>>| {
+        while characters.next_if(|c| is_space(*c)).is_some() {}
+        characters.peek().copied()
+    };
+    shape::check_dimensions(depth)?;
+    if characters.next() != Some('{') {
+        return Ok(None);
+    }
+    if next(characters) == Some('}') {
+        return Ok(characters.next().map(|_| vec![0]));
+    }
+    let (mut count, mut inner) = (0, None);
+    loop {
+        let lengths = match next(characters) {
+            Some('{') => read_braces(characters, depth + 1, add)?,
+            _ => read_element(characters)
+                .map(&mut *add)
+                .transpose()?
+                .map(|()| Vec::new()),
+        };
+        let Some(lengths) = lengths.filter(|it| inner.get_or_insert_with(|| it.clone()) == it)
+        else {
+            return Ok(None);
+        };
+        count += 1;
+        next(characters);
+        match characters.next() {
+            Some(',') if !lengths.contains(&0) => {}
+            Some('}') => return Ok(Some([vec![count], lengths].concat())),
+            _ => return Ok(None),
+        }
+    }
+}
+
+/// Reads up to the next comma or closing brace. Returns `None` for bad syntax, and `Some(None)` for null.
 fn read_element(characters: &mut Peekable<Chars<'_>>) -> Option<Option<String>> {
     while characters.next_if(|c| is_space(*c)).is_some() {}
     let mut text = String::new();
@@ -113,14 +141,14 @@ fn read_element(characters: &mut Peekable<Chars<'_>>) -> Option<Option<String>> 
         while characters.next_if(|c| is_space(*c)).is_some() {}
         return characters
             .peek()
-            .is_none_or(|c| *c == ',')
+            .is_some_and(|c| matches!(c, ',' | '}'))
             .then_some(Some(text));
     }
     let (mut length, mut has_escape) = (0, false);
-    while let Some(character) = characters.next_if(|c| *c != ',') {
+    while let Some(character) = characters.next_if(|c| !matches!(c, ',' | '}')) {
         has_escape |= character == '\\';
         text.push(match character {
-            '"' | '{' | '}' => return None,
+            '"' | '{' => return None,
             '\\' => characters.next()?,
             _ => character,
         });
@@ -132,8 +160,21 @@ fn read_element(characters: &mut Peekable<Chars<'_>>) -> Option<Option<String>> 
     (length > 0).then(|| (has_escape || !text.eq_ignore_ascii_case("null")).then_some(text))
 }
 
-pub(crate) fn write_text(element: Type, values: &[Value], cx: &Context, out: &mut Vec<u8>) {
+pub(crate) fn write_text(
+    element: Type,
+    values: &[Value],
+    lengths: &[usize],
+    cx: &Context,
+    out: &mut Vec<u8>,
+) {
     out.push(b'{');
+    if let [count, _, ..] = lengths {
+        for (index, row) in values.chunks(values.len() / count).enumerate() {
+            out.extend((index > 0).then_some(b','));
+            write_text(element, row, &lengths[1..], cx, out);
+        }
+        return out.push(b'}');
+    }
     for (index, value) in values.iter().enumerate() {
         out.extend((index > 0).then_some(b','));
         let text = text::to_text(element, value, cx);
@@ -171,38 +212,38 @@ pub(crate) fn read_binary(element: Type, reader: &mut Reader<'_>) -> Result<Valu
         );
         return Err(Error::new(code::DATATYPE_MISMATCH, message));
     }
-    let (length, lower_bound) = match dimensions {
-        0 => (0, 1),
-        1 => (reader.i32()?, reader.i32()?),
-        _ => return Err(multidimensional()),
-    };
-    if length < 0 {
-        return Err(invalid("invalid array length"));
-    } else if length > 0 && lower_bound != 1 {
+    shape::check_dimensions(dimensions as usize)?;
+    let (mut lengths, mut starts_at_one) = (Vec::new(), true);
+    for _ in 0..dimensions {
+        lengths.push(usize::try_from(reader.i32()?).map_err(|_| invalid("invalid array length"))?);
+        starts_at_one &= reader.i32()? == 1;
+    }
+    let count = shape::count(&lengths).ok_or_else(|| invalid("invalid array length"))?;
+    if count > 0 && !starts_at_one {
         return Err(other_lower_bound());
     }
     let mut elements = Elements::default();
-    for _ in 0..length {
+    for _ in 0..count {
         elements.push(match reader.i32()? {
             -1 => Value::Null,
             size => binary::from_binary(element, reader.take(size as usize)?)?,
         })?;
     }
-    Ok(Value::Array(elements.values.into()))
+    Ok(shape::shaped(elements.values, &lengths))
 }
 
-pub(crate) fn write_binary(ty: Type, values: &[Value], out: &mut Vec<u8>) {
+pub(crate) fn write_binary(ty: Type, array: &Value, out: &mut Vec<u8>) {
+    let (values, lengths) = (array.as_array().unwrap_or_default(), shape::lengths(array));
     let element = ty.element().unwrap_or(ty);
-    let has_null = values.iter().any(Value::is_null);
     let header = [
-        (!values.is_empty()).into(),
-        has_null.into(),
+        lengths.len() as u32,
+        values.iter().any(Value::is_null).into(),
         element.0,
-        values.len() as u32,
-        (!ty.is_vector()).into(),
     ];
-    let words = if values.is_empty() { 3 } else { 5 };
-    out.extend(header[..words].iter().flat_map(|word| word.to_be_bytes()));
+    let bounds = lengths
+        .iter()
+        .flat_map(|it| [*it as u32, (!ty.is_vector()).into()]);
+    out.extend(header.into_iter().chain(bounds).flat_map(u32::to_be_bytes));
     for value in values {
         binary::write_with_length(element, value, out);
     }

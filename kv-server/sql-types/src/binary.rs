@@ -160,7 +160,7 @@ pub fn write_binary(ty: Type, value: &Value, out: &mut Vec<u8>) {
             out.push(JSONB_VERSION);
             out.extend_from_slice(json.to_string().as_bytes());
         }
-        Value::Array(values) => array::write_binary(ty, values, out),
+        Value::Array(_) => array::write_binary(ty, value, out),
         Value::Record(record) => record.write_binary(out),
     }
 }

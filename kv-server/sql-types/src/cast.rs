@@ -181,8 +181,9 @@ impl Cast {
         let is_number = to.category() == Category::Numeric;
         Ok(match (value, to) {
             (Value::Array(values), _) if to.element().is_some() => {
-                let cast = self.of_elements();
-                array::collect(&mut values.iter().map(|v| cast.apply(v.clone(), cx)))?
+                let (cast, elements) = (self.of_elements(), crate::shape::split(&values).0);
+                let flat = array::collect(&mut elements.iter().map(|v| cast.apply(v.clone(), cx)))?;
+                crate::shape::like(flat, &Value::Array(values.clone()))
             }
             (Value::Record(record), _) if to.is_composite() => {
                 crate::composite::from_record(to, record, cx)?

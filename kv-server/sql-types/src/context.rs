@@ -29,6 +29,12 @@ pub trait Host: Send + Sync {
     fn escapes_bytes(&self) -> bool {
         false
     }
+
+    /// Whether the setting `row_security` is off, so that hiding rows is an error.
+    #[doc(hidden)]
+    fn needs_all_rows(&self) -> bool {
+        false
+    }
     /// The settings of text search and trigrams.
     #[doc(hidden)]
     fn search_settings(&self) -> Settings {
@@ -134,7 +140,8 @@ pub fn numbers_to_names(ty: Type, value: &mut Value, cx: &Context) {
     match value {
         Value::Int(number) if ty.is_enum() => *value = Value::text(&cx.name(ty, *number)),
         Value::Array(elements) if ty.is_user_defined() || ty.element() == Some(Type::RECORD) => {
-            for element in Arc::make_mut(elements) {
+            let count = crate::shape::split(elements).0.len();
+            for element in &mut Arc::make_mut(elements)[..count] {
                 numbers_to_names(ty.element().unwrap_or(ty), element, cx);
             }
         }

@@ -10,12 +10,14 @@ use crate::numeric::Numeric;
 use crate::search::query::sort_key;
 use crate::types::Type;
 use crate::value::Value;
-use crate::{binary, json};
+use crate::{binary, json, shape};
 
 const NULL_FIRST: u8 = 0;
 const PRESENT: u8 = 1;
 const NULL_LAST: u8 = 2;
 const ARRAY_END: u8 = 0;
+/// Precedes an array of several dimensions, whose lengths follow its end.
+const NESTED: u8 = 3;
 const SIGN: u64 = 1 << 63;
 
 const NEG_INFINITY: u8 = 1;
@@ -184,10 +186,13 @@ fn write_value(ty: Type, value: &Value, out: &mut Vec<u8>) {
         }
         Value::Array(values) => {
             let element = ty.element().unwrap_or(ty);
-            values
-                .iter()
-                .for_each(|value| write(element, value, Order::ASCENDING, out));
+            let (elements, lengths) = shape::split(values);
+            out.extend(lengths.first().map(|_| NESTED));
+            (elements.iter()).for_each(|value| write(element, value, Order::ASCENDING, out));
             out.push(ARRAY_END);
+            if !lengths.is_empty() {
+                shape::write_lengths(value, out);
+            }
         }
     }
 }
@@ -312,9 +317,19 @@ impl Decoder<'_> {
 
     fn value(&mut self, ty: Type) -> Option<Value> {
         if let Some(element) = ty.element() {
-            let mut values = Vec::new();
+            let (mut values, mut is_nested) = (Vec::new(), false);
             loop {
                 values.push(match self.byte()? {
+                    NESTED if values.is_empty() && !is_nested => {
+                        is_nested = true;
+                        continue;
+                    }
+                    ARRAY_END if is_nested => {
+                        let count = self.byte()?;
+                        let lengths =
+                            (0..count).map(|_| Some(u32::from_be_bytes(self.array()?) as usize));
+                        return shape::restored(values, &lengths.collect::<Option<Vec<_>>>()?);
+                    }
                     ARRAY_END => return Some(Value::Array(values.into())),
                     PRESENT => self.value(element)?,
                     NULL_LAST => Value::Null,

@@ -52,6 +52,8 @@ pub mod row;
 pub mod scram;
 #[doc(hidden)]
 pub mod search;
+#[doc(hidden)]
+pub mod shape;
 mod size;
 mod text;
 mod tid;

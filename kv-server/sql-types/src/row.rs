@@ -7,11 +7,14 @@ use crate::error::{Error, Result};
 use crate::numeric::Numeric;
 use crate::record::Record;
 use crate::search::vector;
+use crate::shape;
 use crate::types::Type;
 use crate::value::Value;
 
 /// The upper half of the first byte. The lower half is the width of the words that follow.
 const VERSION: u8 = 1;
+/// Precedes the lengths of an array of several dimensions, and then the row of its elements. No row begins with it.
+const NESTED: u8 = 0x20;
 const SMALL_NUMERIC: u8 = 0;
 const ANY_NUMERIC: u8 = 1;
 
@@ -73,7 +76,13 @@ fn write_value(ty: Type, value: &Value, out: &mut Vec<u8>) {
         Value::Bytes(bytes) if matches!(ty, Type::TID | Type::TSVECTOR) => {
             out.extend_from_slice(bytes)
         }
-        Value::Array(values) => write_columns(&|_| ty.element().unwrap_or(ty), values, out),
+        Value::Array(values) => {
+            if shape::is_nested(value) {
+                out.push(NESTED);
+                shape::write_lengths(value, out);
+            }
+            write_columns(&|_| ty.element().unwrap_or(ty), shape::split(values).0, out);
+        }
         Value::Record(record) => write_record(record, out),
         _ => binary::write_binary(ty, value, out),
     }
@@ -185,6 +194,11 @@ fn read_value(ty: Type, bytes: &[u8]) -> Option<Value> {
         _ if ty.is_composite() => read_record(bytes)?,
         _ => match ty.element() {
             Some(element) => {
+                let (mut bytes, mut lengths) = (bytes, Vec::new());
+                if let [NESTED, rest @ ..] = bytes {
+                    bytes = rest;
+                    lengths = shape::read_lengths(&mut bytes)?;
+                }
                 let row = Row::parse(bytes)?;
                 let _frame = budget::frame();
                 let read = |at| {
@@ -193,7 +207,7 @@ fn read_value(ty: Type, bytes: &[u8]) -> Option<Value> {
                         .ok()
                         .map(|()| value)
                 };
-                Value::Array((0..row.len()).map(read).collect::<Option<_>>()?)
+                shape::restored((0..row.len()).map(read).collect::<Option<_>>()?, &lengths)?
             }
             None => binary::from_binary(ty, bytes).ok()?,
         },

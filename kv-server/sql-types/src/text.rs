@@ -194,8 +194,12 @@ pub fn write_text(ty: Type, value: &Value, cx: &Context, out: &mut Vec<u8>) {
                 .collect();
             out.write_all(words.join(" ").as_bytes())
         }
-        Value::Array(elements) => {
-            array::write_text(ty.element().unwrap_or(ty), elements, cx, out);
+        Value::Array(_) => {
+            let (elements, lengths) = (
+                value.as_array().unwrap_or_default(),
+                crate::shape::lengths(value),
+            );
+            array::write_text(ty.element().unwrap_or(ty), elements, &lengths, cx, out);
             Ok(())
         }
     };

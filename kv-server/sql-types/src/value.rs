@@ -10,6 +10,7 @@ use crate::jsonb::Jsonb;
 use crate::numeric::Numeric;
 use crate::record::Record;
 use crate::search::query::sort_key;
+use crate::shape;
 use crate::types::Type;
 
 /// An SQL value. A clone copies no content. For SQL's equality use [`compare`], not `==`.
@@ -43,7 +44,8 @@ pub enum Value {
     Interval(Interval),
     /// `jsonb`.
     Jsonb(Jsonb),
-    /// An array of one dimension, whose first index is 1.
+    /// An array whose subscripts start at 1. With several dimensions, a value that describes them follows the elements: use
+    /// [`Value::as_array`].
     Array(Arc<[Value]>),
     /// `record`.
     Record(Arc<Record>),
@@ -117,10 +119,10 @@ impl Value {
         }
     }
 
-    /// Returns the elements of an `Array`.
+    /// Returns the elements of an `Array`, of all its dimensions.
     pub fn as_array(&self) -> Option<&[Value]> {
         if let Self::Array(value) = self {
-            Some(value)
+            Some(shape::split(value).0)
         } else {
             None
         }
@@ -165,10 +167,19 @@ pub fn compare(ty: Type, a: &Value, b: &Value) -> Ordering {
         (Value::Jsonb(a), Value::Jsonb(b)) => a.cmp(b),
         (Value::Array(a), Value::Array(b)) => {
             let element = ty.element().unwrap_or(ty);
-            let mut orders = a.iter().zip(b.iter()).map(|(a, b)| compare(element, a, b));
-            orders
-                .find(|order| order.is_ne())
-                .unwrap_or_else(|| a.len().cmp(&b.len()))
+            let [(a, of_a), (b, of_b)] = [&**a, &**b].map(shape::split);
+            // The form of keys has no room between arrays of one dimension, so all others follow them.
+            let orders = a.iter().zip(b).map(|(a, b)| compare(element, a, b));
+            let lengths = |of: &[Value]| {
+                let all = of.first().and_then(Value::as_array).unwrap_or_default();
+                (all.len(), Vec::from_iter(all.iter().map(Value::as_int)))
+            };
+            let first = [of_a.len().cmp(&of_b.len())].into_iter();
+            (first.chain(orders).find(|order| order.is_ne())).unwrap_or_else(|| {
+                a.len()
+                    .cmp(&b.len())
+                    .then_with(|| lengths(of_a).cmp(&lengths(of_b)))
+            })
         }
         (Value::Record(a), Value::Record(b)) => {
             let order =

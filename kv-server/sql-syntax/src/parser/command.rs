@@ -16,7 +16,7 @@ const TRIGGER_STATES: [(&str, u8); 4] = [
 const OTHER_OBJECTS: &str = "aggregate,event trigger,foreign data wrapper,foreign table,policy,\
     publication,rule,server,statistics,subscription";
 const WITHOUT_EFFECT: &str = "set access method heap,set tablespace pg_default,\
-    set without cluster,set without oids,disable row level security,no force row level security,replica identity default";
+    set without cluster,set without oids,no force row level security,replica identity default";
 
 impl Parser<'_> {
     pub(crate) fn statements_and_commands(&mut self) -> Result<(Vec<Statement>, Commands)> {
@@ -183,6 +183,8 @@ impl Parser<'_> {
                 PropertyChange::Logged(self.advance() == "logged")
             }
             _ if WITHOUT_EFFECT.split(',').any(|words| self.eat_all(words)) => PropertyChange::None,
+            _ if self.eat_all("enable row level security") => PropertyChange::RowSecurity(true),
+            _ if self.eat_all("disable row level security") => PropertyChange::RowSecurity(false),
             _ if self.eat_all("enable trigger all") => PropertyChange::AllTriggers(true),
             _ if self.eat_all("disable trigger all") => PropertyChange::AllTriggers(false),
             _ => match TRIGGER_STATES.iter().find(|state| self.eat_all(state.0)) {

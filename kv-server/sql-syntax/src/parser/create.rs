@@ -596,6 +596,12 @@ impl Parser<'_> {
     }
 
     pub(super) fn owner(&mut self) -> Result<Option<(QualifiedName, Name)>> {
+        let (mut outermost, start) = (None, self.offset());
+        // Four names and their dots.
+        if self.name_length() == 7 {
+            outermost = Some(self.name()?.text);
+            self.advance();
+        }
         let QualifiedName {
             database,
             schema,
@@ -605,10 +611,10 @@ impl Parser<'_> {
         match schema {
             Some(table) => {
                 let table = QualifiedName {
-                    database: None,
+                    database: outermost,
                     schema: database,
                     name: table,
-                    offset,
+                    offset: start,
                 };
                 Ok(Some((table, Name { text: name, offset })))
             }

@@ -82,7 +82,7 @@ pub(super) static BUILTINS: &[Builtin] = &[
         Box::new(Joined(None))
     }),
     aggregate(
-        "array_agg(anyelement) anyarray; \
+        "array_agg(anynonarray) anyarray; array_agg(anyarray) anyarray; \
          json_agg(anyelement) json; jsonb_agg(anyelement) jsonb; \
          json_object_agg(any, any) json; jsonb_object_agg(any, any) jsonb",
         || {
@@ -409,6 +409,9 @@ impl State for Collected {
         let all = Call::new(c.name, &self.values, &types, c.result, c.context);
         match c.types.len() {
             _ if self.values.is_empty() => Ok(Value::Null),
+            _ if c.name == "array_agg" && c.types[0].element().is_some() => {
+                crate::shape::stack(&self.values, true)
+            }
             _ if c.name == "array_agg" => Ok(Value::Array(self.values[..].into())),
             1 => build_array(&all),
             _ => build_object(&all, " "),

@@ -1,8 +1,8 @@
-//! Operators and functions of arrays, which have one dimension and start at 1.
+//! Operators and functions of arrays, whose subscripts start at 1.
 
 use super::call::{Builtin, Call, append, array, count, scalar, text};
 use crate::text::printed;
-use crate::{Error, Result, Type, Value, budget, code, compare};
+use crate::{Error, Result, Type, Value, budget, code, compare, shape};
 
 pub(super) static BUILTINS: &[Builtin] = &[
     scalar(
@@ -11,18 +11,18 @@ pub(super) static BUILTINS: &[Builtin] = &[
             if c.values.iter().all(Value::is_null) {
                 return Ok(Value::Null);
             }
-            array(&mut elements(c, 0).iter().chain(elements(c, 1)).cloned())
+            concatenate(c)
         },
     )
     .with_nulls(),
     scalar(
         "|| array_append(anycompatiblearray, anycompatible) anycompatiblearray",
-        |c| array(&mut elements(c, 0).iter().chain(&c.values[1..]).cloned()),
+        |c| array(&mut flat(c, 0, APPEND)?.iter().chain(&c.values[1..]).cloned()),
     )
     .with_nulls(),
     scalar(
         "|| array_prepend(anycompatible, anycompatiblearray) anycompatiblearray",
-        |c| array(&mut c.values[..1].iter().chain(elements(c, 1)).cloned()),
+        |c| array(&mut c.values[..1].iter().chain(flat(c, 1, APPEND)?).cloned()),
     )
     .with_nulls(),
     scalar("@>(anyarray, anyarray) bool", |c| {
@@ -47,16 +47,31 @@ pub(super) static BUILTINS: &[Builtin] = &[
         dimension(c, &|_| Ok(Value::Int(c.first_index())))
     }),
     scalar("array_ndims(anyarray) int4", |c| {
-        dimension(c, &|_| count(1))
+        dimension(c, &|_| count(shape::lengths(&c.values[0]).len()))
     }),
     scalar("array_dims(anyarray) text", |c| {
-        dimension(c, &|length| text(&format!("[1:{length}]")))
+        let bounds = |length: &usize| {
+            format!(
+                "[{}:{}]",
+                c.first_index(),
+                c.first_index() + *length as i64 - 1
+            )
+        };
+        dimension(c, &|_| {
+            text(
+                &shape::lengths(&c.values[0])
+                    .iter()
+                    .map(bounds)
+                    .collect::<String>(),
+            )
+        })
     }),
+    scalar("array_fill(anyelement, _int4) anyarray", fill).with_nulls(),
     scalar(
         "array_position(anycompatiblearray, anycompatible) int4; \
          array_position(anycompatiblearray, anycompatible, int4) int4",
         |c| {
-            let all = elements(c, 0);
+            let all = flat(c, 0, SEARCH)?;
             if all.is_empty() || (c.values[1].is_null() && !all.contains(&Value::Null)) {
                 return Ok(Value::Null);
             }
@@ -86,20 +101,28 @@ pub(super) static BUILTINS: &[Builtin] = &[
                 true => c.values.get(2),
                 false => Some(element),
             };
-            unless_null(c, &mut elements(c, 0).iter().filter_map(replace).cloned())
+            let all = if c.values.len() > 2 {
+                elements(c, 0)
+            } else {
+                flat(c, 0, REMOVE)?
+            };
+            let replaced = unless_null(c, &mut all.iter().filter_map(replace).cloned())?;
+            Ok(shape::like(replaced, &c.values[0]))
         },
     )
     .with_nulls(),
     scalar("trim_array(anyarray, int4) anyarray", |c| {
-        let (all, trimmed) = (c.array(0)?, c.int(1)?);
-        if !(0..=all.len() as i64).contains(&trimmed) {
-            let message = format!(
-                "number of elements to trim must be between 0 and {}",
-                all.len()
-            );
+        let (length, trimmed) = (
+            shape::lengths(&c.values[0])
+                .first()
+                .map_or(0, |it| *it as i64),
+            c.int(1)?,
+        );
+        if !(0..=length).contains(&trimmed) {
+            let message = format!("number of elements to trim must be between 0 and {length}");
             return Err(Error::new(code::ARRAY_SUBSCRIPT_ERROR, message));
         }
-        Ok(Value::Array(all[..all.len() - trimmed as usize].into()))
+        Ok(shape::slice(&c.values[0], 1, length - trimmed))
     }),
     scalar("array_to_string(anyarray, text) text", join).stable(),
     scalar("array_to_string(anyarray, text, text) text", join)
@@ -152,15 +175,94 @@ fn shared(c: &Call<'_>, at: usize) -> Result<usize> {
 
 /// Describes a dimension by its length. An empty array has no dimension.
 fn dimension(c: &Call<'_>, describe: &dyn Fn(usize) -> Result<Value>) -> Result<Value> {
-    match (c.array(0)?.len(), c.int_or(1, 1)?) {
-        (length @ 1.., 1) => describe(length),
-        _ => Ok(Value::Null),
+    length(c)?.map_or(Ok(Value::Null), describe)
+}
+
+/// The length of the dimension that the second argument names, or else of the first.
+pub(super) fn length(c: &Call<'_>) -> Result<Option<usize>> {
+    let at = usize::try_from(c.int_or(1, 1)? - 1).ok();
+    Ok(at.and_then(|at| shape::lengths(&c.values[0]).get(at).copied()))
+}
+
+/// The code and the message for an array of several dimensions.
+type Refusal = (&'static str, &'static str);
+const APPEND: Refusal = ("22000", "argument must be empty or one-dimensional array");
+const SEARCH: Refusal = (
+    code::FEATURE_NOT_SUPPORTED,
+    "searching for elements in multidimensional arrays is not supported",
+);
+const REMOVE: Refusal = (
+    code::FEATURE_NOT_SUPPORTED,
+    "removing elements from multidimensional arrays is not supported",
+);
+
+fn flat<'a>(c: &Call<'a>, at: usize, (code, message): Refusal) -> Result<&'a [Value]> {
+    match shape::is_nested(&c.values[at]) {
+        true => Err(Error::new(code, message)),
+        false => Ok(elements(c, at)),
     }
+}
+
+/// An array with one dimension less than the other becomes a row of it.
+fn concatenate(c: &Call<'_>) -> Result<Value> {
+    let joined = array(&mut elements(c, 0).iter().chain(elements(c, 1)).cloned())?;
+    if !c.values.iter().any(shape::is_nested) {
+        return Ok(joined);
+    }
+    let mut both = [0, 1].map(|at| shape::lengths(&c.values[at]));
+    both.sort_by_key(Vec::len);
+    let [fewer, mut lengths] = both;
+    lengths[0] += match &fewer[..] {
+        [] => 0,
+        row if *row == lengths[1..] => 1,
+        [count, row @ ..] if *row == lengths[1..] => *count,
+        _ => {
+            return Err(Error::new(
+                code::ARRAY_SUBSCRIPT_ERROR,
+                "cannot concatenate incompatible arrays",
+            ));
+        }
+    };
+    Ok(shape::shaped(
+        joined.as_array().unwrap_or_default().to_vec(),
+        &lengths,
+    ))
+}
+
+fn fill(c: &Call<'_>) -> Result<Value> {
+    let given = c.values[1]
+        .as_array()
+        .and_then(|all| all.iter().map(Value::as_int).collect::<Option<Vec<_>>>());
+    let given = given.ok_or_else(|| {
+        Error::new(
+            code::NULL_VALUE_NOT_ALLOWED,
+            "dimension values cannot be null",
+        )
+    })?;
+    flat(
+        c,
+        1,
+        (
+            code::ARRAY_SUBSCRIPT_ERROR,
+            "wrong number of array subscripts",
+        ),
+    )?;
+    shape::check_dimensions(given.len())?;
+    let lengths: Vec<_> = given
+        .iter()
+        .map(|it| usize::try_from(*it).unwrap_or(usize::MAX))
+        .collect();
+    let count = shape::count(&lengths).unwrap_or(usize::MAX);
+    let all = array(&mut std::iter::repeat_n(c.values[0].clone(), count))?;
+    Ok(shape::shaped(
+        all.as_array().unwrap_or_default().to_vec(),
+        &lengths,
+    ))
 }
 
 fn positions<'a>(c: &Call<'a>) -> Result<impl Iterator<Item = i64> + 'a> {
     let (ty, wanted) = (comparable(c)?, &c.values[1]);
-    let numbered = (c.first_index()..).zip(elements(c, 0));
+    let numbered = (c.first_index()..).zip(flat(c, 0, SEARCH)?);
     Ok(numbered
         .filter(move |pair| compare(ty, pair.1, wanted).is_eq())
         .map(|pair| pair.0))

@@ -598,10 +598,12 @@ fn write(ty: Type, value: &Value, context: &Context, out: &mut String) -> Result
     let is_bare = match value {
         Value::Null => return append(out, "null"),
         Value::Array(all) => {
+            let rows = crate::shape::rows(value);
+            let inner = ty.element().filter(|_| rows.is_none()).unwrap_or(ty);
             out.push('[');
-            for (at, element) in all.iter().enumerate() {
+            for (at, element) in rows.as_deref().unwrap_or(all).iter().enumerate() {
                 out.extend((at > 0).then_some(','));
-                write(ty.element().unwrap_or(ty), element, context, out)?;
+                write(inner, element, context, out)?;
             }
             return append(out, "]");
         }

@@ -60,16 +60,16 @@ pub(super) static BUILTINS: &[Builtin] = &[
         Body::Table(|c| Ok(rows_of(c.values[0].clone()))),
     ),
     Builtin::new(
-        "generate_subscripts(anyarray, int4) int4",
+        "generate_subscripts(anyarray, int4) int4; generate_subscripts(anyarray, int4, bool) int4",
         Body::Table(|c| {
-            let length = if c.int(1)? == 1 {
-                c.array(0)?.len() as i64
-            } else {
-                0
-            };
-            let first = c.first_index();
+            let (first, length) = (
+                c.first_index(),
+                super::arrays::length(c)?.unwrap_or(0) as i64,
+            );
+            let is_reversed = c.values.get(2) == Some(&Value::Bool(true));
+            let subscript = move |at| first + if is_reversed { length - 1 - at } else { at };
             Ok(Box::new(
-                (first..first + length).map(|at| Ok(vec![Value::Int(at)])),
+                (0..length).map(move |at| Ok(vec![Value::Int(subscript(at))])),
             ))
         }),
     ),

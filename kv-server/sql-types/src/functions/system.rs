@@ -30,6 +30,17 @@ pub(super) static BUILTINS: &[Builtin] = &[
     )
     .stable(),
     Builtin::new(
+        "pg_get_keywords() word:text, catcode:char, barelabel:bool, catdesc:text, baredesc:text",
+        Body::Table(|_| {
+            Ok(Box::new(
+                include_str!("../catalogs/keywords.txt")
+                    .lines()
+                    .map(keyword),
+            ))
+        }),
+    )
+    .stable(),
+    Builtin::new(
         "pg_available_extensions() name:name, default_version:text, comment:text",
         Body::Table(|_| {
             let rows = EXTENSIONS.map(|(name, version, _, comment)| {
@@ -40,6 +51,24 @@ pub(super) static BUILTINS: &[Builtin] = &[
     )
     .stable(),
 ];
+
+fn keyword(line: &str) -> Result<Vec<Value>> {
+    let (word, flags) = line.split_at(line.len() - 3);
+    let (class, is_bare) = (&flags[1..2], flags.ends_with('t'));
+    let of_class = match class {
+        "U" => "unreserved",
+        "C" => "unreserved (cannot be function or type name)",
+        "T" => "reserved (can be function or type name)",
+        _ => "reserved",
+    };
+    let of_label = if is_bare {
+        "can be bare label"
+    } else {
+        "requires AS"
+    };
+    let [word, class, of_class, of_label] = [word, class, of_class, of_label].map(Value::text);
+    Ok(vec![word, class, Value::Bool(is_bare), of_class, of_label])
+}
 
 fn zones(c: &Call<'_>) -> Result<Rows> {
     let mut rows: Vec<Result<Vec<Value>>> = Vec::new();

@@ -55,6 +55,10 @@ pub(crate) async fn run(cx: &mut Context, copy: &Copy, client: &mut dyn Client) 
                     Privileges::INSERT,
                     &positions,
                 )?;
+                if catalog.hides_rows(&catalog.actor, table.oid) {
+                    let text = "COPY FROM not supported with row-level security";
+                    return Err(Error::new(code::FEATURE_NOT_SUPPORTED, text));
+                }
                 Box::pin(from::run(cx, table, positions, &options, client)).await
             } else {
                 let query = to::select(&table, &positions)?;

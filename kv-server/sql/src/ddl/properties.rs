@@ -31,8 +31,16 @@ pub(super) async fn alter(
         PropertyChange::Options { .. } | PropertyChange::Statistics(..) | PropertyChange::None => {
             Mode::ShareUpdateExclusive
         }
+        PropertyChange::RowSecurity(_) => Mode::AccessExclusive,
         _ => Mode::ShareRowExclusive,
     });
+    let enables = |it: &PropertyChange| matches!(it, PropertyChange::RowSecurity(true));
+    // An older member would show the rows.
+    if changes.iter().any(enables) && !cx.has_online_changes().await? {
+        return Err(Error::unsupported(
+            "row security before all members are upgraded",
+        ));
+    }
     let mode = modes.fold(alter::lock_mode(actions), Mode::max);
     let Some(found) = names::lock_existing(cx, *kind, name, mode, *if_exists).await? else {
         return Ok(());
@@ -120,6 +128,14 @@ fn apply(cx: &mut Context, table: &mut Table, change: &PropertyChange) -> Result
         PropertyChange::None => Ok(()),
         _ if table.kind != Kind::Table => Err(wrong_kind(&table.name, "a table")),
         PropertyChange::Logged(is_logged) => set_logged(cx, table, *is_logged),
+        PropertyChange::RowSecurity(is_enabled) => {
+            set(
+                &mut table.options,
+                crate::schema::properties::ROW_SECURITY,
+                is_enabled.then_some("true"),
+            );
+            Ok(())
+        }
         PropertyChange::AllTriggers(is_enabled) => {
             apply(
                 cx,

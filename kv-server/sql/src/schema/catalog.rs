@@ -63,7 +63,7 @@ pub(crate) struct Catalog {
     /// The schemas of that setting that exist.
     pub(crate) path: Vec<u32>,
     pub(crate) has_ascii_locale: bool,
-    database: String,
+    pub(crate) database: String,
     pub(crate) roles: Arc<Roles>,
     /// The current role. It is a part of the catalog, so that a plan is valid only for the role whose privileges the binder has checked.
     pub(crate) actor: Actor,

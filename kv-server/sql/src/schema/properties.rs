@@ -9,6 +9,8 @@ use super::{Index, Table};
 pub(crate) const DISABLED: &str = "flotilla.disabled.";
 /// The start of the names of delete-only indexes. The storage follows, so a rebuild of the index ends that state.
 pub(crate) const DELETE_ONLY: &str = "flotilla.delete_only.";
+/// Row security is enabled. No policies exist, so it hides all rows.
+pub(crate) const ROW_SECURITY: &str = "flotilla.row_security";
 /// The properties of a column that `attoptions` shows.
 pub(crate) const COLUMN_OPTIONS: [&str; 2] = ["n_distinct", "n_distinct_inherited"];
 
@@ -42,6 +44,10 @@ impl Table {
     /// Such a table may lose its rows in a crash. Here it does not.
     pub(crate) fn is_unlogged(&self) -> bool {
         self.property(UNLOGGED).is_some()
+    }
+
+    pub(crate) fn has_row_security(&self) -> bool {
+        self.property(ROW_SECURITY).is_some()
     }
 
     /// Whether writers remove the entries of their rows from an index, but add none.

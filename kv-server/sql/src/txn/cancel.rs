@@ -38,6 +38,8 @@ pub struct Cancel {
     on_long_work: OnceLock<fn()>,
     /// The setting `bytea_output`, which values read through `Host`.
     pub(super) escapes_bytes: AtomicBool,
+    /// The setting `row_security` is off.
+    pub(super) needs_all_rows: AtomicBool,
     search: Mutex<search::Settings>,
     /// The seed of `random()`, and the number of its calls.
     pub(super) draws: (OnceLock<u64>, AtomicU64),
@@ -64,6 +66,7 @@ impl Cancel {
             on_end: OnceLock::new(),
             on_long_work: OnceLock::new(),
             escapes_bytes: AtomicBool::new(false),
+            needs_all_rows: AtomicBool::new(false),
             search: Mutex::new(search::Settings::DEFAULT),
             draws: Default::default(),
             working: Mutex::new(Charge::new(account.clone())),

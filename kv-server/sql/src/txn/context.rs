@@ -224,6 +224,10 @@ impl types::Host for Cancel {
         self.store.clock_us() + UNIX_EPOCH_US
     }
 
+    fn needs_all_rows(&self) -> bool {
+        self.needs_all_rows.load(Relaxed)
+    }
+
     fn escapes_bytes(&self) -> bool {
         self.escapes_bytes.load(Relaxed)
     }

@@ -409,6 +409,9 @@ impl Context {
             .ok_or_else(|| self.is_not(oid, "a table"))?;
         // The bounds of ranges are values of rows.
         self.catalog.require(table.oid, Privileges::SELECT)?;
+        if self.catalog.hides_rows(&self.catalog.actor, table.oid) {
+            return Err(self.catalog.denied(table.oid));
+        }
         let (span, database) = (table.span(), self.ensure_database().await?);
         let ranges = self.store().ranges(database).await.map_err(store_error)?;
         let mut rows = Vec::new();

@@ -240,6 +240,7 @@ pub(crate) struct Settings {
     extra_float_digits: i32,
     has_iso_intervals: bool,
     escapes_bytes: bool,
+    needs_all_rows: bool,
     search: search::Settings,
     pub(crate) is_replica: bool,
     /// The roles of `SET SESSION AUTHORIZATION` and of `SET ROLE`; 0 for none.
@@ -269,6 +270,7 @@ impl Default for Settings {
             extra_float_digits: 1,
             has_iso_intervals: false,
             escapes_bytes: false,
+            needs_all_rows: false,
             search: search::Settings::DEFAULT,
             is_replica: false,
             roles: [0; 2],
@@ -304,6 +306,7 @@ impl Settings {
                     self.tcp[at] = value.parse().unwrap_or(0);
                 }
             }
+            "row_security" => self.needs_all_rows = value == "off",
             "bytea_output" => self.escapes_bytes = value == "escape",
             "session_replication_role" => self.is_replica = value == "replica",
             "flotilla.disabled_rewrites" => {
@@ -761,6 +764,7 @@ impl Context {
         self.types.extra_float_digits = settings.extra_float_digits;
         self.types.has_iso_intervals = settings.has_iso_intervals;
         *self.cancel.search() = settings.search;
+        (self.cancel.needs_all_rows).store(settings.needs_all_rows, Relaxed);
         self.cancel
             .escapes_bytes
             .store(settings.escapes_bytes, Relaxed);

@@ -142,6 +142,7 @@ impl Write {
                 let plan = insert::Insert::plan(insert, &rules, binder)?;
                 let mut scope = Scope::table(table, text_of(&insert.alias));
                 binder.restrict(&mut scope, table);
+                scope.has_xmax = table.view.is_none();
                 bind_returning(binder, &scope)?;
                 Action::Insert(plan)
             }
@@ -463,6 +464,14 @@ impl Output<'_> {
             return Ok(());
         }
         edit.write(rules, cx).await?;
+        // Where the rows of other statements have their key, those of an `INSERT` have `xmax`.
+        if let Some(slot @ Value::Null) = edit
+            .row
+            .get_mut(rules.table.columns.len())
+            .filter(|_| !self.returning.is_empty())
+        {
+            *slot = Value::Int(0);
+        }
         self.add(if edit.row.is_empty() { old } else { &edit.row }, cx)
             .await
     }

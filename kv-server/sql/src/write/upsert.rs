@@ -312,6 +312,9 @@ impl Upsert {
         if !update.is_skipped {
             output.check_untouched(&key, true, cx)?;
         }
+        if let Some(xmax) = update.row.get_mut(rules.table.columns.len()) {
+            *xmax = Value::Int(1);
+        }
         output
             .write(&mut update, &[], rules, cx)
             .await

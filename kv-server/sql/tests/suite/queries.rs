@@ -108,7 +108,7 @@ fn missing_features_are_refused() {
     for text in [
         "select xmin from t",
         "select from t where ctid = '(0,1)'",
-        "select array[[1]]",
+        "select (array[[1]])[1:1][1:1]",
         "select s collate \"de_DE\" from t",
         "select * from pg_stats",
         "select * from (select * from t) s for update",

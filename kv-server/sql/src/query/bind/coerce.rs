@@ -14,7 +14,7 @@ const RELATIVE_TIMES: [&str; 4] = ["now", "today", "tomorrow", "yesterday"];
 
 pub(super) fn array_of(element: Type, offset: usize) -> Result<Type> {
     element.array().ok_or_else(|| match element.element() {
-        Some(_) => Error::unsupported("a multidimensional array").at(offset),
+        Some(_) => Error::unsupported("an array whose elements are arrays").at(offset),
         None => Error::unsupported(format_args!("an array of {element}")).at(offset),
     })
 }

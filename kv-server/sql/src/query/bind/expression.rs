@@ -375,9 +375,19 @@ impl Binder<'_> {
     /// `ARRAY[...]`. A cast around it gives the type of the elements.
     fn array(&mut self, elements: &[ast::Expr], ty: Option<Type>, offset: usize) -> Result<Typed> {
         let values = self.bind_all(elements)?;
-        if values.iter().any(|value| value.ty.element().is_some()) {
-            return unsupported("a multidimensional array", offset);
+        if values.iter().any(|value| value.ty.is_vector()) {
+            return unsupported("an array of vectors", offset);
         }
+        let is_nested = values.iter().any(|value| value.ty.element().is_some());
+        let ty = ty
+            .map(|ty| {
+                if is_nested {
+                    array_of(ty, offset)
+                } else {
+                    Ok(ty)
+                }
+            })
+            .transpose()?;
         let (operands, ty, modifier, collation) = match ty {
             Some(ty) => {
                 let to = (ty, NO_MODIFIER);
@@ -401,7 +411,10 @@ impl Binder<'_> {
             }
             None => self.unify("ARRAY", values)?,
         };
-        let (expr, ty) = (self.apply(Op::Array, operands), array_of(ty, offset)?);
+        let (expr, ty) = match is_nested {
+            true => (self.apply(Op::Stack(false), operands), ty),
+            false => (self.apply(Op::Array, operands), array_of(ty, offset)?),
+        };
         Ok(Typed {
             modifier,
             ..Typed::new(expr, ty, offset).collated(collation)
@@ -409,13 +422,35 @@ impl Binder<'_> {
     }
 
     fn subscript(&mut self, value: &ast::Expr, index: &ast::Expr) -> Result<Typed> {
-        let is_nested = matches!(value.kind, ExprKind::Subscript { .. });
+        let (mut array, mut subscripts) = (value, vec![index]);
+        while let ExprKind::Subscript { value, index } = &array.kind {
+            array = value;
+            subscripts.insert(0, index);
+        }
+        if subscripts.len() > flotilla_sql_types::shape::DIMENSIONS_MAX
+            && self.bind(array)?.ty != Type::JSONB
+        {
+            let message = format!(
+                "number of array dimensions ({}) exceeds the maximum allowed (6)",
+                subscripts.len()
+            );
+            return fail(code::PROGRAM_LIMIT_EXCEEDED, message, index.offset);
+        }
         let (mut value, mut index) = (self.bind(value)?, self.bind(index)?);
         if value.ty == Type::JSONB {
             return self.json_subscript(value, index);
         }
-        if is_nested && value.ty != Type::NAME && value.ty.element().is_none() {
-            return unsupported("a multidimensional array", value.offset);
+        if subscripts.len() > 1 && value.ty != Type::NAME && value.ty.element().is_none() {
+            // The subscripts select one element together, so the value so far is of no use.
+            let mut operands = vec![self.bind(array)?.expr];
+            for subscript in subscripts {
+                let subscript = self.bind(subscript)?;
+                operands.push(self.array_index(subscript)?);
+            }
+            return Ok(Typed {
+                expr: self.apply(Op::Subscript, operands),
+                ..value
+            });
         }
         let (offset, one) = (
             index.offset,
@@ -538,6 +573,7 @@ impl Binder<'_> {
 
     fn value_query(&mut self, query: &ast::Query, kind: SubqueryKind, at: usize) -> Result<Typed> {
         let mut bound = self.subquery(query)?;
+        let is_stacked = matches!((&kind, &bound.0.columns[..]), (SubqueryKind::Array, [it]) if it.ty.element().is_some() && !it.ty.is_vector());
         let (ty, modifier) = match (&kind, &bound.0.columns[..]) {
             (SubqueryKind::Exists, _) => {
                 if let Query::Select(select) = &mut bound.0.query {
@@ -545,6 +581,7 @@ impl Binder<'_> {
                 }
                 (Type::BOOL, NO_MODIFIER)
             }
+            (SubqueryKind::Array, [column]) if is_stacked => (column.ty, column.modifier),
             (SubqueryKind::Array, [column]) => (array_of(column.ty, at)?, column.modifier),
             (_, [column]) => (column.ty, column.modifier),
             _ => {
@@ -556,7 +593,10 @@ impl Binder<'_> {
             }
         };
         let collation = self.common_collation(bound.0.outputs.first())?.implicit();
-        let expr = self.run_subquery(bound, kind, Vec::new());
+        let mut expr = self.run_subquery(bound, kind, Vec::new());
+        if is_stacked {
+            expr = self.apply(Op::Stack(true), vec![expr]);
+        }
         Ok(Typed {
             modifier,
             ..Typed::new(expr, ty, at).collated(collation)

@@ -164,7 +164,9 @@ impl Binder<'_> {
             base,
             indexes,
         });
-        self.add_item(item, relation, &[])
+        let mut sources = self.add_item(item, relation, &[])?;
+        sources.group.conditions.extend(self.row_filter(table));
+        Ok(sources)
     }
 
     fn bound_indexes(&mut self, table: &Table, base: usize) -> Result<Vec<BoundIndex>> {

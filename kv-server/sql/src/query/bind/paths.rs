@@ -83,7 +83,15 @@ impl Binder<'_> {
                 part.steps.push(PathStep::Element);
                 part.subscripts.push((**index).clone());
             }
-            _ => return Err(Error::unsupported("a multidimensional array")),
+            ExprKind::Subscript { index, .. } if !part.ty.is_vector() => {
+                part.steps.push(PathStep::Element);
+                part.subscripts.push((**index).clone());
+            }
+            _ => {
+                return Err(Error::unsupported(
+                    "assigning to a slice or to an element of a vector",
+                ));
+            }
         }
         Ok(part)
     }

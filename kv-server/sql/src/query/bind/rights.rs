@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use flotilla_sql_types::{Error, Result, Type};
+use flotilla_sql_types::{Error, Result, Type, code};
 
 use super::scope::{Kind, Relation};
 use super::{Binder, Scope};
@@ -88,6 +88,32 @@ impl Binder<'_> {
         self.rights.denial = usage
             .and_then(|()| catalog.require_columns(actor, oid, wanted, positions))
             .err();
+        if wanted == Privileges::INSERT && self.hides_rows(oid) {
+            let name = catalog.object(oid).map_or("", |it| it.name());
+            let text = format!("new row violates row-level security policy for table \"{name}\"");
+            self.rights.denial = Some(Error::new(code::INSUFFICIENT_PRIVILEGE, text));
+        }
+    }
+
+    fn hides_rows(&self, oid: u32) -> bool {
+        self.reader()
+            .is_some_and(|actor| self.catalog.hides_rows(actor, oid))
+    }
+
+    /// The condition that row security puts on a table's rows, if any.
+    pub(super) fn row_filter(&mut self, table: &Table) -> Option<Expr> {
+        if !self.hides_rows(table.oid) {
+            return None;
+        }
+        // `pg_dump` relies on this error, instead of saving an empty table.
+        if self.types.host.needs_all_rows() {
+            let text = format!(
+                "query would be affected by row-level security policy for table \"{}\"",
+                table.name
+            );
+            self.rights.denial = Some(Error::new(code::INSUFFICIENT_PRIVILEGE, text));
+        }
+        Some(Expr::bool(false))
     }
 
     /// Switches to the rights of a view's owner, and returns the previous ones.

@@ -168,6 +168,8 @@ pub(crate) struct Scope {
     pub(super) width: usize,
     /// The slots that the role may not read, each with the oid of its relation.
     pub(super) forbidden: Vec<(usize, u32)>,
+    /// In `RETURNING` of an `INSERT`, the last slot is 0 for a new row, and 1 for one that `ON CONFLICT` has updated.
+    pub(crate) has_xmax: bool,
 }
 
 impl Scope {
@@ -253,7 +255,7 @@ impl Binder<'_> {
         Ok((typed, table, number))
     }
 
-    /// A name that is no column: a whole row, `ctid` or `tableoid`.
+    /// A name that is no column: a whole row, `ctid`, `xmax` or `tableoid`.
     fn pseudo_column(&mut self, names: &[String], offset: usize) -> Result<Typed> {
         let (name, qualifier) = names.split_last().expect("a column has a name");
         if qualifier.is_empty() && self.relation(names, offset).is_ok() {
@@ -279,6 +281,12 @@ impl Binder<'_> {
                 Type::TID,
                 offset,
             ));
+        }
+        if let ("xmax", Some((depth, relation))) = (&**name, relation)
+            && self.levels[depth].scope.has_xmax
+        {
+            let slot = Expr::Column(relation.slots.end - 1, Position(offset));
+            return Ok(Typed::new(self.capture(depth, slot), Type::INT8, offset));
         }
         if let ("tableoid", Some((depth, relation))) = (&**name, relation)
             && let Kind::Table(table) = &relation.kind
@@ -363,7 +371,16 @@ impl Binder<'_> {
         let (name, schema) = match qualifier {
             [name] => (name, None),
             [schema, name] => (name, Some(self.catalog.schema(schema).ok())),
-            _ => return unsupported("a column reference with the name of a database", offset),
+            [database, _, _] if *database == self.catalog.database => {
+                return self.relation(&qualifier[1..], offset);
+            }
+            _ => {
+                let message = format!(
+                    "cross-database references are not implemented: {}",
+                    qualifier.join(".")
+                );
+                return fail(code::FEATURE_NOT_SUPPORTED, message, offset);
+            }
         };
         let is_in_schema = |relation: &Relation| match (&relation.kind, schema) {
             (_, None) => true,

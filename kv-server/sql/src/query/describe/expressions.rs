@@ -133,6 +133,15 @@ impl Printer<'_> {
     }
 
     fn constant(&mut self, ty: Type, value: &Value) -> String {
+        // The stored forms of such elements have no dimensions.
+        let is_indirect = self.style == Style::Stored
+            && ty
+                .element()
+                .is_some_and(|it| it.needs_catalog() || it.is_composite());
+        if let Some(rows) = flotilla_sql_types::shape::rows(value).filter(|_| is_indirect) {
+            let rows: Vec<_> = rows.iter().map(|row| self.constant(ty, row)).collect();
+            return format!("ARRAY[{}]", rows.join(", "));
+        }
         let (text, name) = (
             to_text(ty, value, self.types),
             self.type_name(ty, NO_MODIFIER),
@@ -202,6 +211,7 @@ impl Printer<'_> {
                     .collect();
                 format!("ROW({})::{name}", fields.join(", "))
             }
+            _ if flotilla_sql_types::shape::is_nested(value) => self.constant(ty, value),
             (Value::Array(all), Some(element))
                 if element.is_composite() || element.is_oid_alias() =>
             {
@@ -581,7 +591,7 @@ impl Printer<'_> {
                     .unwrap_or_else(|| printer.argument(field)))
             ),
             K::Subscript { value, index } => {
-                format!("{}[{}]", self.container(value), self.top(index))
+                format!("{}[{}]", self.container(value, false), self.top(index))
             }
             K::Slice { value, low, high } => {
                 let [low, high] = [low, high].map(|bound| {
@@ -590,7 +600,7 @@ impl Printer<'_> {
                         .map(|bound| self.top(bound))
                         .unwrap_or_default()
                 });
-                format!("{}[{low}:{high}]", self.container(value))
+                format!("{}[{low}:{high}]", self.container(value, true))
             }
             K::Field { value, name } => {
                 let (texts, _): (Vec<_>, Vec<_>) = self.fields(value, name).into_iter().unzip();
@@ -647,8 +657,9 @@ impl Printer<'_> {
         selected.iter().map(print).collect()
     }
 
-    fn container(&mut self, value: &Expr) -> String {
+    fn container(&mut self, value: &Expr, is_slice: bool) -> String {
         match value.kind {
+            ExprKind::Subscript { .. } if !is_slice => self.top(value),
             ExprKind::Column(_) => self.top(value),
             _ => format!("({})", self.top(value)),
         }

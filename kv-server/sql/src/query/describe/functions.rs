@@ -222,6 +222,16 @@ static FUNCTIONS: &[CatalogFunction] = &[
             .map(|sequence| catalog.qualified(sequence.schema, &sequence.name))
             .cell())
     }),
+    function("row_security_active", &[&[OID], &[TEXT]], BOOL, |c| {
+        let catalog = c.cx.catalog();
+        Ok(catalog.hides_rows(&catalog.actor, c.relation()?).cell())
+    }),
+    function(
+        "pg_describe_object",
+        &[&[OID, OID, INT4]],
+        TEXT,
+        describe_object,
+    ),
     function("pg_get_userbyid", &[&[OID]], NAME, |c| {
         let name = c.cx.catalog().role_name(c.oid());
         Ok(name.map_or_else(|| format!("unknown (OID={})", c.oid()).cell(), Cell::cell))
@@ -413,6 +423,58 @@ static FUNCTIONS: &[CatalogFunction] = &[
         Ok(format!("{} {}", scaled(unit) * size.signum(), units[unit]).cell())
     }),
 ];
+
+/// `pg_describe_object`, whose first argument is the oid of a catalog.
+fn describe_object(c: &Call<'_>) -> Result<Value> {
+    let (catalog, oid) = (c.cx.catalog(), c.int(1).unwrap_or(0) as u32);
+    let named =
+        |ty: Type| Some(catalog.text(ty, oid.into())).filter(|name| *name != oid.to_string());
+    let relation = || {
+        let noun = catalog.object(oid).map_or("index", Object::noun);
+        let whole = format!("{noun} {}", named(Type::REGCLASS)?);
+        let Some(position) = c.int(2).filter(|it| *it != 0) else {
+            return Some(whole);
+        };
+        let column = catalog
+            .table_by_oid(oid)?
+            .columns
+            .get(usize::try_from(position - 1).ok()?)?;
+        Some(format!("column {} of {whole}", column.name))
+    };
+    let of_table = |noun: &str, name: &str, table: u32| {
+        format!(
+            "{noun} {name} on table {}",
+            catalog.text(Type::REGCLASS, table.into())
+        )
+    };
+    let (owner, own) = (catalog.owner(oid), catalog.object(oid).map(Object::name));
+    Ok(
+        match catalog.table_by_oid(c.oid()).map_or("", |it| &it.name) {
+            "pg_class" => relation(),
+            "pg_type" => named(Type::REGTYPE).map(|name| format!("type {name}")),
+            "pg_proc" => named(Type::REGPROCEDURE).map(|name| format!("function {name}")),
+            "pg_namespace" => own.map(|name| format!("schema {name}")),
+            "pg_extension" => own.map(|name| format!("extension {name}")),
+            "pg_authid" => catalog.role_name(oid).map(|name| format!("role {name}")),
+            "pg_trigger" => {
+                owner.and_then(|it| Some(of_table("trigger", &it.trigger(oid)?.name, it.oid)))
+            }
+            "pg_constraint" => owner.and_then(|it| {
+                Some(of_table(
+                    "constraint",
+                    it.constraints().find(|one| one.0 == oid)?.1,
+                    it.oid,
+                ))
+            }),
+            other => {
+                return Err(Error::unsupported(format_args!(
+                    "describing an object of the catalog \"{other}\""
+                )));
+            }
+        }
+        .cell(),
+    )
+}
 
 /// `pg_get_expr`. The tree of an index has several expressions.
 fn expression(c: &Call<'_>) -> Result<Value> {

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use flotilla_sql_syntax::MAX_DEPTH;
 use flotilla_sql_types::functions::Volatility;
+use flotilla_sql_types::shape;
 use flotilla_sql_types::{self as types, Error, Record, Result, Value, budget, code, compare, fit};
 
 use super::columns::Column;
@@ -419,7 +420,10 @@ impl<'a> Evaluator<'a> {
 
 /// Runs an operation that needs all its operands, and nothing of the session.
 pub(super) fn compute(op: &Op, values: &[Value], types: &types::Context) -> Result<Value> {
-    if matches!(op, Op::Array | Op::Record(_) | Op::Extreme(..)) {
+    if matches!(
+        op,
+        Op::Array | Op::Stack(_) | Op::Record(_) | Op::Extreme(..)
+    ) {
         check_parts(values)?;
     }
     Ok(match (op, values) {
@@ -455,22 +459,22 @@ pub(super) fn compute(op: &Op, values: &[Value], types: &types::Context) -> Resu
         (Op::Field(position), [Value::Record(record)]) => {
             record.values.get(*position).cloned().unwrap_or_default()
         }
-        (Op::Subscript, [Value::Array(elements), Value::Int(index)]) => {
+        (Op::Stack(false), _) => shape::stack(values, false)?,
+        (Op::Stack(true), [Value::Array(rows)]) => shape::stack(rows, true)?,
+        (Op::Subscript, [array @ Value::Array(elements), Value::Int(index)])
+            if !shape::is_nested(array) =>
+        {
             let element = usize::try_from(index - 1)
                 .ok()
                 .and_then(|at| elements.get(at));
             element.cloned().unwrap_or_default()
         }
-        (Op::Slice, [Value::Array(elements), Value::Int(low), Value::Int(high)]) => {
-            let clamp = |at: i64| usize::try_from(at).unwrap_or(0).min(elements.len());
-            Value::Array(
-                elements
-                    .get(clamp(low - 1)..clamp(*high))
-                    .unwrap_or_default()
-                    .into(),
-            )
+        (Op::Subscript, [array @ Value::Array(elements), subscripts @ ..]) => {
+            shape::position(array, subscripts).map_or(Value::Null, |at| elements[at].clone())
         }
-
+        (Op::Slice, [array @ Value::Array(_), Value::Int(low), Value::Int(high)]) => {
+            shape::slice(array, *low, *high)
+        }
         _ if values.iter().any(Value::is_null) => Value::Null,
         _ => return Err(Error::internal("an operation has operands of wrong types")),
     })

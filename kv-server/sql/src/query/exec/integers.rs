@@ -54,10 +54,14 @@ fn arithmetic(op: &Op, operands: &[Expr], row: &[Value]) -> Option<i64> {
             within(callee.0.result, result?)
         }
         (Op::Cast(cast), [a]) if cast.from.is_integer() => within(cast.to, a.quick_integer(row)?),
-        (Op::Subscript, [Expr::Column(slot, _), at]) => row[*slot]
-            .as_array()?
-            .get(usize::try_from(at.quick_integer(row)? - 1).ok()?)?
-            .as_int(),
+        (Op::Subscript, [Expr::Column(slot, _), at])
+            if !flotilla_sql_types::shape::is_nested(&row[*slot]) =>
+        {
+            row[*slot]
+                .as_array()?
+                .get(usize::try_from(at.quick_integer(row)? - 1).ok()?)?
+                .as_int()
+        }
         _ => None,
     }
 }

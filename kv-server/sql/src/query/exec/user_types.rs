@@ -1,6 +1,7 @@
 //! Evaluates the operations on domains and composite values.
 
 use flotilla_sql_types::composite::record;
+use flotilla_sql_types::shape;
 use flotilla_sql_types::{Context, Error, Result, Type, Value, budget, code};
 
 use super::eval::check_parts;
@@ -80,6 +81,38 @@ pub(crate) fn replace(
             values.resize(shape.len(), Value::Null);
             values[*at] = replace(&values[*at], rest, new, subscripts)?;
             Ok(record(shape.clone(), values))
+        }
+        [PathStep::Element, rest @ ..]
+            if shape::is_nested(whole) || rest.first() == Some(&PathStep::Element) =>
+        {
+            let count = path
+                .iter()
+                .take_while(|it| **it == PathStep::Element)
+                .count();
+            let ((own, later), lengths) = (subscripts.split_at(count), shape::lengths(whole));
+            let refuse = |message| Err(Error::new(code::ARRAY_SUBSCRIPT_ERROR, message));
+            let Some(at) = shape::position(whole, own) else {
+                return match lengths.len() {
+                    _ if own.iter().any(Value::is_null) => {
+                        replace(&Value::Null, &path[..1], new, &[Value::Null])
+                    }
+                    0 if count > shape::DIMENSIONS_MAX
+                        || own.iter().any(|it| *it != Value::Int(1)) =>
+                    {
+                        Err(Error::unsupported("an array whose lower bound is not 1"))
+                    }
+                    0 => Ok(shape::shaped(
+                        vec![replace(&Value::Null, &path[count..], new, later)?],
+                        &vec![1; count],
+                    )),
+                    found if found == count => refuse("array subscript out of range"),
+                    _ => refuse("wrong number of array subscripts"),
+                };
+            };
+            let mut values = whole.as_array().unwrap_or_default().to_vec();
+            budget::spend(values.len())?;
+            values[at] = replace(&values[at], &path[count..], new, later)?;
+            Ok(shape::shaped(values, &lengths))
         }
         [PathStep::Element, rest @ ..] => {
             let old = whole.as_array().unwrap_or_default();

@@ -307,7 +307,7 @@ impl Evaluator<'_> {
             return set.search(values, is_all).ok();
         }
         let array = self.value(&operands[1], rows)?;
-        if let Some(Value::Array(elements)) = array.as_constant() {
+        if let Some(elements) = array.as_constant().and_then(Value::as_array) {
             if list.is_none() && elements.len() >= HASHED_ELEMENTS_MIN {
                 return None;
             } else if rows.len() > 1

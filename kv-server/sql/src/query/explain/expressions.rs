@@ -180,6 +180,7 @@ impl Builder<'_> {
             let ty = match op {
                 Op::Coalesce | Op::Case => ty,
                 Op::Array => ty.and_then(Type::element),
+                Op::Stack(false) => ty,
                 Op::Compare(..) | Op::Quantified(..) => operand_type(op, at).and_then(exact),
                 _ => operand_type(op, at),
             };
@@ -224,8 +225,11 @@ impl Builder<'_> {
             Op::Coalesce => format!("COALESCE({all})"),
             Op::Extreme(Ordering::Greater, _) => format!("GREATEST({all})"),
             Op::Extreme(..) => format!("LEAST({all})"),
-            Op::Array => format!("ARRAY[{all}]"),
-            Op::Subscript => format!("{a}[{b}]"),
+            Op::Array | Op::Stack(false) => format!("ARRAY[{all}]"),
+            Op::Stack(true) => all,
+            Op::Subscript => (2..texts.len()).fold(format!("{a}[{b}]"), |text, at| {
+                format!("{text}[{}]", operand(at))
+            }),
             Op::Slice => format!("{a}[{b}:{}]", operand(2)),
             Op::Record(_) => format!("ROW({all})"),
             Op::Field(at) => format!("({a}).f{}", at + 1),

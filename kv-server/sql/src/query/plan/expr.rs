@@ -78,6 +78,8 @@ pub(crate) enum Op {
     /// Evaluates each operand with the one before it as [`Expr::Held`], and returns the last.
     Let,
     Array,
+    /// Makes arrays the rows of one with a further dimension: the operands, or if the flag is set, the elements of the only one.
+    Stack(bool),
     Subscript,
     Slice,
     Record(Shape),

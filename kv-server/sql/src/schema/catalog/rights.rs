@@ -189,6 +189,20 @@ impl Catalog {
         })
     }
 
+    /// Whether row security hides the rows of a table from a role, in the snapshot or in the present.
+    pub(crate) fn hides_rows(&self, actor: &Actor, oid: u32) -> bool {
+        let now = self.present.as_ref().and_then(|it| it.objects.object(oid));
+        let is_secured =
+            |it: &Object| matches!(it, Object::Table(table) if table.has_row_security());
+        self.object(oid).into_iter().chain(now).any(is_secured)
+            && !actor.is_superuser()
+            && !actor.owns(self.owner_of(oid))
+            && self
+                .roles
+                .get(actor.oid)
+                .is_none_or(|role| !role.bypasses_policies)
+    }
+
     fn refusal(&self, text: String) -> Error {
         let error = Error::new(code::INSUFFICIENT_PRIVILEGE, text);
         match self.actor.can_own {

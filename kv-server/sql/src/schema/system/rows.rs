@@ -278,6 +278,7 @@ fn table(table: &Table, rows: &mut Rows) -> Result<()> {
         ),
         relhasrules = table.view.is_some(),
         relhastriggers = has_triggers,
+        relrowsecurity = table.has_row_security(),
         relispopulated = table.kind != Kind::Unpopulated,
         relreplident = if method == 0 { "n" } else { "d" },
         reloptions = options(&table.options)

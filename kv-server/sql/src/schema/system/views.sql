@@ -2,7 +2,7 @@
 
 -- pg_catalog.pg_tables
 SELECT nspname AS schemaname, relname AS tablename, pg_get_userbyid(relowner) AS tableowner, NULL::name AS tablespace,
-    relhasindex AS hasindexes, relhasrules AS hasrules, relhastriggers AS hastriggers, false AS rowsecurity
+    relhasindex AS hasindexes, relhasrules AS hasrules, relhastriggers AS hastriggers, relrowsecurity AS rowsecurity
 FROM pg_class JOIN pg_namespace n ON n.oid = relnamespace WHERE relkind = 'r'
 
 -- pg_catalog.pg_views

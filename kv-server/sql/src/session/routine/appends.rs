@@ -17,6 +17,7 @@ impl Frame {
         let length =
             self.values[slot].as_array()?.len() + self.appended.get(&slot).map_or(0, Vec::len);
         (self.declared[slot].1 == NO_MODIFIER
+            && !flotilla_sql_types::shape::is_nested(&self.values[slot])
             && !self.actual[slot].is_vector()
             && self.sizes[slot] < BYTES_MAX)
             .then_some(length)

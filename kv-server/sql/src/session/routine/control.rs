@@ -8,6 +8,7 @@ use flotilla_sql_syntax::ast::FetchDirection;
 use flotilla_sql_syntax::plpgsql::{
     Address, FragmentId, Instruction, Iteration, Program, Slot, Target,
 };
+use flotilla_sql_types::shape;
 use flotilla_sql_types::{Error, NO_MODIFIER, Result, Shape, Type, Value, budget, code};
 
 use super::frame::{Frame, position};
@@ -324,22 +325,24 @@ impl Frame {
     fn array_loop(&self, value: Value, ty: Type, slice: i64) -> Result<State> {
         let takes_array = matches!(&self.compiled.program.steps[self.next].instruction,
             Instruction::Next(targets) if targets[0].path.is_empty() && self.declared[targets[0].slot].0.element().is_some());
+        let dimensions = shape::lengths(&value).len();
         let (code, text) = match (value, ty.element()) {
             (Value::Null, _) => (
                 code::NULL_VALUE_NOT_ALLOWED,
                 "FOREACH expression must not be null".to_owned(),
             ),
-            (Value::Array(all), _) if slice > i64::from(!all.is_empty()) => (
+            (Value::Array(_), _) if slice > dimensions as i64 => (
                 "2202E",
-                format!(
-                    "slice dimension ({slice}) is out of the valid range 0..{}",
-                    all.len().min(1)
-                ),
+                format!("slice dimension ({slice}) is out of the valid range 0..{dimensions}"),
             ),
             (Value::Array(elements), Some(element)) => match (slice, takes_array) {
                 (0, false) => {
                     return Ok(State::Array {
-                        elements,
+                        elements: if dimensions > 1 {
+                            shape::split(&elements).0.into()
+                        } else {
+                            elements
+                        },
                         next: 0,
                         ty: element,
                     });
@@ -350,7 +353,7 @@ impl Frame {
                 ),
                 (_, true) => {
                     return Ok(State::Array {
-                        elements: [Value::Array(elements)].into(),
+                        elements: shape::parts(&Value::Array(elements), slice as usize).into(),
                         next: 0,
                         ty,
                     });

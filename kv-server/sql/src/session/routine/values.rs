@@ -84,7 +84,9 @@ impl Place {
                 (PathStep::Field(_, at), Value::Record(record)) => {
                     Arc::make_mut(record).values.get_mut(*at)?
                 }
-                (PathStep::Element, Value::Array(all)) => {
+                (PathStep::Element, Value::Array(all))
+                    if flotilla_sql_types::shape::split(all).1.is_empty() =>
+                {
                     let at = usize::try_from(subscripts.next()?.as_int()? - 1)
                         .ok()
                         .filter(|at| *at < all.len())?;
@@ -259,9 +261,10 @@ impl Frame {
             Some(element) if !ty.is_vector() => {
                 (element, self.catalog.without_domain(ty, modifier))
             }
-            _ if ty.is_vector() || place.path.last() == Some(&PathStep::Element) => {
-                return Err(Error::unsupported("a multidimensional array"));
+            _ if ty.is_vector() => {
+                return Err(Error::unsupported("assigning to an element of a vector"));
             }
+            _ if place.path.last() == Some(&PathStep::Element) => place.ty,
             _ => {
                 return Err(Error::new(
                     code::DATATYPE_MISMATCH,

@@ -112,14 +112,15 @@ fn read_braces(
                 .transpose()?
                 .map(|()| Vec::new()),
         };
-        let Some(lengths) = lengths.filter(|it| inner.get_or_insert_with(|| it.clone()) == it)
+        let Some(lengths) =
+            lengths.filter(|it| !it.contains(&0) && inner.get_or_insert_with(|| it.clone()) == it)
         else {
             return Ok(None);
         };
         count += 1;
         next(characters);
         match characters.next() {
-            Some(',') if !lengths.contains(&0) => {}
+            Some(',') => {}
             Some('}') => return Ok(Some([vec![count], lengths].concat())),
             _ => return Ok(None),
         }

@@ -181,7 +181,7 @@ impl Cast {
         let is_number = to.category() == Category::Numeric;
         Ok(match (value, to) {
             (Value::Array(values), _) if to.element().is_some() => {
-                let (cast, elements) = (self.of_elements(), crate::shape::split(&values).0);
+                let (cast, elements) = (self.of_elements(), crate::shape::split(values).0);
                 let flat = array::collect(&mut elements.iter().map(|v| cast.apply(v.clone(), cx)))?;
                 crate::shape::like(flat, &Value::Array(values.clone()))
             }

@@ -75,7 +75,7 @@ mod tests {
         assert_eq!(refused, Err(Unanswered::NotAsked));
         sender.unwrap().send(1).unwrap();
         asking.drop_late();
-        let gone = asking.ask(|answer| drop(answer));
+        let gone = asking.ask(drop);
         assert_eq!(gone, Err(Unanswered::Gone));
         assert!(!asking.is_open());
     }

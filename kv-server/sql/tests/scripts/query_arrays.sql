@@ -1,4 +1,6 @@
-SELECT '{{1,2},{3,NULL}}'::int[], ' { { "a b" , c } , {"",NULL} } '::text[], '[1:1][1:2]={{1,2}}'::int[], '{{}}'::int[];
+SELECT '{{1,2},{3,NULL}}'::int[], ' { { "a b" , c } , {"",NULL} } '::text[], '[1:1][1:2]={{1,2}}'::int[];
+-- only code
+SELECT '{{}}'::int[];
 -- only code
 SELECT '{{1,2},{3}}'::int[];
 -- only code

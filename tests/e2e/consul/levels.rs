@@ -39,7 +39,7 @@ impl StoreGate for Tells {
     }
 }
 
-/// The last member of a cluster, in its first or second run.
+/// The last member of a cluster, in some run, once it has met the others.
 pub(crate) fn member(cluster: &Cluster, boot: u64, level: u32) -> Transport {
     let client = cluster.client(0);
     let header = client.status().unwrap().header.unwrap();
@@ -72,15 +72,23 @@ pub(crate) fn member(cluster: &Cluster, boot: u64, level: u32) -> Transport {
     let listener = TcpListener::bind(("127.0.0.1", cluster.setups[2].peer_port)).unwrap();
     let links = Links::new(&members, QueueLimits::default());
     let failed = Box::new(|error: &str| panic!("{error}"));
-    Transport::start(vec![listener.into()], links, setup, failed).unwrap()
+    let transport = Transport::start(vec![listener.into()], links, setup, failed).unwrap();
+    // The others do not wait for a founder that they have never met.
+    until("hello", || {
+        transport.watcher().status().iter().all(|link| link.linked)
+    });
+    transport
 }
 
 #[test]
 fn datacenter_waits_for_a_member_of_an_older_version_which_is_named() {
     let flags = ["--heartbeat-interval", "50", "--election-timeout", "400"];
     let mut cluster = Cluster::new(binary(), 3, &flags);
-    for setup in &mut cluster.setups {
-        setup.flags.extend(served().1);
+    cluster.start_all_but(2);
+    member(&cluster, 1, 1).stop();
+    for at in [0, 1] {
+        cluster.kill(at);
+        cluster.setups[at].flags.extend(served().1);
     }
     cluster.start_all_but(2);
     let has_line = |part: &str| cluster.logs().iter().any(|log| log.contains(part));
@@ -88,13 +96,13 @@ fn datacenter_waits_for_a_member_of_an_older_version_which_is_named() {
     until("warning of a member that is down", || {
         has_line("has not been reachable since this member started")
     });
-    let older = member(&cluster, 1, 1);
+    let older = member(&cluster, 2, 1);
     until("warning of the older version", || {
         has_line("runs an older version: upgrade it")
     });
     assert!(levels().iter().all(|level| *level < Level::CONSUL));
     older.stop();
-    let newer = member(&cluster, 2, 2);
+    let newer = member(&cluster, 3, 2);
     // It is asked now, and cannot answer.
     until("new protocol version", || levels() == [Level::CONSUL; 2]);
     until("warning of the silent member", || {

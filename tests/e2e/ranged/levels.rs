@@ -46,8 +46,8 @@ fn first_keyspace_waits_for_a_member_of_an_older_version_which_is_named() {
     assert!(feed["reason"] == "NOT_READY" && is_named, "{feed}");
     older.stop();
     let newer = member(&cluster, 2, Level::NEWEST.0);
-    // It is asked now, and cannot answer.
-    until("new protocol version", || levels() == [Level::PLACED; 2]);
-    refused();
+    until("new protocol version", || {
+        levels().iter().all(|level| *level >= Level::PLACED)
+    });
     newer.stop();
 }

@@ -92,7 +92,15 @@ fn field(ty: Type, base: &Value, node: Node<'_>, cx: &Context) -> Result<Value> 
                 .first()
                 .is_some_and(|first| first.type_name() == "array")
             {
-                return Err(Error::unsupported("a multidimensional array"));
+                let rows = all.iter().map(|node| field(ty, &Value::Null, *node, cx));
+                return crate::shape::stack(&rows.collect::<Result<Vec<_>>>()?, false).map_err(
+                    |error| match error.code {
+                        code::ARRAY_SUBSCRIPT_ERROR => {
+                            Error::new(code::INVALID_TEXT_REPRESENTATION, "malformed JSON array")
+                        }
+                        _ => error,
+                    },
+                );
             }
             array::collect(
                 &mut all

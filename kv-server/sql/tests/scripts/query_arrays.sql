@@ -44,3 +44,13 @@ SELECT DISTINCT m, count(*) OVER () FROM grid;
 SELECT pg_get_constraintdef(oid) FROM pg_constraint WHERE conrelid = 'grid'::regclass AND contype = 'c';
 CREATE FUNCTION walk(a int[]) RETURNS text LANGUAGE plpgsql AS $$ DECLARE r int[]; x int; t text := ''; BEGIN a[1][2] := 9; FOREACH r SLICE 1 IN ARRAY a LOOP t := t || r::text; END LOOP; FOREACH x IN ARRAY a LOOP t := t || x; END LOOP; RETURN t || a[2][2]; END $$;
 SELECT walk('{{1,2},{3,4}}');
+SELECT * FROM jsonb_to_record('{"a":[[1,2],[3,4]]}') AS x (a int[]);
+CREATE TABLE cell (a int[] REFERENCES grid ON UPDATE CASCADE, u int[] UNIQUE DEFERRABLE);
+INSERT INTO cell VALUES ('{{1,2}}', '{{1},{2}}'), (NULL, '{{1},{3}}');
+UPDATE grid SET a[1][1] = 8 WHERE a = '{{1,2}}';
+DELETE FROM grid WHERE a = '{{0,9}}';
+SELECT * FROM cell ORDER BY u;
+CREATE DOMAIN two AS int[] CHECK (cardinality(VALUE) = 2);
+CREATE TABLE twos (a two);
+-- only code
+INSERT INTO twos SELECT ARRAY['{1,2}'::two::int[], '{1,2}'::two::int[]];

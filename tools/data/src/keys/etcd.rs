@@ -367,6 +367,16 @@ impl Store for Etcd {
             ..put(record)
         };
         let response = self.call(&|mut kv| self.runtime.block_on(kv.put(request.clone())));
+        if let (Err(status), Expiry::Seconds(_)) = (&response, expiry)
+            && !is_interruption(status)
+        {
+            // If this fails too, the lease still ends by itself.
+            let mut client = LeaseClient::new(self.caller());
+            drop(
+                self.runtime
+                    .block_on(client.lease_revoke(pb::LeaseRevokeRequest { id: lease })),
+            );
+        }
         response
             .map(drop)
             .map_err(|status| self.write_failed(&status))

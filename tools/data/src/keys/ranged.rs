@@ -45,6 +45,7 @@ pub(super) fn client(
 pub(super) fn failed(error: Error) -> Failure {
     let advice = match error.kind() {
         ErrorKind::History => "; keep more history with `flotilla ranges set --history`",
+        _ if error.to_string().ends_with("user name is empty") => "; log in with --user",
         _ => "",
     };
     Failure::Failed(format!("{error}{advice}"))

@@ -411,9 +411,18 @@ impl Binder<'_> {
             }
             None => self.unify("ARRAY", values)?,
         };
-        let (expr, ty) = match is_nested {
-            true => (self.apply(Op::Stack(false), operands), ty),
-            false => (self.apply(Op::Array, operands), array_of(ty, offset)?),
+        let (expr, ty, modifier) = match is_nested {
+            // A domain's constraints hold for each row, but not for the whole.
+            true => (
+                self.apply(Op::Stack(false), operands),
+                ty,
+                self.catalog.without_domain(ty, modifier),
+            ),
+            false => (
+                self.apply(Op::Array, operands),
+                array_of(ty, offset)?,
+                modifier,
+            ),
         };
         Ok(Typed {
             modifier,
@@ -581,7 +590,10 @@ impl Binder<'_> {
                 }
                 (Type::BOOL, NO_MODIFIER)
             }
-            (SubqueryKind::Array, [column]) if is_stacked => (column.ty, column.modifier),
+            (SubqueryKind::Array, [column]) if is_stacked => (
+                column.ty,
+                self.catalog.without_domain(column.ty, column.modifier),
+            ),
             (SubqueryKind::Array, [column]) => (array_of(column.ty, at)?, column.modifier),
             (_, [column]) => (column.ty, column.modifier),
             _ => {

@@ -101,6 +101,10 @@ pub(crate) fn read_values(mut input: &[u8]) -> Result<Vec<Value>> {
                 );
                 Value::Record(Arc::new(Record { shape, values }))
             }
+            // The mark of an array's dimensions is outside the range of `time`.
+            11 => Value::Time(i64::from_be_bytes(
+                content.try_into().map_err(|_| damaged())?,
+            )),
             _ => from_binary(
                 *TYPES.get(usize::from(tag) - 3).ok_or_else(damaged)?,
                 content,

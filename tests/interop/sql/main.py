@@ -66,7 +66,7 @@ def main() -> int:
         "faults": (3, lambda members: pgbench.check_cluster(members, size("rounds"), options.seed)),
         "histories": (3, lambda members: histories.check(members, work, size("transactions"), options.seed)),
     }
-    # These run only by name. Those from `libraries` on need `.ci/downloads DIRECTORY applications programs`.
+    # These run only by name. Those from `libraries` on need `.ci/downloads DIRECTORY applications programs tools`.
     named: dict[str, tuple[int, Callable[[list[Member]], str]]] = {
         "corpus": (1, lambda members: corpus.check(reference(), members[0])),
         "corpus-rewrites": (1, lambda members: corpus.check(reference(), members[0], varies_rewrites=True)),
@@ -78,6 +78,7 @@ def main() -> int:
         "upgrade": (0, lambda _: large.check_upgrade(work)),
         "libraries": (1, lambda members: catalogs.check_libraries(reference(), members[0])),
         "programs": (1, lambda members: programs.check(reference(), members[0])),
+        "tools": (1, lambda members: programs.check_tools(reference(), members[0])),
         "gitea": (3, lambda members: gitea.check(members, work, size("issues"))),
         "tasks": (1, lambda members: tasks.check(members[0], size("tasks"))),
         "sqlalchemy": (1, lambda members: suites.check(reference(), members[0], suites.sqlalchemy, 0.95)),

@@ -30,8 +30,8 @@ def run(server: Server, name: str, command: list[str | Path], home: Path) -> str
     (work / "node_modules").symlink_to(home / "node_modules")
     for script in APPLICATIONS.glob("*.cjs"):
         shutil.copy(script, work)
-    env = server.client_environment | {"PGDATABASE": name, "HOME": str(work), "REDGATE_DISABLE_TELEMETRY": "true"}
-    env["PATH"] = f"{program('psql').parent}:{home / name}/bin:{home}/debian/usr/bin:{home}/debian/usr/sbin:{env['PATH']}"
+    env = server.client_environment | {"PGDATABASE": name, "HOME": str(work), "REDGATE_DISABLE_TELEMETRY": "true", "DO_NOT_TRACK": "1"}
+    env["PATH"] = f"{program('psql').parent}:{home / name}/bin:{home}/node/bin:{home}/debian/usr/bin:{home}/debian/usr/sbin:{env['PATH']}"
     env["LD_LIBRARY_PATH"] += "".join(f":{path}" for path in home.glob("debian/usr/lib/*-linux-*"))
     printed = output(*command, env=env, cwd=work, timeout=5 * DEADLINE)
     return printed + output(program("pg_dump"), "--schema-only", "--restrict-key=k", env=env).partition("-- Dumped by")[2]
@@ -52,6 +52,23 @@ def through_wrapper(local: Server, remote: Server) -> str:
     )
 
 
+def service(name: str) -> list[str | Path]:
+    return [sys.executable, "-B", Path(__file__).with_name("services.py"), name, str(free_ports(1)[0])]
+
+
+def compare_all(reference: Server, subject: Server, home: Path, commands: dict[str, list[str | Path]]) -> str:
+    names = os.environ.get("PROGRAMS", "").split() or list(commands)
+    lines, failures = 0, []
+    for name in names:
+        try:
+            lines += compare([reference, subject], name, lambda server: run(server, name, commands[name], home))
+        except Failed as error:
+            failures.append(str(error))
+    if failures:
+        raise Failed("\n".join(failures))
+    return f"{', '.join(names)} print the same {lines} lines"
+
+
 def check(reference: Server, subject: Server) -> str:
     home, schema = downloaded("").parent / "programs", APPLICATIONS / "schema.sql"
     commands: dict[str, list[str | Path]] = {
@@ -63,16 +80,19 @@ def check(reference: Server, subject: Server) -> str:
         "sequelize": ["node", "with_sequelize.cjs"],
         "wagtail": [home / "wagtail/bin/python", APPLICATIONS / "with_wagtail.py"],
     }
-    for name in "synapse", "prefect", "airflow", "pooler", "exporter":
-        commands[name] = [sys.executable, "-B", Path(__file__).with_name("services.py"), name, str(free_ports(1)[0])]
-    commands = {name: commands[name] for name in os.environ.get("PROGRAMS", "").split() or commands}
-    lines, failures = 0, []
-    for name, command in commands.items():
-        try:
-            lines += compare([reference, subject], name, lambda server: run(server, name, command, home))
-        except Failed as error:
-            failures.append(str(error))
-    if failures:
-        raise Failed("\n".join(failures))
-    lines += compare([reference, subject], "postgres_fdw", lambda server: through_wrapper(reference, server))
-    return f"{', '.join(commands)} and postgres_fdw print the same {lines} lines"
+    commands |= {name: service(name) for name in ("synapse", "prefect", "airflow", "pooler", "exporter")}
+    summary = compare_all(reference, subject, home, commands)
+    compare([reference, subject], "postgres_fdw", lambda server: through_wrapper(reference, server))
+    return f"{summary}, and postgres_fdw agrees"
+
+
+def check_tools(reference: Server, subject: Server) -> str:
+    home = downloaded("").parent / "tools"
+    commands: dict[str, list[str | Path]] = {
+        "keycloak": service("keycloak"),
+        "prisma": ["node", "with_prisma.cjs"],
+        "graphile": ["node", "with_graphile.cjs"],
+        "dbt": ["python", APPLICATIONS / "with_dbt.py"],
+        "langgraph": ["python", APPLICATIONS / "with_langgraph.py"],
+    }
+    return compare_all(reference, subject, home, commands)

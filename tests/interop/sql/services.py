@@ -8,13 +8,14 @@ import os
 import re
 import subprocess
 import sys
+import urllib.parse
 import urllib.request
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
-from servers import Failed, output, wait_for
+from servers import DEADLINE, Failed, expect, output, wait_for
 
 NAME, PORT = sys.argv[1:]
 DATABASE = "postgres@127.0.0.1:{PGPORT}/{PGDATABASE}".format_map(os.environ)
@@ -34,9 +35,13 @@ with DAG("sums"): total(double.expand(n=[1, 2, 3]))
 """
 
 
-def request(path: str, body: object = None) -> str:
-    data = None if body is None else json.dumps(body).encode()
-    with urllib.request.urlopen(urllib.request.Request(f"http://127.0.0.1:{PORT}{path}", data, {"Content-Type": "application/json"})) as response:
+def request(path: str, body: object = None, method: str | None = None, token: str = "") -> str:
+    """Sends a string as a form, and any other body as JSON."""
+    data = None if body is None else (body if isinstance(body, str) else json.dumps(body)).encode()
+    headers = {} if isinstance(body, str) else {"Content-Type": "application/json"}
+    if token:
+        headers["Authorization"] = f"Bearer {token}"
+    with urllib.request.urlopen(urllib.request.Request(f"http://127.0.0.1:{PORT}{path}", data, headers, method=method)) as response:
         return str(response.read().decode())
 
 
@@ -48,13 +53,17 @@ def serving(command: str, probe: Callable[[], object], known: str | None = None)
         try:
             wait_for(f"{NAME} starts", lambda: process.poll() is not None or probe())
             yield
-            logged = re.findall(r".*(?:psycopg2\.errors|asyncpg\.exceptions|pq: ).*", log.read_text())
+            logged = re.findall(r".*(?:psycopg2\.errors|asyncpg\.exceptions|PSQLException|pq: ).*", log.read_text())
             if errors := [line for line in logged if not (known and known in line)]:
                 raise Failed("\n".join(sorted(set(errors))))
         except Exception:
             print(log.read_text()[-3000:])
             raise
         finally:
+            # Keycloak's script passes this signal on; SIGKILL would leave its server running.
+            process.terminate()
+            with suppress(subprocess.TimeoutExpired):
+                process.wait(DEADLINE)
             process.kill()
 
 
@@ -119,6 +128,34 @@ def airflow() -> None:
     print(output("psql", "-Xc", "SELECT task_id, state, value FROM task_instance JOIN xcom USING (task_id, map_index) ORDER BY 1, 3"))
 
 
+def keycloak() -> None:
+    """The second start has empty caches, so it reads the realm, the user and the session from the database."""
+    os.environ.update(KC_BOOTSTRAP_ADMIN_USERNAME="admin", KC_BOOTSTRAP_ADMIN_PASSWORD="p", JAVA_OPTS_APPEND="-XX:TieredStopAtLevel=1")
+    os.environ.update(KC_DB_URL="jdbc:postgresql://127.0.0.1:{PGPORT}/{PGDATABASE}".format_map(os.environ), KC_DB_USERNAME="postgres")
+    start = f"kc.sh start --optimized --cache=local --hostname-strict=false --http-enabled=true --http-host=127.0.0.1 --http-port={PORT}"
+
+    def log_in(realm: str, grant_type: str = "password", **fields: str) -> Any:
+        form = urllib.parse.urlencode({"client_id": "admin-cli", "grant_type": grant_type} | fields)
+        return json.loads(request(f"/realms/{realm}/protocol/openid-connect/token", form))
+
+    def admin(path: str, body: object = None, method: str | None = None) -> Any:
+        token = log_in("master", username="admin", password="p")["access_token"]
+        return json.loads(request(f"/admin/realms{path}", body, method, token) or "null")
+
+    with serving(start, lambda: log_in("master", username="admin", password="p")):
+        admin("", {"realm": "harbour", "enabled": True, "eventsEnabled": True, "groups": [{"name": "crew"}]})
+        ada = {"username": "ada", "firstName": "Ada", "lastName": "King", "email": "ada@example.org", "enabled": True, "groups": ["crew"]}
+        admin("/harbour/users", ada | {"credentials": [{"type": "password", "value": "secret"}]})
+        session = log_in("harbour", username="ada", password="secret")
+    with serving(start, lambda: request("/realms/harbour")):
+        expect("the session", log_in("harbour", "refresh_token", refresh_token=session["refresh_token"])["session_state"], session["session_state"])
+        (user,) = admin("/harbour/users?search=kin")
+        expect("the groups", [group["name"] for group in admin(f"/harbour/users/{user['id']}/groups")], ["crew"])
+        expect("the events", [event["userId"] for event in admin("/harbour/events?type=LOGIN")], [user["id"]])
+        admin("/harbour", method="DELETE")
+        expect("the realms", [realm["realm"] for realm in admin("")], ["master"])
+
+
 def pgbouncer() -> None:
     databases = "[databases]\n* = host=127.0.0.1 port={PGPORT} user=postgres\n".format_map(os.environ)
     settings = f"listen_addr=127.0.0.1 listen_port={PORT} unix_socket_dir= auth_type=any pool_mode=transaction default_pool_size=2"
@@ -140,4 +177,4 @@ def exporter() -> None:
 
 
 if __name__ == "__main__":
-    {"synapse": synapse, "prefect": prefect, "airflow": airflow, "pooler": pgbouncer, "exporter": exporter}[NAME]()
+    {"synapse": synapse, "prefect": prefect, "airflow": airflow, "keycloak": keycloak, "pooler": pgbouncer, "exporter": exporter}[NAME]()

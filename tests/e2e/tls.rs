@@ -111,6 +111,22 @@ fn clients_are_let_in_with_a_certificate_that_the_authority_signed() {
 
     let known = trusting(&authority, Some(&client));
     well(&put(url, &known));
+    let by_variables = |files: [&Path; 3]| {
+        let names = ["FLOTILLA_CACERT", "FLOTILLA_CERT", "FLOTILLA_KEY"];
+        let mut command = Command::new(binary());
+        command.args(["put", "a", "b", "--endpoints", url]);
+        command.envs(names.into_iter().zip(files)).output().unwrap()
+    };
+    well(&by_variables([
+        &authority.file(),
+        &client.cert,
+        &client.key,
+    ]));
+    // An empty variable is unset.
+    fails(
+        &by_variables([Path::new(""); 3]),
+        "name the server's CA certificate",
+    );
     let status = flotilla(&["status", "--json", "--endpoints", url], &known);
     well(&status);
     // From the page of metrics, which is plain HTTP over TLS.

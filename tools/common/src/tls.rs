@@ -8,17 +8,24 @@ use multiraft::tls::{ClientTls, ClientTlsOptions, KeyPairFiles, ShownCertificate
 use crate::failure::Failure;
 use crate::user::VARIABLES;
 
+/// An empty variable counts as unset, as `FLOTILLA_ENDPOINTS` does.
+fn unless_empty(name: &'static str) -> Option<&'static str> {
+    std::env::var_os(name)
+        .is_none_or(|value| !value.is_empty())
+        .then_some(name)
+}
+
 /// What protects a call to an https endpoint.
 #[derive(Args, Clone, Debug, Default)]
 pub struct TlsArgs {
     /// CA certificates (PEM) for verifying https endpoints [default: the system's CAs]
-    #[arg(long, value_name = "FILE", hide_env_values = true, env = VARIABLES[3])]
+    #[arg(long, value_name = "FILE", hide_env_values = true, env = unless_empty(VARIABLES[3]))]
     pub cacert: Option<PathBuf>,
     /// Client certificate (PEM)
-    #[arg(long, value_name = "FILE", hide_env_values = true, env = VARIABLES[4], requires = "key")]
+    #[arg(long, value_name = "FILE", hide_env_values = true, env = unless_empty(VARIABLES[4]), requires = "key")]
     pub cert: Option<PathBuf>,
     /// Private key for --cert (PEM)
-    #[arg(long, value_name = "FILE", hide_env_values = true, env = VARIABLES[5], requires = "cert")]
+    #[arg(long, value_name = "FILE", hide_env_values = true, env = unless_empty(VARIABLES[5]), requires = "cert")]
     pub key: Option<PathBuf>,
     /// Do not verify the server's certificate. An attacker on the network can then read and change all traffic
     #[arg(long, conflicts_with = "cacert")]

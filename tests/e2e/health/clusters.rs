@@ -40,7 +40,7 @@ fn other_settings_and_another_address_are_told_of() {
     let (_dir, mut cluster, mut watched) =
         cluster(|cluster| cluster.setups[1].flags.push(retention));
     let told = watched.begins("settings-differ", Watched::sample);
-    let what = "the retention of history is unlimited on m0, and 60 minutes on m1";
+    let what = "the retention of history is unlimited on m0, and 1 h on m1";
     assert!(
         told.alerts.iter().any(|alert| alert.what == what),
         "{:?}",

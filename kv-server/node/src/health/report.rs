@@ -1,13 +1,11 @@
 //! How a member is, as it tells the others once a second: at most 1 KiB, mostly less than 100 bytes. It goes with the beats that go
 //! there anyway, wakes no group and is not durable. Fields are added, never renumbered: members of two versions talk to each other.
 
-use std::time::Duration;
-
 use flotilla_keyspace::mvcc::Retention;
 use flotilla_keyspace::upkeep::AutoCompaction;
 use prost::Message;
 
-use super::sentences::{bytes, spell};
+use super::sentences::count;
 use crate::startup::config::NodeConfig;
 
 /// The longest report; a test compares it with the transport's bound.
@@ -100,13 +98,14 @@ impl Settings {
         settings
     }
 
-    /// The name and the value of each setting, for people.
+    /// The name and the exact value of each setting, for people.
     pub(super) fn named(self) -> [(&'static str, String); 3] {
         let retention = match (self.keep_ms, self.keep_revisions, self.keep_bytes) {
             (0, 0, 0) => "unlimited".to_owned(),
-            (0, 0, size) => bytes(size),
-            (0, count, _) => format!("{count} revisions"),
-            (ms, ..) => spell(Duration::from_millis(ms)),
+            (0, 0, size) => format!("{} bytes", count(size)),
+            (0, revisions, _) => format!("{revisions} revisions"),
+            (ms, ..) if ms % 3_600_000 == 0 => format!("{} h", ms / 3_600_000),
+            (ms, ..) => format!("{} s", ms as f64 / 1e3),
         };
         [
             ("heartbeat interval", format!("{} ms", self.heartbeat_ms)),

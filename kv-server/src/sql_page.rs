@@ -12,9 +12,11 @@ use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use flotilla_postgres::Server;
-use flotilla_sql::store::Pending;
+use flotilla_sql::store::{DatabaseId, Pending};
 use flotilla_sql::types::{self, Context, Error};
 use flotilla_sql::{Access, Client, Column, Engine, Notice, Startup};
 use serde_json::{Map, Value, json};
@@ -90,13 +92,10 @@ async fn databases(engine: &Engine) -> Result<Value, Status> {
     let names = timeout_at(deadline, engine.store().databases()).await;
     let names = names.map_err(|_| Status::unavailable(LATE))?;
     let mut all = Vec::new();
-    for (name, _) in names.map_err(|error| Status::unavailable(error.to_string()))? {
-        all.push(match timeout_at(deadline, ranges(engine, &name)).await {
-            Ok(Ok(mut rows)) => {
-                let more = rows.len() > ROWS_MAX;
-                rows.truncate(ROWS_MAX);
-                json!({ "name": name, "ranges": rows, "more": more })
-            }
+    for (name, id) in names.map_err(|error| Status::unavailable(error.to_string()))? {
+        let described = timeout_at(deadline, database(engine, &name, id)).await;
+        all.push(match described {
+            Ok(Ok(described)) => described,
             Ok(Err(error)) => json!({ "name": name, "error": error.message }),
             Err(_) => json!({ "name": name, "error": LATE }),
         });
@@ -104,26 +103,47 @@ async fn databases(engine: &Engine) -> Result<Value, Status> {
     Ok(json!({ "databases": all }))
 }
 
-/// The ranges of a database's tables. One row more than [`ROWS_MAX`] shows that the list is incomplete.
-async fn ranges(engine: &Engine, database: &str) -> types::Result<Vec<Value>> {
+/// The ranges of a database's tables, and the text of each range's first key, by that key in base64.
+async fn database(engine: &Engine, name: &str, id: DatabaseId) -> types::Result<Value> {
+    // One row more than `ROWS_MAX` shows that the list is incomplete.
     let limit = ROWS_MAX + 1;
-    let query = format!(
-        "SELECT t.nspname AS schema, t.relname AS table, r.*
-         FROM (SELECT c.oid, nspname, relname FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
+    let tables = format!(
+        "SELECT t.nspname AS schema, t.relname AS table, t.rows, t.columns, t.key, r.*
+         FROM (SELECT c.oid, nspname, relname, nullif(reltuples, -1)::int8 AS rows,
+                   (SELECT string_agg(attname || ' ' || format_type(atttypid, atttypmod), ', ' ORDER BY attnum) FROM pg_attribute
+                    WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped) AS columns,
+                   (SELECT string_agg(pg_get_indexdef(indexrelid, k, true), ', ' ORDER BY k) FROM pg_index, generate_series(1, indnkeyatts) k
+                    WHERE indrelid = c.oid AND indisprimary) AS key
+               FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
                WHERE relkind IN ('r', 'm') AND relpersistence <> 't' AND nspname NOT IN ('pg_catalog', 'information_schema')
                ORDER BY nspname, relname LIMIT {limit}) t, LATERAL flotilla_ranges(t.oid) r
          LIMIT {limit}"
     );
+    let starts = engine.store().ranges(id).await;
+    let starts = starts.map_err(|error| Error::internal(error.to_string()))?;
+    let starts = Vec::from_iter(starts.iter().map(|range| STANDARD.encode(&range.start)));
+    let bounds = format!(
+        "SELECT key, flotilla_key(decode(key, 'base64')) AS text FROM unnest(string_to_array('{}', ' ')) key",
+        starts.join(" ")
+    );
     let startup = Startup {
         user: "root",
-        database,
+        database: name,
         process_id: 0,
         access: Access::Read,
         settings: &[],
     };
-    let (mut session, mut rows) = (engine.connect(startup).await?, Rows::default());
-    session.simple(&query, &mut rows).await?;
-    Ok(rows.0)
+    let mut session = engine.connect(startup).await?;
+    let (mut ranges, mut keys) = (Rows::default(), Rows::default());
+    session.simple(&tables, &mut ranges).await?;
+    session.simple(&bounds, &mut keys).await?;
+    let more = ranges.0.len() > ROWS_MAX;
+    ranges.0.truncate(ROWS_MAX);
+    let texts = keys
+        .0
+        .iter()
+        .filter_map(|row| Some((row["key"].as_str()?, row.get("text")?.clone())));
+    Ok(json!({ "name": name, "ranges": ranges.0, "more": more, "bounds": Value::from_iter(texts) }))
 }
 
 /// Collects rows as objects of texts, without their nulls.

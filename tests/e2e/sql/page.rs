@@ -6,6 +6,7 @@ use super::alone;
 use super::client::{Client, bind, execute, parse, sync};
 use super::users::{add_user, require_root};
 use crate::gateway::http::ask_at;
+use crate::ranged::fleet::flotilla;
 
 const TABLES: &str = "/v1/sql/tables";
 const STATEMENTS: &str = "/v1/sql/statements";
@@ -34,6 +35,9 @@ fn page_creates_no_database_and_lists_tables_with_their_ranges() {
         Value::from_iter(ranges),
         json!([["t", null, "1000"], ["t", "1000", null]])
     );
+    assert_eq!(database["ranges"][0]["columns"], "id integer");
+    flotilla("ranges list --endpoint", url).with(0, "from t (1000) to the end");
+    flotilla("ranges split sql:postgres zz --endpoint", url).with(0, "sql:postgres: range");
 }
 
 #[test]

@@ -14,12 +14,14 @@ export const PARTS = {
     await tabTo(page, "Measure sizes");
     await page.keyboard.press("Enter");
     await page.getByRole("cell", { name: "0 bytes" }).nth(2).waitFor();
+    await page.getByRole("region", { name: "Ranges of sql:postgres" }).getByRole("row", { name: /boats \(1000\) the end/ }).waitFor();
     await tabTo(page, "Next 32");
     await page.keyboard.press("Enter");
     await page.getByRole("region", { name: "Ranges of users" }).getByRole("row", { name: /^\d+ – f8e3 the end db-1/ }).waitFor();
   },
   sql: async (page) => {
-    await page.getByRole("row", { name: /^public.boats \d+ 1000 the end db-1 db-1$/ }).waitFor();
+    await page.getByRole("row", { name: /^public.boats \d+ id = 1000 the end db-1 db-1$/ }).waitFor();
+    await page.getByRole("cell", { name: "id integer" }).waitFor();
     await page.getByRole("cell", { name: "SELECT pg_sleep(?), ?" }).waitFor();
   },
   keys: async (page) => {

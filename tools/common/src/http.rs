@@ -27,14 +27,26 @@ pub fn connect<'a>(
 
 /// Fetches a page of a server; none after any failure.
 pub async fn page(url: &str, path: &str, tls: Option<&ClientTls>) -> Option<String> {
+    page_as(url, path, tls, None).await
+}
+
+/// The same with a user's token.
+pub async fn page_as(
+    url: &str,
+    path: &str,
+    tls: Option<&ClientTls>,
+    token: Option<&[u8]>,
+) -> Option<String> {
     /// A page of metrics is some tens of kilobytes.
     const PAGE_BYTES_MAX: usize = 4 << 20;
     let uri = format!("{url}{path}").parse().ok()?;
     let mut sender = connect(&uri, tls).await.ok()?;
-    let request = hyper::Request::get(path)
-        .header(hyper::header::HOST, uri.authority()?.as_str())
-        .body(Full::default())
-        .ok()?;
+    let mut request =
+        hyper::Request::get(path).header(hyper::header::HOST, uri.authority()?.as_str());
+    if let Some(token) = token {
+        request = request.header(hyper::header::AUTHORIZATION, token);
+    }
+    let request = request.body(Full::default()).ok()?;
     let page = sender.send_request(request).await.ok()?;
     let body = http_body_util::Limited::new(page.into_body(), PAGE_BYTES_MAX);
     let page = http_body_util::BodyExt::collect(body)

@@ -358,7 +358,10 @@ fn run_command(command: &RangesCommand) -> Result<(), Failure> {
     };
     print(&match server.json {
         true => line::keyspaces_as_json(&answer),
-        false => line::keyspaces(&answer, &server.names()?),
+        false => {
+            let databases = server.connected_to_admin(async |_, mut admin| admin.databases().await);
+            admin::shown(server, &answer, &databases.unwrap_or_default())?
+        }
     })
 }
 

@@ -162,7 +162,7 @@ pub(crate) fn ranged_label(name: &str) -> String {
 }
 
 /// A label for people, who know a database as `sql:NAME`.
-fn shown(label: &str) -> String {
+pub(crate) fn shown(label: &str) -> String {
     (label.strip_suffix(SQL)).map_or_else(|| label.to_owned(), |name| format!("sql:{name}"))
 }
 

@@ -324,6 +324,9 @@ impl Cluster for NodeView {
         let mut labels = events.backups.labels(&self.state.members);
         labels.retain(|label| Some(label) != own.as_ref());
         labels
+            .iter()
+            .map(|label| crate::health::backups::shown(label))
+            .collect()
     }
 
     fn check_space(&self, bytes: usize) -> Result<(), Error> {

@@ -15,7 +15,7 @@ use super::locks::LockName;
 use super::privileges::Securable;
 use super::shared::store_error;
 use crate::schema::keys::PREFIX_BYTES;
-use crate::schema::{Privileges, Sequence, Table, wrong_kind};
+use crate::schema::{Index, Privileges, Sequence, Space, wrong_kind};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SessionFunction {
@@ -421,7 +421,11 @@ impl Context {
                 continue;
             }
             let start = Some(range.start).filter(|start| *start > span.start);
-            let bound = |key: Option<&[u8]>| key.map_or(Value::Null, |key| self.bound(&table, key));
+            let bound = |key: Option<&[u8]>| {
+                key.map_or(Value::Null, |key| {
+                    Value::text(&self.bound(table.primary_key.as_ref(), key))
+                })
+            };
             let replicas: Vec<_> = range.replicas.iter().map(|id| format!("{id:x}")).collect();
             rows.push(vec![
                 Value::Int(range.id.cast_signed()),
@@ -437,20 +441,16 @@ impl Context {
         Ok(rows)
     }
 
-    /// A key within a table's storage, as values of its primary key as far as it has them, and the rest in hexadecimal.
-    fn bound(&self, table: &Table, key: &[u8]) -> Value {
+    /// A key of a table or an index, as its values as far as it has them, and the rest in hexadecimal.
+    fn bound(&self, index: Option<&Index>, key: &[u8]) -> String {
         let (mut rest, mut texts) = (key.get(PREFIX_BYTES..).unwrap_or_default(), Vec::new());
-        if table
-            .primary_key
-            .as_ref()
-            .is_some_and(|index| index.buckets().is_some())
-        {
+        if index.is_some_and(|index| index.buckets().is_some()) {
             texts.extend(
                 rest.split_off_first()
                     .map(|bucket| format!("bucket {bucket}")),
             );
         }
-        for part in table.primary_key.iter().flat_map(|index| &index.parts) {
+        for part in index.iter().flat_map(|index| &index.parts) {
             let mut after = rest;
             let Ok(value) = key::read(part.ty, part.order, &mut after) else {
                 break;
@@ -461,6 +461,22 @@ impl Context {
         if !rest.is_empty() {
             texts.push(to_text(Type::BYTEA, &Value::bytes(rest), &self.types));
         }
-        Value::text(&texts.join(", "))
+        texts.join(", ")
+    }
+
+    /// `flotilla_key`: the table or index of a key, and its values. `None` for a key of no relation.
+    pub(crate) fn describe_key(&self, key: &[u8]) -> Option<String> {
+        let storage = u32::from_be_bytes(*key.first_chunk()?);
+        let table = self.catalog().table_by_storage(storage)?;
+        let index = table.all_indexes().find(|index| index.storage == storage);
+        let name = match index {
+            Some(index) if storage != table.storage => &index.name,
+            _ => &table.name,
+        };
+        let name = self.catalog().shown(Space::Relations, table.schema, name);
+        Some(match self.bound(index, key) {
+            values if values.is_empty() => format!("the start of {name}"),
+            values => format!("{name} ({values})"),
+        })
     }
 }

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use flotilla_cli_common::connect::Connection;
 use flotilla_client::Client;
 use kv_server::pb_ranged as pb;
@@ -232,7 +234,10 @@ pub(super) fn list(server: &ServerArgs, keyspace: String, with_sizes: bool) -> R
     })?;
     print(&match server.json {
         true => listing.json(),
-        false => listing.text(&server.names()?),
+        false => listing.text(
+            &shown(server, &listing.listed, &listing.databases)?,
+            &server.names()?,
+        ),
     })
 }
 
@@ -249,12 +254,37 @@ fn name_of(keyspace: &pb::RangedKeyspace, databases: &[pb::Database]) -> String 
     }
 }
 
-fn named(listed: &pb::RangesResponse, databases: &[pb::Database]) -> pb::RangesResponse {
-    let mut listed = listed.clone();
+/// The ranges as text. A database has its name, and the rows at which its ranges start.
+pub(super) fn shown(
+    server: &ServerArgs,
+    listed: &pb::RangesResponse,
+    databases: &[pb::Database],
+) -> Result<String, Failure> {
+    let (mut listed, mut tables) = (listed.clone(), None);
     for keyspace in &mut listed.keyspaces {
+        let Some(database) = databases.iter().find(|one| one.keyspace == keyspace.name) else {
+            continue;
+        };
         keyspace.name = name_of(keyspace, databases);
+        let tables: &Value = match &tables {
+            Some(known) => known,
+            None => tables.insert(server.tables()?),
+        };
+        let mut all = tables["databases"].as_array().into_iter().flatten();
+        let bounds = all
+            .find(|one| one["name"] == *database.name)
+            .map(|one| &one["bounds"]);
+        for key in keyspace
+            .ranges
+            .iter_mut()
+            .flat_map(|range| [&mut range.start, &mut range.end])
+        {
+            if let Some(text) = bounds.and_then(|bounds| bounds[STANDARD.encode(&key)].as_str()) {
+                *key = text.to_owned().into();
+            }
+        }
     }
-    listed
+    Ok(line::keyspaces(&listed, &server.names()?))
 }
 
 fn quota_of<'a>(
@@ -321,7 +351,7 @@ impl Listing {
         })
     }
 
-    fn text(&self, names: &Names) -> String {
+    fn text(&self, lines: &str, names: &Names) -> String {
         // The first lines are those of the ranges, in their order.
         let mut sizes = ranges(&self.listed).map(|range| self.sizes.get(&range));
         let with_size = |line: &str| match sizes.next().flatten() {
@@ -333,7 +363,7 @@ impl Listing {
         let zone = |one: &pb::MemberZone| {
             format!("{} is in the zone {}\n", names.label(one.member), one.zone)
         };
-        line::keyspaces(&named(&self.listed, &self.databases), names)
+        lines
             .lines()
             .map(with_size)
             .chain(closed)

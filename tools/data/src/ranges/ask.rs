@@ -6,9 +6,11 @@ use std::time::Duration;
 
 use clap::Args;
 use flotilla_cli_common::connect::{ConnectArgs, Connection, runtime};
-use flotilla_cli_common::members;
+use flotilla_cli_common::{http, members};
 use flotilla_client::{Client, Error, ErrorKind, Options};
 use kv_server::pb_ranged as pb;
+use multiraft::tls::ClientTls;
+use serde_json::Value;
 use tokio::runtime::Runtime;
 
 use super::admin::Admin;
@@ -39,6 +41,7 @@ pub(super) struct ServerArgs {
 /// The one connection of a command, so that all its requests reach the same member after one login.
 struct Session {
     connection: Connection,
+    tls: Option<ClientTls>,
     runtime: Runtime,
 }
 
@@ -63,6 +66,7 @@ impl ServerArgs {
         let connection = runtime.block_on(connector.connect())?;
         Ok(self.session.get_or_init(|| Session {
             connection,
+            tls: connector.tls,
             runtime,
         }))
     }
@@ -72,6 +76,25 @@ impl ServerArgs {
         let session = self.session()?;
         let listed = members::list(&session.connection);
         Ok(Names(session.runtime.block_on(listed)))
+    }
+
+    /// The SQL databases as the web page gets them. Null if the member does not serve the page, or the user is not root.
+    pub(super) fn tables(&self) -> Result<Value, Failure> {
+        let Session {
+            connection,
+            tls,
+            runtime,
+        } = self.session()?;
+        let page = http::page_as(
+            &connection.url,
+            "/v1/sql/tables",
+            tls.as_ref(),
+            connection.token.text(),
+        );
+        let page = runtime.block_on(async {
+            tokio::time::timeout(Duration::from_secs(self.timeout), page).await
+        });
+        Ok(serde_json::from_str(&page.ok().flatten().unwrap_or_default()).unwrap_or_default())
     }
 
     /// As [`Self::names`], to look up arguments. One that is not an id and cannot be looked up is a usage error, even without a server.
@@ -128,6 +151,7 @@ impl ServerArgs {
         let Session {
             connection,
             runtime,
+            ..
         } = self.session()?;
         let timeout = Duration::from_secs(self.timeout);
         let options = Options {

@@ -222,6 +222,12 @@ static FUNCTIONS: &[CatalogFunction] = &[
             .map(|sequence| catalog.qualified(sequence.schema, &sequence.name))
             .cell())
     }),
+    function("flotilla_key", &[&[Type::BYTEA]], TEXT, |c| {
+        Ok(c.values[0]
+            .as_bytes()
+            .and_then(|key| c.cx.describe_key(key))
+            .cell())
+    }),
     function("row_security_active", &[&[OID], &[TEXT]], BOOL, |c| {
         let catalog = c.cx.catalog();
         Ok(catalog.hides_rows(&catalog.actor, c.relation()?).cell())

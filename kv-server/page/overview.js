@@ -94,7 +94,7 @@ const LEAST = 60;
 /** @param {number} seconds */
 function words(seconds) {
   const [count, unit] = seconds <= 5_400 ? [Math.ceil(seconds / 60), "minute"] : [Math.ceil(seconds / 3600), "hour"];
-  return count === 1 ? unit : `${count} ${unit}s`;
+  return `${count} ${unit}s`;
 }
 
 /** Changes of the leader, and how long there was none. @param {Cluster} of */
@@ -137,7 +137,7 @@ function Plots({ of }) {
     ].filter(({ series }) => series.length > 0).map((plot) => ({ ...plot, times, span }));
   }, [end, at]);
   const spans = SPANS.map(([name], index) => html`<button class="link" aria-pressed=${index === at} onClick=${() => choose(index)}>${name}</button>`);
-  return html`<${Panel} title=${`The last ${words(span)}`} note="all reachable members" more=${html`<span class="spans">${spans}</span>`}>
+  return html`<${Panel} title=${`The last ${words(step * most)}`} note=${span < step * most ? "since this server started" : "all reachable members"} more=${html`<span class="spans">${spans}</span>`}>
     <div class="plots">${plots.map((plot) => html`<${Plot} key=${plot.title} ...${plot} />`)}</div><//>`;
 }
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use serde_json::{Value, json};
 
 use super::json::{seconds, short};
-use crate::node::health::Health;
+use crate::node::health::{Health, Role};
 
 const SECONDS: usize = 900;
 const MINUTES: usize = 1_440;
@@ -34,7 +34,9 @@ impl Point {
         let members = health.members.iter().map(|member| {
             let behind = member.behind.map_or(f32::NAN, |behind| behind as f32);
             let id = format!("{:x}", member.id.0);
-            (id, [millis(member.sync_p99), behind])
+            // The last report of an unreachable member says nothing about this moment.
+            let sync_p99 = member.sync_p99.filter(|_| member.role != Role::Silent);
+            (id, [millis(sync_p99), behind])
         });
         Self {
             end: seconds(health.as_of) as u64,

@@ -26,7 +26,7 @@ export FLOTILLA_NO_SKIP=1
 # The variable CARGO_INCREMENTAL overrides all profiles, and would change the release build's code.
 if [ -n "${CARGO_PROFILE_DEV_INCREMENTAL:-}" ]; then unset CARGO_INCREMENTAL; else export CARGO_INCREMENTAL=0; fi
 export DOWNLOADS=${DOWNLOADS:-$cache/downloads-$({
-    cat .ci/downloads tests/interop/{consul/node,etcd-3.6}/*.* && grep '^rust-version' Cargo.toml && python3 --version
+    cat .ci/downloads tests/interop/{consul/node,etcd-3.?}/*.* && grep '^rust-version' Cargo.toml && python3 --version
 } | digest)}
 
 fail() {

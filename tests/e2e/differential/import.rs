@@ -1,5 +1,5 @@
 //! The import from etcd: a server that is restored from etcd's files gives etcd's own answers. `tests/interop/import` runs this with
-//! etcd 3.4, 3.5 and 3.6.
+//! etcd 3.4 to 3.7.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -12,9 +12,13 @@
 //! - the id of a watcher that a compaction cancelled: etcd keeps it until the stream ends;
 //! - whether progress is told without any watcher: 3.5.1 does, 3.6 does not.
 
+use std::process::Command;
+use std::sync::LazyLock;
+
 use bytes::Bytes;
 use kv_server::pb::etcdserverpb as pb;
 use pb::request_op::Request;
+use pb::response_op::Response;
 use tonic::Code;
 
 use super::calls::{Answer, Call};
@@ -36,7 +40,65 @@ pub(crate) fn reason(call: &Call, etcd: &Answer, ours: &Answer) -> Option<&'stat
                 "a new member's id follows from the second: added again within it, its id exists, later its URL does",
             )
         }
+        _ if *IS_3_7 => of_3_7(call, etcd, ours).or_else(|| by_users(call, etcd, ours)),
         _ => by_users(call, etcd, ours),
+    }
+}
+
+static IS_3_7: LazyLock<bool> = LazyLock::new(|| {
+    let version = Command::new(std::env::var("FLOTILLA_ETCD").unwrap())
+        .arg("--version")
+        .output();
+    version.unwrap().stdout.starts_with(b"etcd Version: 3.7")
+});
+
+/// Differences where Flotilla responds as etcd 3.5 and 3.6 do.
+fn of_3_7(call: &Call, etcd: &Answer, ours: &Answer) -> Option<&'static str> {
+    let checks = [
+        "lease not found",
+        "key not found",
+        "future revision",
+        "has been compacted",
+    ];
+    let is_check = |text: &str| checks.iter().any(|check| text.ends_with(check));
+    let mut ours = ours.clone();
+    match (etcd, &mut ours) {
+        (Answer::Refused(_, theirs), Answer::Refused(_, text))
+            if matches!(call, Call::Txn(_)) && is_check(theirs) && is_check(text) =>
+        {
+            return Some("3.7 finds the faults of a transaction in another order");
+        }
+        (Answer::AuthStatus(_), Answer::Refused(..)) => {
+            return Some("3.7 tells everybody whether authentication is enabled");
+        }
+        (Answer::Range(theirs), Answer::Range(range)) => forget_leases(theirs, range),
+        (Answer::Txn(theirs), Answer::Txn(txn)) => forget_leases_in(theirs, txn),
+        _ => {}
+    }
+    (*etcd == ours).then_some("3.7 leaves out the leases of a range with keys_only")
+}
+
+fn forget_leases(theirs: &pb::RangeResponse, ours: &mut pb::RangeResponse) {
+    if theirs
+        .kvs
+        .iter()
+        .all(|kv| kv.value.is_empty() && kv.lease == 0)
+    {
+        ours.kvs.iter_mut().for_each(|kv| kv.lease = 0);
+    }
+}
+
+fn forget_leases_in(theirs: &pb::TxnResponse, ours: &mut pb::TxnResponse) {
+    for (theirs, ours) in theirs.responses.iter().zip(&mut ours.responses) {
+        match (&theirs.response, &mut ours.response) {
+            (Some(Response::ResponseRange(theirs)), Some(Response::ResponseRange(ours))) => {
+                forget_leases(theirs, ours)
+            }
+            (Some(Response::ResponseTxn(theirs)), Some(Response::ResponseTxn(ours))) => {
+                forget_leases_in(theirs, ours)
+            }
+            _ => {}
+        }
     }
 }
 

@@ -1,4 +1,4 @@
-//! The same random requests to etcd 3.5.1 and to this server: every answer and every event of a watch must be the same.
+//! The same random requests to etcd 3.5.1 or 3.7 and to this server: every answer and every event of a watch must be the same.
 //!
 //! `FLOTILLA_ETCD` names an etcd; without it the test says that it is skipped. `tests/interop/differential` downloads one.
 //! `FLOTILLA_DIFF_REQUESTS` overrides the tier's number of requests. `FLOTILLA_DIFF_SEED` or `FLOTILLA_SEED` replaces the seed, which

@@ -49,7 +49,7 @@ enum What {
     Status(backup::StatusArgs),
     /// Restore a backup file from `snapshot save` or from etcd as a member of a new cluster
     ///
-    /// The file may be a snapshot of etcd 3.4 to 3.6, or member/snap/db in the data directory of a cleanly stopped etcd. The import keeps
+    /// The file may be a snapshot of etcd 3.4 to 3.7, or member/snap/db in the data directory of a cleanly stopped etcd. The import keeps
     /// keys, history, revisions, leases, users and roles.
     Restore(backup::RestoreArgs),
 }

@@ -1,4 +1,4 @@
-//! Decodes etcd's buckets, which have the same layout in etcd 3.4 to 3.6.
+//! Decodes etcd's buckets, which have the same layout in etcd 3.4 to 3.7.
 //!
 //! | bucket | key | value |
 //! |---|---|---|
@@ -343,9 +343,9 @@ fn cluster(item: &Item, report: &mut Report) -> io::Result<()> {
     let (Some(Some(major)), Some(Some(minor))) = (numbers.next(), numbers.next()) else {
         return Err(item.not("a version"));
     };
-    if (major, minor) > (3, 6) {
+    if (major, minor) > (3, 7) {
         let text = format!(
-            "the file is from etcd {major}.{minor}, and the import knows the format only up to 3.6"
+            "the file is from etcd {major}.{minor}, and the import knows the format only up to 3.7"
         );
         report.doubts.push(text);
     } else if (major, minor) < (3, 6) {

@@ -194,8 +194,8 @@ fn data_that_is_left_out_or_changed_is_reported() {
         "CORRUPT",
     );
     assert_only(
-        &doubts(&|db| db.set("cluster", "clusterVersion", "3.7.0")),
-        "etcd 3.7",
+        &doubts(&|db| db.set("cluster", "clusterVersion", "3.8.0")),
+        "etcd 3.8",
     );
     assert_only(
         &doubts(&|db| db.change(0, &put("a", 15))),

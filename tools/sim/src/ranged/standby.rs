@@ -1,5 +1,5 @@
-//! "One member may fail" is a promise. Under random faults, moves, snapshots and uploads, the test stops a store whenever the product's
-//! health check says that one may fail. Every group must then commit again at once, with the entries that the other stores already hold.
+//! "One member may fail" is a promise. Under random faults, moves, snapshots, uploads and replacements, the test stops a store whenever
+//! the product's health check says that one may fail. Every group must then commit again at once, with the entries that the other stores already hold.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -84,8 +84,9 @@ fn stop_one(
     let crash = Crash {
         kind: CrashKind::Power,
         keep: 0,
-        loses_engine: false,
-        down_ms: FAILOVER_MS + 1,
+        // It may return empty, as a new member does, or after placement has replaced its replicas.
+        loses_engine: world.rng.chance(1, 3),
+        down_ms: FAILOVER_MS + 1 + world.rng.below(3 * SECOND),
     };
     world.crash(place_of(victim), crash);
     let (deadline, mut waiting) = (world.now + FAILOVER_MS, groups.clone());
@@ -114,13 +115,17 @@ fn run(seed: u64) -> World {
         replicas: 3,
         fault_ms_max: 3 * SECOND,
         stalls: 0,
+        dead_ms: SECOND,
         ..Settings::draw(&mut rng).uploading(&mut rng)
     };
     let mut world = World::with_settings(settings, rng, false);
     (0..world.stores.len()).for_each(|store| world.start(store));
     world.create_keyspaces();
     let (mut monitors, mut commits) = (Monitors::default(), VecDeque::new());
-    let end = world.now + 12 * SECOND;
+    let (end, mut before) = (
+        world.now + 15 * SECOND,
+        BTreeMap::<GroupId, GroupStatus>::new(),
+    );
     while world.now < end {
         if !std::mem::replace(&mut world.has_trouble, true) {
             world.at(world.now, Event::Clients);
@@ -134,6 +139,16 @@ fn run(seed: u64) -> World {
             .iter()
             .filter_map(|(group, leader)| Some((*group, leader.clone()?)));
         let led: BTreeMap<_, _> = led.collect();
+        for (group, old) in std::mem::replace(&mut before, led.clone()) {
+            let is_replaced = |id: &NodeId| {
+                status(&world, *id, group).is_none()
+                    && lagging.contains(id)
+                    && led.get(&group).is_some_and(|new| !new.voters.contains(id))
+            };
+            if old.voters.iter().any(is_replaced) {
+                world.tally.count("replicas of stopped stores replaced");
+            }
+        }
         commits.push_front(
             led.iter()
                 .map(|(group, one)| (*group, one.commit))
@@ -163,7 +178,11 @@ fn every_group_commits_after_the_failure_that_the_health_check_allowed() {
         coverage
     });
     eprintln!("{total:#?}");
-    for thing in ["stores stopped on a promise", "looks that promised nothing"] {
+    for thing in [
+        "stores stopped on a promise",
+        "looks that promised nothing",
+        "replicas of stopped stores replaced",
+    ] {
         assert!(total.contains_key(thing) || !is_complete(), "no {thing}");
     }
 }

@@ -300,10 +300,21 @@ fn cluster_that_requires_certificates_is_joined_with_those_of_the_server() {
         }
         setup
     });
-    second.flags.push(format!("--join={}", first.url()));
     let _a = first.start();
+    let plain = format!("--join={}", first.url().replace("https", "http"));
+    let mistaken = setup(&dir, "c", &[&plain]).spawn();
+    mistaken.wait_for_line("cannot join the cluster yet");
+    second.flags.push(format!("--join={}", first.url()));
     let b = second.start();
     b.wait_for_line("published the client URLs of this member");
+    assert_eq!(
+        mistaken
+            .log()
+            .matches("cannot join the cluster yet")
+            .count(),
+        1,
+        "{mistaken}"
+    );
 }
 
 /// Kills the process if a test fails.

@@ -88,7 +88,33 @@ fn history_leases_and_leaders_are_kept_up_and_counted() {
         cluster.id(next)
     );
 
+    let nobody = format!("http://127.0.0.1:{}", free_port());
+    says(
+        url,
+        &format!("member add late --learner --peer-urls {nobody}"),
+        0,
+        "",
+    );
+    let listed = says(url, "member list", 0, "");
+    let learner = listed.lines().find(|line| line.contains(&nobody)).unwrap();
+    let is_id = |word: &&str| word.len() > 8 && u64::from_str_radix(word, 16).is_ok();
+    let id = learner.split_whitespace().find(is_id).unwrap();
+    says(url, &format!("member promote {id}"), 1, "");
+    assert_eq!(
+        crate::gateway::http::ask_at(url, "GET", "/readyz", &[], "").0,
+        200
+    );
+
     let metrics = http::metrics(url);
+    for sample in [
+        r#"etcd_server_healthcheck{name="linearizable_read",type="readyz"} 1"#,
+        r#"etcd_server_healthchecks_total{name="linearizable_read",status="success",type="readyz"} 1"#,
+        "etcd_server_learner_promote_failures{Reason=",
+        "etcd_server_learner_promote_successes 0",
+        "etcd_server_snapshot_apply_in_progress_total 0",
+    ] {
+        assert!(metrics.contains(sample), "{sample}\n{metrics}");
+    }
     let value = |name: &str| -> f64 {
         let line = metrics.lines().find_map(|line| line.strip_prefix(name));
         line.expect(name).trim().parse().unwrap()

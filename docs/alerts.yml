@@ -169,7 +169,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: A restore is under way
+          summary: A restore is in progress
           description: "a ranged keyspace is being restored, or its restore was interrupted. Run `flotilla status` for details and advice."
       - alert: FlotillaQuotaFull
         expr: max without (instance) (flotilla_alert_active{alert="quota-full", level="critical"}) > 0

@@ -106,7 +106,7 @@ pub(super) struct Durations {
     failed_promotions: IntCounterVec,
 }
 
-/// A defragmentation under way, which ends when this is dropped.
+/// Counts a defragmentation as in flight until it is dropped.
 pub(super) struct Defragmentation<'a>(&'a Durations, Instant);
 
 impl Drop for Defragmentation<'_> {
@@ -272,7 +272,7 @@ impl Series {
             durations: Durations {
                 ranges: ["false", "true"].map(|success| ranges.with_label_values(&[success])),
                 defragmentations,
-                defragmenting: gauge("etcd_disk_defrag_inflight", "Defragment calls under way."),
+                defragmenting: gauge("etcd_disk_defrag_inflight", "Defragment calls in flight."),
                 requests,
                 used: Arc::default(),
                 promotions: counter(

@@ -421,7 +421,7 @@ pub const RULES: &[Rule] = &[
     },
     Rule {
         name: "restore-unfinished",
-        title: "A restore is under way",
+        title: "A restore is in progress",
         grades: &[warning(
             "a ranged keyspace is being restored, or its restore was interrupted",
             SO,

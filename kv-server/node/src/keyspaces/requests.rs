@@ -1,4 +1,4 @@
-//! What the ranges ask of the keyspace reconciler, which in turn uses them.
+//! The requests of the ranges to the keyspace reconciler. A trait, because the reconciler also calls the ranges.
 
 #[cfg_attr(
     all(feature = "lean", not(feature = "sharding")),

@@ -158,7 +158,14 @@ fn write_directory(
         .concat(),
     );
     let restored = std::cell::RefCell::new(Vec::new());
-    let source = (&hash[..], &plan.moment.cluster(), unfinished);
+    let mut former = plan.moment.cluster();
+    former.keyspaces.extend(
+        plan.moment
+            .keyspaces
+            .first()
+            .and_then(|default| default.keyspace.clone()),
+    );
+    let source = (&hash[..], &former, unfinished);
     restore_keyspaces(
         vfs,
         options,

@@ -26,7 +26,7 @@ impl Backups {
         let mut keyspaces = vec![Keyspace {
             name: DEFAULT.to_owned(),
             id: DATA_GROUP.0,
-            ..Keyspace::default()
+            ..crate::files::history::to_archive(self.context.saved_retention)
         }];
         self.catch_up(&keyspaces[0])?;
         let registered = self.registry.keyspaces();
@@ -63,7 +63,6 @@ impl Backups {
             keyspaces,
             level: Level::NEWEST.0,
             unfinished: self.context.unfinished.clone().filter(|_| is_unfinished),
-            retention: crate::files::history::to_archive(self.context.saved_retention),
         })
     }
 

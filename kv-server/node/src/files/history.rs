@@ -4,7 +4,8 @@
 use std::path::Path;
 
 use flotilla_keyspace::mvcc::Retention;
-use flotilla_proto::backup::cut::Retention as Saved;
+use flotilla_proto::backup::Keyspace;
+use flotilla_proto::v1::CreateRequest;
 use raft_log::vfs::{SharedVfs, Vfs};
 
 use crate::error::NodeError;
@@ -25,21 +26,42 @@ pub(crate) fn of_revisions(kept: i64) -> Retention {
     }
 }
 
-/// The form that an archive has.
-pub(crate) fn to_archive(kept: Retention) -> Option<Saved> {
+fn to_line(kept: Retention) -> String {
     match kept {
-        Retention::All => None,
-        Retention::Revisions(kept) => Some(Saved::KeepRevisions(kept)),
-        Retention::Bytes(bytes) => Some(Saved::KeepBytes(bytes)),
+        Retention::All => "revisions 0".to_owned(),
+        Retention::Revisions(revisions) => format!("revisions {revisions}"),
+        Retention::Bytes(0) if bug(Bug::NoHistoryStoredAsAll) => "revisions 0".to_owned(),
+        Retention::Bytes(bytes) => format!("bytes {bytes}"),
     }
 }
 
-pub(crate) fn from_archive(saved: Option<Saved>) -> Retention {
-    match saved {
-        None => Retention::All,
-        Some(Saved::KeepRevisions(kept)) => of_revisions(kept.max(0)),
-        Some(Saved::KeepBytes(bytes)) => Retention::Bytes(bytes),
+fn from_line(line: &str) -> Option<Retention> {
+    match line.split_once(' ')? {
+        ("revisions", kept) => kept
+            .parse()
+            .ok()
+            .filter(|kept| *kept >= 0)
+            .map(of_revisions),
+        ("bytes", kept) => kept.parse().ok().map(Retention::Bytes),
+        _ => None,
     }
+}
+
+/// The default keyspace as an archive describes it. The released messages may get no field, so its settings hold the retention.
+pub(crate) fn to_archive(kept: Retention) -> Keyspace {
+    let settings = CreateRequest {
+        name: to_line(kept),
+        ..CreateRequest::default()
+    };
+    Keyspace {
+        settings: (kept != Retention::All).then_some(settings),
+        ..Keyspace::default()
+    }
+}
+
+pub(crate) fn from_archive(default: Option<&Keyspace>) -> Retention {
+    let kept = default.and_then(|keyspace| from_line(&keyspace.settings.as_ref()?.name));
+    kept.unwrap_or(Retention::All)
 }
 
 /// The retention for the backups of a server. The server does not need the file itself, so it starts even if that is damaged.
@@ -68,15 +90,7 @@ fn read(vfs: &dyn Vfs, dir: &Path) -> Result<Option<Retention>, IdentityError> {
         return Ok(None);
     };
     let lines = text::unseal(&content, KIND, &path)?;
-    let kept = lines.lines().find_map(|line| match line.split_once(' ')? {
-        ("revisions", kept) => kept
-            .parse()
-            .ok()
-            .filter(|kept| *kept >= 0)
-            .map(of_revisions),
-        ("bytes", kept) => kept.parse().ok().map(Retention::Bytes),
-        _ => None,
-    });
+    let kept = lines.lines().find_map(from_line);
     let expected = "expected a line `revisions <number>` or `bytes <number>`";
     let damaged = || text::damaged(&path, expected.to_owned());
     kept.map(Some).ok_or_else(damaged)
@@ -87,13 +101,7 @@ fn read(vfs: &dyn Vfs, dir: &Path) -> Result<Option<Retention>, IdentityError> {
 /// # Errors
 /// The file cannot be written.
 fn write(vfs: &dyn Vfs, dir: &Path, kept: Retention) -> Result<(), IdentityError> {
-    let line = match kept {
-        Retention::All => "revisions 0\n".to_owned(),
-        Retention::Revisions(revisions) => format!("revisions {revisions}\n"),
-        Retention::Bytes(0) if bug(Bug::NoHistoryStoredAsAll) => "revisions 0\n".to_owned(),
-        Retention::Bytes(bytes) => format!("bytes {bytes}\n"),
-    };
-    let text = text::seal(KIND, &line);
+    let text = text::seal(KIND, &(to_line(kept) + "\n"));
     text::write(vfs, dir, FILE_NAME, &text)
 }
 

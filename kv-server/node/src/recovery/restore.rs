@@ -117,7 +117,7 @@ fn restore_default(
     };
     let write: WriteKeyspace<'_> = &|_, new, _, out| write(&new.change, out);
     let former = backup::Cut {
-        retention: history::to_archive(retention),
+        keyspaces: vec![history::to_archive(retention)],
         ..backup::Cut::default()
     };
     let identity = restore_keyspaces(vfs, options, (&info.hash, &former, None), &[default], write)?;
@@ -221,7 +221,11 @@ pub fn restore_keyspaces(
         if let Some(moment) = unfinished {
             unfinished::write(vfs.as_ref(), dir, moment)?;
         }
-        history::restore(vfs.as_ref(), dir, history::from_archive(former.retention))?;
+        history::restore(
+            vfs.as_ref(),
+            dir,
+            history::from_archive(former.keyspaces.first()),
+        )?;
         identity.write(vfs.as_ref(), dir)?;
         let level = keyspaces.iter().map(|one| Level::of(one.kind)).max();
         Ok(peers.adopt_level(level.unwrap_or_default())?)

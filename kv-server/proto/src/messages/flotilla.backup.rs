@@ -66,7 +66,8 @@ pub struct Keyspace {
     pub id: u64,
     #[prost(message, optional, tag = "4")]
     pub at: ::core::option::Option<Position>,
-    /// Of a ranged keyspace, without split keys.
+    /// Of a ranged keyspace, without split keys. The default keyspace of a directory with a limit on history has only `name`: the line of
+    /// the file HISTORY.
     #[prost(message, optional, tag = "5")]
     pub settings: ::core::option::Option<super::v1::CreateRequest>,
     /// Its name in SQL, if it is a database.
@@ -108,20 +109,6 @@ pub struct Cut {
     /// Present while the ranged keyspaces of a restore are missing.
     #[prost(message, optional, tag = "7")]
     pub unfinished: ::core::option::Option<Unfinished>,
-    /// The limit on history of a directory of the library. Absent if it keeps all.
-    #[prost(oneof = "cut::Retention", tags = "8, 9")]
-    pub retention: ::core::option::Option<cut::Retention>,
-}
-/// Nested message and enum types in `Cut`.
-pub mod cut {
-    /// The limit on history of a directory of the library. Absent if it keeps all.
-    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
-    pub enum Retention {
-        #[prost(int64, tag = "8")]
-        KeepRevisions(i64),
-        #[prost(uint64, tag = "9")]
-        KeepBytes(u64),
-    }
 }
 /// The moment from which a cluster was restored.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

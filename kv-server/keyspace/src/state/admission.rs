@@ -282,7 +282,7 @@ impl Store {
         if is_over_quota && !self.is_consul() {
             return Err(Error::NoSpace);
         }
-        Ok(is_over_quota || self.deletes_may_lack_space(demand))
+        Ok(is_over_quota || self.deletes_may_lack_space(demand.deletes, demand.deletes_many))
     }
 
     /// Fails if the disk has no room for these bytes.
@@ -322,9 +322,16 @@ impl Store {
         (deleted > 0 || !self.is_consul()).then_some(written + deleted / 3 * 4)
     }
 
-    /// Whether a command deletes keys and might not fit.
-    fn deletes_may_lack_space(&self, demand: Demand) -> bool {
-        let (count, has_many) = (demand.deletes, demand.deletes_many);
+    /// Whether a command deletes keys and might not fit. It reads no keys.
+    #[must_use]
+    pub fn may_lack_space(&self, op: &Op) -> bool {
+        let demand = Demand::of(op);
+        self.deletes_may_lack_space(demand.deletes, demand.deletes_many)
+    }
+
+    /// The same for a number of deletes. `has_many` says that one of them is not of a single key.
+    #[must_use]
+    pub fn deletes_may_lack_space(&self, count: usize, has_many: bool) -> bool {
         let is_measured =
             has_many || count > FEW_KEYS || (count > 0 && self.engine().out_of_space());
         // No key costs more than three times the bytes that it counts in the store.

@@ -191,18 +191,37 @@ impl Store {
         cause: Cause,
         events: &dyn EventSink,
     ) -> Result<Option<i64>, Error> {
-        let floor = match (self.retention(), cause) {
-            (Retention::All, _) => 0,
-            (Retention::Revisions(kept), Cause::FirstWrite)
-                if !has_surplus(self, kept, self.bytes()) =>
-            {
-                0
+        let floor = match (cause, self.retention()) {
+            (Cause::Refusal, _) | (Cause::Space, Retention::Revisions(_)) => {
+                self.history_floor()?
             }
-            (Retention::Revisions(kept), _) => self.revision() - kept,
-            (Retention::Bytes(bytes), Cause::Refusal) => self.floor_within(bytes)?,
-            (Retention::Bytes(bytes), _) => self.floor_within(byte_limit(bytes, events))?,
+            (Cause::FirstWrite | Cause::Space, _) => self.overdue_floor(events)?,
         };
         Ok((floor > self.compact_revision().max(1)).then_some(floor))
+    }
+
+    /// The revision up to which the retention allows a compaction; not positive if there is none.
+    ///
+    /// # Errors
+    /// The engine's.
+    pub fn history_floor(&self) -> Result<i64, Error> {
+        match self.retention() {
+            Retention::All => Ok(0),
+            Retention::Revisions(kept) => Ok(self.revision() - kept),
+            Retention::Bytes(bytes) => self.floor_within(bytes),
+        }
+    }
+
+    /// The same, if there is enough history for a compaction. It leaves what open watches need.
+    ///
+    /// # Errors
+    /// The engine's.
+    pub fn overdue_floor(&self, events: &dyn EventSink) -> Result<i64, Error> {
+        match self.retention() {
+            Retention::Revisions(kept) if !has_surplus(self, kept, self.bytes()) => Ok(0),
+            Retention::Bytes(bytes) => self.floor_within(byte_limit(bytes, events)),
+            _ => self.history_floor(),
+        }
     }
 
     fn floor_within(&self, bytes: u64) -> Result<i64, Error> {

@@ -73,6 +73,7 @@ struct Request {
     user: String,
     database: String,
     settings: Vec<(String, String)>,
+    is_encrypted: bool,
 }
 
 impl Server {
@@ -220,6 +221,7 @@ fn request(
     }
     settings.extend(named);
     Ok(Request {
+        is_encrypted: false,
         user,
         database,
         settings,
@@ -287,6 +289,7 @@ impl Shared {
                 first => break (socket, first),
             }
         };
+        let is_encrypted = matches!(encryption, Encryption::On(_));
         let mut transport = Transport {
             is_private: from.ip().to_canonical().is_loopback(),
             certified: None,
@@ -313,7 +316,8 @@ impl Shared {
                     minor_version,
                     parameters,
                 } => {
-                    let request = request(minor_version, parameters, &mut output)?;
+                    let mut request = request(minor_version, parameters, &mut output)?;
+                    request.is_encrypted = is_encrypted;
                     let login = self.logins.authenticate(
                         &socket,
                         &mut output,
@@ -375,6 +379,7 @@ impl Shared {
         };
         let mut session = self.engine.log_in(startup).await?;
         session.set_addresses(socket.addresses());
+        session.set_encrypted(request.is_encrypted);
         if is_anonymous {
             let shared = Arc::clone(self);
             session.protect_users(Box::new(move || shared.logins.users.has_access_control()));

@@ -14,6 +14,8 @@ pub const VARIADIC: &str = "variadic";
 pub const DEFINED: &str = "defined";
 /// In `SET (a, b) = (SELECT ...)` each value is such a call. The first has the subquery and the number of columns.
 pub const SELECTED: &str = "selected";
+/// `a[1:2][:3]` is one slice, whose lower bound is a call with both bounds of each dimension. An absent one is `DEFAULT`.
+pub(crate) const BOUNDS: &str = "bounds";
 
 /// The operands of an expression, if it is the syntax with this name.
 pub fn operands_of<'a>(expr: &'a Expr, syntax: &str) -> Option<&'a [Expr]> {
@@ -24,6 +26,15 @@ pub fn operands_of<'a>(expr: &'a Expr, syntax: &str) -> Option<&'a [Expr]> {
             Some(&call.arguments)
         }
         _ => None,
+    }
+}
+
+/// The lower and the upper bound of each dimension of a slice.
+pub fn slice_bounds<'a>(low: Option<&'a Expr>, high: Option<&'a Expr>) -> Vec<Option<&'a Expr>> {
+    let given = |bound: &'a Expr| (!matches!(bound.kind, ExprKind::Default)).then_some(bound);
+    match low.and_then(|low| operands_of(low, BOUNDS)) {
+        Some(all) => all.iter().map(given).collect(),
+        None => vec![low, high],
     }
 }
 

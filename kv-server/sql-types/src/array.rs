@@ -1,4 +1,4 @@
-//! The text form and the binary form of arrays, whose subscripts start at 1.
+//! The text form and the binary form of arrays.
 
 use std::iter::Peekable;
 use std::str::Chars;
@@ -49,10 +49,6 @@ impl Elements {
     }
 }
 
-fn other_lower_bound() -> Error {
-    Error::unsupported("an array with a lower bound other than 1")
-}
-
 pub(crate) fn from_text(element: Type, text: &str, cx: &Context) -> Result<Value> {
     let malformed = || {
         Error::new(
@@ -61,12 +57,20 @@ pub(crate) fn from_text(element: Type, text: &str, cx: &Context) -> Result<Value
         )
     };
     let mut body = trim_space(text);
-    let mut declared = Vec::new();
+    let (mut declared, mut lower) = (Vec::new(), Vec::new());
     while let Some((bounds, rest)) = body.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
-        match bounds.split_once(':').unwrap_or(("1", bounds)) {
-            ("1", upper) => declared.push(upper.parse::<usize>().map_err(|_| malformed())?),
-            _ => return Err(other_lower_bound()),
+        let (first, last) = bounds.split_once(':').unwrap_or(("1", bounds));
+        let [first, last] =
+            [first, last].map(|bound| bound.parse::<i32>().map(i64::from).map_err(|_| malformed()));
+        let (first, last) = (first?, last?);
+        if last < first {
+            return Err(Error::new(
+                code::ARRAY_SUBSCRIPT_ERROR,
+                "upper bound cannot be less than lower bound",
+            ));
         }
+        declared.push((last - first + 1) as usize);
+        lower.push(first);
         shape::check_dimensions(declared.len())?;
         body = trim_space(rest);
     }
@@ -80,10 +84,7 @@ pub(crate) fn from_text(element: Type, text: &str, cx: &Context) -> Result<Value
     let lengths =
         read_braces(&mut characters, 1, &mut add)?.filter(|_| characters.next().is_none());
     let lengths = lengths.filter(|found| declared.is_empty() || *found == declared);
-    Ok(shape::shaped(
-        elements.values,
-        &lengths.ok_or_else(malformed)?,
-    ))
+    shape::bounded(elements.values, &lengths.ok_or_else(malformed)?, &lower)
 }
 
 /// Reads one pair of braces, and returns the lengths of its dimensions; `None` for bad syntax.
@@ -214,15 +215,12 @@ pub(crate) fn read_binary(element: Type, reader: &mut Reader<'_>) -> Result<Valu
         return Err(Error::new(code::DATATYPE_MISMATCH, message));
     }
     shape::check_dimensions(dimensions as usize)?;
-    let (mut lengths, mut starts_at_one) = (Vec::new(), true);
+    let (mut lengths, mut lower) = (Vec::new(), Vec::new());
     for _ in 0..dimensions {
         lengths.push(usize::try_from(reader.i32()?).map_err(|_| invalid("invalid array length"))?);
-        starts_at_one &= reader.i32()? == 1;
+        lower.push(reader.i32()?.into());
     }
     let count = shape::count(&lengths).ok_or_else(|| invalid("invalid array length"))?;
-    if count > 0 && !starts_at_one {
-        return Err(other_lower_bound());
-    }
     let mut elements = Elements::default();
     for _ in 0..count {
         elements.push(match reader.i32()? {
@@ -230,7 +228,7 @@ pub(crate) fn read_binary(element: Type, reader: &mut Reader<'_>) -> Result<Valu
             size => binary::from_binary(element, reader.take(size as usize)?)?,
         })?;
     }
-    Ok(shape::shaped(elements.values, &lengths))
+    shape::bounded(elements.values, &lengths, &lower)
 }
 
 pub(crate) fn write_binary(ty: Type, array: &Value, out: &mut Vec<u8>) {
@@ -243,7 +241,13 @@ pub(crate) fn write_binary(ty: Type, array: &Value, out: &mut Vec<u8>) {
     ];
     let bounds = lengths
         .iter()
-        .flat_map(|it| [*it as u32, (!ty.is_vector()).into()]);
+        .zip(shape::lower_bounds(array))
+        .flat_map(|(length, lower)| {
+            [
+                *length as u32,
+                if ty.is_vector() { 0 } else { lower as u32 },
+            ]
+        });
     out.extend(header.into_iter().chain(bounds).flat_map(u32::to_be_bytes));
     for value in values {
         binary::write_with_length(element, value, out);

@@ -75,6 +75,8 @@ fn weakest(from: Type, to: Type) -> Option<Coercion> {
         | (Type::TEXT | Type::VARCHAR, Type::REGCLASS)
         | (Type::NODE_TREE, Type::TEXT)
         | (Type::CITEXT, Type::TEXT | Type::VARCHAR)
+        | (Type::REGOPER, Type::REGOPERATOR)
+        | (Type::REGOPERATOR, Type::REGOPER)
         | (Type::REGPROC, Type::REGPROCEDURE)
         | (Type::REGPROCEDURE, Type::REGPROC) => Coercion::Implicit,
         (Type::INT2 | Type::INT4 | Type::INT8 | Type::OID, _) if to.is_oid_alias() => {
@@ -126,8 +128,16 @@ impl Cast {
             .map_or(self, |(from, to)| Self { from, to })
     }
 
+    /// Whether a vector becomes an array, which must then note its lower bound.
+    fn starts_at_zero(self) -> bool {
+        self.from.is_vector() && !self.to.is_vector()
+    }
+
     /// Returns whether every [`Value`] stays as it is.
     pub fn is_noop(&self) -> bool {
+        if self.starts_at_zero() {
+            return false;
+        }
         let Self { from, to } = self.of_elements();
         from == to
             || (to == Type::RECORD && from.is_composite())
@@ -183,7 +193,10 @@ impl Cast {
             (Value::Array(values), _) if to.element().is_some() => {
                 let (cast, elements) = (self.of_elements(), crate::shape::split(values).0);
                 let flat = array::collect(&mut elements.iter().map(|v| cast.apply(v.clone(), cx)))?;
-                crate::shape::like(flat, &Value::Array(values.clone()))
+                match flat.as_array().filter(|_| self.starts_at_zero()) {
+                    Some(all) => crate::shape::bounded(all.to_vec(), &[all.len()], &[0])?,
+                    None => crate::shape::like(flat, value)?,
+                }
             }
             (Value::Record(record), _) if to.is_composite() => {
                 crate::composite::from_record(to, record, cx)?

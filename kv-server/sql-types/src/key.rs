@@ -16,7 +16,7 @@ const NULL_FIRST: u8 = 0;
 const PRESENT: u8 = 1;
 const NULL_LAST: u8 = 2;
 const ARRAY_END: u8 = 0;
-/// Precedes an array of several dimensions, whose lengths follow its end.
+/// Precedes an array with several dimensions or another lower bound, whose dimensions follow its end.
 const NESTED: u8 = 3;
 const SIGN: u64 = 1 << 63;
 
@@ -191,7 +191,7 @@ fn write_value(ty: Type, value: &Value, out: &mut Vec<u8>) {
             (elements.iter()).for_each(|value| write(element, value, Order::ASCENDING, out));
             out.push(ARRAY_END);
             if !lengths.is_empty() {
-                shape::write_lengths(value, out);
+                shape::write_dimensions(value, out);
             }
         }
     }
@@ -325,10 +325,10 @@ impl Decoder<'_> {
                         continue;
                     }
                     ARRAY_END if is_nested => {
-                        let count = self.byte()?;
-                        let lengths =
-                            (0..count).map(|_| Some(u32::from_be_bytes(self.array()?) as usize));
-                        return shape::restored(values, &lengths.collect::<Option<Vec<_>>>()?);
+                        return shape::restored(
+                            values,
+                            &shape::read_dimensions(&mut || self.byte())?,
+                        );
                     }
                     ARRAY_END => return Some(Value::Array(values.into())),
                     PRESENT => self.value(element)?,

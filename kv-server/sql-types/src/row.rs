@@ -79,7 +79,7 @@ fn write_value(ty: Type, value: &Value, out: &mut Vec<u8>) {
         Value::Array(values) => {
             if shape::is_nested(value) {
                 out.push(NESTED);
-                shape::write_lengths(value, out);
+                shape::write_dimensions(value, out);
             }
             write_columns(&|_| ty.element().unwrap_or(ty), shape::split(values).0, out);
         }
@@ -197,7 +197,7 @@ fn read_value(ty: Type, bytes: &[u8]) -> Option<Value> {
                 let (mut bytes, mut lengths) = (bytes, Vec::new());
                 if let [NESTED, rest @ ..] = bytes {
                     bytes = rest;
-                    lengths = shape::read_lengths(&mut bytes)?;
+                    lengths = shape::read_dimensions(&mut || bytes.split_off_first().copied())?;
                 }
                 let row = Row::parse(bytes)?;
                 let _frame = budget::frame();

@@ -1,7 +1,8 @@
-//! Arrays of several dimensions. This module is internal: any release may change it.
+//! Arrays with several dimensions or other lower bounds than 1. This module is internal: any release may change it.
 //!
-//! Such an array is a [`Value::Array`] of all its elements, in the order of their subscripts, followed by one value that holds the length of
-//! each dimension. [`Value::as_array`] leaves that value out, so whatever ignores dimensions in PostgreSQL ignores them here.
+//! Such an array is a [`Value::Array`] of all its elements, in the order of their subscripts, followed by one value that holds the lengths of
+//! its dimensions and then their lower bounds. [`Value::as_array`] leaves that value out, so whatever ignores dimensions in PostgreSQL ignores
+//! them here.
 
 use crate::{Error, Result, Value, budget, code};
 
@@ -21,25 +22,46 @@ pub fn split(all: &[Value]) -> (&[Value], &[Value]) {
     }
 }
 
-/// Whether a value is an array of several dimensions.
+/// Whether a value is an array that has such a last value.
 #[inline]
 pub fn is_nested(value: &Value) -> bool {
     matches!(value, Value::Array(all) if !split(all).1.is_empty())
 }
 
-/// The length of each dimension. Null and an empty array have none.
-pub fn lengths(array: &Value) -> Vec<usize> {
+/// The lengths, and then the lower bounds.
+fn numbers(array: &Value) -> Vec<i64> {
     let Value::Array(all) = array else {
         return Vec::new();
     };
     match split(all) {
-        (_, [Value::Array(lengths)]) => lengths
-            .iter()
-            .filter_map(Value::as_int)
-            .map(|it| it as usize)
-            .collect(),
-        (elements, _) => Vec::from_iter((!elements.is_empty()).then_some(elements.len())),
+        (_, [Value::Array(numbers)]) => numbers.iter().filter_map(Value::as_int).collect(),
+        ([], _) => Vec::new(),
+        (elements, _) => vec![elements.len() as i64, 1],
     }
+}
+
+/// The length of each dimension. Null and an empty array have none.
+pub fn lengths(array: &Value) -> Vec<usize> {
+    let all = numbers(array);
+    all[..all.len() / 2].iter().map(|it| *it as usize).collect()
+}
+
+/// The first subscript of each dimension.
+pub fn lower_bounds(array: &Value) -> Vec<i64> {
+    let mut all = numbers(array);
+    all.split_off(all.len() / 2)
+}
+
+/// The bounds as text, such as `[0:1][1:3]`. `shift` is added to each.
+pub(crate) fn bounds_text(array: &Value, shift: i64) -> String {
+    let bounds = |(length, lower): (usize, i64)| {
+        format!("[{}:{}]", lower + shift, lower + shift + length as i64 - 1)
+    };
+    lengths(array)
+        .into_iter()
+        .zip(lower_bounds(array))
+        .map(bounds)
+        .collect()
 }
 
 /// The number of elements of an array with these lengths, unless it overflows.
@@ -51,23 +73,54 @@ pub(crate) fn count(lengths: &[usize]) -> Option<usize> {
         })
 }
 
-/// Builds an array. The product of `lengths` must be the number of elements.
-pub fn shaped(mut elements: Vec<Value>, lengths: &[usize]) -> Value {
-    if lengths.len() > 1 && !elements.is_empty() {
-        let lengths = lengths.iter().map(|it| Value::Int(*it as i64));
+/// Builds an array whose subscripts start at 1. The product of `lengths` must be the number of elements.
+pub fn shaped(elements: Vec<Value>, lengths: &[usize]) -> Value {
+    marked(elements, lengths, &[])
+}
+
+/// The same with lower bounds. Missing ones are 1.
+pub fn bounded(elements: Vec<Value>, lengths: &[usize], lower: &[i64]) -> Result<Value> {
+    let is_valid = |(length, lower): (&usize, &i64)| {
+        *lower >= i32::MIN.into() && lower + *length as i64 <= i32::MAX.into()
+    };
+    match lengths.iter().zip(lower).find(|it| !is_valid(*it)) {
+        None => Ok(marked(elements, lengths, lower)),
+        Some((_, lower)) => Err(Error::new(
+            code::PROGRAM_LIMIT_EXCEEDED,
+            format!("array lower bound is too large: {lower}"),
+        )),
+    }
+}
+
+fn marked(mut elements: Vec<Value>, lengths: &[usize], lower: &[i64]) -> Value {
+    if (lengths.len() > 1 || lower.iter().any(|it| *it != 1)) && !elements.is_empty() {
+        let lower = lower
+            .iter()
+            .copied()
+            .chain(std::iter::repeat(1))
+            .take(lengths.len());
+        let numbers = lengths
+            .iter()
+            .map(|it| *it as i64)
+            .chain(lower)
+            .map(Value::Int);
         elements.push(Value::Array(
-            [Value::Time(MARK)].into_iter().chain(lengths).collect(),
+            [Value::Time(MARK)].into_iter().chain(numbers).collect(),
         ));
     }
     Value::Array(elements.into())
 }
 
-/// Gives the elements of `flat` the dimensions of `model`, which has as many.
-pub(crate) fn like(flat: Value, model: &Value) -> Value {
-    match (flat.as_array(), is_nested(model)) {
-        (Some(elements), true) => shaped(elements.to_vec(), &lengths(model)),
-        _ => flat,
+/// Gives the elements of `flat` the dimensions of `model`. Their numbers of elements may differ only if that has one dimension.
+pub(crate) fn like(flat: Value, model: &Value) -> Result<Value> {
+    let Some(elements) = flat.as_array().filter(|_| is_nested(model)) else {
+        return Ok(flat);
+    };
+    let mut lengths = lengths(model);
+    if let [only] = &mut lengths[..] {
+        *only = elements.len();
     }
+    bounded(elements.to_vec(), &lengths, &lower_bounds(model))
 }
 
 pub(crate) fn check_dimensions(count: usize) -> Result<()> {
@@ -88,17 +141,22 @@ pub fn parts(array: &Value, dimensions: usize) -> Vec<Value> {
         .as_array()
         .unwrap_or_default()
         .chunks(inner.iter().product());
-    parts.map(|part| shaped(part.to_vec(), inner)).collect()
+    let lower = lower_bounds(array).split_off(all.len() - inner.len());
+    parts
+        .map(|part| marked(part.to_vec(), inner, &lower))
+        .collect()
 }
 
 /// The arrays that the first dimension consists of; none for an array of one dimension.
 pub fn rows(array: &Value) -> Option<Vec<Value>> {
-    is_nested(array).then(|| parts(array, lengths(array).len() - 1))
+    let dimensions = lengths(array).len();
+    (dimensions > 1).then(|| parts(array, dimensions - 1))
 }
 
 /// Makes equal arrays the rows of one with a further dimension. `array_agg` and `ARRAY(query)` *accumulate*, and refuse null and empty rows.
 pub fn stack(rows: &[Value], accumulates: bool) -> Result<Value> {
     let inner = rows.first().map(lengths).unwrap_or_default();
+    let lower = rows.first().map(lower_bounds).unwrap_or_default();
     check_dimensions(inner.len() + 1)?;
     let mut elements = Vec::new();
     for row in rows {
@@ -110,7 +168,7 @@ pub fn stack(rows: &[Value], accumulates: bool) -> Result<Value> {
                 ));
             }
             (true, _) if inner.is_empty() => "cannot accumulate empty arrays",
-            (_, lengths) if lengths == inner => "",
+            (_, lengths) if lengths == inner && lower_bounds(row) == lower => "",
             (true, _) => "cannot accumulate arrays of different dimensionality",
             (false, _) => {
                 "multidimensional arrays must have array expressions with matching dimensions"
@@ -124,7 +182,11 @@ pub fn stack(rows: &[Value], accumulates: bool) -> Result<Value> {
         budget::reserve(3 * size_of::<Value>() * (elements.len() + more.len()))?;
         elements.extend_from_slice(more);
     }
-    Ok(shaped(elements, &[&[rows.len()], &inner[..]].concat()))
+    Ok(marked(
+        elements,
+        &[&[rows.len()], &inner[..]].concat(),
+        &[&[1], &lower[..]].concat(),
+    ))
 }
 
 /// The position among the elements that one subscript for each dimension selects.
@@ -132,46 +194,57 @@ pub fn position(array: &Value, subscripts: &[Value]) -> Option<usize> {
     let lengths = Some(lengths(array)).filter(|all| all.len() == subscripts.len())?;
     lengths
         .iter()
-        .zip(subscripts)
-        .try_fold(0, |outer, (length, subscript)| {
-            let at = usize::try_from(subscript.as_int()? - 1).ok()?;
+        .zip(subscripts.iter().zip(lower_bounds(array)))
+        .try_fold(0, |outer, (length, (subscript, lower))| {
+            let at = usize::try_from(subscript.as_int()? - lower).ok()?;
             (at < *length).then_some(outer * length + at)
         })
 }
 
-/// The rows from `low` to `high` of the first dimension, counted from 1.
-pub fn slice(array: &Value, low: i64, high: i64) -> Value {
-    let mut lengths = lengths(array);
-    let Some((first, inner)) = lengths.split_first_mut() else {
-        return array.clone();
-    };
-    let [start, end] = [low - 1, high].map(|at| usize::try_from(at).unwrap_or(0).min(*first));
-    let width: usize = inner.iter().product();
-    *first = end.saturating_sub(start);
-    let kept = array
-        .as_array()
-        .and_then(|all| all.get(start * width..end * width));
-    shaped(kept.unwrap_or_default().to_vec(), &lengths)
+/// The part between the subscripts of each pair, for the first dimensions. Its subscripts start at 1.
+pub fn slice(array: &Value, bounds: &[[i64; 2]]) -> Value {
+    let (mut lengths, lower) = (lengths(array), lower_bounds(array));
+    let mut parts = vec![array.as_array().unwrap_or_default()];
+    if bounds.len() > lengths.len() {
+        parts.clear();
+    }
+    for ((length, lower), [low, high]) in lengths.iter_mut().zip(lower).zip(bounds) {
+        let [start, end] =
+            [low - lower, high - lower + 1].map(|at| at.clamp(0, *length as i64) as usize);
+        let rows = parts
+            .iter()
+            .flat_map(|part| part.chunks(part.len() / *length).take(end).skip(start));
+        (parts, *length) = (rows.collect(), end.saturating_sub(start));
+    }
+    shaped(parts.concat(), &lengths)
 }
 
-/// Appends the number of dimensions and their lengths, in a form that sorts as they do.
-pub(crate) fn write_lengths(array: &Value, out: &mut Vec<u8>) {
-    let lengths = lengths(array);
-    out.push(lengths.len() as u8);
-    out.extend(lengths.iter().flat_map(|it| (*it as u32).to_be_bytes()));
+/// Appends the number of dimensions, their lengths and their lower bounds, in a form that sorts as they do.
+pub(crate) fn write_dimensions(array: &Value, out: &mut Vec<u8>) {
+    let numbers = numbers(array);
+    out.push((numbers.len() / 2) as u8);
+    out.extend(
+        numbers
+            .iter()
+            .flat_map(|it| (*it as i32 ^ i32::MIN).to_be_bytes()),
+    );
 }
 
-/// Takes what [`write_lengths`] wrote.
-pub(crate) fn read_lengths(bytes: &mut &[u8]) -> Option<Vec<usize>> {
-    let count = usize::from(*bytes.split_off_first()?);
-    let words = bytes.split_off(..4 * count)?.chunks_exact(4);
-    words
-        .map(|word| Some(u32::from_be_bytes(word.try_into().ok()?) as usize))
-        .collect()
+/// Takes what [`write_dimensions`] wrote.
+pub(crate) fn read_dimensions(next: &mut dyn FnMut() -> Option<u8>) -> Option<Vec<i64>> {
+    let count = 2 * usize::from(next()?);
+    let number =
+        |_| Some((i32::from_be_bytes([next()?, next()?, next()?, next()?]) ^ i32::MIN).into());
+    (0..count).map(number).collect()
 }
 
-/// As [`shaped`], for lengths that were stored; none if they do not fit the elements.
-pub(crate) fn restored(elements: Vec<Value>, lengths: &[usize]) -> Option<Value> {
-    (lengths.is_empty() || count(lengths) == Some(elements.len()))
-        .then(|| shaped(elements, lengths))
+/// An array with dimensions that were stored; none if they do not fit the elements.
+pub(crate) fn restored(elements: Vec<Value>, dimensions: &[i64]) -> Option<Value> {
+    let (lengths, lower) = dimensions.split_at(dimensions.len() / 2);
+    let lengths: Vec<_> = lengths
+        .iter()
+        .map(|it| usize::try_from(*it).ok())
+        .collect::<Option<_>>()?;
+    (lengths.is_empty() || count(&lengths) == Some(elements.len()))
+        .then(|| marked(elements, &lengths, lower))
 }

@@ -199,6 +199,11 @@ pub fn write_text(ty: Type, value: &Value, cx: &Context, out: &mut Vec<u8>) {
                 value.as_array().unwrap_or_default(),
                 crate::shape::lengths(value),
             );
+            if crate::shape::is_nested(value)
+                && crate::shape::lower_bounds(value).iter().any(|it| *it != 1)
+            {
+                out.extend(crate::shape::bounds_text(value, 0).bytes().chain([b'=']));
+            }
             array::write_text(ty.element().unwrap_or(ty), elements, &lengths, cx, out);
             Ok(())
         }

@@ -106,6 +106,9 @@ static ENTRIES: &[Entry] = &[
     Entry(Type::TSQUERY, 3645, "tsquery", "tsquery", -1, Category::User),
     Entry(Type::REGCONFIG, 3735, "regconfig", "regconfig", 4, Category::Numeric),
     Entry(Type::REGDICTIONARY, 3770, "regdictionary", "regdictionary", 4, Category::Numeric),
+    Entry(Type::REGOPER, 2208, "regoper", "regoper", 4, Category::Numeric),
+    Entry(Type::REGOPERATOR, 2209, "regoperator", "regoperator", 4, Category::Numeric),
+    Entry(Type::REGCOLLATION, 4192, "regcollation", "regcollation", 4, Category::Numeric),
     Entry(Type::CITEXT, 15_001, "citext", "citext", -1, Category::String),
 ];
 
@@ -177,6 +180,9 @@ impl Type {
     pub const TSQUERY: Self = Self(3615);
     pub const REGCONFIG: Self = Self(3734);
     pub const REGDICTIONARY: Self = Self(3769);
+    pub const REGOPER: Self = Self(2203);
+    pub const REGOPERATOR: Self = Self(2204);
+    pub const REGCOLLATION: Self = Self(4191);
     /// It belongs to an extension, so only a catalog resolves its name.
     pub const CITEXT: Self = Self(15_000);
     pub const NAME_ARRAY: Self = Self(1003);
@@ -273,6 +279,9 @@ impl Type {
                 | Self::REGROLE
                 | Self::REGCONFIG
                 | Self::REGDICTIONARY
+                | Self::REGOPER
+                | Self::REGOPERATOR
+                | Self::REGCOLLATION
         )
     }
 

@@ -8,6 +8,7 @@ from contextlib import ExitStack
 from functools import cache
 
 import catalogs
+import census
 import clients
 import cliffs
 import corpus
@@ -60,6 +61,7 @@ def main() -> int:
         "keys": (1, lambda members: keys.check(reference(), members[0], size("graphs"), options.seed)),
         "state": (1, lambda members: state.check(reference(), members[0], size("orders"), options.seed)),
         "catalogs": (1, lambda members: catalogs.check(reference(), members[0], work)),
+        "census": (1, lambda members: census.check(reference(), members[0])),
         "roles": (1, lambda members: catalogs.check_roles(reference(), members[0], work)),
         "queue": (1, lambda members: jobs.check(members[0], size("jobs"))),
         "pgbench": (1, lambda members: pgbench.check_alone(members[0], size("seconds"))),

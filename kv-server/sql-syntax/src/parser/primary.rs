@@ -1,12 +1,15 @@
 //! The operands of operators: constants, columns, parentheses, `CASE`, arrays and rows.
 
 use super::Parser;
+use super::call::call;
 use super::expression::number;
+use super::routine::syntax;
 use super::types::{builtin, named_type};
 use crate::ast::{Expr, ExprKind, TypeName};
 use crate::error::{Result, fail};
 use crate::keyword::Class;
 use crate::lexer::Kind;
+use crate::routine::BOUNDS;
 
 impl Parser<'_> {
     pub(super) fn primary(&mut self) -> Result<Expr> {
@@ -71,21 +74,19 @@ impl Parser<'_> {
         let mut fields = self.list(Self::expression)?;
         fields.insert(0, first);
         self.expect(")")?;
-        self.refuse("overlaps", "OVERLAPS")?;
         Ok(Expr {
-            kind: ExprKind::Row(fields),
+            kind: self.row(fields)?,
             offset,
         })
     }
 
     /// Subscripts and fields after a value.
     pub(super) fn indirection(&mut self, mut expr: Expr) -> Result<Expr> {
-        let (mut brackets, mut has_slice) = (0, false);
         while matches!(self.word, "[" | ".") {
             self.wrap()?;
             let (offset, value) = (expr.offset, Box::new(expr));
             let kind = if self.advance() == "[" {
-                self.subscript(value)?
+                self.subscripts(value)?
             } else if self.commands.is_some() && self.eat("*") {
                 ExprKind::Field {
                     value,
@@ -98,36 +99,71 @@ impl Parser<'_> {
                     name: self.label()?.text,
                 }
             };
-            (brackets, has_slice) = match kind {
-                ExprKind::Slice { .. } => (brackets + 1, true),
-                ExprKind::Subscript { .. } => (brackets + 1, has_slice),
-                _ => (0, false),
-            };
-            // The tree could not tell `a[1:2][1]` from `(a[1:2])[1]`.
-            if has_slice && brackets > 1 {
-                return self.unsupported("a slice of several dimensions");
-            }
             expr = Expr { kind, offset };
         }
         Ok(expr)
     }
 
-    fn subscript(&mut self, value: Box<Expr>) -> Result<ExprKind> {
-        let mut low = None;
-        if !self.eat(":") {
-            let index = Box::new(self.expression()?);
+    /// Adjacent brackets, after the first `[`. If one has a colon, they are one slice, in which `[n]` means `[1:n]`.
+    fn subscripts(&mut self, value: Box<Expr>) -> Result<ExprKind> {
+        let (offset, mut bounds, mut is_slice) = (value.offset, Vec::new(), false);
+        loop {
+            let first = (self.word != ":").then(|| self.expression()).transpose()?;
             if self.either("]", ":")? {
-                return Ok(ExprKind::Subscript { value, index });
+                let (kind, offset) = (ExprKind::Integer(1), self.offset() - 1);
+                bounds.extend([Some(Expr { kind, offset }), first]);
+            } else {
+                is_slice = true;
+                bounds.extend([
+                    first,
+                    (self.word != "]").then(|| self.expression()).transpose()?,
+                ]);
+                self.expect("]")?;
             }
-            low = Some(index);
+            if !self.eat("[") {
+                break;
+            }
+            self.wrap()?;
         }
-        let high = if self.word == "]" {
-            None
-        } else {
-            Some(Box::new(self.expression()?))
-        };
-        self.expect("]")?;
-        Ok(ExprKind::Slice { value, low, high })
+        if !is_slice {
+            let indexes = bounds
+                .into_iter()
+                .flatten()
+                .skip(1)
+                .step_by(2)
+                .map(Box::new);
+            let subscript = |value, index| {
+                Box::new(Expr {
+                    kind: ExprKind::Subscript { value, index },
+                    offset,
+                })
+            };
+            return Ok(indexes.fold(value, subscript).kind);
+        }
+        let [low, high] = <[_; 2]>::try_from(bounds).unwrap_or_else(|all| {
+            let absent = || Expr {
+                kind: ExprKind::Default,
+                offset,
+            };
+            let all = all.into_iter().map(|bound| bound.unwrap_or_else(absent));
+            [Some(syntax(BOUNDS, all.collect(), offset)), None]
+        });
+        Ok(ExprKind::Slice {
+            value,
+            low: low.map(Box::new),
+            high: high.map(Box::new),
+        })
+    }
+
+    /// A row, or `(a, b) OVERLAPS (c, d)`, which is a call.
+    fn row(&mut self, mut fields: Vec<Expr>) -> Result<ExprKind> {
+        let offset = self.offset();
+        if fields.len() != 2 || !self.eat("overlaps") {
+            return Ok(ExprKind::Row(fields));
+        }
+        self.eat("row");
+        fields.extend(self.list_in_parentheses(Self::expression)?);
+        Ok(call("overlaps", fields, offset))
     }
 
     /// Parses an expression that begins with a word or a quoted name.
@@ -200,8 +236,7 @@ impl Parser<'_> {
         } else {
             self.list_in_parentheses(Self::expression)?
         };
-        self.refuse("overlaps", "OVERLAPS")?;
-        Ok(ExprKind::Row(fields))
+        self.row(fields)
     }
 
     fn case(&mut self) -> Result<ExprKind> {

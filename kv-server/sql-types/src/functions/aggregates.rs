@@ -78,6 +78,11 @@ pub(super) static BUILTINS: &[Builtin] = &[
             })
         },
     ),
+    aggregate(
+        "regr_count(float8, float8) int8; \
+         corr covar_pop covar_samp regr_avgx regr_avgy regr_intercept regr_r2 regr_slope regr_sxx regr_sxy regr_syy(float8, float8) float8",
+        || Box::new(Regression::default()),
+    ),
     aggregate("string_agg(text|bytea, text|bytea) text|bytea", || {
         Box::new(Joined(None))
     }),
@@ -348,6 +353,53 @@ impl State for FloatSpread {
             variance if c.name.starts_with("var") => Value::Float(variance),
             variance => Value::Float(variance.sqrt()),
         })
+    }
+}
+
+/// The count, and the sums of the values and of the products of their deviations. The first argument is y.
+#[derive(Default)]
+struct Regression([f64; 6]);
+
+impl State for Regression {
+    fn add(&mut self, c: &Call<'_>) -> Result<()> {
+        let ([count, sum_x, sum_y, xx, yy, xy], [Value::Float(y), Value::Float(x)]) =
+            (&mut self.0, c.values)
+        else {
+            return Ok(());
+        };
+        (*count, *sum_x, *sum_y) = (*count + 1.0, *sum_x + x, *sum_y + y);
+        let (dx, dy, scale) = (
+            x * *count - *sum_x,
+            y * *count - *sum_y,
+            1.0 / (*count * (*count - 1.0)).max(1.0),
+        );
+        (*xx, *yy, *xy) = (
+            *xx + dx * dx * scale,
+            *yy + dy * dy * scale,
+            *xy + dx * dy * scale,
+        );
+        Ok(())
+    }
+
+    fn finish(&self, c: &Call<'_>) -> Result<Value> {
+        let [count, sum_x, sum_y, xx, yy, xy] = self.0;
+        Ok(Value::Float(match c.name.trim_start_matches("regr_") {
+            "count" => return Ok(Value::Int(count as i64)),
+            _ if count == 0.0 => return Ok(Value::Null),
+            "avgx" => sum_x / count,
+            "avgy" => sum_y / count,
+            "sxx" => xx,
+            "syy" => yy,
+            "sxy" => xy,
+            "covar_pop" => xy / count,
+            "covar_samp" if count > 1.0 => xy / (count - 1.0),
+            "corr" if xx != 0.0 && yy != 0.0 => xy / (xx * yy).sqrt(),
+            "slope" if xx != 0.0 => xy / xx,
+            "intercept" if xx != 0.0 => (sum_y - sum_x * xy / xx) / count,
+            "r2" if xx != 0.0 && yy == 0.0 => 1.0,
+            "r2" if xx != 0.0 => xy * xy / (xx * yy),
+            _ => return Ok(Value::Null),
+        }))
     }
 }
 

@@ -1,4 +1,4 @@
-//! Operators and functions of arrays, whose subscripts start at 1.
+//! Operators and functions of arrays.
 
 use super::call::{Builtin, Call, append, array, count, scalar, text};
 use crate::text::printed;
@@ -17,12 +17,22 @@ pub(super) static BUILTINS: &[Builtin] = &[
     .with_nulls(),
     scalar(
         "|| array_append(anycompatiblearray, anycompatible) anycompatiblearray",
-        |c| array(&mut flat(c, 0, APPEND)?.iter().chain(&c.values[1..]).cloned()),
+        |c| {
+            shape::like(
+                array(&mut flat(c, 0, APPEND)?.iter().chain(&c.values[1..]).cloned())?,
+                &c.values[0],
+            )
+        },
     )
     .with_nulls(),
     scalar(
         "|| array_prepend(anycompatible, anycompatiblearray) anycompatiblearray",
-        |c| array(&mut c.values[..1].iter().chain(flat(c, 1, APPEND)?).cloned()),
+        |c| {
+            shape::like(
+                array(&mut c.values[..1].iter().chain(flat(c, 1, APPEND)?).cloned())?,
+                &c.values[1],
+            )
+        },
     )
     .with_nulls(),
     scalar("@>(anyarray, anyarray) bool", |c| {
@@ -40,33 +50,24 @@ pub(super) static BUILTINS: &[Builtin] = &[
     }),
     scalar("array_upper(anyarray, int4) int4", |c| {
         dimension(c, &|length| {
-            Ok(Value::Int(c.first_index() + length as i64 - 1))
+            Ok(Value::Int(c.first_index(c.int(1)?) + length as i64 - 1))
         })
     }),
     scalar("array_lower(anyarray, int4) int4", |c| {
-        dimension(c, &|_| Ok(Value::Int(c.first_index())))
+        dimension(c, &|_| Ok(Value::Int(c.first_index(c.int(1)?))))
     }),
     scalar("array_ndims(anyarray) int4", |c| {
         dimension(c, &|_| count(shape::lengths(&c.values[0]).len()))
     }),
     scalar("array_dims(anyarray) text", |c| {
-        let bounds = |length: &usize| {
-            format!(
-                "[{}:{}]",
-                c.first_index(),
-                c.first_index() + *length as i64 - 1
-            )
-        };
-        dimension(c, &|_| {
-            text(
-                &shape::lengths(&c.values[0])
-                    .iter()
-                    .map(bounds)
-                    .collect::<String>(),
-            )
-        })
+        let shift = -i64::from(c.types[0].is_vector());
+        dimension(c, &|_| text(&shape::bounds_text(&c.values[0], shift)))
     }),
-    scalar("array_fill(anyelement, _int4) anyarray", fill).with_nulls(),
+    scalar(
+        "array_fill(anyelement, _int4) anyarray; array_fill(anyelement, _int4, _int4) anyarray",
+        fill,
+    )
+    .with_nulls(),
     scalar(
         "array_position(anycompatiblearray, anycompatible) int4; \
          array_position(anycompatiblearray, anycompatible, int4) int4",
@@ -75,7 +76,7 @@ pub(super) static BUILTINS: &[Builtin] = &[
             if all.is_empty() || (c.values[1].is_null() && !all.contains(&Value::Null)) {
                 return Ok(Value::Null);
             }
-            let start = c.int_or(2, 0).map_err(|_| {
+            let start = c.int_or(2, i64::MIN).map_err(|_| {
                 Error::new(
                     code::NULL_VALUE_NOT_ALLOWED,
                     "initial position must not be null",
@@ -107,7 +108,7 @@ pub(super) static BUILTINS: &[Builtin] = &[
                 flat(c, 0, REMOVE)?
             };
             let replaced = unless_null(c, &mut all.iter().filter_map(replace).cloned())?;
-            Ok(shape::like(replaced, &c.values[0]))
+            shape::like(replaced, &c.values[0])
         },
     )
     .with_nulls(),
@@ -122,7 +123,14 @@ pub(super) static BUILTINS: &[Builtin] = &[
             let message = format!("number of elements to trim must be between 0 and {length}");
             return Err(Error::new(code::ARRAY_SUBSCRIPT_ERROR, message));
         }
-        Ok(shape::slice(&c.values[0], 1, length - trimmed))
+        let lower = shape::lower_bounds(&c.values[0])
+            .first()
+            .copied()
+            .unwrap_or(1);
+        Ok(shape::slice(
+            &c.values[0],
+            &[[lower, lower + length - trimmed - 1]],
+        ))
     }),
     scalar("array_to_string(anyarray, text) text", join).stable(),
     scalar("array_to_string(anyarray, text, text) text", join)
@@ -197,7 +205,7 @@ const REMOVE: Refusal = (
 );
 
 fn flat<'a>(c: &Call<'a>, at: usize, (code, message): Refusal) -> Result<&'a [Value]> {
-    match shape::is_nested(&c.values[at]) {
+    match shape::is_nested(&c.values[at]) && shape::lengths(&c.values[at]).len() > 1 {
         true => Err(Error::new(code, message)),
         false => Ok(elements(c, at)),
     }
@@ -209,9 +217,10 @@ fn concatenate(c: &Call<'_>) -> Result<Value> {
     if !c.values.iter().any(shape::is_nested) {
         return Ok(joined);
     }
-    let mut both = [0, 1].map(|at| shape::lengths(&c.values[at]));
-    both.sort_by_key(Vec::len);
-    let [fewer, mut lengths] = both;
+    // The first of those with the most dimensions gives the lower bounds.
+    let mut both = [1, 0].map(|at| (shape::lengths(&c.values[at]), at));
+    both.sort_by_key(|it| it.0.len());
+    let [(fewer, _), (mut lengths, model)] = both;
     lengths[0] += match &fewer[..] {
         [] => 0,
         row if *row == lengths[1..] => 1,
@@ -223,30 +232,35 @@ fn concatenate(c: &Call<'_>) -> Result<Value> {
             ));
         }
     };
-    Ok(shape::shaped(
+    let lower = shape::lower_bounds(&c.values[model]);
+    shape::bounded(
         joined.as_array().unwrap_or_default().to_vec(),
         &lengths,
-    ))
+        &lower,
+    )
 }
 
 fn fill(c: &Call<'_>) -> Result<Value> {
-    let given = c.values[1]
-        .as_array()
-        .and_then(|all| all.iter().map(Value::as_int).collect::<Option<Vec<_>>>());
-    let given = given.ok_or_else(|| {
-        Error::new(
-            code::NULL_VALUE_NOT_ALLOWED,
-            "dimension values cannot be null",
-        )
-    })?;
-    flat(
-        c,
-        1,
-        (
-            code::ARRAY_SUBSCRIPT_ERROR,
-            "wrong number of array subscripts",
-        ),
-    )?;
+    const WRONG: Refusal = (
+        code::ARRAY_SUBSCRIPT_ERROR,
+        "wrong number of array subscripts",
+    );
+    let numbers = |at: usize| {
+        let all = flat(c, at, WRONG)?
+            .iter()
+            .map(Value::as_int)
+            .collect::<Option<Vec<_>>>();
+        all.filter(|_| !c.values[at].is_null()).ok_or_else(|| {
+            Error::new(
+                code::NULL_VALUE_NOT_ALLOWED,
+                "dimension values cannot be null",
+            )
+        })
+    };
+    let (given, lower) = (numbers(1)?, if c.has(2) { numbers(2)? } else { Vec::new() });
+    if c.has(2) && lower.len() != given.len() {
+        return Err(Error::new(WRONG.0, WRONG.1));
+    }
     shape::check_dimensions(given.len())?;
     let lengths: Vec<_> = given
         .iter()
@@ -254,15 +268,16 @@ fn fill(c: &Call<'_>) -> Result<Value> {
         .collect();
     let count = shape::count(&lengths).unwrap_or(usize::MAX);
     let all = array(&mut std::iter::repeat_n(c.values[0].clone(), count))?;
-    Ok(shape::shaped(
+    shape::bounded(
         all.as_array().unwrap_or_default().to_vec(),
         &lengths,
-    ))
+        &lower,
+    )
 }
 
 fn positions<'a>(c: &Call<'a>) -> Result<impl Iterator<Item = i64> + 'a> {
     let (ty, wanted) = (comparable(c)?, &c.values[1]);
-    let numbered = (c.first_index()..).zip(flat(c, 0, SEARCH)?);
+    let numbered = (c.first_index(1)..).zip(flat(c, 0, SEARCH)?);
     Ok(numbered
         .filter(move |pair| compare(ty, pair.1, wanted).is_eq())
         .map(|pair| pair.0))

@@ -98,7 +98,14 @@ pub(super) static BUILTINS: &[Builtin] = &[
     })
     .volatile(),
     scalar("hashtext(text) int4", |c| {
-        Ok(Value::Int((lookup3(c.text(0)?.as_bytes()) as i32).into()))
+        Ok(Value::Int(
+            (lookup3(c.text(0)?.as_bytes(), 0) as i32).into(),
+        ))
+    }),
+    scalar("hashtextextended(text, int8) int8", |c| {
+        Ok(Value::Int(
+            lookup3(c.text(0)?.as_bytes(), c.int(1)? as u64) as i64
+        ))
     }),
     scalar("gen_random_uuid uuid_generate_v4() uuid", |c| {
         let host = &c.context.host;
@@ -194,7 +201,7 @@ fn decode(c: &Call<'_>) -> Result<Value> {
 }
 
 /// Bob Jenkins' hash with PostgreSQL's seed and tail. Programs derive keys of advisory locks from it.
-fn lookup3(input: &[u8]) -> u32 {
+fn lookup3(input: &[u8], seed: u64) -> u64 {
     let mut state = [0x9e37_79b9u32
         .wrapping_add(input.len() as u32)
         .wrapping_add(3_923_095); 3];
@@ -204,7 +211,10 @@ fn lookup3(input: &[u8]) -> u32 {
         }
     };
     let (blocks, tail) = input.as_chunks::<12>();
-    for block in blocks {
+    // A seed other than 0 is one more block, before the input.
+    let mut first = [0; 12];
+    first[..8].copy_from_slice(&seed.rotate_left(32).to_le_bytes());
+    for block in (seed != 0).then_some(&first).into_iter().chain(blocks) {
         absorb(&mut state, block);
         for (step, bits) in [4, 6, 8, 16, 19, 4].into_iter().enumerate() {
             let (x, y, z) = (step % 3, (step + 1) % 3, (step + 2) % 3);
@@ -222,7 +232,7 @@ fn lookup3(input: &[u8]) -> u32 {
         let (x, y) = ((step + 2) % 3, (step + 1) % 3);
         state[x] = (state[x] ^ state[y]).wrapping_sub(state[y].rotate_left(bits));
     }
-    state[2]
+    u64::from(state[1]) << 32 | u64::from(state[2])
 }
 
 pub(super) fn digest(algorithm: &str, data: &[u8]) -> Result<Value> {

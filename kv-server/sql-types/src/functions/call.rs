@@ -175,9 +175,13 @@ impl<'a> Call<'a> {
         self.types[at].element().ok_or_else(|| self.mismatch())
     }
 
-    /// Returns the lower bound of the first argument, an array.
-    pub(super) fn first_index(&self) -> i64 {
-        (!self.types[0].is_vector()).into()
+    /// Returns the lower bound of a dimension of the first argument, an array. Dimensions count from 1.
+    pub(super) fn first_index(&self, dimension: i64) -> i64 {
+        let all = crate::shape::lower_bounds(&self.values[0]);
+        let stored = usize::try_from(dimension - 1)
+            .ok()
+            .and_then(|at| all.get(at));
+        stored.unwrap_or(&1) - i64::from(self.types[0].is_vector())
     }
 
     pub(super) fn mismatch(&self) -> Error {

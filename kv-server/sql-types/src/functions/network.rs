@@ -2,7 +2,7 @@
 
 use super::call::{Builtin, Call, invalid, out_of_range, scalar, text};
 use crate::network::Network;
-use crate::{Result, Value};
+use crate::{Result, Type, Value};
 
 pub(super) static BUILTINS: &[Builtin] = &[
     scalar("<< <<= >> >>= &&(inet, inet) bool", |c| {
@@ -37,7 +37,46 @@ pub(super) static BUILTINS: &[Builtin] = &[
         moved(network(c, 0)?, -i128::from(c.int(1)?))
     }),
     scalar("-(inet, inet) int8", distance),
+    scalar(
+        "~ netmask hostmask broadcast(inet) inet; & |(inet, inet) inet",
+        bitwise,
+    ),
+    scalar("set_masklen(inet|cidr, int4) inet|cidr", |c| {
+        let (old, bits) = (network(c, 0)?, c.int(1)?);
+        let all = 8 * old.address.len() as i64;
+        if !(-1..=all).contains(&bits) {
+            return Err(invalid(format!("invalid mask length: {bits}")));
+        }
+        let new = Network {
+            mask_bits: if bits < 0 { all } else { bits } as u8,
+            ..old
+        };
+        Ok(if c.result == Type::CIDR {
+            new.network()
+        } else {
+            new.value()
+        })
+    }),
 ];
+
+fn bitwise(c: &Call<'_>) -> Result<Value> {
+    let (a, b) = (network(c, 0)?, network(c, c.values.len() - 1)?);
+    let length = a.address.len();
+    if length != b.address.len() {
+        return Err(invalid("cannot combine inet values of different sizes"));
+    }
+    let host = u128::MAX.unbounded_shr(128 - 8 * length as u32 + u32::from(a.mask_bits));
+    let (bits, mask_bits) = match c.name {
+        "netmask" => (!host, 8 * length as u8),
+        "hostmask" => (host, 8 * length as u8),
+        "broadcast" => (number(a) | host, a.mask_bits),
+        "~" => (!number(a), a.mask_bits),
+        "&" => (number(a) & number(b), a.mask_bits.max(b.mask_bits)),
+        _ => (number(a) | number(b), a.mask_bits.max(b.mask_bits)),
+    };
+    let address = &bits.to_be_bytes()[size_of::<u128>() - length..];
+    Ok(Network { address, mask_bits }.value())
+}
 
 fn network<'a>(c: &Call<'a>, at: usize) -> Result<Network<'a>> {
     c.bytes(at).map(Network::of)

@@ -63,7 +63,7 @@ pub(super) static BUILTINS: &[Builtin] = &[
         "generate_subscripts(anyarray, int4) int4; generate_subscripts(anyarray, int4, bool) int4",
         Body::Table(|c| {
             let (first, length) = (
-                c.first_index(),
+                c.first_index(c.int(1)?),
                 super::arrays::length(c)?.unwrap_or(0) as i64,
             );
             let is_reversed = c.values.get(2) == Some(&Value::Bool(true));

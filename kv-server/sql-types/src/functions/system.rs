@@ -1,6 +1,6 @@
 //! The system information functions that need no session.
 
-use super::call::{Body, Builtin, Call, Rows, append, scalar, text};
+use super::call::{Body, Builtin, Call, Rows, append, check_size, scalar, text};
 use crate::calendar::SECOND_US;
 use crate::reference::EXTENSIONS;
 use crate::{Interval, Result, Type, Value, budget, zone};
@@ -24,6 +24,12 @@ pub(super) static BUILTINS: &[Builtin] = &[
         text(&out)
     })
     .stable(),
+    scalar("flotilla_send(anyelement) bytea", |c| {
+        let mut out = Vec::new();
+        check_size(c.values[0].memory_size())?;
+        crate::write_binary(c.types[0], &c.values[0], &mut out);
+        Ok(Value::bytes(&out))
+    }),
     Builtin::new(
         "pg_timezone_names() name:text, abbrev:text, utc_offset:interval, is_dst:bool",
         Body::Table(zones),

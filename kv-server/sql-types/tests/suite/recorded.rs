@@ -144,7 +144,6 @@ fn input_beyond_a_limit_is_refused() {
     );
     assert_eq!(refusal(Type::TEXT, "a\0"), "22021");
     assert_eq!(refusal(Type::INT4_ARRAY, "{{{{{{{1}}}}}}}"), "54000");
-    assert_eq!(refusal(Type::INT4_ARRAY, "[0:1]={1,2}"), "0A000");
     assert!(
         utf8(b"a\xC3(")
             .unwrap_err()

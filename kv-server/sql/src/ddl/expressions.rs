@@ -1,9 +1,11 @@
 //! The validation of the expressions that a descriptor stores.
 
 use flotilla_sql_syntax::ast::{self, ExprKind};
+use flotilla_sql_types::functions::Volatility;
 use flotilla_sql_types::{self as types, Error, Result, Type, code};
 
-use crate::query::{Binder, Expr, Scope};
+use crate::query::{Binder, Expr, Op, Scope};
+use crate::schema::routine::{Language, Routine};
 use crate::schema::{Catalog, Column, Expression, Table};
 use crate::txn::Context;
 
@@ -65,6 +67,57 @@ pub(super) fn check_nodes(expr: &ast::Expr, place: &str, allows_columns: bool) -
     first.map_or(Ok(()), Err)
 }
 
+/// PostgreSQL decides this after it has inlined the functions in SQL that are one expression, so their declared volatility does not count.
+fn is_immutable(catalog: &Catalog, types: &types::Context, expr: &Expr, depth: usize) -> bool {
+    const DEPTH_MAX: usize = 4;
+    let is_inlined = |name: &str, routine: &Routine| {
+        let statements = flotilla_sql_syntax::parse(&routine.body).ok()?;
+        let [
+            ast::Statement {
+                kind: ast::StatementKind::Query(query),
+                ..
+            },
+        ] = &statements[..]
+        else {
+            return None;
+        };
+        let ast::QueryBody::Select(select) = &query.body else {
+            return None;
+        };
+        let [ast::SelectItem::Expr { expr, .. }] = &select.items[..] else {
+            return None;
+        };
+        let has_clauses = !select.from.is_empty()
+            || select.filter.is_some()
+            || select.having.is_some()
+            || query.with.is_some()
+            || query.limit.is_some()
+            || query.offset.is_some();
+        let mut binder = Binder::new(catalog, types, Vec::new())
+            .with_notes()
+            .with_parameters_of(name, routine);
+        let body = binder
+            .expression(expr, &Scope::empty(), "index expressions")
+            .ok()?;
+        Some(!has_clauses && is_immutable(catalog, types, &body.expr, depth + 1))
+    };
+    !expr.any(&mut |part| match part {
+        Expr::Parameter(_) | Expr::Outer(_) => depth == 0,
+        Expr::Apply(op, _) if op.volatility() == Volatility::Immutable => false,
+        Expr::Apply(Op::Routine(call), _) => {
+            let (routine, is_plain) = (
+                &call.routine,
+                call.routine.settings.is_empty() && !call.routine.is_security_definer,
+            );
+            !(is_plain
+                && depth < DEPTH_MAX
+                && routine.language != Language::Plpgsql
+                && is_inlined(&call.named.name, routine) == Some(true))
+        }
+        _ => matches!(part, Expr::Apply(..)),
+    })
+}
+
 /// Binds an expression over the columns of a table. Returns its stored form, its bound form and its type.
 pub(super) fn bind(
     catalog: &Catalog,
@@ -84,7 +137,7 @@ pub(super) fn bind(
         Usage::Predicate => Some("functions in index predicate must be marked IMMUTABLE"),
         Usage::Default(_) | Usage::Check => None,
     };
-    if let Some(text) = mutable.filter(|_| !typed.expr.is_immutable()) {
+    if let Some(text) = mutable.filter(|_| !is_immutable(catalog, types, &typed.expr, 0)) {
         return Err(Error::new(code::INVALID_OBJECT_DEFINITION, text));
     }
     let (bound, ty) = match usage {

@@ -23,18 +23,18 @@ pub(crate) use routines::Found as FoundRoutine;
 
 use super::keys::TEMPORARY;
 use super::roles::{Actor, Roles};
-use super::system::{self, INFORMATION_SCHEMA, PG_CATALOG};
+use super::system::{self, COLLATIONS, INFORMATION_SCHEMA, PG_CATALOG};
 use super::{Kind, Locale, Object, Objects, Sequence, Space, Table, type_object};
 
 /// In this pseudo-schema the name of an object is its oid. Stored expressions use it.
 pub(crate) const BY_OID: &str = "pg_oid";
-/// The types of `information_schema`.
-const DOMAINS: [&str; 5] = [
-    "cardinal_number",
-    "character_data",
-    "sql_identifier",
-    "time_stamp",
-    "yes_or_no",
+/// The domains of `information_schema`, as their base types.
+const DOMAINS: [(&str, &str, &[i64]); 5] = [
+    ("cardinal_number", "int4", &[]),
+    ("character_data", "varchar", &[]),
+    ("sql_identifier", "name", &[]),
+    ("time_stamp", "timestamptz", &[2]),
+    ("yes_or_no", "varchar", &[3]),
 ];
 
 #[derive(Clone, Copy)]
@@ -304,6 +304,7 @@ impl Catalog {
     ) -> Result<(Type, Modifier)> {
         let schema = schema.as_deref();
         self.check_qualifier(schema)?;
+        let domain = DOMAINS.iter().position(|it| it.0 == name);
         let missing = match schema.map(|schema| (schema, self.schema(schema))) {
             None => match Type::by_name(name, modifiers) {
                 Err(error)
@@ -315,8 +316,9 @@ impl Catalog {
                 built_in => return built_in,
             },
             Some((schema, Err(error))) if schema != BY_OID => return Err(error),
-            Some((_, Ok(INFORMATION_SCHEMA))) if DOMAINS.contains(&&**name) => {
-                Error::unsupported(format_args!("domain \"{name}\""))
+            Some((_, Ok(INFORMATION_SCHEMA))) if domain.is_some() => {
+                let (_, base, modifiers) = DOMAINS[domain.unwrap_or(0)];
+                return Type::by_name(base, modifiers);
             }
             Some(_) => Error::new(
                 code::UNDEFINED_OBJECT,
@@ -379,9 +381,14 @@ impl Catalog {
     fn oid_by_name(&self, ty: Type, text: &str) -> Result<u32> {
         if ty == Type::REGTYPE {
             let name = parse_type(text).map_err(|error| Error::new(error.code, error.message))?;
-            let (ty, modifier) =
-                self.referenced_type(&flotilla_sql_syntax::routine::TypeReference::Named(name))?;
-            return Ok(self.declared_type(ty, modifier).0);
+            // Tools compare with the oids of types that no value can have here.
+            return match self.parameter_type(&name)? {
+                Type::UNKNOWN => self.named_type(&name).map(|it| it.0.0),
+                ty => Ok(ty.0),
+            };
+        }
+        if matches!(ty, Type::REGOPER | Type::REGOPERATOR) {
+            return self.operator_oid(ty, text);
         }
         if matches!(ty, Type::REGPROC | Type::REGPROCEDURE) {
             return self.function_oid(ty, text);
@@ -406,6 +413,19 @@ impl Catalog {
                 }
             }
             Type::REGNAMESPACE => self.schema(name),
+            Type::REGCOLLATION => {
+                let missing = || {
+                    Error::new(
+                        code::UNDEFINED_OBJECT,
+                        format!("collation \"{name}\" does not exist"),
+                    )
+                };
+                Ok(COLLATIONS
+                    .iter()
+                    .find(|it| it.1 == name)
+                    .ok_or_else(missing)?
+                    .0)
+            }
             Type::REGCONFIG => Self::search_config(text).map(|it| it as u32),
             Type::REGDICTIONARY => self.dictionary(schema, name).map(|it| it as u32),
             _ => self.role(name),
@@ -470,6 +490,11 @@ impl Names for Catalog {
                 .map(|schema| quote_identifier(schema.name()).into_owned()),
             Type::REGCONFIG => Config::by_oid(number).ok().map(|it| it.name().to_owned()),
             Type::REGDICTIONARY => self.dictionary_name(number),
+            Type::REGCOLLATION => COLLATIONS
+                .iter()
+                .find(|it| it.0 == oid)
+                .map(|it| quote_identifier(it.1).into_owned()),
+            Type::REGOPER | Type::REGOPERATOR => globals::operator_name(ty, oid),
             Type::REGROLE => self
                 .role_name(oid)
                 .map(|name| quote_identifier(name).into_owned()),

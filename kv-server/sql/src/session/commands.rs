@@ -99,7 +99,7 @@ impl Session {
                     &mut self.cx,
                 )
                 .await?;
-                self.add_statement(&name.text, Arc::new(prepared))
+                self.add_statement(&name.text, Arc::new(prepared), true)
                     .map(|()| "PREPARE")?
             }
             S::Deallocate(Some(name)) => {
@@ -123,6 +123,7 @@ impl Session {
 
     fn deallocate_all(&mut self) {
         self.statements.retain(|name, _| name.is_empty());
+        self.cx.statements.clear();
         self.statement_bytes = self
             .statements
             .values()

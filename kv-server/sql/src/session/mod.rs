@@ -157,7 +157,7 @@ impl Session {
                 self.check_block(known.kind())?;
                 self.cx.start_statement();
                 if known.is_current(&mut self.cx).await? {
-                    return self.add_statement(name, known);
+                    return self.add_statement(name, known, false);
                 }
             }
             let (mut statements, memory) = parse_statements(text, &self.cx).await?;
@@ -200,11 +200,16 @@ impl Session {
             if name.is_empty() {
                 self.recent.add(text, parameter_oids, &prepared);
             }
-            self.add_statement(name, prepared)
+            self.add_statement(name, prepared, false)
         })
     }
 
-    fn add_statement(&mut self, name: &str, prepared: Arc<Prepared>) -> Result<()> {
+    fn add_statement(
+        &mut self,
+        name: &str,
+        prepared: Arc<Prepared>,
+        is_from_sql: bool,
+    ) -> Result<()> {
         if self.statements.contains_key(name) {
             let text = format!("prepared statement \"{name}\" already exists");
             return Err(Error::new(code::DUPLICATE_PREPARED_STATEMENT, text));
@@ -223,6 +228,16 @@ impl Session {
             );
         }
         self.statement_bytes = bytes;
+        if !name.is_empty() {
+            let parameters = prepared.description.parameters.iter();
+            let listed = crate::txn::ListedStatement {
+                text: prepared.text.clone(),
+                parameters: Value::Array(parameters.map(|ty| Value::Int(ty.0.into())).collect()),
+                is_from_sql,
+                created_us: self.cx.types.host.now_us(),
+            };
+            self.cx.statements.insert(name.to_owned(), listed);
+        }
         self.statements.insert(name.to_owned(), prepared);
         Ok(())
     }
@@ -344,6 +359,7 @@ impl Session {
     /// Removes a prepared statement, if it exists. Its portals remain.
     pub fn close_statement(&mut self, name: &str) {
         if let Some(prepared) = self.statements.remove(name) {
+            self.cx.statements.remove(name);
             self.statement_bytes -= name.len() + prepared.text_bytes();
         }
     }
@@ -447,6 +463,12 @@ impl Session {
     #[doc(hidden)]
     pub fn set_addresses(&mut self, addresses: [Option<std::net::SocketAddr>; 2]) {
         self.cx.addresses = addresses;
+    }
+
+    /// Makes `pg_stat_ssl` and the setting `ssl` report TLS.
+    #[doc(hidden)]
+    pub fn set_encrypted(&mut self, is_encrypted: bool) {
+        self.cx.is_encrypted = is_encrypted;
     }
 
     /// Forbids the session to change users while a test holds.

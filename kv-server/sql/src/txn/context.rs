@@ -164,6 +164,9 @@ pub(super) struct Transaction {
 pub(crate) struct Context {
     /// Those of the client and of the server. The library has none.
     pub(crate) addresses: [Option<std::net::SocketAddr>; 2],
+    pub(crate) is_encrypted: bool,
+    /// The named ones.
+    pub(crate) statements: BTreeMap<String, super::ListedStatement>,
     pub(super) cursors: Vec<std::sync::Weak<super::ListedCursor>>,
     /// Storages, and how many of their keys the transaction has sent to the store.
     pub(crate) written: Vec<(u32, u64)>,
@@ -287,6 +290,8 @@ impl Context {
             pins: Pins::default(),
             written: Vec::new(),
             cursors: Vec::new(),
+            is_encrypted: false,
+            statements: BTreeMap::new(),
             addresses: [None; 2],
             types: types::Context {
                 names: Some(catalog.clone()),

@@ -65,4 +65,4 @@ pub(crate) use shared::{Shared, store_error};
 pub(crate) use spill::RowQueue;
 
 pub(crate) use context::error_size;
-pub(crate) use system::ListedCursor;
+pub(crate) use system::{ListedCursor, ListedStatement};

@@ -1,8 +1,8 @@
 //! The settings of `SET` and `SHOW`. A value that would change behaviour in a way that is not implemented is refused, never ignored.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, LazyLock};
 
 use flotilla_sql_types::{Error, Result, TimeZone, code, reference, search};
 
@@ -175,6 +175,46 @@ const KNOWN: &[(&str, &str, Kind)] = &[
     ("wal_level", "minimal", Fixed),
     ("work_mem", "4MB", Memory("kB", 1024)),
     ("xmloption", "content", Choice(&["content", "document"])),
+];
+
+/// Further settings, grouped by their default and kind. They tune or log what PostgreSQL does and Flotilla does not, and change no result.
+#[rustfmt::skip]
+const GROUPS: &[(&str, &str, Kind)] = &[
+    ("enable_async_append enable_gathermerge enable_incremental_sort enable_material enable_memoize enable_parallel_append enable_parallel_hash \
+      enable_partition_pruning enable_tidscan geqo jit_expressions jit_tuple_deforming parallel_leader_participation debug_pretty_print", "on", Flag),
+    ("enable_partitionwise_aggregate enable_partitionwise_join debug_print_parse debug_print_plan debug_print_rewritten log_duration \
+      log_executor_stats log_lock_waits log_parser_stats log_planner_stats log_statement_stats trace_notify trace_sort", "off", Flag),
+    ("seq_page_cost", "1", Cost), ("cpu_tuple_cost", "0.01", Cost), ("cpu_index_tuple_cost", "0.005", Cost), ("cpu_operator_cost", "0.0025", Cost),
+    ("parallel_setup_cost", "1000", Cost), ("parallel_tuple_cost cursor_tuple_fraction", "0.1", Cost), ("geqo_selection_bias hash_mem_multiplier", "2", Cost),
+    ("geqo_seed", "0", Cost), ("recursive_worktable_factor", "10", Cost), ("jit_above_cost jit_inline_above_cost jit_optimize_above_cost", "-1", Cost),
+    ("from_collapse_limit join_collapse_limit", "8", Integer(1, i32::MAX as i64)), ("geqo_threshold", "12", Integer(2, i32::MAX as i64)),
+    ("default_statistics_target", "100", Integer(1, 10_000)), ("vacuum_cost_limit", "200", Integer(1, 10_000)),
+    ("commit_delay commit_siblings effective_io_concurrency maintenance_io_concurrency max_parallel_maintenance_workers max_parallel_workers \
+      backend_flush_after geqo_effort geqo_generations geqo_pool_size log_parameter_max_length_on_error vacuum_cost_page_dirty vacuum_cost_page_hit \
+      vacuum_cost_page_miss vacuum_failsafe_age vacuum_freeze_min_age vacuum_freeze_table_age vacuum_multixact_failsafe_age \
+      vacuum_multixact_freeze_min_age vacuum_multixact_freeze_table_age", "0", Integer(0, 2_000_000_000)),
+    ("client_connection_check_interval vacuum_cost_delay wal_sender_timeout", "0", Milliseconds),
+    ("log_min_duration_sample log_min_duration_statement", "-1", Milliseconds),
+    ("min_parallel_index_scan_size min_parallel_table_scan_size temp_buffers", "8MB", Memory("8kB", 8192)),
+    ("gin_pending_list_limit logical_decoding_work_mem", "4MB", Memory("kB", 1024)),
+    ("log_min_error_statement log_min_messages", "warning", Choice(LOG_LEVELS)),
+    ("log_statement", "none", Choice(&["none", "ddl", "mod", "all"])),
+    ("log_error_verbosity", "default", Choice(&["terse", "default", "verbose"])),
+    ("constraint_exclusion", "partition", Choice(&["partition", "on", "off"])),
+    ("force_parallel_mode", "off", Choice(&["on", "off", "regress"])),
+    ("stats_fetch_consistency", "none", Choice(&["none", "cache", "snapshot"])),
+    ("track_functions", "none", Only(&["none"])), ("xmlbinary", "base64", Choice(&["base64", "hex"])),
+    ("allow_system_table_mods exit_on_error lo_compat_privileges quote_all_identifiers compute_query_id", "off", Only(OFF)),
+    ("gin_fuzzy_search_limit", "0", Only(&["0"])), ("local_preload_libraries", "", Only(&[""])), ("temp_tablespaces", "", Only(&["", "pgdefault"])),
+    ("timezone_abbreviations", "Default", Only(&["default"])),
+    ("autovacuum fsync", "on", Fixed), ("block_size", "8192", Fixed), ("log_timezone", "UTC", Fixed), ("port", "0", Fixed),
+    ("debug_assertions hot_standby logging_collector ssl wal_log_hints", "off", Fixed),
+    ("archive_command cluster_name primary_conninfo session_preload_libraries synchronous_standby_names", "", Fixed),
+    ("max_logical_replication_workers max_worker_processes", "0", Fixed),
+];
+const LOG_LEVELS: &[&str] = &[
+    "debug5", "debug4", "debug3", "debug2", "debug1", "info", "notice", "warning", "error", "log",
+    "fatal", "panic",
 ];
 
 /// The settings whose changes the server reports to the client.
@@ -480,6 +520,8 @@ fn normalize(name: &str, default: &str, kind: Kind, value: &str) -> Result<Strin
             let text = format!("parameter \"{name}\" can have at most {VALUE_BYTES_MAX} bytes");
             return Err(Error::new(code::PROGRAM_LIMIT_EXCEEDED, text));
         }
+        Milliseconds | Cost if default == "-1" && value == default => Some(lower),
+        Memory(..) if name.starts_with("min_") && value == "0" => Some(lower),
         Text | Kind::Custom => Some(value.to_owned()),
         Flag if ON.contains(&&*lower) || lower == "t" => Some(on_off(true)),
         Flag if OFF.contains(&&*lower) || lower == "f" => Some(on_off(false)),
@@ -563,10 +605,19 @@ fn unknown(name: &str) -> Error {
 }
 
 fn known(name: &str) -> Option<(&'static str, &'static str, Kind)> {
-    let entry = KNOWN
-        .iter()
-        .find(|(known, ..)| known.eq_ignore_ascii_case(name));
-    entry.copied()
+    all().find(|(known, ..)| known.eq_ignore_ascii_case(name))
+}
+
+fn all() -> impl Iterator<Item = (&'static str, &'static str, Kind)> {
+    static GROUPED: LazyLock<Vec<(&str, &str, Kind)>> = LazyLock::new(|| {
+        let each = |&(names, default, kind): &(&'static str, _, _)| {
+            names
+                .split_whitespace()
+                .map(move |name| (name, default, kind))
+        };
+        GROUPS.iter().flat_map(each).collect()
+    });
+    KNOWN.iter().chain(&*GROUPED).copied()
 }
 
 /// The values of `SET` as one text; `None` for `DEFAULT`.
@@ -602,7 +653,7 @@ pub(crate) fn spelling(name: &str) -> &str {
 
 /// The names of all built-in settings.
 pub(crate) fn names() -> impl Iterator<Item = &'static str> {
-    KNOWN.iter().map(|(name, ..)| *name)
+    all().map(|(name, ..)| name)
 }
 
 impl Context {
@@ -629,6 +680,8 @@ impl Context {
                 .unwrap_or(default)
                 .to_owned(),
             "max_connections" => self.shared.sessions_max.load(Relaxed).to_string(),
+            "port" => self.addresses[1].map_or(0, |it| it.port()).to_string(),
+            "ssl" => on_off(self.is_encrypted),
             "is_superuser" => on_off(self.access == Access::Root),
             _ => values.get(name).map_or(default, String::as_str).to_owned(),
         })

@@ -29,7 +29,26 @@ pub(crate) struct ListedCursor {
     created_us: i64,
 }
 
+/// A row of `pg_prepared_statements`.
+pub(crate) struct ListedStatement {
+    pub(crate) text: Arc<str>,
+    pub(crate) parameters: Value,
+    pub(crate) is_from_sql: bool,
+    pub(crate) created_us: i64,
+}
+
 impl Context {
+    /// The channels on which the session listens.
+    pub(crate) fn listed_channels(&self) -> Value {
+        Value::Array(
+            self.start
+                .channels
+                .iter()
+                .map(|it| Value::text(it))
+                .collect(),
+        )
+    }
+
     /// Shows a cursor in `pg_cursors` until the result is dropped.
     pub(crate) fn list_cursor(
         &mut self,
@@ -105,6 +124,22 @@ impl Context {
                         is_holdable = cursor.is_held,
                         is_scrollable = cursor.is_scrollable,
                         creation_time = Value::Timestamp(cursor.created_us)
+                    );
+                }
+            }
+            "pg_prepared_statements" => {
+                for (name, it) in &self.statements {
+                    let prepare_time = Value::Timestamp(it.created_us);
+                    row!(
+                        rows,
+                        pg_prepared_statements,
+                        name = name,
+                        statement = &*it.text,
+                        prepare_time = prepare_time,
+                        parameter_types = it.parameters.clone(),
+                        from_sql = it.is_from_sql,
+                        generic_plans = Value::Null,
+                        custom_plans = Value::Null
                     );
                 }
             }

@@ -54,3 +54,17 @@ CREATE DOMAIN two AS int[] CHECK (cardinality(VALUE) = 2);
 CREATE TABLE twos (a two);
 -- only code
 INSERT INTO twos SELECT ARRAY['{1,2}'::two::int[], '{1,2}'::two::int[]];
+SELECT a[1:1][2:3], a[2][:2], a[:][3:], a[2:1][1:1], a[1:2][1:2][1:1], a[1:1][NULL:2], (a[2:2])[1][1] FROM (SELECT '{{1,2,3},{4,5,6}}'::int[] AS a) x;
+CREATE VIEW corner AS SELECT ('{{1,2},{3,4}}'::int[])[2:][1] AS c;
+SELECT c, pg_get_viewdef('corner') FROM corner;
+SELECT a, a[0], a[2], a[:0], a || 9, 9 || a, a || a, array_dims(a), array_lower(a, 1), array_upper(a, 1), array_position(a, 7), array_remove(a, 7), trim_array(a, 1), a = '{7,8}', ARRAY[a, a], to_json(a), a::text[] FROM (SELECT '[0:1]={7,8}'::int[] AS a) x;
+SELECT generate_subscripts('[-1:0][2:2]={{1},{2}}'::int[], 1), array_fill(1, ARRAY[2], ARRAY[5]);
+SELECT '[2:1]={}'::int[];
+SELECT '[2147483647:2147483647]={1}'::int[];
+SELECT v::int[], (v::int2[])[0], v[0:0], array_position(v::int2[], 5::int2), ''::oidvector::oid[] FROM (SELECT '4 5'::int2vector AS v) x;
+CREATE TABLE bounded (id int PRIMARY KEY, a int[] UNIQUE);
+INSERT INTO bounded VALUES (1, '{1}'), (2, '[0:0]={1}'), (3, NULL);
+UPDATE bounded SET a[-1] = id;
+UPDATE bounded SET a[2] = 0 WHERE id = 3;
+SELECT * FROM bounded ORDER BY id;
+SELECT id FROM bounded WHERE a = '[-1:0]={2,1}';

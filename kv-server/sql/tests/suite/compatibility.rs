@@ -14,8 +14,6 @@ fn valid_statements_without_an_implementation_get_0a000() {
         "create table t (id int primary key, n int, a int[])",
     );
     for text in [
-        "select a[1:1][1] from t",
-        "select a[1:2][1] from t",
         "select t.to_json from t",
         "select t = row(1, 1.5, a) from t",
         "select 'é' collate \"C\" ~ '\\w'",

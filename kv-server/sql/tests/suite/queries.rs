@@ -108,9 +108,8 @@ fn missing_features_are_refused() {
     for text in [
         "select xmin from t",
         "select from t where ctid = '(0,1)'",
-        "select (array[[1]])[1:1][1:1]",
         "select s collate \"de_DE\" from t",
-        "select * from pg_stats",
+        "select * from pg_config",
         "select * from (select * from t) s for update",
         "select (random(), 1) < (1, 2)",
     ] {

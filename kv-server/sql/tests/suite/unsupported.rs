@@ -9,17 +9,16 @@ fn missing_built_in_is_unsupported() {
     let member = Member::new();
     let mut session = member.connect();
     for text in [
-        "select row_to_json(row(1), false)",
-        "select ~ inet '10.0.0.1'",
+        "select pg_current_wal_lsn()",
+        "select 'a' ~<~ 'b'::text",
         "select macaddr('a')",
-        "select null::information_schema.sql_identifier",
-        "select to_regtype('money')",
-        "select to_regclass('pg_stats')",
+        "select null::money",
+        "select to_regclass('pg_config')",
         "select pg_get_functiondef('now'::regproc)",
         "select variance(1e-9000)",
         "select variance(1e70000)",
         "select timestamp 'Y2024M01D02'",
-        "set enable_material = off",
+        "set quote_all_identifiers = on",
         "show SHARED_BUFFERS",
         "select current_setting('wal_buffers', true)",
     ] {
@@ -56,7 +55,12 @@ fn every_signature_of_a_system_function_has_its_result_type_or_is_unsupported() 
             member.finish(session.fail());
         } else {
             let columns = session.statement("").unwrap().columns.clone().unwrap();
-            assert_eq!(columns[0].ty, function.result, "{text}");
+            let wanted = match reference::data_type(function.result).unwrap().name {
+                "cstring" | "pg_lsn" => Type::TEXT,
+                "xid8" => Type::INT8,
+                _ => function.result,
+            };
+            assert_eq!(columns[0].ty, wanted, "{text}");
             resolved += 1;
         }
     }

@@ -30,7 +30,7 @@ VALUES: dict[str, list[object]] = {
     "interval": [timedelta(days=-3, seconds=5, microseconds=7)],
     "json": [Json({"b": 1, "a": [None]})],
     "jsonb": [Jsonb({"b": 1.50, "a": ["é"]})],
-    "int8[]": [[1, None, 2**40], []],
+    "int8[]": [[1, None, 2**40], [], [[1, 2], [None, 2**40]]],
     "text[]": [["a", "", "NULL", None, 'q"\\,']],
 }
 

@@ -5,7 +5,7 @@ use flotilla_sql_syntax::lowered::grouping_keyword;
 use flotilla_sql_types::cast::{self, Coercion};
 use flotilla_sql_types::functions::{self, Function, Volatility};
 use flotilla_sql_types::key::Order;
-use flotilla_sql_types::{Error, Result, Shape, Type, Value, code};
+use flotilla_sql_types::{Category, Error, Result, Shape, Type, Value, code};
 
 use super::scope::Kind;
 use super::window::builtin;
@@ -146,6 +146,13 @@ impl Binder<'_> {
         Ok(Typed::new(Expr::Constant(labels_of(call, ty)), ty, offset))
     }
 
+    /// Whether a function that is written in Rust takes these arguments.
+    pub(super) fn is_native(name: &str, types: &[Type]) -> bool {
+        matches!(session_function(name, types), Some(Ok(_)))
+            || matches!(Self::catalog_function(name, types), Some(Ok(_)))
+            || functions::function(name, types).is_ok()
+    }
+
     pub(super) fn scalar(
         &mut self,
         name: &str,
@@ -170,6 +177,13 @@ impl Binder<'_> {
                 Type::REGTYPE,
                 offset,
             ));
+        }
+        if let ("pg_collation_for", [ty]) = (name, &types[..])
+            && ty.category() == Category::String
+        {
+            let name = values[0].collation.name().unwrap_or("default");
+            let name = Value::text(&flotilla_sql_syntax::quote_identifier(name));
+            return Ok(Typed::new(Expr::Constant(name), Type::TEXT, offset));
         }
         if let ("enum_range", [ty]) = (name, &types[..])
             && let (Some(named), Some(array)) = (self.catalog.named_by_oid(ty.0), ty.array())

@@ -4,6 +4,7 @@ use std::cmp::Ordering;
 use std::sync::Arc;
 
 use flotilla_sql_syntax::ast::{self, ExprKind, IsTest};
+use flotilla_sql_syntax::routine::slice_bounds;
 use flotilla_sql_types::cast::{self, Coercion};
 use flotilla_sql_types::{Error, NO_MODIFIER, Numeric, Result, Type, Value, budget, code};
 
@@ -515,18 +516,16 @@ impl Binder<'_> {
     ) -> Result<Typed> {
         let mut value = self.bind(value)?;
         element_type(&value)?;
-        let starts_at_zero = value.ty == Type::TEXT_VECTOR;
-        if starts_at_zero {
-            value.ty = Type::TEXT_ARRAY;
+        if value.ty.is_vector() {
+            let array = array_of(element_type(&value)?, value.offset)?;
+            value = self.explicit(value, (array, NO_MODIFIER), 0)?;
         }
         let mut operands = vec![value.expr];
-        for (bound, default) in [(low, 1), (high, i32::MAX)] {
+        for (bound, default) in slice_bounds(low, high)
+            .into_iter()
+            .zip([i32::MIN, i32::MAX].into_iter().cycle())
+        {
             operands.push(match bound.map(|bound| self.bind(bound)).transpose()? {
-                Some(bound) if starts_at_zero => {
-                    let one = Typed::new(Expr::Constant(Value::Int(1)), Type::INT4, bound.offset);
-                    let bound = self.operate("+", bound, one, value.offset)?;
-                    self.array_index(bound)?
-                }
                 Some(bound) => self.array_index(bound)?,
                 None => Expr::Constant(Value::Int(default.into())),
             });

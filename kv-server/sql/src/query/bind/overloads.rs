@@ -64,9 +64,11 @@ impl<'a> Candidate<'a> {
             .then_some(candidate)
     }
 
-    pub(super) fn built_in(name: &str, count: usize) -> impl Iterator<Item = Self> {
+    /// PostgreSQL's functions of a name, except those with some oids.
+    pub(super) fn built_in(name: &str, count: usize, except: &[u32]) -> impl Iterator<Item = Self> {
         reference::functions_named(name)
             .into_iter()
+            .filter(|function| !except.contains(&function.oid))
             .filter_map(move |function| {
                 let mut types = function.parameters.clone();
                 let collects = function.variadic != Type(0) && count >= types.len();

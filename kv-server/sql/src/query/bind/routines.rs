@@ -1,6 +1,6 @@
-//! Calls of the functions and procedures that users have created.
+//! Calls of the functions and procedures that users have created, and of the built-in ones that are defined in SQL.
 //!
-//! A stored definition names such a function `pg_oid."OID".name`. Its other names mean built-in functions, whatever is created later.
+//! A stored definition names a user's function `pg_oid."OID".name`. Its other names mean built-in functions, whatever is created later.
 //! A call whose arguments have a collation starts with [`COLLATED`] instead. Earlier releases passed no collation, and their indexes rely on that.
 
 use std::sync::Arc;
@@ -20,7 +20,9 @@ use super::query::{check_column_count, computed_column};
 use super::{Binder, Collation, OutputColumn, RowType, Scope, Typed, fail, unsupported};
 use crate::query::logical::Query;
 use crate::query::plan::{Expr, Op, SetCall, SetFunction};
+use crate::schema::keys::FIRST_OID;
 use crate::schema::routine::{TRIGGER, polymorphism};
+use crate::schema::system::defined;
 use crate::schema::{BY_OID, FoundRoutine, Privileges};
 use crate::txn::RoutineCall;
 
@@ -65,6 +67,10 @@ fn is_stored(call: &ast::Call) -> bool {
     matches!(call.name.database.as_deref(), Some(BY_OID | COLLATED))
 }
 
+fn is_built_in(found: &FoundRoutine<'_>) -> bool {
+    found.0.oid < FIRST_OID
+}
+
 fn is_marked(expr: &ast::Expr) -> bool {
     !std::ptr::eq(Argument::of(expr).value, expr)
 }
@@ -75,8 +81,14 @@ impl<'a> Binder<'a> {
             (Some(BY_OID | COLLATED), Some(oid)) => {
                 Vec::from_iter(oid.parse().ok().and_then(|oid| self.catalog.routine(oid)))
             }
-            _ if self.is_in_definition => Vec::new(),
-            (_, schema) => self.catalog.routines(schema, &name.name),
+            (_, schema) => {
+                let is_system = matches!(schema, None | Some("pg_catalog" | "information_schema"));
+                let mut all = Vec::from_iter(defined(&name.name).filter(|_| is_system));
+                if !self.is_in_definition {
+                    all.extend(self.catalog.routines(schema, &name.name));
+                }
+                all
+            }
         }
     }
 
@@ -94,7 +106,16 @@ impl<'a> Binder<'a> {
         call: &ast::Call,
         is_procedure: bool,
     ) -> Result<Option<Box<BoundCall>>> {
-        let found = self.routines_for(&call.name);
+        let mut found = self.routines_for(&call.name);
+        // Otherwise each call of another form would bind its arguments twice.
+        found.retain(|it| {
+            !is_built_in(it)
+                || Candidate::of(
+                    *it,
+                    &Vec::from_iter(call.arguments.iter().map(Argument::of)),
+                )
+                .is_some()
+        });
         let has_names = call
             .arguments
             .iter()
@@ -137,8 +158,12 @@ impl<'a> Binder<'a> {
                 .map(|schema| self.catalog.schema(schema))
                 .transpose()?;
         }
-        if schema.is_none() && !has_marks {
-            all.extend(Candidate::built_in(name, values.len()));
+        if Self::is_native(name, &types_of(values)) {
+            all.retain(|it| !it.found.as_ref().is_some_and(is_built_in));
+        }
+        if schema.is_none_or(|it| it == "pg_catalog") && !has_marks {
+            let defined = Vec::from_iter(all.iter().filter_map(|it| Some(it.found?.0.oid)));
+            all.extend(Candidate::built_in(name, values.len(), &defined));
         }
         keep_best(self.catalog, &mut all, values)?;
         let noun = if is_procedure {
@@ -190,7 +215,7 @@ impl<'a> Binder<'a> {
         let (Some((named, routine)), offset) = (chosen.found, call.name.offset) else {
             return Ok(None);
         };
-        if !self.is_in_definition {
+        if !self.is_in_definition && named.oid >= FIRST_OID {
             self.catalog.require(named.schema, Privileges::USAGE)?;
         }
         check_plain(call, offset)?;
@@ -267,7 +292,7 @@ impl<'a> Binder<'a> {
             (self.volatile_calls, self.has_side_effects) = (self.volatile_calls + 1, true);
             self.sees_writes |= self.catalog.sees_writes(named.oid);
         }
-        if let Some(notes) = &mut self.notes {
+        if let Some(notes) = self.notes.as_mut().filter(|_| named.oid >= FIRST_OID) {
             notes.routines.insert(offset, named.clone());
             notes
                 .collated
@@ -349,7 +374,7 @@ impl<'a> Binder<'a> {
             name: name.to_owned(),
             offset,
         };
-        if qualifier.is_empty() || self.routines_for(&name).is_empty() {
+        if qualifier.is_empty() || self.routines_for(&name).iter().all(is_built_in) {
             return Ok(None);
         }
         let arguments = vec![ast::Expr {

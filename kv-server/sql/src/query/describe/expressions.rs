@@ -2,7 +2,7 @@
 
 use flotilla_sql_syntax::ast::{self, Expr, ExprKind, FrameBound, IsTest};
 use flotilla_sql_syntax::quote_identifier;
-use flotilla_sql_types::{Category, Modifier, NO_MODIFIER, Type, Value, from_text, to_text};
+use flotilla_sql_types::{Category, Modifier, NO_MODIFIER, Type, Value, from_text, shape, to_text};
 
 use super::{Printer, Style};
 use crate::query::bind::{ColumnNote, FIELD_MARK, field_name, labels_of, node_id};
@@ -138,7 +138,8 @@ impl Printer<'_> {
             && ty
                 .element()
                 .is_some_and(|it| it.needs_catalog() || it.is_composite());
-        if let Some(rows) = flotilla_sql_types::shape::rows(value).filter(|_| is_indirect) {
+        let has_bounds = shape::lower_bounds(value).iter().any(|it| *it != 1);
+        if let Some(rows) = shape::rows(value).filter(|_| is_indirect && !has_bounds) {
             let rows: Vec<_> = rows.iter().map(|row| self.constant(ty, row)).collect();
             return format!("ARRAY[{}]", rows.join(", "));
         }
@@ -148,6 +149,7 @@ impl Printer<'_> {
         );
         match (value, self.style) {
             (Value::Null, _) => format!("NULL::{name}"),
+            _ if has_bounds => format!("{}::{name}", quoted(&text)),
             (_, Style::Stored) if ty.element().unwrap_or(ty).is_enum() => {
                 let ranks = value
                     .as_array()
@@ -211,7 +213,7 @@ impl Printer<'_> {
                     .collect();
                 format!("ROW({})::{name}", fields.join(", "))
             }
-            _ if flotilla_sql_types::shape::is_nested(value) => self.constant(ty, value),
+            _ if shape::is_nested(value) => self.constant(ty, value),
             (Value::Array(all), Some(element))
                 if element.is_composite() || element.is_oid_alias() =>
             {
@@ -594,13 +596,15 @@ impl Printer<'_> {
                 format!("{}[{}]", self.container(value, false), self.top(index))
             }
             K::Slice { value, low, high } => {
-                let [low, high] = [low, high].map(|bound| {
-                    bound
-                        .as_ref()
-                        .map(|bound| self.top(bound))
-                        .unwrap_or_default()
-                });
-                format!("{}[{low}:{high}]", self.container(value, true))
+                let bounds =
+                    flotilla_sql_syntax::routine::slice_bounds(low.as_deref(), high.as_deref());
+                let mut text = self.container(value, true);
+                for pair in bounds.chunks(2) {
+                    let [low, high] = [pair[0], pair[1]]
+                        .map(|bound| bound.map(|bound| self.top(bound)).unwrap_or_default());
+                    text += &format!("[{low}:{high}]");
+                }
+                text
             }
             K::Field { value, name } => {
                 let (texts, _): (Vec<_>, Vec<_>) = self.fields(value, name).into_iter().unzip();

@@ -222,6 +222,20 @@ static FUNCTIONS: &[CatalogFunction] = &[
             .map(|sequence| catalog.qualified(sequence.schema, &sequence.name))
             .cell())
     }),
+    // These three serve the functions and views that are defined in SQL.
+    function("flotilla_fail", &[&[TEXT, TEXT]], TEXT, |c| {
+        let code = reference::condition_codes(c.text(0)).pop();
+        Err(Error::new(
+            code.unwrap_or(code::INVALID_PARAMETER_VALUE),
+            c.text(1),
+        ))
+    }),
+    function("flotilla_channels", &[&[]], Type::TEXT_ARRAY, |c| {
+        Ok(c.cx.listed_channels())
+    }),
+    function("flotilla_is_encrypted", &[&[]], BOOL, |c| {
+        Ok(c.cx.is_encrypted.cell())
+    }),
     function("flotilla_key", &[&[Type::BYTEA]], TEXT, |c| {
         Ok(c.values[0]
             .as_bytes()
@@ -402,6 +416,15 @@ static FUNCTIONS: &[CatalogFunction] = &[
     }),
     function("to_regprocedure", &[&[TEXT]], Type::REGPROCEDURE, |c| {
         c.lookup(Type::REGPROCEDURE)
+    }),
+    function("to_regoper", &[&[TEXT]], Type::REGOPER, |c| {
+        c.lookup(Type::REGOPER)
+    }),
+    function("to_regoperator", &[&[TEXT]], Type::REGOPERATOR, |c| {
+        c.lookup(Type::REGOPERATOR)
+    }),
+    function("to_regcollation", &[&[TEXT]], Type::REGCOLLATION, |c| {
+        c.lookup(Type::REGCOLLATION)
     }),
     function("pg_char_to_encoding", &[&[NAME]], INT4, |c| {
         Ok(Value::Int(if c.text(0).eq_ignore_ascii_case("UTF8") {

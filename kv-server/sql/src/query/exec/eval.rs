@@ -472,8 +472,13 @@ pub(super) fn compute(op: &Op, values: &[Value], types: &types::Context) -> Resu
         (Op::Subscript, [array @ Value::Array(elements), subscripts @ ..]) => {
             shape::position(array, subscripts).map_or(Value::Null, |at| elements[at].clone())
         }
-        (Op::Slice, [array @ Value::Array(_), Value::Int(low), Value::Int(high)]) => {
-            shape::slice(array, *low, *high)
+        (Op::Slice, [array @ Value::Array(_), bounds @ ..]) => {
+            let pairs = bounds
+                .chunks(2)
+                .map(|pair| Some([pair[0].as_int()?, pair[1].as_int()?]));
+            pairs
+                .collect::<Option<Vec<_>>>()
+                .map_or(Value::Null, |pairs| shape::slice(array, &pairs))
         }
         _ if values.iter().any(Value::is_null) => Value::Null,
         _ => return Err(Error::internal("an operation has operands of wrong types")),

@@ -82,65 +82,50 @@ pub(crate) fn replace(
             values[*at] = replace(&values[*at], rest, new, subscripts)?;
             Ok(record(shape.clone(), values))
         }
-        [PathStep::Element, rest @ ..]
-            if shape::is_nested(whole) || rest.first() == Some(&PathStep::Element) =>
-        {
+        [PathStep::Element, ..] => {
             let count = path
                 .iter()
                 .take_while(|it| **it == PathStep::Element)
                 .count();
-            let ((own, later), lengths) = (subscripts.split_at(count), shape::lengths(whole));
-            let refuse = |message| Err(Error::new(code::ARRAY_SUBSCRIPT_ERROR, message));
-            let Some(at) = shape::position(whole, own) else {
-                return match lengths.len() {
-                    _ if own.iter().any(Value::is_null) => {
-                        replace(&Value::Null, &path[..1], new, &[Value::Null])
-                    }
-                    0 if count > shape::DIMENSIONS_MAX
-                        || own.iter().any(|it| *it != Value::Int(1)) =>
-                    {
-                        Err(Error::unsupported("an array whose lower bound is not 1"))
-                    }
-                    0 => Ok(shape::shaped(
-                        vec![replace(&Value::Null, &path[count..], new, later)?],
-                        &vec![1; count],
-                    )),
-                    found if found == count => refuse("array subscript out of range"),
-                    _ => refuse("wrong number of array subscripts"),
-                };
-            };
-            let mut values = whole.as_array().unwrap_or_default().to_vec();
-            budget::spend(values.len())?;
-            values[at] = replace(&values[at], &path[count..], new, later)?;
-            Ok(shape::shaped(values, &lengths))
-        }
-        [PathStep::Element, rest @ ..] => {
+            let (own, later) = subscripts.split_at(count);
+            let numbers = own.iter().map(Value::as_int).collect::<Option<Vec<_>>>();
+            let numbers = numbers.ok_or_else(|| {
+                Error::new(
+                    code::NULL_VALUE_NOT_ALLOWED,
+                    "array subscript in assignment must not be null",
+                )
+            })?;
+            let (mut lengths, mut lower) = (shape::lengths(whole), shape::lower_bounds(whole));
             let old = whole.as_array().unwrap_or_default();
-            let number = match subscripts[0].as_int() {
-                None => {
-                    return Err(Error::new(
-                        code::NULL_VALUE_NOT_ALLOWED,
-                        "array subscript in assignment must not be null",
-                    ));
+            let refuse = |message| Err(Error::new(code::ARRAY_SUBSCRIPT_ERROR, message));
+            // The position of the element, and the nulls before the old ones.
+            let (at, added) = match (shape::position(whole, own), &mut lengths[..]) {
+                (Some(at), _) => (at, 0),
+                (_, []) if count <= shape::DIMENSIONS_MAX => {
+                    (lengths, lower) = (vec![1; count], numbers);
+                    (0, 0)
                 }
-                Some(number) if number < 1 || (old.is_empty() && number > 1) => {
-                    return Err(Error::unsupported("an array whose lower bound is not 1"));
+                (_, [length]) if count == 1 => {
+                    let added = (lower[0] - numbers[0]).max(0) as usize;
+                    lower[0] = lower[0].min(numbers[0]);
+                    let at = (numbers[0] - lower[0]) as usize;
+                    *length = (*length + added).max(at + 1);
+                    (at, added)
                 }
-                Some(number @ ..=SUBSCRIPT_MAX) => number as usize,
-                Some(_) => {
-                    return Err(Error::new(
-                        code::PROGRAM_LIMIT_EXCEEDED,
-                        format!("array size exceeds the maximum allowed ({SUBSCRIPT_MAX})"),
-                    ));
-                }
+                (_, all) if all.len() == count => return refuse("array subscript out of range"),
+                _ => return refuse("wrong number of array subscripts"),
             };
-            let length = old.len().max(number);
+            let length: usize = lengths.iter().product();
+            if length > SUBSCRIPT_MAX as usize {
+                let message = format!("array size exceeds the maximum allowed ({SUBSCRIPT_MAX})");
+                return Err(Error::new(code::PROGRAM_LIMIT_EXCEEDED, message));
+            }
             budget::spend(length)?;
             budget::reserve(2 * length * size_of::<Value>())?;
-            let mut values = old.to_vec();
+            let mut values = [&vec![Value::Null; added], old].concat();
             values.resize(length, Value::Null);
-            values[number - 1] = replace(&values[number - 1], rest, new, &subscripts[1..])?;
-            Ok(Value::Array(values.into()))
+            values[at] = replace(&values[at], &path[count..], new, later)?;
+            shape::bounded(values, &lengths, &lower)
         }
     }
 }

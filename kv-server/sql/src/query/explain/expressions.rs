@@ -230,7 +230,9 @@ impl Builder<'_> {
             Op::Subscript => (2..texts.len()).fold(format!("{a}[{b}]"), |text, at| {
                 format!("{text}[{}]", operand(at))
             }),
-            Op::Slice => format!("{a}[{b}:{}]", operand(2)),
+            Op::Slice => (1..texts.len()).step_by(2).fold(a.to_string(), |text, at| {
+                format!("{text}[{}:{}]", operand(at), operand(at + 1))
+            }),
             Op::Record(_) => format!("ROW({all})"),
             Op::Field(at) => format!("({a}).f{}", at + 1),
             Op::Quantified(test, false) => format!("({a} {} ANY ({b}))", operator(test)),

@@ -1,4 +1,4 @@
-//! The names and oids of roles and of built-in functions, which have no descriptors.
+//! The names and oids of roles and of built-in functions and operators, which have no descriptors.
 
 use flotilla_sql_syntax::ast::TypeName;
 use flotilla_sql_syntax::{parse_name, parse_type, quote_identifier};
@@ -67,6 +67,32 @@ impl Catalog {
         }
     }
 
+    /// Parses a `regoper`, or a `regoperator` with the types of its operands.
+    pub(super) fn operator_oid(&self, ty: Type, text: &str) -> Result<u32> {
+        let (name, list) = text
+            .trim_end()
+            .trim_end_matches(')')
+            .split_once('(')
+            .unwrap_or((text, ""));
+        let list = list.to_ascii_lowercase();
+        let operands = self.parameter_types(list.trim_start().trim_start_matches("none,"))?;
+        let name = name.trim().trim_start_matches("pg_catalog.");
+        let fits = |it: &&reference::Operator| {
+            it.name == name && (ty == Type::REGOPER || it.operands == operands)
+        };
+        match Vec::from_iter(reference::OPERATORS.iter().filter(fits))[..] {
+            [only] => Ok(only.oid),
+            [] => Err(Error::new(
+                code::UNDEFINED_FUNCTION,
+                format!("operator does not exist: {text}"),
+            )),
+            _ => Err(Error::new(
+                code::AMBIGUOUS_FUNCTION,
+                format!("more than one operator named {text}"),
+            )),
+        }
+    }
+
     /// A parameter can have a type that no value can have here, such as `cstring`.
     pub(crate) fn parameter_type(&self, name: &TypeName) -> Result<Type> {
         match self.named_type(name) {
@@ -110,5 +136,18 @@ pub(super) fn function_name(ty: Type, oid: u32) -> Option<String> {
         format!("pg_catalog.{name}")
     } else {
         name.into_owned()
+    })
+}
+
+/// Prints a `regoper` or a `regoperator`.
+pub(super) fn operator_name(ty: Type, oid: u32) -> Option<String> {
+    let all = || reference::OPERATORS.iter();
+    let found = all().find(|it| it.oid == oid)?;
+    let name = found.name;
+    Some(match (ty, &found.operands[..]) {
+        (Type::REGOPERATOR, [left, right]) => format!("{name}({left},{right})"),
+        (Type::REGOPERATOR, [right]) => format!("{name}(NONE,{right})"),
+        _ if all().any(|it| it.name == name && it.oid != oid) => format!("pg_catalog.{name}"),
+        _ => name.to_owned(),
     })
 }

@@ -4,6 +4,7 @@
 //! not in the store: their keys are computed from the descriptors when a statement reads them, and cached with each descriptor.
 
 mod builtins;
+mod functions;
 mod missing;
 mod routines;
 mod rows;
@@ -24,7 +25,8 @@ use super::{Column, Definition, Index, Kind, Named, Object, Objects, Part, Sourc
 
 pub(crate) use super::cache::Contents;
 pub(crate) use flotilla_sql_types::reference::EXTENSIONS;
-pub(crate) use rows::operator_class;
+pub(crate) use functions::defined;
+pub(crate) use rows::{COLLATIONS, operator_class};
 
 pub(crate) const PG_CATALOG: u32 = 11;
 pub(crate) const INFORMATION_SCHEMA: u32 = 13_000;
@@ -149,6 +151,7 @@ pub(crate) fn objects() -> &'static Arc<Objects> {
             (include_str!("views.sql"), INFORMATION_SCHEMA + 1),
             (include_str!("statistics.sql"), INFORMATION_SCHEMA + 500),
             (include_str!("privileges.sql"), INFORMATION_SCHEMA + 800),
+            (include_str!("usage.sql"), INFORMATION_SCHEMA + 900),
         ];
         let views = files
             .into_iter()

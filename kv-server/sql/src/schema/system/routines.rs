@@ -116,9 +116,17 @@ pub(super) fn routine(named: &Named, it: &Routine, rows: &mut Rows) -> Result<()
                 .map(|(name, value)| format!("{name}={value}"))
         ))
     );
+    let own = (PG_PROC, named.oid, 0);
+    for &(table, number) in it
+        .uses
+        .iter()
+        .filter(|it| ![0, crate::schema::CONSTRAINT].contains(&it.1))
+    {
+        depend(rows, own, (CLASS, table, number as usize), "n")?;
+    }
     it.used()
         .into_iter()
-        .try_for_each(|used| depend_on(rows, (PG_PROC, named.oid, 0), used))
+        .try_for_each(|used| depend_on(rows, own, used))
 }
 
 pub(super) fn triggers(table: &Table, rows: &mut Rows) -> Result<()> {

@@ -22,7 +22,7 @@ pub(super) const NAMESPACE: u32 = 2615;
 const REWRITE: u32 = 2618;
 const EXTENSION: u32 = 3079;
 
-const COLLATIONS: [(u32, &str); 5] = [
+pub(crate) const COLLATIONS: [(u32, &str); 5] = [
     (100, "default"),
     (950, "C"),
     (951, "POSIX"),

@@ -87,3 +87,20 @@ SELECT NULL::int8 AS checkpoints_timed, NULL::int8 AS checkpoints_req, NULL::flo
 SELECT NULL::int8 AS wal_records, NULL::int8 AS wal_fpi, NULL::numeric AS wal_bytes, NULL::int8 AS wal_buffers_full,
     NULL::int8 AS wal_write, NULL::int8 AS wal_sync, NULL::float8 AS wal_write_time, NULL::float8 AS wal_sync_time,
     NULL::timestamptz AS stats_reset
+
+-- pg_catalog.pg_stat_xact_all_tables
+SELECT relid, schemaname, relname, seq_scan, seq_tup_read, idx_scan, idx_tup_fetch, n_tup_ins, n_tup_upd, n_tup_del, n_tup_hot_upd FROM pg_stat_all_tables
+
+-- pg_catalog.pg_stat_xact_sys_tables
+SELECT * FROM pg_stat_xact_all_tables WHERE schemaname = 'pg_catalog'
+
+-- pg_catalog.pg_stat_xact_user_tables
+SELECT * FROM pg_stat_xact_all_tables WHERE schemaname <> 'pg_catalog'
+
+-- pg_catalog.pg_stat_ssl
+SELECT pid, CASE pid WHEN pg_backend_pid() THEN flotilla_is_encrypted() END AS ssl, NULL::text AS version, NULL::text AS cipher, NULL::int AS bits,
+    NULL::text AS client_dn, NULL::numeric AS client_serial, NULL::text AS issuer_dn
+FROM pg_stat_activity
+
+-- pg_catalog.pg_stat_gssapi
+SELECT pid, false AS gss_authenticated, NULL::text AS principal, false AS encrypted FROM pg_stat_activity

@@ -144,25 +144,44 @@ WHERE flotilla_is_accessible(seqrelid) AND NOT EXISTS (SELECT FROM pg_depend WHE
 -- information_schema.routines
 SELECT current_database() AS specific_catalog, n.nspname AS specific_schema, (left(p.proname, 52) || '_' || p.oid)::name AS specific_name,
     current_database() AS routine_catalog, n.nspname AS routine_schema, p.proname AS routine_name,
-    (CASE p.prokind WHEN 'f' THEN 'FUNCTION' WHEN 'p' THEN 'PROCEDURE' END)::varchar AS routine_type,
+    (CASE p.prokind WHEN 'f' THEN 'FUNCTION' WHEN 'p' THEN 'PROCEDURE' END)::varchar AS routine_type, NULL::name AS module_catalog,
+    NULL::name AS module_schema, NULL::name AS module_name, NULL::name AS udt_catalog, NULL::name AS udt_schema, NULL::name AS udt_name,
     (CASE WHEN t.typcategory = 'A' THEN 'ARRAY' WHEN t.typnamespace = 11 THEN format_type(t.oid, NULL) WHEN t.oid > 0 THEN 'USER-DEFINED' END)::varchar AS data_type,
-    p.prosrc::varchar AS routine_definition, upper(l.lanname)::varchar AS external_language, s.nspname AS type_udt_schema,
-    t.typname AS type_udt_name, (CASE l.lanname WHEN 'sql' THEN 'SQL' ELSE 'EXTERNAL' END)::varchar AS routine_body,
-    (CASE p.provolatile WHEN 'i' THEN 'YES' ELSE 'NO' END)::varchar AS is_deterministic, 'MODIFIES'::varchar AS sql_data_access,
-    (CASE WHEN p.proisstrict THEN 'YES' WHEN p.prokind <> 'p' THEN 'NO' END)::varchar AS is_null_call,
-    (CASE WHEN p.prosecdef THEN 'DEFINER' ELSE 'INVOKER' END)::varchar AS security_type
+    NULL::int AS character_maximum_length, NULL::int AS character_octet_length, NULL::name AS character_set_catalog,
+    NULL::name AS character_set_schema, NULL::name AS character_set_name, NULL::name AS collation_catalog, NULL::name AS collation_schema,
+    NULL::name AS collation_name, NULL::int AS numeric_precision, NULL::int AS numeric_precision_radix, NULL::int AS numeric_scale,
+    NULL::int AS datetime_precision, NULL::varchar AS interval_type, NULL::int AS interval_precision,
+    CASE WHEN t.oid > 0 THEN current_database() END AS type_udt_catalog, s.nspname AS type_udt_schema, t.typname AS type_udt_name,
+    NULL::name AS scope_catalog, NULL::name AS scope_schema, NULL::name AS scope_name, NULL::int AS maximum_cardinality,
+    CASE WHEN t.oid > 0 THEN '0' END::name AS dtd_identifier, (CASE l.lanname WHEN 'sql' THEN 'SQL' ELSE 'EXTERNAL' END)::varchar AS routine_body,
+    p.prosrc::varchar AS routine_definition, NULL::varchar AS external_name, upper(l.lanname)::varchar AS external_language,
+    'GENERAL'::varchar AS parameter_style, (CASE p.provolatile WHEN 'i' THEN 'YES' ELSE 'NO' END)::varchar AS is_deterministic,
+    'MODIFIES'::varchar AS sql_data_access, (CASE WHEN p.proisstrict THEN 'YES' WHEN p.prokind <> 'p' THEN 'NO' END)::varchar AS is_null_call,
+    NULL::varchar AS sql_path, 'YES'::varchar AS schema_level_routine, 0 AS max_dynamic_result_sets, NULL::varchar AS is_user_defined_cast,
+    NULL::varchar AS is_implicitly_invocable, (CASE WHEN p.prosecdef THEN 'DEFINER' ELSE 'INVOKER' END)::varchar AS security_type,
+    NULL::name AS to_sql_specific_catalog, NULL::name AS to_sql_specific_schema, NULL::name AS to_sql_specific_name, 'NO'::varchar AS as_locator,
+    NULL::timestamptz AS created, NULL::timestamptz AS last_altered, NULL::varchar AS new_savepoint_level, 'NO'::varchar AS is_udt_dependent,
+    NULL::varchar AS result_cast_from_data_type, NULL::varchar AS result_cast_as_locator, NULL::int AS result_cast_char_max_length,
+    NULL::int AS result_cast_char_octet_length, NULL::name AS result_cast_char_set_catalog, NULL::name AS result_cast_char_set_schema,
+    NULL::name AS result_cast_char_set_name, NULL::name AS result_cast_collation_catalog, NULL::name AS result_cast_collation_schema,
+    NULL::name AS result_cast_collation_name, NULL::int AS result_cast_numeric_precision, NULL::int AS result_cast_numeric_precision_radix,
+    NULL::int AS result_cast_numeric_scale, NULL::int AS result_cast_datetime_precision, NULL::varchar AS result_cast_interval_type,
+    NULL::int AS result_cast_interval_precision, NULL::name AS result_cast_type_udt_catalog, NULL::name AS result_cast_type_udt_schema,
+    NULL::name AS result_cast_type_udt_name, NULL::name AS result_cast_scope_catalog, NULL::name AS result_cast_scope_schema,
+    NULL::name AS result_cast_scope_name, NULL::int AS result_cast_maximum_cardinality, NULL::name AS result_cast_dtd_identifier
 FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace JOIN pg_language l ON l.oid = p.prolang
     LEFT JOIN pg_type t ON t.oid = p.prorettype AND p.prokind <> 'p' LEFT JOIN pg_namespace s ON s.oid = t.typnamespace
 
 -- information_schema.triggers
 SELECT current_database() AS trigger_catalog, n.nspname AS trigger_schema, g.tgname AS trigger_name, e.word::varchar AS event_manipulation,
     current_database() AS event_object_catalog, n.nspname AS event_object_schema, c.relname AS event_object_table,
-    substring(pg_get_triggerdef(g.oid), 'EXECUTE FUNCTION .*')::varchar AS action_statement,
-    (CASE g.tgtype & 66 WHEN 0 THEN 'AFTER' WHEN 2 THEN 'BEFORE' ELSE 'INSTEAD OF' END)::varchar AS action_timing,
     (row_number() OVER (PARTITION BY c.oid, e.mask, g.tgtype & 67 ORDER BY g.tgname))::int AS action_order,
     substring(pg_get_triggerdef(g.oid), ' FOR EACH [A-Z]+ WHEN [(](.*)[)] EXECUTE FUNCTION ')::varchar AS action_condition,
+    substring(pg_get_triggerdef(g.oid), 'EXECUTE FUNCTION .*')::varchar AS action_statement,
     (CASE g.tgtype & 1 WHEN 0 THEN 'STATEMENT' ELSE 'ROW' END)::varchar AS action_orientation,
-    g.tgoldtable AS action_reference_old_table, g.tgnewtable AS action_reference_new_table
+    (CASE g.tgtype & 66 WHEN 0 THEN 'AFTER' WHEN 2 THEN 'BEFORE' ELSE 'INSTEAD OF' END)::varchar AS action_timing,
+    g.tgoldtable AS action_reference_old_table, g.tgnewtable AS action_reference_new_table,
+    NULL::name AS action_reference_old_row, NULL::name AS action_reference_new_row, NULL::timestamptz AS created
 FROM pg_trigger g JOIN pg_class c ON c.oid = g.tgrelid JOIN pg_namespace n ON n.oid = c.relnamespace
     JOIN (VALUES (4, 'INSERT'), (8, 'DELETE'), (16, 'UPDATE')) e (mask, word) ON g.tgtype & e.mask <> 0
 
@@ -184,9 +203,15 @@ FROM pg_available_extensions
 SELECT current_database() AS specific_catalog, n.nspname AS specific_schema, (left(p.proname, 52) || '_' || p.oid)::name AS specific_name,
     a.number::int AS ordinal_position,
     (CASE p.proargmodes[a.number] WHEN 'o' THEN 'OUT' WHEN 't' THEN 'OUT' WHEN 'b' THEN 'INOUT' ELSE 'IN' END)::varchar AS parameter_mode,
+    'NO'::varchar AS is_result, 'NO'::varchar AS as_locator,
     nullif(p.proargnames[a.number], '')::name AS parameter_name,
     (CASE WHEN t.typcategory = 'A' THEN 'ARRAY' WHEN t.typnamespace = 11 THEN format_type(t.oid, NULL) WHEN t.oid > 0 THEN 'USER-DEFINED' END)::varchar AS data_type,
-    s.nspname AS udt_schema, t.typname AS udt_name,
+    NULL::int AS character_maximum_length,
+    NULL::int AS character_octet_length, NULL::name AS character_set_catalog, NULL::name AS character_set_schema, NULL::name AS character_set_name,
+    NULL::name AS collation_catalog, NULL::name AS collation_schema, NULL::name AS collation_name, NULL::int AS numeric_precision,
+    NULL::int AS numeric_precision_radix, NULL::int AS numeric_scale, NULL::int AS datetime_precision, NULL::varchar AS interval_type,
+    NULL::int AS interval_precision, current_database() AS udt_catalog, s.nspname AS udt_schema, t.typname AS udt_name, NULL::name AS scope_catalog,
+    NULL::name AS scope_schema, NULL::name AS scope_name, NULL::int AS maximum_cardinality, a.number::name AS dtd_identifier,
     (CASE WHEN p.proargdefaults IS NOT NULL THEN pg_get_function_arg_default(p.oid, a.number::int) END)::varchar AS parameter_default
 FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace
     CROSS JOIN unnest(coalesce(p.proallargtypes, p.proargtypes::oid[])) WITH ORDINALITY a (type, number)

@@ -367,22 +367,10 @@ impl<'a> Queries<'a> {
         {
             let is_binary = bind.parameter_formats.is_binary(at);
             let decode = |context: &types::Context| parameter(*ty, *bytes, is_binary, context);
-            let mut value = match may_be_large(*ty, bytes.unwrap_or_default()) {
+            let value = match may_be_large(*ty, bytes.unwrap_or_default()) {
                 true => self.session.decode(&decode).await,
                 false => decode(self.session.context()),
             };
-            if value
-                .as_ref()
-                .is_err_and(|error| error.code == code::FEATURE_NOT_SUPPORTED)
-                && is_binary
-                && self.session.ignores_bounds(bind.statement, at)
-                && let Some(array) = bytes.and_then(with_lower_bound_1)
-            {
-                value = self
-                    .session
-                    .decode(&|_| types::from_binary(*ty, &array))
-                    .await;
-            }
             values.push(value.map_err(|error| match bind.portal {
                 "" => error.context(format!("unnamed portal parameter ${}", at + 1)),
                 name => error.context(format!("portal \"{name}\" parameter ${}", at + 1)),
@@ -403,14 +391,6 @@ impl<'a> Queries<'a> {
         }
         Ok(())
     }
-}
-
-/// Rewrites the binary form of an array with one dimension. Values have no other lower bound, but some drivers send 0.
-fn with_lower_bound_1(array: &[u8]) -> Option<Vec<u8>> {
-    const ONE: [u8; 4] = 1i32.to_be_bytes();
-    // The header has the dimensions, the flags, the type, the length and the lower bound.
-    let elements = array.get(20..).filter(|_| array.starts_with(&ONE))?;
-    Some([&array[..16], &ONE, elements].concat())
 }
 
 /// A short number such as `1e99999` is large, also within an array or a document.

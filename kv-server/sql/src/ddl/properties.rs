@@ -36,10 +36,8 @@ pub(super) async fn alter(
     });
     let enables = |it: &PropertyChange| matches!(it, PropertyChange::RowSecurity(true));
     // An older member would show the rows.
-    if changes.iter().any(enables) && !cx.has_online_changes().await? {
-        return Err(Error::unsupported(
-            "row security before all members are upgraded",
-        ));
+    if changes.iter().any(enables) {
+        cx.require_upgrade("row security").await?;
     }
     let mode = modes.fold(alter::lock_mode(actions), Mode::max);
     let Some(found) = names::lock_existing(cx, *kind, name, mode, *if_exists).await? else {

@@ -477,13 +477,6 @@ impl Session {
         self.cx.protect_users(test);
     }
 
-    /// Whether a prepared statement uses a parameter, counted from 0, only as the array of `ANY` or `ALL`.
-    #[doc(hidden)]
-    pub fn ignores_bounds(&self, statement: &str, parameter: usize) -> bool {
-        self.prepared(statement)
-            .is_ok_and(|prepared| prepared.ignores_bounds(parameter))
-    }
-
     /// The settings that `ParameterStatus` reports and that have changed since the last call; all of them at the first.
     pub fn changed_settings(&mut self) -> Vec<(&'static str, String)> {
         let (settings, access) = (self.cx.settings(), self.cx.access);

@@ -69,8 +69,6 @@ pub(super) struct Prepared {
 struct Plans {
     /// The newest is last. All are for the same catalog and settings.
     all: Mutex<Vec<Arc<Planned>>>,
-    /// Those of the last plan that was cleared.
-    bounded_parameters: Mutex<Option<Vec<usize>>>,
 }
 
 impl Plans {
@@ -87,10 +85,8 @@ impl Plans {
 impl PlanCache for Plans {
     fn clear(&self) {
         // The holder of the lock is replacing the plans.
-        if let Ok(mut all) = self.all.try_lock()
-            && let Some(last) = std::mem::take(&mut *all).pop()
-        {
-            *lock(&self.bounded_parameters) = Some(last.bounded_parameters.clone());
+        if let Ok(mut all) = self.all.try_lock() {
+            *all = Vec::new();
         }
     }
 }
@@ -102,7 +98,6 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 pub(super) struct Planned {
     catalog: Arc<Catalog>,
     time_zone: String,
-    bounded_parameters: Vec<usize>,
     settings: PlannerSettings,
     pub(super) premises: Premises,
     pub(super) columns: Option<Arc<[Column]>>,
@@ -424,12 +419,6 @@ impl Prepared {
         lock(&self.plans.all)
     }
 
-    pub(super) fn ignores_bounds(&self, parameter: usize) -> bool {
-        let (cached, cleared) = (self.cached(), lock(&self.plans.bounded_parameters));
-        let bounded = cached.last().map(|plan| &plan.bounded_parameters);
-        (bounded.or(cleared.as_ref())).is_some_and(|bounded| !bounded.contains(&parameter))
-    }
-
     /// Whether preparing its text now would give the same description.
     pub(super) async fn is_current(&self, cx: &mut Context) -> Result<bool> {
         cx.check_access(Access::Read)?;
@@ -570,7 +559,6 @@ impl Planned {
                 memory: cx.cancel.charge(bytes)?,
                 catalog,
                 time_zone,
-                bounded_parameters: std::mem::take(&mut binder.bounded_parameters),
                 columns,
                 action,
                 steps,

@@ -10,7 +10,7 @@ use flotilla_sql_store::testing::{Bug, bug};
 use flotilla_sql_store::{
     DatabaseId, Direction, Grant, LockRequest, Mode, Name, Scope, StoreErrorKind, Wait,
 };
-use flotilla_sql_types::{Error, Result, Value, code};
+use flotilla_sql_types::{Error, Result, Value, code, shape};
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use super::context::{Context, Isolation};
@@ -318,6 +318,25 @@ impl Context {
             known.fetch_or(self.cancel.interruptible(reply, 0).await?, Relaxed);
         }
         Ok(known.load(Relaxed))
+    }
+
+    /// Refuses to store or enable a `feature` that an older member would misread.
+    pub(crate) async fn require_upgrade(&self, feature: &str) -> Result<()> {
+        match self.has_online_changes().await? {
+            true => Ok(()),
+            false => Err(Error::unsupported(format!(
+                "{feature} before all members are upgraded"
+            ))),
+        }
+    }
+
+    /// Refuses values that an older member could not decode.
+    pub(crate) async fn check_storable(&self, values: &[Value]) -> Result<()> {
+        if values.iter().any(shape::is_nested) {
+            let feature = "storing an array with several dimensions or a lower bound";
+            Box::pin(self.require_upgrade(feature)).await?;
+        }
+        Ok(())
     }
 
     /// Waits for the transactions whose present locks on a table conflict with a mode. Later ones do not wait for this session.

@@ -139,6 +139,27 @@ fn concurrent_statement_waits_for_an_open_writer_and_nobody_waits_for_it() {
 }
 
 #[test]
+fn nothing_that_an_older_member_would_misread_is_stored_during_a_rolling_upgrade() {
+    for statement in [
+        "INSERT INTO a VALUES ('{{1},{2}}')",
+        "UPDATE a SET v[0] = 1",
+        "CREATE TABLE b AS SELECT array_agg(v) FROM a",
+        "CREATE MATERIALIZED VIEW b AS SELECT ARRAY[v] FROM a",
+        "ALTER TABLE a ADD w int[] DEFAULT '{{1}}'",
+        "ALTER TABLE a ALTER v TYPE int[] USING ARRAY[v]",
+        "ALTER TABLE a ENABLE ROW LEVEL SECURITY",
+    ] {
+        let member = Member::new();
+        member.store.set_uploads(false);
+        let mut session = member.connect();
+        member.run(&mut session, "CREATE TABLE a AS SELECT ARRAY[1] AS v");
+        assert_eq!(member.query(&mut session, statement), "0A000");
+        member.store.set_uploads(true);
+        member.run(&mut session, statement);
+    }
+}
+
+#[test]
 fn concurrent_statement_keeps_writers_out_during_a_rolling_upgrade() {
     for statement in CONCURRENT {
         let (member, [mut a, mut b, mut c]) = sessions();

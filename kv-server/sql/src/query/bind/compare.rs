@@ -393,11 +393,7 @@ impl Binder<'_> {
         array: &ast::Expr,
         offset: usize,
     ) -> Result<Typed> {
-        let (left, uses) = (self.bind(left)?, self.bounded_parameters.len());
-        let array = self.bind(array)?;
-        if matches!(array.expr, Expr::Parameter(_)) {
-            self.bounded_parameters.truncate(uses);
-        }
+        let (left, array) = (self.bind(left)?, self.bind(array)?);
         let start = left.offset;
         Ok(boolean(
             self.quantified(left, name, is_all, array, offset)?,

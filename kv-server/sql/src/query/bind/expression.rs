@@ -181,7 +181,7 @@ impl Binder<'_> {
             }
             ExprKind::Parameter(number) => {
                 self.has_parameters = true;
-                self.bounded_parameters.push(number - 1);
+                self.parameter_uses.push(number - 1);
                 self.parameters
                     .resize(self.parameters.len().max(*number), None);
                 let ty = self.parameters[number - 1].unwrap_or(Type::UNKNOWN);

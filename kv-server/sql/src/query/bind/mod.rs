@@ -229,8 +229,8 @@ pub(crate) struct Binder<'a> {
     /// Counts volatile calls, and whatever else makes it matter how often a query runs.
     volatile_calls: usize,
     has_parameters: bool,
-    /// The parameters, from 0, in places where the bounds of an array could matter.
-    pub(crate) bounded_parameters: Vec<usize>,
+    /// The parameter, counted from 0, of each use so far.
+    parameter_uses: Vec<usize>,
     has_side_effects: bool,
     has_subqueries: bool,
     locks_rows: bool,
@@ -276,7 +276,7 @@ impl<'a> Binder<'a> {
             table_references: 0,
             volatile_calls: 0,
             has_parameters: false,
-            bounded_parameters: Vec::new(),
+            parameter_uses: Vec::new(),
             has_side_effects: false,
             has_subqueries: false,
             locks_rows: false,

@@ -134,7 +134,7 @@ impl Binder<'_> {
             Expr::Constant(_) => {}
             Expr::Parameter(at)
                 if self
-                    .bounded_parameters
+                    .parameter_uses
                     .iter()
                     .filter(|used| **used == at)
                     .count()

@@ -1,7 +1,6 @@
 //! The operands of operators: constants, columns, parentheses, `CASE`, arrays and rows.
 
 use super::Parser;
-use super::call::call;
 use super::expression::number;
 use super::routine::syntax;
 use super::types::{builtin, named_type};
@@ -74,8 +73,9 @@ impl Parser<'_> {
         let mut fields = self.list(Self::expression)?;
         fields.insert(0, first);
         self.expect(")")?;
+        self.refuse("overlaps", "OVERLAPS")?;
         Ok(Expr {
-            kind: self.row(fields)?,
+            kind: ExprKind::Row(fields),
             offset,
         })
     }
@@ -155,17 +155,6 @@ impl Parser<'_> {
         })
     }
 
-    /// A row, or `(a, b) OVERLAPS (c, d)`, which is a call.
-    fn row(&mut self, mut fields: Vec<Expr>) -> Result<ExprKind> {
-        let offset = self.offset();
-        if fields.len() != 2 || !self.eat("overlaps") {
-            return Ok(ExprKind::Row(fields));
-        }
-        self.eat("row");
-        fields.extend(self.list_in_parentheses(Self::expression)?);
-        Ok(call("overlaps", fields, offset))
-    }
-
     /// Parses an expression that begins with a word or a quoted name.
     fn named(&mut self) -> Result<ExprKind> {
         let next = self.peek(1);
@@ -236,7 +225,8 @@ impl Parser<'_> {
         } else {
             self.list_in_parentheses(Self::expression)?
         };
-        self.row(fields)
+        self.refuse("overlaps", "OVERLAPS")?;
+        Ok(ExprKind::Row(fields))
     }
 
     fn case(&mut self) -> Result<ExprKind> {

@@ -318,6 +318,7 @@ pub(super) async fn alter(cx: &mut Context, alter: &AlterObject) -> Result<()> {
                     Wait::Queue,
                 )
                 .await?;
+                cx.unlock(&[(LockName::Relation(index), mode)]);
             }
             names::reserve(cx, (space, schema), None, &new.text, false).await?;
             if table.constraint(&alter.name.name).is_some() {

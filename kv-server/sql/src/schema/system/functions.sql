@@ -32,7 +32,7 @@ pg_relation_is_updatable := CASE relkind WHEN 'r' THEN 28 ELSE (SELECT coalesce(
     FROM pg_trigger WHERE $2 AND tgrelid = $1 AND tgtype & 64 > 0) END FROM pg_class WHERE oid = $1;
 pg_column_is_updatable := $2 > 0 AND pg_relation_is_updatable($1, $3) & 20 = 20;
 pg_relation_filenode := nullif(relfilenode, 0) FROM pg_class WHERE oid = $1;
-pg_relation_size(_,_) := CASE $2 WHEN 'main' THEN pg_relation_size($1) ELSE 0 END;
+pg_relation_size(_,_) := CASE $2 WHEN 'main' THEN (pg_relation_size($1) + 8191) / 8192 * 8192 ELSE 0 END;
 pg_tablespace_size := CASE WHEN $1::text IN ('pg_default', '1663') THEN sum(pg_database_size(oid)) ELSE 0 END FROM pg_database;
 pg_tablespace_databases := oid FROM pg_database WHERE dattablespace = $1;
 pg_get_viewdef(oid,int4) := pg_get_viewdef($1, true);
@@ -126,12 +126,6 @@ convert := convert_to(convert_from($1, $2), $3);
 string_to_table(_,_) := unnest(string_to_array($1, $2));
 string_to_table := unnest(string_to_array($1, $2, $3));
 timestamp(date,time) timestamptz(date,_) := $1 + $2;
-overlaps(_,interval,_,interval) := "overlaps"($1, $1 + $2, $3, $3 + $4);
-overlaps(_,interval,_,_) := "overlaps"($1, $1 + $2, $3, $4);
-overlaps(_,_,_,interval) := "overlaps"($1, $2, $3, $3 + $4);
-overlaps := CASE WHEN a > c THEN a < d OR b < d WHEN a < c THEN c < b OR d < b WHEN a = c THEN b = d OR b <> d END
-    FROM (SELECT least($1, $2) AS a, CASE $1 > $2 WHEN true THEN $1 WHEN false THEN $2 END AS b,
-        least($3, $4) AS c, CASE $3 > $4 WHEN true THEN $3 WHEN false THEN $4 END AS d) periods;
 width_bucket(_,_) := count(*) FROM unnest($2) bound WHERE bound <= $1;
 
 -- JSON.

@@ -2,6 +2,8 @@
 //!
 //! A `pg_node_tree` is the number of the column whose value it computes (or 0), a colon, and the stored text.
 
+use std::collections::BTreeSet;
+
 use flotilla_sql_syntax::ast::ReferentialAction;
 use flotilla_sql_types::{Category, Result, Type, Value, reference};
 
@@ -424,7 +426,21 @@ fn index(table: &Table, index: &Index, rows: &mut Rows) -> Result<()> {
         attribute(rows, oid, number, &column, None)?;
     }
     if !index.is_constraint {
-        return depend(rows, (CLASS, oid, 0), (CLASS, table.oid, 0), "a");
+        let read = index
+            .expressions()
+            .flat_map(Expression::columns)
+            .filter_map(|name| table.position(name));
+        let mut numbers: BTreeSet<_> = index
+            .columns()
+            .chain(index.included.iter().copied())
+            .map(|at| at + 1)
+            .collect();
+        // As in PostgreSQL, an index without a plain column also depends on the whole table.
+        numbers.extend(numbers.is_empty().then_some(0));
+        numbers.extend(read.map(|at| at + 1));
+        return numbers
+            .into_iter()
+            .try_for_each(|number| depend(rows, (CLASS, oid, 0), (CLASS, table.oid, number), "a"));
     }
     row!(
         rows,

@@ -100,8 +100,8 @@ impl Options {
     /// Any number of readers can share a directory, but not with a writer. [`Options::create`], [`Options::history`] and [`Options::quota`]
     /// have no effect. The directory of a member of a multi-node cluster is refused, because it may lack acknowledged writes.
     ///
-    /// Crash recovery and the migration of an older format happen in memory. If they need more than 256 MiB, or [`Options::memory`] if
-    /// that is more, the database fails with a message that says so.
+    /// Crash recovery and the migration of an older format happen in memory and in a temporary file. Without a usable `TMPDIR`, the
+    /// open fails if they need more than 256 MiB, or [`Options::memory`] if that is more.
     ///
     /// ```
     /// # let dir = tempfile::tempdir().unwrap();

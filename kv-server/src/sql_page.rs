@@ -131,7 +131,8 @@ async fn database(engine: &Engine, name: &str, id: DatabaseId) -> types::Result<
         database: name,
         process_id: 0,
         access: Access::Read,
-        settings: &[],
+        // No function or table of a user may replace a built-in one.
+        settings: &[("search_path".to_owned(), "pg_catalog".to_owned())],
     };
     let mut session = engine.connect(startup).await?;
     let (mut ranges, mut keys) = (Rows::default(), Rows::default());

@@ -40,6 +40,25 @@ fn numbers(array: &Value) -> Vec<i64> {
     }
 }
 
+/// The first subscript and the length of the array with this content, unless it has several dimensions.
+#[inline]
+pub fn only_dimension(all: &[Value]) -> Option<(i64, usize)> {
+    match split(all) {
+        (elements, [Value::Array(numbers)]) => match &numbers[..] {
+            [_, _, Value::Int(first)] => Some((*first, elements.len())),
+            _ => None,
+        },
+        (elements, _) => Some((1, elements.len())),
+    }
+}
+
+/// Appends to an array with at most one dimension. The caller checks that the last subscript fits.
+pub fn extended(array: &Value, mut rest: Vec<Value>) -> Value {
+    rest.splice(..0, array.as_array().unwrap_or_default().iter().cloned());
+    let lengths = [rest.len()];
+    marked(rest, &lengths, &lower_bounds(array))
+}
+
 /// The length of each dimension. Null and an empty array have none.
 pub fn lengths(array: &Value) -> Vec<usize> {
     let all = numbers(array);

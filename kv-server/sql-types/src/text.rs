@@ -181,12 +181,6 @@ pub fn write_text(ty: Type, value: &Value, cx: &Context, out: &mut Vec<u8>) {
         Value::Interval(interval) => write!(out, "{interval}"),
         Value::Jsonb(json) => write!(out, "{json}"),
         Value::Record(record) => out.write_all(record.to_text(cx).as_bytes()),
-        Value::Array(elements) if ty == Type::TEXT_VECTOR => write!(
-            out,
-            "[0:{}]={}",
-            elements.len().saturating_sub(1),
-            to_text(Type::TEXT_ARRAY, value, cx)
-        ),
         Value::Array(elements) if ty.is_vector() => {
             let words: Vec<_> = elements
                 .iter()

@@ -167,9 +167,6 @@ impl Type {
     pub const TIMETZ: Self = Self(1266);
     pub const TID: Self = Self(27);
     pub const REFCURSOR: Self = Self(1790);
-    /// The type of `TG_ARGV`: an array of text whose first index is 0. No column has it.
-    #[doc(hidden)]
-    pub const TEXT_VECTOR: Self = Self(9300);
     /// As the type of `pg_attribute.attmissingval`, its values are the text of an array.
     #[doc(hidden)]
     pub const ANY_ARRAY: Self = Self(2277);
@@ -292,7 +289,7 @@ impl Type {
 
     /// Returns whether this is one of the catalog's arrays whose first index is 0.
     pub fn is_vector(self) -> bool {
-        matches!(self, Self::INT2VECTOR | Self::OIDVECTOR | Self::TEXT_VECTOR)
+        matches!(self, Self::INT2VECTOR | Self::OIDVECTOR)
     }
 
     /// Returns the type as which a client's text for a parameter is parsed. The statement looks names up later, in its own catalog.
@@ -321,7 +318,6 @@ impl Type {
         match self {
             Self::INT2VECTOR => Some(Self::INT2),
             Self::OIDVECTOR => Some(Self::OID),
-            Self::TEXT_VECTOR => Some(Self::TEXT),
             _ if self.is_user_defined() => (self.0 & 1 == 1).then_some(Self(self.0 - 1)),
             _ => self
                 .entry()
@@ -380,10 +376,7 @@ impl Type {
 
     /// Returns the name in SQL with the modifier, such as `character varying(10)`.
     pub fn format(self, modifier: Modifier) -> String {
-        if let Some(element) = self
-            .element()
-            .filter(|element| !self.is_vector() || *element == Self::TEXT)
-        {
+        if let Some(element) = self.element().filter(|_| !self.is_vector()) {
             return element.format(modifier) + "[]";
         }
         if self.is_user_defined() {

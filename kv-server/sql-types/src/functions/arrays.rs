@@ -221,10 +221,13 @@ fn concatenate(c: &Call<'_>) -> Result<Value> {
     let mut both = [1, 0].map(|at| (shape::lengths(&c.values[at]), at));
     both.sort_by_key(|it| it.0.len());
     let [(fewer, _), (mut lengths, model)] = both;
+    let lower = shape::lower_bounds(&c.values[model]);
+    let other = shape::lower_bounds(&c.values[1 - model]);
+    let has_same_rows = other.ends_with(&lower[1..]);
     lengths[0] += match &fewer[..] {
         [] => 0,
-        row if *row == lengths[1..] => 1,
-        [count, row @ ..] if *row == lengths[1..] => *count,
+        row if *row == lengths[1..] && has_same_rows => 1,
+        [count, row @ ..] if *row == lengths[1..] && has_same_rows => *count,
         _ => {
             return Err(Error::new(
                 code::ARRAY_SUBSCRIPT_ERROR,
@@ -232,7 +235,6 @@ fn concatenate(c: &Call<'_>) -> Result<Value> {
             ));
         }
     };
-    let lower = shape::lower_bounds(&c.values[model]);
     shape::bounded(
         joined.as_array().unwrap_or_default().to_vec(),
         &lengths,

@@ -149,7 +149,8 @@ pub(super) fn targets(parameters: &[Type], arguments: &[Type]) -> Result<Vec<Typ
     let target = |(&parameter, &argument)| match (parameter, argument) {
         (ANY, Type::UNKNOWN) => Ok(Type::TEXT),
         (ANY, _) => Ok(argument),
-        (ANY_ARRAY | COMPATIBLE_ARRAY, _) if argument.is_vector() => Ok(argument),
+        (ANY_ARRAY, _) if argument.is_vector() => Ok(argument),
+        (ANY_ARRAY, Type::UNKNOWN) if arguments[0].is_vector() => Ok(arguments[0]),
         _ => concrete(parameter, parameters, arguments),
     };
     parameters.iter().zip(arguments).map(target).collect()

@@ -2,9 +2,10 @@
 
 use flotilla_sql_syntax::ast::{self, ExprKind};
 use flotilla_sql_types::functions::Volatility;
-use flotilla_sql_types::{self as types, Error, Result, Type, code};
+use flotilla_sql_types::{self as types, Category, Error, Result, Type, code};
 
 use crate::query::{Binder, Expr, Op, Scope};
+use crate::schema::keys::FIRST_OID;
 use crate::schema::routine::{Language, Routine};
 use crate::schema::{Catalog, Column, Expression, Table};
 use crate::txn::Context;
@@ -90,6 +91,8 @@ fn is_immutable(catalog: &Catalog, types: &types::Context, expr: &Expr, depth: u
         let has_clauses = !select.from.is_empty()
             || select.filter.is_some()
             || select.having.is_some()
+            || !select.group_by.is_empty()
+            || !query.order_by.is_empty()
             || query.with.is_some()
             || query.limit.is_some()
             || query.offset.is_some();
@@ -99,7 +102,11 @@ fn is_immutable(catalog: &Catalog, types: &types::Context, expr: &Expr, depth: u
         let body = binder
             .expression(expr, &Scope::empty(), "index expressions")
             .ok()?;
-        Some(!has_clauses && is_immutable(catalog, types, &body.expr, depth + 1))
+        // A cast to the result type may depend on a setting.
+        let cast = [body.ty, routine.result.0];
+        let is_plain =
+            cast[0] == cast[1] || cast.iter().all(|ty| ty.category() == Category::String);
+        Some(!has_clauses && is_plain && is_immutable(catalog, types, &body.expr, depth + 1))
     };
     !expr.any(&mut |part| match part {
         Expr::Parameter(_) | Expr::Outer(_) => depth == 0,
@@ -110,6 +117,8 @@ fn is_immutable(catalog: &Catalog, types: &types::Context, expr: &Expr, depth: u
                 call.routine.settings.is_empty() && !call.routine.is_security_definer,
             );
             !(is_plain
+                && call.named.oid >= FIRST_OID
+                && !routine.is_polymorphic()
                 && depth < DEPTH_MAX
                 && routine.language != Language::Plpgsql
                 && is_inlined(&call.named.name, routine) == Some(true))

@@ -48,15 +48,7 @@ pub(super) fn define(
     for (position, output) in bound.columns.iter().enumerate() {
         let name = names.get(position).map_or(&output.name, |name| &name.text);
 
-        let mut column = Column::new(
-            name,
-            if output.ty == Type::TEXT_VECTOR {
-                Type::TEXT_ARRAY
-            } else {
-                output.ty
-            },
-            output.modifier,
-        );
+        let mut column = Column::new(name, output.ty, output.modifier);
         column.collation = binder.result_collation(position).map(str::to_owned);
         columns::push(table, column)?;
     }

@@ -145,6 +145,8 @@ pub(crate) struct Variables {
     pub(crate) slots: Vec<VariableType>,
     /// The trigger whose transition tables are visible.
     pub(crate) trigger: Option<(Arc<Table>, usize)>,
+    /// Whether the statement is built in or in its stored form, so that the search path does not apply.
+    pub(crate) is_in_definition: bool,
     references: Mutex<Vec<Reference>>,
 }
 
@@ -155,6 +157,7 @@ impl Variables {
             names,
             slots,
             trigger: None,
+            is_in_definition: false,
             references: Mutex::default(),
         }
     }

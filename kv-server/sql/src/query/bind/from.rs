@@ -96,7 +96,10 @@ impl Binder<'_> {
             return self.transition_source(found, own_name.unwrap_or(&name.name), renamed);
         }
         self.catalog.check_database(name)?;
-        let (schema, shown) = (name.schema.as_deref(), own_name.unwrap_or(&name.name));
+        // Definitions name users' relations by oid.
+        let implied = self.is_in_definition.then_some("pg_catalog");
+        let schema = name.schema.as_deref().or(implied);
+        let shown = own_name.unwrap_or(&name.name);
         let mut sources = match self
             .catalog
             .relation(schema, &name.name)

@@ -289,10 +289,13 @@ impl<'a> Binder<'a> {
         parameters: Vec<Option<Type>>,
         has_values: bool,
     ) -> Self {
-        Self {
+        let binder = Self {
             facts: Facts::new(cx, has_values),
-            variables: cx.routines.variables.clone(),
             ..Self::new(cx.catalog(), &cx.types, parameters)
+        };
+        match cx.routines.variables.clone() {
+            Some(variables) => binder.with_variables(variables),
+            None => binder,
         }
     }
 

@@ -20,6 +20,7 @@ use crate::txn::{Reference, VariableType, Variables};
 
 impl Binder<'_> {
     pub(crate) fn with_variables(mut self, variables: Arc<Variables>) -> Self {
+        self.is_in_definition = variables.is_in_definition;
         self.variables = Some(variables);
         self
     }

@@ -149,6 +149,13 @@ impl Printer<'_> {
         );
         match (value, self.style) {
             (Value::Null, _) => format!("NULL::{name}"),
+            (_, Style::Stored) if ty.element().is_some_and(Type::is_oid_alias) => {
+                let oids = value.as_array().unwrap_or_default().iter();
+                let objects = oids.filter_map(|oid| self.catalog.object(oid.as_int()? as u32));
+                self.uses.extend(objects.map(|object| object.oid()));
+                let numbers = to_text(Type::INT8.array().unwrap_or(ty), value, self.types);
+                format!("'{numbers}'::{name}")
+            }
             _ if has_bounds => format!("{}::{name}", quoted(&text)),
             (_, Style::Stored) if ty.element().unwrap_or(ty).is_enum() => {
                 let ranks = value

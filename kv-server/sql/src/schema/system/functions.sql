@@ -104,7 +104,8 @@ pg_encoding_max_length := CASE $1 WHEN 6 THEN 4 ELSE flotilla_fail('feature_not_
 
 -- Sizes and names.
 pg_column_size := octet_length(flotilla_send($1));
-pg_size_pretty(numeric) := CASE WHEN abs($1) < 10240 THEN $1 || ' bytes' ELSE pg_size_pretty(trunc($1)::int8) END;
+pg_size_pretty(numeric) := CASE WHEN abs($1) < 10240 THEN $1 || ' bytes' WHEN abs($1) > 1e18 * 9 THEN round($1 / (1::int8 << 50)) || ' PB'
+    ELSE pg_size_pretty(trunc($1)::int8) END;
 pg_size_bytes := coalesce(m[1]::numeric * 1024::numeric ^ (array_position('{bytes,kb,mb,gb,tb,pb}', coalesce(m[2], 'bytes')) - 1),
         flotilla_fail('invalid_parameter_value', format('invalid size: "%s"', $1))::numeric)
     FROM regexp_match(lower($1), '^\s*([-+]?(?:\d+\.?\d*|\.\d+)(?:e[-+]?\d+)?)\s*([a-z]+)?\s*$') m;
@@ -148,7 +149,8 @@ json_strip_nulls := CASE json_typeof($1)
         FROM json_each($1) WHERE json_typeof(value) <> 'null')
     WHEN 'array' THEN (SELECT '[' || coalesce(string_agg(json_strip_nulls(value)::text, ','), '') || ']' FROM json_array_elements($1))
     WHEN 'string' THEN to_json($1 #>> '{}')::text ELSE btrim($1::text, E' \t\r\n') END::json;
-jsonb_set_lax DEFAULT true 'use_json_null' := CASE WHEN $3 IS NOT NULL OR $5 = 'use_json_null' THEN jsonb_set($1, $2, coalesce($3, 'null'), $4)
+jsonb_set_lax DEFAULT true 'use_json_null' := CASE WHEN $1 IS NULL OR $2 IS NULL OR $4 IS NULL THEN NULL
+    WHEN $3 IS NOT NULL AND $5 IS NOT NULL OR $5 = 'use_json_null' THEN jsonb_set($1, $2, coalesce($3, 'null'), $4)
     WHEN $5 = 'delete_key' THEN $1 #- $2 WHEN $5 = 'return_target' THEN $1
     WHEN $5 = 'raise_exception' THEN flotilla_fail('null_value_not_allowed', 'JSON value must not be null')::jsonb
     ELSE flotilla_fail('invalid_parameter_value', 'unknown null_value_treatment')::jsonb END;

@@ -1,7 +1,7 @@
 //! Lets a loop build an array in linear time. An array value cannot grow, so appended elements wait until a step may read the variable.
 
 use flotilla_sql_syntax::plpgsql::{FragmentId, Instruction, Selector, Slot, Target};
-use flotilla_sql_types::{NO_MODIFIER, Result, Value, budget};
+use flotilla_sql_types::{NO_MODIFIER, Result, Value, budget, shape};
 
 use super::fragments::Usage;
 use super::frame::Frame;
@@ -12,15 +12,18 @@ use crate::txn::Context;
 const BYTES_MAX: usize = 32 << 20;
 
 impl Frame {
-    /// The length of an array with its waiting elements, if it can take more of them.
-    pub(super) fn growing_length(&self, slot: Slot) -> Option<usize> {
-        let length =
-            self.values[slot].as_array()?.len() + self.appended.get(&slot).map_or(0, Vec::len);
+    /// The subscript after an array and its waiting elements, if it can take more of them.
+    pub(super) fn next_subscript(&self, slot: Slot) -> Option<i64> {
+        let Value::Array(all) = &self.values[slot] else {
+            return None;
+        };
+        let (first, length) = shape::only_dimension(all)?;
+        let next = first + (length + self.appended.get(&slot).map_or(0, Vec::len)) as i64;
         (self.declared[slot].1 == NO_MODIFIER
-            && !flotilla_sql_types::shape::is_nested(&self.values[slot])
+            && next < i32::MAX.into()
             && !self.actual[slot].is_vector()
             && self.sizes[slot] < BYTES_MAX)
-            .then_some(length)
+            .then_some(next)
     }
 
     pub(super) fn append(&mut self, slot: Slot, value: Value) -> Result<()> {
@@ -34,7 +37,7 @@ impl Frame {
 
     /// The `x` of `a := a || x`, once that is bound.
     fn appended_element(&self, target: &Target, id: FragmentId) -> Option<&Expr> {
-        self.growing_length(target.slot)
+        self.next_subscript(target.slot)
             .filter(|_| target.path.is_empty())?;
         let bound = self.cached(id, Usage::Value(Some(self.declared[target.slot])))?;
         bound.expression.as_ref()?.0.appended_to(target.slot)
@@ -93,10 +96,8 @@ impl Frame {
     }
 
     pub(super) fn complete_array(&mut self, slot: Slot) {
-        if let (Some(rest), Value::Array(first)) =
-            (self.appended.remove(&slot), &mut self.values[slot])
-        {
-            *first = first.iter().cloned().chain(rest).collect();
+        if let Some(rest) = self.appended.remove(&slot) {
+            self.values[slot] = shape::extended(&self.values[slot], rest);
         }
     }
 }

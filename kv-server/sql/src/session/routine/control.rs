@@ -338,10 +338,9 @@ impl Frame {
             (Value::Array(elements), Some(element)) => match (slice, takes_array) {
                 (0, false) => {
                     return Ok(State::Array {
-                        elements: if dimensions > 1 {
-                            shape::split(&elements).0.into()
-                        } else {
-                            elements
+                        elements: match shape::split(&elements) {
+                            (_, []) => elements,
+                            (only, _) => only.into(),
                         },
                         next: 0,
                         ty: element,

@@ -156,6 +156,7 @@ impl Frame {
             it
         });
         let mut variables = Variables::new(program.names.clone(), slots.collect());
+        variables.is_in_definition = self.call.routine.has_stored_body();
         (variables.scope, variables.trigger) = (
             scope,
             cx.routines

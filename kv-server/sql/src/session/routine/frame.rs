@@ -2,11 +2,9 @@
 
 use std::sync::Arc;
 
-use flotilla_sql_syntax::plpgsql::{
-    Address, Program, Returns, Signature, TRIGGER_VARIABLES, VariableType,
-};
+use flotilla_sql_syntax::plpgsql::{Address, Program, Returns, Signature, VariableType};
 use flotilla_sql_syntax::routine::fires;
-use flotilla_sql_types::{Error, NO_MODIFIER, Result, Type, Value, budget, code};
+use flotilla_sql_types::{Error, NO_MODIFIER, Result, Type, Value, budget, code, shape};
 
 use super::calls;
 use super::control::Region;
@@ -255,7 +253,6 @@ impl Frame {
             .zip(arguments)
             .for_each(|(variable, value)| *variable = value);
         if self.compiled.reads_trigger_data {
-            self.actual[old + TRIGGER_VARIABLES.len() - 1] = Type::TEXT_VECTOR;
             let event = fires::EVENTS
                 .iter()
                 .find(|it| it.0 == firing.event)
@@ -274,7 +271,8 @@ impl Frame {
                 if arguments.is_empty() {
                     Value::Null
                 } else {
-                    Value::Array(arguments.iter().map(|it| Value::text(it)).collect())
+                    let all = arguments.iter().map(|it| Value::text(it)).collect();
+                    shape::bounded(all, &[arguments.len()], &[0]).unwrap_or(Value::Null)
                 },
             ];
             self.values[old + 2..]

@@ -6,14 +6,14 @@ use flotilla_sql_store::Pending;
 use flotilla_sql_syntax::plpgsql::{FragmentId, Selector, Slot, Target};
 use flotilla_sql_types::composite::record;
 use flotilla_sql_types::{
-    Error, Modifier, NO_MODIFIER, Record, Result, Shape, Type, Value, budget, code,
+    Error, Modifier, NO_MODIFIER, Record, Result, Shape, Type, Value, budget, code, shape,
 };
 
 use super::frame::Frame;
 use crate::client::Column;
 use crate::query::{Binder, PathStep, Typed, check_parts, replace_part};
 use crate::schema::Catalog;
-use crate::schema::routine::{Declared, TRIGGER};
+use crate::schema::routine::Declared;
 use crate::txn::Context;
 
 pub(super) type Fields = (Shape, Vec<Modifier>);
@@ -84,13 +84,10 @@ impl Place {
                 (PathStep::Field(_, at), Value::Record(record)) => {
                     Arc::make_mut(record).values.get_mut(*at)?
                 }
-                (PathStep::Element, Value::Array(all))
-                    if flotilla_sql_types::shape::split(all).1.is_empty() =>
-                {
-                    let at = usize::try_from(subscripts.next()?.as_int()? - 1)
-                        .ok()
-                        .filter(|at| *at < all.len())?;
-                    &mut Arc::make_mut(all)[at]
+                (PathStep::Element, Value::Array(all)) => {
+                    let (first, length) = shape::only_dimension(all)?;
+                    let at = usize::try_from(subscripts.next()?.as_int()? - first).ok();
+                    &mut Arc::make_mut(all)[at.filter(|at| *at < length)?]
                 }
                 _ => return None,
             };
@@ -119,9 +116,7 @@ impl Frame {
 
     /// Whether the type of a variable's value can differ between two assignments.
     pub(super) fn takes_type_of_value(&self, declared: Type) -> bool {
-        declared.is_record()
-            || declared == Type::UNKNOWN
-            || (declared == Type::TEXT_ARRAY && self.call.result.0 == TRIGGER)
+        declared.is_record() || declared == Type::UNKNOWN
     }
 
     pub(super) fn fields_of(&self, ty: Type) -> Option<Fields> {
@@ -142,14 +137,6 @@ impl Frame {
     ) -> Result<(Value, Type)> {
         match to.0 {
             Type::UNKNOWN => Ok((value, from)),
-            // A copy of `TG_ARGV` keeps its subscripts.
-            Type::TEXT_ARRAY
-                if from == Type::TEXT_VECTOR
-                    && to.1 == NO_MODIFIER
-                    && self.takes_type_of_value(to.0) =>
-            {
-                Ok((value, from))
-            }
             Type::RECORD if from.is_record() => Ok((value, from)),
             Type::RECORD if value.is_null() => Ok((value, to.0)),
             Type::RECORD => Err(Error::new(
@@ -253,11 +240,6 @@ impl Frame {
     fn select_element(&self, place: &mut Place, subscript: Value) -> Result<()> {
         let (ty, modifier) = place.ty;
         place.ty = match ty.element() {
-            _ if self.actual[place.slot].is_vector() => {
-                return Err(Error::unsupported(
-                    "assigning to an array whose lower bound is not 1",
-                ));
-            }
             Some(element) if !ty.is_vector() => {
                 (element, self.catalog.without_domain(ty, modifier))
             }
@@ -338,11 +320,11 @@ impl Frame {
         if place.path.is_empty() {
             return self.put_whole(slot, (value, ty));
         }
-        if let ([PathStep::Element], [Value::Int(at)], Some(length)) = (
+        if let ([PathStep::Element], [Value::Int(at)], Some(next)) = (
             &place.path[..],
             &place.subscripts[..],
-            self.growing_length(slot),
-        ) && *at == length as i64 + 1
+            self.next_subscript(slot),
+        ) && *at == next
         {
             return self.append(slot, value);
         }

@@ -347,8 +347,8 @@ pub const RULES: &[Rule] = &[
         grades: &[critical("NOSPACE or CORRUPT is raised", SO, Hold::AT_ONCE)],
         what: "the alarm {subject} is raised",
         effect: "{detail}",
-        advice: "for NOSPACE, free disk space, or delete keys and then compact (`Db::compact` in the library); a member then clears the \
-                 alarm that it has raised. A CORRUPT member is repaired automatically if other members have its data. For CORRUPT of the \
+        advice: "for NOSPACE, free disk space, or delete keys and then run `flotilla compact` or `Db::compact`; within \
+                 seconds a member clears the alarm that it has raised. A CORRUPT member is repaired automatically if other members have its data. For CORRUPT of the \
                  cluster, choose the correct data as docs/manual/recover.md describes. Then run `flotilla alarm disarm`, against the default \
                  keyspace if the alarm is a Consul datacenter's. To see the alarms of a server",
         command: "flotilla alarm list",

@@ -29,6 +29,7 @@ mod opening;
 mod read_only;
 mod runtimes;
 mod size;
+mod soak;
 #[cfg(feature = "sql")]
 mod sql;
 mod stats;

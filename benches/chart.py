@@ -1,16 +1,28 @@
 #!/usr/bin/env python3
-"""Checks that docs/benchmarks.svg shows the tables in benches/results. With UPDATE=1, draws it again."""
+"""Checks that docs/benchmarks.svg and README show the tables in benches/results. With UPDATE=1, draws it again."""
 import math
 import os
 import re
 import sys
+from itertools import chain
 from pathlib import Path
-from statistics import median
+from statistics import geometric_mean
 
 ROOT = Path(__file__).resolve().parent.parent
-PEERS = ["redb", "fjall", "LMDB", "RocksDB"]
+PEERS = ["redb", "fjall", "RocksDB"]
+# A row belongs to the first kind whose pattern it matches. The headline's mean leaves out the last kind.
+KINDS = {
+    "mostly reads": r"^YCSB [BCDE]|^get ",
+    "iterators": r"^iterator",
+    "one contended counter": r"^one counter",
+    "durable writes, many threads": r"threads, durable",
+    "durable batches": r"1,000",
+    "durable writes, one thread": r"durable",
+    "writes without a sync": r"^(?!create|open)",
+    "opening a small database": r"",
+}
 # In pixels: a row's height, a bar's length for a factor of two, and the distance between columns.
-ROW, DOUBLING, COLUMN = 22, 22, 165
+ROW, DOUBLING, COLUMN = 22, 22, 220
 
 Row = dict[str, str]
 Bars = dict[str, float]
@@ -27,23 +39,33 @@ def rows(page: str, caption: str = "") -> list[Row]:
     return found
 
 
-def library(peer: str) -> Bars:
-    def cells(caption: str, column: str, threads: str = "") -> list[str]:
-        matching = [row for row in rows("library", caption) if row.get("value, threads", "").endswith(threads)]
-        return [row[column] for row in matching if row["database"] == peer]
+def mixed(*peers: str) -> dict[str, list[float]]:
+    """By kind of work, the speed of maps divided by that of the fastest of some peers, for each row that they ran."""
+    ratios: dict[str, list[float]] = {kind: [] for kind in KINDS}
+    for row in rows("programs", "Mixed workloads") + rows("programs", "Small databases"):
+        means = {head.split(":")[0]: float(cell.split()[0]) for head, cell in row.items() if "mean" in head and cell != "not run"}
+        kind = next(kind for kind, pattern in KINDS.items() if re.search(pattern, row["work"]))
+        if others := [means[peer] for peer in peers if peer in means]:
+            ratios[kind].append(min(others) / means["flotilla-map"])
+    return ratios
 
-    of_redb = {row["workload"]: row[peer] for row in rows("library", "workload of redb's README")}
-    workloads = {
-        "durable puts, 1 thread": [*cells("Durable puts", "puts/s", ", 1"), of_redb["individual writes/s"]],
-        "durable puts, 16 threads": cells("Durable puts", "puts/s", ", 16"),
-        "loading in batches": [*cells("Fill in", "keys/s"), of_redb["bulk load, keys/s"], of_redb["batches of 1,000, keys/s"]],
-        "overwrites in batches": cells("Overwrites of", "keys/s"),
-        "removals in batches": [*cells("Removals of", "keys/s"), of_redb["removals/s"]],
-        "gets": [*cells("Gets and ranges", "gets/s"), *cells("Gets in a process", "get, us"), of_redb["random reads/s"]],
-        "scans of 100 keys": cells("Gets and ranges", "scans/s"),
-        "ranges of 10 keys": [of_redb["random ranges of 10/s"]],
-    }
-    return {name: median(float(re.split("[()]", cell)[1]) for cell in found) for name, found in workloads.items()}
+
+def library(peer: str) -> Bars:
+    return {kind: geometric_mean(ratios) for kind, ratios in mixed(peer).items() if ratios}
+
+
+def headline() -> list[str]:
+    """The phrases with figures that README must have."""
+    means = [geometric_mean(chain(*list(mixed(peer).values())[:-1])) for peer in PEERS]
+    worst = sorted((geometric_mean(ratios), kind) for kind, ratios in mixed("redb", "fjall").items())[:2]
+    sizes = {row["database"]: row["directory afterwards, MB"] for row in rows("library", "Overwrites of")}
+    return [
+        "{:.1f} times as fast as redb, {:.1f} times as fast as fjall, and {:.1f} times as fast as RocksDB".format(*means),
+        *(f"{kind} ({ratio:.2f}" for ratio, kind in worst),
+        f"{sizes['flotilla']} MB",
+        f"{sizes['flotilla-none']} MB",
+        f"{sizes['fjall']} MB",
+    ]
 
 
 def etcd() -> Bars:
@@ -66,13 +88,14 @@ def text(x: float, y: int, content: str, anchor: str = "start", weight: str = "n
 def panel(x: int, top: int, title: str, bars: Bars, labelled: bool) -> list[str]:
     """Bars that start at x, which stands for equal speed."""
     parts = [text(x, top, title, "middle", "bold"), f'<path d="M{x} {top + 7}v{len(bars) * ROW}" stroke="#57606a"/>']
+    left = x + DOUBLING * math.log2(min(1, *bars.values()))
     for at, (name, ratio) in enumerate(bars.items(), 1):
         y, end = top + at * ROW, x + DOUBLING * math.log2(ratio)
         colour = "#0969da" if ratio >= 1 else "#d4620a"
         parts.append(f'<path d="M{x} {y - 4}H{end:.1f}" stroke="{colour}" stroke-width="14"/>')
         parts.append(text(max(x, end) + 5, y, f"{ratio:.{1 if ratio >= 1 else 2}f}×"))
         if labelled:
-            parts.append(text(x - 45, y, name, "end"))
+            parts.append(text(left - 10, y, name, "end"))
     return parts
 
 
@@ -81,12 +104,12 @@ def chart() -> str:
         '<svg xmlns="http://www.w3.org/2000/svg" width="860" height="490" viewBox="0 0 860 490" font-family="Helvetica, Arial, sans-serif" font-size="13">',
         '<rect width="860" height="490" rx="6" fill="white"/>',
         text(20, 28, "Flotilla's speed divided by its peer's: faster to the right, slower to the left", weight="bold"),
-        text(20, 48, "Two cores; logarithmic scale. A bar is the median if a workload was recorded in several variants."),
+        text(20, 48, "Two cores; logarithmic scale. A bar of the library is the geometric mean of its workloads, with maps."),
     ]
     for at, peer in enumerate(PEERS):
-        parts += panel(230 + at * COLUMN, 86, f"library ÷ {peer}", library(peer), at == 0)
-    parts += panel(230, 310, "one server ÷ etcd 3.5", etcd(), True)
-    parts += panel(230 + 3 * COLUMN, 310, "one server ÷ PostgreSQL 15", postgres(), True)
+        parts += panel(290 + at * COLUMN, 86, f"library ÷ {peer}", library(peer), at == 0)
+    parts += panel(290, 310, "one server ÷ etcd 3.5", etcd(), True)
+    parts += panel(290 + 2 * COLUMN, 310, "one server ÷ PostgreSQL 15", postgres(), True)
     return "\n".join([*parts, "</svg>\n"])
 
 
@@ -95,4 +118,7 @@ if __name__ == "__main__":
     if "UPDATE" in os.environ:
         path.write_text(chart(), "utf-8")
     elif path.read_text("utf-8") != chart():
-        sys.exit(f"{path} is outdated: run UPDATE=1 benches/chart.py, and check the figures in README.md")
+        sys.exit(f"{path} is outdated: run UPDATE=1 benches/chart.py")
+    readme = " ".join((ROOT / "README.md").read_text("utf-8").split())
+    if missing := [phrase for phrase in headline() if phrase not in readme]:
+        sys.exit(f"README.md lacks the current figures: {missing}")

@@ -139,7 +139,6 @@ impl Model {
 
 /// `.ci/long soak` sets `FLOTILLA_SOAK_MINUTES`, which gives each process a minute.
 #[test]
-#[expect(clippy::print_stdout, reason = "the long run shows its progress")]
 fn killed_program_has_the_data_of_its_model() {
     if let Some(dir) = child_dir() {
         return write(&dir).unwrap();

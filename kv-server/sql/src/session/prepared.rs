@@ -75,7 +75,6 @@ impl Plans {
     fn new(plan: Option<Arc<Planned>>, cx: &Context) -> Arc<Self> {
         let plans = Arc::new(Self {
             all: Mutex::new(Vec::from_iter(plan)),
-            ..Self::default()
         });
         cx.note_plan(Arc::<Self>::downgrade(&plans));
         plans

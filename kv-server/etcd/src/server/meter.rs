@@ -5,13 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::HeaderMap;
-use prometheus::{
-    Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, Opts, Registry,
-};
+use prometheus::{DEFAULT_BUCKETS, Histogram, IntCounter, IntCounterVec};
 use tokio::time::Instant;
 
 use super::methods::Call;
-use super::series::{Clients, VALID};
+use super::registry::Registry;
+use super::series::Clients;
 use super::tallies::Tallies;
 use super::ui::SlowCalls;
 
@@ -49,27 +48,22 @@ impl Meter {
         all_slow: &Arc<SlowCalls>,
     ) -> Self {
         let labels = ["grpc_type", "grpc_service", "grpc_method"];
-        let started = Opts::new("grpc_server_started_total", "RPCs started.");
-        let started = IntCounterVec::new(started, &labels).expect(VALID);
-        let seconds = HistogramOpts::new("grpc_server_handling_seconds", "Latency of unary RPCs.");
-        let seconds = HistogramVec::new(seconds, &labels).expect(VALID);
-        registry.register(Box::new(started.clone())).expect(VALID);
-        registry.register(Box::new(seconds.clone())).expect(VALID);
-        let slow = IntCounter::new(
+        let started = registry.counters("grpc_server_started_total", "RPCs started.", &labels);
+        let seconds = registry.histograms(
+            "grpc_server_handling_seconds",
+            "Latency of unary RPCs.",
+            &labels,
+            DEFAULT_BUCKETS.to_vec(),
+        );
+        let slow = registry.counter(
             "etcd_server_slow_apply_total",
             "Key reads and writes that took over 100 ms, including the wait for disk and quorum.",
         );
-        let slow = slow.expect(VALID);
-        registry.register(Box::new(slow.clone())).expect(VALID);
         let messages = [
             ("grpc_server_msg_received_total", "RPC messages received."),
             ("grpc_server_msg_sent_total", "RPC messages sent."),
         ];
-        let messages = messages.map(|(name, help)| {
-            let counter = IntCounterVec::new(Opts::new(name, help), &labels).expect(VALID);
-            registry.register(Box::new(counter.clone())).expect(VALID);
-            counter
-        });
+        let messages = messages.map(|(name, help)| registry.counters(name, help, &labels));
         let method_of = |call: &Call| {
             let labels = call.labels();
             let is_timed = call.is_unary() && !WAITING.contains(call);
@@ -137,7 +131,7 @@ mod tests {
 
     #[test]
     fn call_of_keys_that_takes_over_100_ms_is_counted_as_slow() {
-        let registry = Registry::new();
+        let registry = Registry::default();
         let ok = Call::ALL
             .iter()
             .map(|_| IntCounter::new("ok", "ok").unwrap());

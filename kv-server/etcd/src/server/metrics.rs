@@ -13,8 +13,7 @@ use std::time::{Duration, Instant};
 use multiraft::tls::ServerTls;
 use multiraft::transport::TransportWatcher;
 use prometheus::{
-    Counter, Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge,
-    IntGaugeVec, Opts, Registry, TextEncoder, exponential_buckets,
+    Counter, Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, TextEncoder,
 };
 use rustix::process::{Resource, getrlimit};
 use rustix::time::{ClockId, clock_gettime};
@@ -25,7 +24,8 @@ use super::health::HealthSource;
 use super::meter::Meter;
 use super::methods::{Call, code_label};
 use super::recent::Recent;
-use super::series::{Series, VALID};
+use super::registry::{Registry, doubling};
+use super::series::Series;
 use super::tallies::{MethodCounts, Tallies};
 use super::ui::{PageOptions, SlowCalls};
 use crate::api::{Details, Gauges, VERSION};
@@ -114,39 +114,32 @@ struct LinkMetrics {
 
 impl LinkMetrics {
     fn new(registry: &Registry) -> Self {
-        let counter = |name: &str, help: &str, label: &str| {
-            let counter = IntCounterVec::new(Opts::new(name, help), &[label]).expect(VALID);
-            registry.register(Box::new(counter.clone())).expect(VALID);
-            counter
-        };
-        let active = Opts::new(
+        let active = registry.gauges(
             "etcd_network_active_peers",
             "1 while the link to a peer is up.",
+            &["Remote"],
         );
-        let active = IntGaugeVec::new(active, &["Remote"]).expect(VALID);
-        registry.register(Box::new(active.clone())).expect(VALID);
-        let trips = HistogramOpts::new(
+        let trips = registry.histograms(
             "etcd_network_peer_round_trip_time_seconds",
             "Round-trip time to a peer.",
+            &["To"],
+            doubling(0.0001, 16),
         );
-        let trips = trips.buckets(exponential_buckets(0.0001, 2.0, 16).expect(VALID));
-        let trips = HistogramVec::new(trips, &["To"]).expect(VALID);
-        registry.register(Box::new(trips.clone())).expect(VALID);
         Self {
-            sent: counter(
+            sent: registry.counters(
                 "etcd_network_peer_sent_bytes_total",
                 "Bytes sent to members.",
-                "To",
+                &["To"],
             ),
-            received: counter(
+            received: registry.counters(
                 "etcd_network_peer_received_bytes_total",
                 "Bytes received from members.",
-                "From",
+                &["From"],
             ),
-            failed: counter(
+            failed: registry.counters(
                 "etcd_network_peer_sent_failures_total",
                 "Messages to peers that were dropped because the link was down or its queue was full.",
-                "To",
+                &["To"],
             ),
             active,
             trips,
@@ -179,149 +172,128 @@ impl Metrics {
     /// A registry of its own, so that a process may hold more than one server.
     #[must_use]
     pub fn new() -> Self {
-        let registry = Registry::new();
-        let gauge = |name: &str, help: &str| {
-            let gauge = IntGauge::new(name, help).expect(VALID);
-            registry.register(Box::new(gauge.clone())).expect(VALID);
-            gauge
-        };
+        let registry = Registry::default();
+        let disk_buckets = doubling(0.001, 14);
         let labels = ["grpc_type", "grpc_service", "grpc_method", "grpc_code"];
-        let handled = Opts::new("grpc_server_handled_total", "RPCs completed, by outcome.");
-        let handled = IntCounterVec::new(handled, &labels).expect(VALID);
-        let durations = |name: &str, help: &str| {
-            let buckets = exponential_buckets(0.001, 2.0, 14).expect(VALID);
-            let options = HistogramOpts::new(name, help).buckets(buckets);
-            let durations = Histogram::with_opts(options).expect(VALID);
-            registry.register(Box::new(durations.clone())).expect(VALID);
-            durations
-        };
-        let counter = |name: &str, help: &str| {
-            let counter = IntCounter::new(name, help).expect(VALID);
-            registry.register(Box::new(counter.clone())).expect(VALID);
-            counter
-        };
-        let alarms = Opts::new(
+        let handled = registry.counters(
+            "grpc_server_handled_total",
+            "RPCs completed, by outcome.",
+            &labels,
+        );
+        let alarms = registry.gauges(
             "flotilla_alarm_raised",
             "1 while an alarm of this kind is raised for any member.",
+            &["alarm"],
         );
-        let alarms = IntGaugeVec::new(alarms, &["alarm"]).expect(VALID);
-        registry.register(Box::new(alarms.clone())).expect(VALID);
-        let certificate_ends = Opts::new(
+        let certificate_ends = registry.gauges(
             "flotilla_tls_certificate_expiry_timestamp_seconds",
             "Earliest expiry in the certificate chain of an address, or among its trusted CAs (client-ca, peer-ca), in seconds since 1970.",
+            &["address"],
         );
-        let certificate_ends = IntGaugeVec::new(certificate_ends, &["address"]).expect(VALID);
-        registry
-            .register(Box::new(certificate_ends.clone()))
-            .expect(VALID);
-        let version = Opts::new(
+        let version = registry.gauges(
             "etcd_server_version",
             "1, with the version of etcd that this server behaves as.",
+            &["server_version"],
         );
-        let version = IntGaugeVec::new(version, &["server_version"]).expect(VALID);
-        registry.register(Box::new(version.clone())).expect(VALID);
         version.with_label_values(&[VERSION]).set(1);
         let slow = Arc::new(SlowCalls::new());
-        let quota = Opts::new(
+        let quota = registry.gauges(
             "etcd_server_quota_backend_bytes",
             "Storage quota of the keyspace in bytes; without a quota, the disk space available to it.",
+            &[],
         );
-        let quota = IntGaugeVec::new(quota, &[]).expect(VALID);
-        registry.register(Box::new(quota.clone())).expect(VALID);
         let cpu = "Processor time used, in seconds.";
-        let cpu = Counter::new("process_cpu_seconds_total", cpu).expect(VALID);
-        let build = Opts::new("flotilla_build_info", "1, with the version as a label.");
-        let build = IntGaugeVec::new(build, &["version"]).expect(VALID);
+        let cpu = registry.add(Counter::new("process_cpu_seconds_total", cpu));
+        let build = registry.gauges(
+            "flotilla_build_info",
+            "1, with the version as a label.",
+            &["version"],
+        );
         build.with_label_values(&[env!("CARGO_PKG_VERSION")]).set(1);
-        registry.register(Box::new(build)).expect(VALID);
-        registry.register(Box::new(handled.clone())).expect(VALID);
-        let active_alerts = Opts::new(
+        let active_alerts = registry.gauges(
             "flotilla_alert_active",
             "1 while this member reports an alert about itself or its cluster; docs/reference/alerts.md lists all alerts.",
+            &["alert", "level"],
         );
-        let active_alerts = IntGaugeVec::new(active_alerts, &["alert", "level"]).expect(VALID);
-        registry
-            .register(Box::new(active_alerts.clone()))
-            .expect(VALID);
         let ok = Call::ALL.iter().map(|call| {
             let [kind, service, method] = call.labels();
             handled.with_label_values(&[kind, service, method, "OK"])
         });
         let tallies = Arc::new(Tallies::new(ok.collect()));
-        registry.register(Box::new(cpu.clone())).expect(VALID);
-        let resident = gauge("process_resident_memory_bytes", "Memory in use, in bytes.");
+        let resident = registry.gauge("process_resident_memory_bytes", "Memory in use, in bytes.");
         if Self::resident_bytes() == 0 {
-            registry
-                .unregister(Box::new(resident.clone()))
-                .expect(VALID);
+            registry.remove(resident.clone());
         }
         if let Some(seconds) = process_start() {
-            gauge(
+            let start = registry.gauge(
                 "process_start_time_seconds",
                 "Start of the process, in seconds since 1970.",
-            )
-            .set(seconds);
+            );
+            start.set(seconds);
         }
         Self {
-            has_leader: gauge("etcd_server_has_leader", "1 when a leader is known."),
-            is_leader: gauge("etcd_server_is_leader", "1 when this member is the leader."),
-            is_learner: gauge("etcd_server_is_learner", "1 when this member is a learner."),
-            leader_changes: counter(
+            has_leader: registry.gauge("etcd_server_has_leader", "1 when a leader is known."),
+            is_leader: registry.gauge("etcd_server_is_leader", "1 when this member is the leader."),
+            is_learner: registry.gauge(
+                "etcd_server_is_learner",
+                "1 when this member is a learner.",
+            ),
+            leader_changes: registry.counter(
                 "etcd_server_leader_changes_seen_total",
                 "Leader changes seen.",
             ),
             meter: Meter::new(&registry, &tallies, &slow),
             series: Series::new(&registry),
             traffic: Traffic::default(),
-            received: counter(
+            received: registry.counter(
                 "etcd_network_client_grpc_received_bytes_total",
                 "Bytes received on the connections of clients.",
             ),
-            sent: counter(
+            sent: registry.counter(
                 "etcd_network_client_grpc_sent_bytes_total",
                 "Bytes sent on the connections of clients.",
             ),
-            committed: gauge("etcd_server_proposals_committed_total", "The commit index."),
-            applied: gauge("etcd_server_proposals_applied_total", "The applied index."),
-            pending: gauge("etcd_server_proposals_pending", "Pending proposals."),
-            db_total: gauge(
+            committed: registry.gauge("etcd_server_proposals_committed_total", "The commit index."),
+            applied: registry.gauge("etcd_server_proposals_applied_total", "The applied index."),
+            pending: registry.gauge("etcd_server_proposals_pending", "Pending proposals."),
+            db_total: registry.gauge(
                 "etcd_mvcc_db_total_size_in_bytes",
                 "Bytes that count toward the quota: the bytes in use, or an equal share of the directory if that is larger.",
             ),
-            db_in_use: gauge(
+            db_in_use: registry.gauge(
                 "etcd_mvcc_db_total_size_in_use_in_bytes",
                 "Bytes used by keys, their history and leases.",
             ),
             quota,
             alarms,
-            revision: gauge(
+            revision: registry.gauge(
                 "etcd_debugging_mvcc_current_revision",
                 "The newest revision.",
             ),
-            compact_revision: gauge(
+            compact_revision: registry.gauge(
                 "etcd_debugging_mvcc_compact_revision",
                 "The revision of the last compaction.",
             ),
-            guarded: gauge(
+            guarded: registry.gauge(
                 "flotilla_log_guarded",
                 "1 while this member does not vote because its log was rebuilt after damage and still lacks entries.",
             ),
             resident,
-            open_fds: gauge("process_open_fds", "Open file descriptors."),
-            max_fds: gauge(
+            open_fds: registry.gauge("process_open_fds", "Open file descriptors."),
+            max_fds: registry.gauge(
                 "process_max_fds",
                 "Maximum number of open file descriptors.",
             ),
             watch: WatchGauges {
-                watchers: gauge("etcd_debugging_mvcc_watcher_total", "Watchers."),
-                streams: gauge("etcd_debugging_mvcc_watch_stream_total", "Watch streams."),
-                events: counter(
+                watchers: registry.gauge("etcd_debugging_mvcc_watcher_total", "Watchers."),
+                streams: registry.gauge("etcd_debugging_mvcc_watch_stream_total", "Watch streams."),
+                events: registry.counter(
                     "etcd_debugging_mvcc_events_total",
                     "Events sent to watchers.",
                 ),
                 tallies: Arc::clone(&tallies),
             },
-            slow_watchers: gauge(
+            slow_watchers: registry.gauge(
                 "etcd_debugging_mvcc_slow_watcher_total",
                 "Watchers that are catching up, or whose next event is no longer in memory.",
             ),
@@ -339,19 +311,22 @@ impl Metrics {
             started: Instant::now(),
             recent_fsync: Recent::new(),
             slow,
-            wal_fsync: durations(
+            wal_fsync: registry.histogram(
                 "etcd_disk_wal_fsync_duration_seconds",
                 "Latency of log syncs.",
+                disk_buckets.clone(),
             ),
-            backend_commit: durations(
+            backend_commit: registry.histogram(
                 "etcd_disk_backend_commit_duration_seconds",
                 "Latency of making commits durable, which is that of log syncs.",
+                disk_buckets.clone(),
             ),
-            flush: durations(
+            flush: registry.histogram(
                 "flotilla_engine_flush_duration_seconds",
                 "Latency of flushing a memtable to disk. Writes do not wait for it.",
+                disk_buckets.clone(),
             ),
-            failed: counter(
+            failed: registry.counter(
                 "etcd_server_proposals_failed_total",
                 "Proposals that failed without a result from the state machine.",
             ),

@@ -23,6 +23,7 @@ mod pages;
 mod range;
 mod recent;
 mod recipes;
+mod registry;
 mod released;
 mod series;
 mod snapshot;

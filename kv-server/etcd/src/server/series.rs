@@ -5,44 +5,32 @@ use std::time::Duration;
 
 use http::{HeaderMap, HeaderName};
 use prometheus::proto::MetricFamily;
-use prometheus::{
-    Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts,
-    Registry, exponential_buckets,
-};
+use prometheus::{Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec};
 
 use tokio::time::Instant;
 
+use super::registry::{Registry, doubling};
 use crate::api::{Details, VERSION};
 use flotilla_keyspace::mvcc::Tally;
 use flotilla_keyspace::series::{self, Value};
 
-/// Why building metrics cannot fail.
-pub(super) const VALID: &str = "names are valid and registered once";
-
 /// Converts the metrics of another front end for the page `/metrics`.
 pub(super) fn families(all: impl Iterator<Item = series::Series>) -> Vec<MetricFamily> {
-    let registry = Registry::new();
+    let registry = Registry::default();
     for series::Series { name, help, value } in all {
-        let registered = match value {
-            Value::Gauge(value) => {
-                let gauge = IntGauge::new(name, help).expect(VALID);
-                gauge.set(value);
-                registry.register(Box::new(gauge))
-            }
+        match value {
+            Value::Gauge(value) => registry.gauge(name, help).set(value),
             Value::Counters("", counts) => {
-                let counter = IntCounter::new(name, help).expect(VALID);
+                let counter = registry.counter(name, help);
                 counter.inc_by(counts.iter().map(|(_, count)| count).sum());
-                registry.register(Box::new(counter))
             }
             Value::Counters(label, counts) => {
-                let counter = IntCounterVec::new(Opts::new(name, help), &[label]).expect(VALID);
+                let counter = registry.counters(name, help, &[label]);
                 for (value, count) in counts {
                     counter.with_label_values(&[value]).inc_by(count);
                 }
-                registry.register(Box::new(counter))
             }
-        };
-        registered.expect(VALID);
+        }
     }
     registry.gather()
 }
@@ -166,127 +154,97 @@ pub(super) struct Series {
 
 impl Series {
     pub(super) fn new(registry: &Registry) -> Self {
-        let counter = |name: &str, help: &str| {
-            let counter = IntCounter::new(name, help).expect(VALID);
-            registry.register(Box::new(counter.clone())).expect(VALID);
-            counter
-        };
-        let operations = OPERATIONS.iter().map(|(name, help, _)| counter(name, help));
-        let operations = operations.collect();
-        let gauge = |name: &str, help: &str| {
-            let gauge = IntGauge::new(name, help).expect(VALID);
-            registry.register(Box::new(gauge.clone())).expect(VALID);
-            gauge
-        };
-        let labelled = |name: &str, help: &str, label: &str| {
-            let gauge = IntGaugeVec::new(Opts::new(name, help), &[label]).expect(VALID);
-            registry.register(Box::new(gauge.clone())).expect(VALID);
-            gauge
-        };
-        let cluster = labelled(
+        let counter = |(name, help, _): &Operation| registry.counter(name, help);
+        let operations = OPERATIONS.iter().map(counter).collect();
+        let cluster = registry.gauges(
             "etcd_cluster_version",
             "1, with the cluster's etcd API version as a label.",
-            "cluster_version",
+            &["cluster_version"],
         );
         let version = VERSION.rsplit_once('.').map_or(VERSION, |(minor, _)| minor);
         cluster.with_label_values(&[version]).set(1);
-        let ranges = HistogramOpts::new(
+        let ranges = registry.histograms(
             "etcd_server_range_duration_seconds",
             "Latency of range reads, from the wait for a quorum to the last key.",
+            &["success"],
+            doubling(0.0001, 20),
         );
-        let ranges = ranges.buckets(exponential_buckets(0.0001, 2.0, 20).expect(VALID));
-        let ranges = HistogramVec::new(ranges, &["success"]).expect(VALID);
-        registry.register(Box::new(ranges.clone())).expect(VALID);
-        let defragmentations = HistogramOpts::new(
+        let defragmentations = registry.histogram(
             "etcd_disk_backend_defrag_duration_seconds",
             "Latency of Defragment calls.",
+            doubling(0.1, 13),
         );
-        let buckets = exponential_buckets(0.1, 2.0, 13).expect(VALID);
-        let defragmentations =
-            Histogram::with_opts(defragmentations.buckets(buckets)).expect(VALID);
-        registry
-            .register(Box::new(defragmentations.clone()))
-            .expect(VALID);
-        let known_peers = Opts::new(
+        let known_peers = registry.gauges(
             "etcd_network_known_peers",
             "1 for each member of the cluster, including this one.",
+            &["Local", "Remote"],
         );
-        let known_peers = IntGaugeVec::new(known_peers, &["Local", "Remote"]).expect(VALID);
-        registry
-            .register(Box::new(known_peers.clone()))
-            .expect(VALID);
-        let counters = |name: &str, help: &str, labels: &[&str]| {
-            let counters = IntCounterVec::new(Opts::new(name, help), labels).expect(VALID);
-            registry.register(Box::new(counters.clone())).expect(VALID);
-            counters
-        };
-        let requests = HistogramOpts::new(
+        let requests = registry.histograms(
             "etcd_server_request_duration_seconds",
             "Latency of requests about keys and leases.",
+            &["type", "success"],
+            doubling(0.001, 14),
         );
-        let requests = requests.buckets(exponential_buckets(0.001, 2.0, 14).expect(VALID));
-        let requests = HistogramVec::new(requests, &["type", "success"]).expect(VALID);
-        registry.register(Box::new(requests.clone())).expect(VALID);
-        let passed = Opts::new(
+        let passed = registry.gauges(
             "etcd_server_healthcheck",
             "1 if a check of /livez or /readyz passed the last time.",
+            &["type", "name"],
         );
-        let passed = IntGaugeVec::new(passed, &["type", "name"]).expect(VALID);
-        registry.register(Box::new(passed.clone())).expect(VALID);
-        let results = counters(
+        let results = registry.counters(
             "etcd_server_healthchecks_total",
             "Checks of /livez and /readyz, by result.",
             &["type", "name", "status"],
         );
         Self {
             checks: (passed, results),
-            installing: gauge(
+            installing: registry.gauge(
                 "etcd_server_snapshot_apply_in_progress_total",
                 "Snapshots that the member is installing.",
             ),
             operations,
             known_peers,
             health: [
-                counter(
+                registry.counter(
                     "etcd_server_health_failures",
                     "Requests to /health that failed.",
                 ),
-                counter(
+                registry.counter(
                     "etcd_server_health_success",
                     "Requests to /health that succeeded.",
                 ),
             ],
-            slow_read_indexes: counter(
+            slow_read_indexes: registry.counter(
                 "etcd_server_slow_read_indexes_total",
                 "Linearizable reads that timed out while they waited for a quorum.",
             ),
-            failed_read_indexes: counter(
+            failed_read_indexes: registry.counter(
                 "etcd_server_read_indexes_failed_total",
                 "Linearizable reads whose wait for a quorum failed for another reason.",
             ),
-            member: labelled(
+            member: registry.gauges(
                 "etcd_server_id",
                 "1, with the member id as a label.",
-                "server_id",
+                &["server_id"],
             ),
             durations: Durations {
                 ranges: ["false", "true"].map(|success| ranges.with_label_values(&[success])),
                 defragmentations,
-                defragmenting: gauge("etcd_disk_defrag_inflight", "Defragment calls in flight."),
+                defragmenting: registry
+                    .gauge("etcd_disk_defrag_inflight", "Defragment calls in flight."),
                 requests,
                 used: Arc::default(),
-                promotions: counter(
+                promotions: registry.counter(
                     "etcd_server_learner_promote_successes",
                     "Learners promoted at a client's request to this member.",
                 ),
-                failed_promotions: counters(
+                failed_promotions: registry.counters(
                     "etcd_server_learner_promote_failures",
                     "Requests to promote a learner that failed.",
                     &["Reason"],
                 ),
             },
-            open_files: gauge("os_fd_used", "Open file descriptors."),
-            files_max: gauge("os_fd_limit", "Maximum number of open file descriptors."),
+            open_files: registry.gauge("os_fd_used", "Open file descriptors."),
+            files_max: registry.gauge("os_fd_limit", "Maximum number of open file descriptors."),
         }
     }
 
@@ -350,12 +308,11 @@ pub(super) struct Clients {
 
 impl Clients {
     pub(super) fn new(registry: &Registry) -> Self {
-        let all = Opts::new(
+        let all = registry.counters(
             "etcd_server_client_requests_total",
             "RPCs started, by the API version that the client reports.",
+            &["type", "client_api_version"],
         );
-        let all = IntCounterVec::new(all, &["type", "client_api_version"]).expect(VALID);
-        registry.register(Box::new(all.clone())).expect(VALID);
         Self {
             all,
             known: RwLock::default(),
@@ -395,7 +352,7 @@ mod tests {
 
     #[test]
     fn clients_that_name_ever_new_versions_share_a_label() {
-        let registry = Registry::new();
+        let registry = Registry::default();
         let clients = Clients::new(&registry);
         clients.count(&HeaderMap::new(), true);
         for number in 0..1_000 {

@@ -36,12 +36,12 @@ use crate::mistakes::{Mistake, is_made};
 use crate::mvcc::read::Read as _;
 use crate::state::buffer::RowBuffer as Changes;
 use crate::state::codec::{FORMAT, RANGE_LIVE, RANGE_PAST, RANGE_WRITTEN, damaged};
-use crate::state::linear::{INSTALL_STEP_BYTES, UPKEEP_PAUSE};
+use crate::state::linear::INSTALL_STEP_BYTES;
 use crate::state::lookups::{Lookups, Stored};
 use crate::state::types::{CommandOutput, CommandResult};
 use crate::state::{damage, kinds};
 use crate::testing::{Bug, bug};
-use flotilla_engine::{Change, Encoded, Engine, EngineError, Trouble};
+use flotilla_engine::{Change, Encoded, Engine, EngineError};
 use flotilla_proto::range::{self as pb, Request, command::Op};
 
 /// A write with fewer keys looks each of them up. A search of its interval may have to pass many tombstones.
@@ -545,20 +545,12 @@ impl StateMachine for RangeMachine {
         if context.tick < self.upkeep_from {
             return;
         }
-        match self.trim_step() {
-            Ok(()) => {}
-            Err(error) if matches!(error.trouble(), Trouble::Passing | Trouble::Full) => {
-                tracing::warn!(%error, "cannot remove old versions from a range; retrying");
-                if error.trouble() == Trouble::Full {
-                    // The removals that wait in memory are what gives space back.
-                    let _ = self.engine.request_reclaim();
-                }
-                self.upkeep_from = context.tick + UPKEEP_PAUSE;
+        if let Err(error) = self.trim_step() {
+            let what = "old versions from a range";
+            match damage::postpone(self.engine.as_ref(), error, what, context.tick) {
+                Ok(tick) => self.upkeep_from = tick,
+                Err(error) => self.failure = Some(error),
             }
-            Err(error) if error.is_table_damage() => {
-                self.upkeep_from = damage::postpone(self.engine.as_ref(), &error, context.tick);
-            }
-            Err(error) => self.failure = Some(error),
         }
     }
 

@@ -42,11 +42,9 @@ use crate::mvcc::write::{Spare, Writer, Written, recycle};
 use crate::state::tables::table::Audience;
 use crate::testing::{Bug, bug};
 use crate::upkeep::AutoCompaction;
-use flotilla_engine::{Engine, EngineError, Trouble};
+use flotilla_engine::{Engine, EngineError};
 use flotilla_proto::command::KeyspaceKind;
 
-/// Ticks after which upkeep goes on that met a full disk, or no free descriptor.
-pub(crate) const UPKEEP_PAUSE: u64 = 100;
 /// Bytes of a snapshot that one step of an install writes, about: a few milliseconds.
 pub(crate) const INSTALL_STEP_BYTES: usize = 1 << 20;
 
@@ -664,20 +662,12 @@ impl StateMachine for LinearMachine {
         if context.tick < self.upkeep_from || !may_write {
             return;
         }
-        match self.compact_step().and_then(|()| self.sweep_step()) {
-            Ok(()) => (),
-            Err(error) if matches!(error.trouble(), Trouble::Passing | Trouble::Full) => {
-                tracing::warn!(%error, "cannot remove compacted history or a replaced state; retrying");
-                if error.trouble() == Trouble::Full {
-                    // The removals that wait in memory are what gives space back.
-                    let _ = self.engine.request_reclaim();
-                }
-                self.upkeep_from = context.tick + UPKEEP_PAUSE;
+        if let Err(error) = self.compact_step().and_then(|()| self.sweep_step()) {
+            let what = "compacted history or a replaced state";
+            match damage::postpone(self.engine.as_ref(), error, what, context.tick) {
+                Ok(tick) => self.upkeep_from = tick,
+                Err(error) => self.failure = Some(error),
             }
-            Err(error) if error.is_table_damage() => {
-                self.upkeep_from = damage::postpone(self.engine.as_ref(), &error, context.tick);
-            }
-            Err(error) => self.failure = Some(error),
         }
     }
 

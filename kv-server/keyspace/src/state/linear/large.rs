@@ -11,12 +11,13 @@ use multiraft::Tasks;
 use multiraft::forward::Origin;
 use raft_node::{ApplyError, Entry, Pause};
 
-use super::{LinearMachine, ROOM_BYTES_MAX, UPKEEP_PAUSE, apply_entry};
+use super::{LinearMachine, ROOM_BYTES_MAX, apply_entry};
 use crate::Error;
 use crate::mvcc::compact::{Compactor, Step};
 use crate::mvcc::write::{Writer, Written};
 use crate::state::admission::space_to_flush;
 use crate::state::batch::Batch;
+use crate::state::damage::UPKEEP_PAUSE;
 use crate::state::expiry::Expiry;
 use crate::state::job::{self, Job, Ready, Work};
 use crate::state::log_entry::Decoded;

@@ -42,10 +42,7 @@ const MOVE_BYTES: u64 = 256 << 20;
 
 /// The members or the map have changed.
 pub(super) fn wish(placement: &Arc<Placement>) {
-    if placement.tasks.balancing.wish() {
-        let task = run(Arc::clone(placement));
-        placement.shared.runtime.spawn(Box::pin(task));
-    }
+    placement.wish(&placement.tasks.balancing, run);
 }
 
 async fn run(placement: Arc<Placement>) {

@@ -39,11 +39,8 @@ const PAUSE: Duration = Duration::from_millis(20);
 
 /// The directory has changed, or a replica was sealed.
 pub(super) fn wish(placement: &Arc<Placement>) {
-    if !placement.shared.disk.member.is_read_only() && placement.tasks.merging.wish() {
-        placement
-            .shared
-            .runtime
-            .spawn(Box::pin(run(Arc::clone(placement))));
+    if !placement.shared.disk.member.is_read_only() {
+        placement.wish(&placement.tasks.merging, run);
     }
 }
 

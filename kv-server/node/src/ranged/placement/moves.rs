@@ -62,10 +62,7 @@ fn next_step(range: &Range, wish: Move, members: &Membership) -> Step {
 
 /// The map has changed.
 pub(super) fn wish(placement: &Arc<Placement>) {
-    if placement.tasks.moving.wish() {
-        let task = run(Arc::clone(placement));
-        placement.shared.runtime.spawn(Box::pin(task));
-    }
+    placement.wish(&placement.tasks.moving, run);
 }
 
 async fn run(placement: Arc<Placement>) {

@@ -86,9 +86,8 @@ impl<E: Into<NodeError>> From<E> for Halt {
 /// The map or the ranges of this store have changed.
 pub(super) fn wish(placement: &Arc<Placement>) {
     // Without the map everything would seem to be gone.
-    if placement.shared.held(MAP_GROUP).is_some() && placement.tasks.reconciling.wish() {
-        let task = run(Arc::clone(placement));
-        placement.shared.runtime.spawn(Box::pin(task));
+    if placement.shared.held(MAP_GROUP).is_some() {
+        placement.wish(&placement.tasks.reconciling, run);
     }
 }
 

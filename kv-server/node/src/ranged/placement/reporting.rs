@@ -47,11 +47,8 @@ fn is_needed(placement: &Placement) -> bool {
 /// Starts to report, unless the balancer has no work. Returns whether it has.
 pub(super) fn wish(placement: &Arc<Placement>) -> bool {
     let is_needed = is_needed(placement);
-    if is_needed && placement.tasks.reporting.wish() {
-        placement
-            .shared
-            .runtime
-            .spawn(Box::pin(run(Arc::clone(placement))));
+    if is_needed {
+        placement.wish(&placement.tasks.reporting, run);
     }
     is_needed
 }
@@ -134,10 +131,8 @@ impl Reporter {
             .into_iter()
             .filter_map(|held| self.sample(placement, &held, millis))
             .collect();
-        if !lock(&placement.unmeasured).is_empty() && placement.tasks.measuring.wish() {
-            ranges
-                .runtime
-                .spawn(Box::pin(measure(Arc::clone(placement))));
+        if !lock(&placement.unmeasured).is_empty() {
+            placement.wish(&placement.tasks.measuring, measure);
         }
         self.sequence += 1;
         let plain = StoreReport {

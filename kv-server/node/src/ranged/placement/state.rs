@@ -82,6 +82,16 @@ impl Placement {
         }
     }
 
+    /// Asks for another round of a chore, and spawns its task unless that is running.
+    pub(super) fn wish<F>(self: &Arc<Self>, chore: &Chore, task: fn(Arc<Self>) -> F)
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        if chore.wish() {
+            self.shared.runtime.spawn(Box::pin(task(Arc::clone(self))));
+        }
+    }
+
     pub(super) fn splitting(&self) -> MutexGuard<'_, BTreeSet<GroupId>> {
         lock(&self.splitting)
     }

@@ -21,10 +21,7 @@ const REPLICAS_PER_PAUSE: usize = 200;
 
 /// There may be such rows.
 pub(super) fn wish(placement: &Arc<Placement>) {
-    if placement.tasks.sweeping.wish() {
-        let task = run(Arc::clone(placement));
-        placement.shared.runtime.spawn(Box::pin(task));
-    }
+    placement.wish(&placement.tasks.sweeping, run);
 }
 
 async fn run(placement: Arc<Placement>) {

@@ -25,11 +25,8 @@ fn is_recorded(ranges: &Shared, map: &Map) -> bool {
 /// Starts to record the zone, unless the directory has it.
 pub(in crate::ranged) fn wish(placement: &Arc<Placement>, map: &Map) {
     let ranges = &placement.shared;
-    if !is_recorded(ranges, map)
-        && !ranges.disk.member.is_read_only()
-        && placement.tasks.zoning.wish()
-    {
-        ranges.runtime.spawn(Box::pin(run(Arc::clone(placement))));
+    if !is_recorded(ranges, map) && !ranges.disk.member.is_read_only() {
+        placement.wish(&placement.tasks.zoning, run);
     }
 }
 

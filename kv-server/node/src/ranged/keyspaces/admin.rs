@@ -29,10 +29,6 @@ fn superseded(name: &str) -> RangedError {
     ))
 }
 
-fn no_leader() -> RangedError {
-    RangedError::Refused(MAP_GROUP, Refusal::NoLeader)
-}
-
 /// The keyspace that a restore created.
 fn row_of<'a>(map: &'a Map, name: &str, restore: u64) -> Result<&'a Row, RangedError> {
     let row = map.keyspaces.get(name);
@@ -73,8 +69,8 @@ impl RangedAdmin for Ranges {
         };
         let client = self.shared.client(None);
         while let Some(operations) = self.shared.fresh().await?.drop_closed(name) {
-            if !self.shared.commit(&client, operations).await? && !client.pause().await {
-                return Err(no_leader());
+            if !self.shared.commit(&client, operations).await? {
+                client.pause_for_map().await?;
             }
         }
         let (_, restore) = self.add_keyspace(request, create::Purpose::Restore).await?;
@@ -132,9 +128,7 @@ impl RangedAdmin for Ranges {
             if is_opened {
                 return Ok(());
             }
-            if !client.pause().await {
-                return Err(no_leader());
-            }
+            client.pause_for_map().await?;
         }
     }
 
@@ -220,9 +214,7 @@ impl RangedAdmin for Ranges {
             if self.shared.commit(&client, operations).await? {
                 return Ok(());
             }
-            if !client.pause().await {
-                return Err(no_leader());
-            }
+            client.pause_for_map().await?;
         }
     }
 

@@ -73,9 +73,7 @@ impl Shared {
                 }
                 let client = self.client(None);
                 while self.held(MAP_GROUP).is_none() {
-                    if !client.pause().await {
-                        return Err(no_leader());
-                    }
+                    client.pause_for_map().await?;
                 }
             }
             self.catch_up(MAP_GROUP).await.ok_or_else(no_leader)?;

@@ -180,9 +180,7 @@ impl Placement {
                 if self.shared.commit(&client, operations).await? {
                     return self.shared.fresh().await.map(drop);
                 }
-                if !client.pause().await {
-                    return Err(RangedError::Refused(MAP_GROUP, Refusal::NoLeader));
-                }
+                client.pause_for_map().await?;
             }
         })
     }
@@ -206,9 +204,7 @@ impl Placement {
                     return self.shared.fresh().await.map(drop);
                 }
                 // A range was split or moved meanwhile.
-                if !client.pause().await {
-                    return Err(RangedError::Refused(MAP_GROUP, Refusal::NoLeader));
-                }
+                client.pause_for_map().await?;
             }
         })
     }

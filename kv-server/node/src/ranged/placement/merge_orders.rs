@@ -266,9 +266,7 @@ impl Placement {
                 {
                     return Ok(true);
                 }
-                if !client.pause().await {
-                    return Err(RangedError::Refused(MAP_GROUP, Refusal::NoLeader));
-                }
+                client.pause_for_map().await?;
             }
         })
     }

@@ -17,6 +17,7 @@ use crate::ranged::Shared;
 use crate::ranged::map::{Map, Row};
 use crate::ranged::uploads::state::Stock;
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
+use flotilla_keyspace::ranged::RangedError;
 use flotilla_proto::peer::range_call::Op;
 
 /// The first pause. Each further one is longer by a quarter of the time waited, up to the last: the end of a split or of an election is
@@ -95,6 +96,14 @@ impl Client<'_> {
             at: Timestamp::ZERO,
         };
         execute(self, &request).await
+    }
+
+    /// Waits before the next attempt to read or change the map. Fails once the request's time is over.
+    pub(in crate::ranged) async fn pause_for_map(&self) -> Result<(), RangedError> {
+        match self.pause().await {
+            true => Ok(()),
+            false => Err(RangedError::Refused(MAP_GROUP, Refusal::NoLeader)),
+        }
     }
 
     /// Its keyspace, unless that was dropped.

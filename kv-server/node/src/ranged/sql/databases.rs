@@ -81,9 +81,7 @@ impl Ranges {
             {
                 return Ok(());
             }
-            if !client.pause().await {
-                return Err(of_error(RangedError::Refused(MAP_GROUP, Refusal::NoLeader)));
-            }
+            client.pause_for_map().await.map_err(of_error)?;
         }
     }
 

@@ -24,7 +24,8 @@ use super::history::pins::Pin;
 use super::locks::{self, LockSession};
 use super::placement::split;
 use super::routing::Fence;
-use super::{Ranges, history};
+use super::{Ranges, Shared, history};
+use crate::membership::levels::Level;
 use data::Data;
 use errors::{no_database, of_error};
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
@@ -54,11 +55,25 @@ impl Ranges {
 
 struct RangedStore(Arc<Data>);
 
+impl RangedStore {
+    fn shared(&self) -> &Arc<Shared> {
+        &self.0.ranges.shared
+    }
+
+    /// The name of a database's keyspace, if this member may change it.
+    async fn keyspace_to_change(&self, database: DatabaseId) -> Result<String, StoreError> {
+        self.shared().check_usable(true).map_err(of_error)?;
+        let map = self.0.map_with(database).await?;
+        let name = map.name_of(database.0).ok_or_else(no_database)?;
+        Ok(name.to_owned())
+    }
+}
+
 impl Store for RangedStore {
     fn databases(&self) -> Reply<'_, Vec<(String, DatabaseId)>> {
         Box::pin(async {
-            self.0.ranges.shared.check_usable(false).map_err(of_error)?;
-            let map = self.0.ranges.shared.fresh().await.map_err(of_error)?;
+            self.shared().check_usable(false).map_err(of_error)?;
+            let map = self.shared().fresh().await.map_err(of_error)?;
             let all = map.databases();
             let all =
                 all.map(|(name, _, row)| (name.to_owned(), DatabaseId(row.keyspace.creation)));
@@ -69,7 +84,7 @@ impl Store for RangedStore {
     }
 
     fn may_have_databases(&self) -> bool {
-        self.0.ranges.shared.held(MAP_GROUP).is_some()
+        self.shared().held(MAP_GROUP).is_some()
     }
 
     fn create_database<'a>(&'a self, name: &'a str) -> Reply<'a, DatabaseId> {
@@ -83,14 +98,12 @@ impl Store for RangedStore {
 
     fn drop_database(&self, database: DatabaseId) -> Reply<'_, ()> {
         Box::pin(async move {
-            self.0.ranges.shared.check_usable(true).map_err(of_error)?;
-            let map = self.0.map_with(database).await?;
-            let name = map.name_of(database.0).ok_or_else(no_database)?;
+            let name = self.keyspace_to_change(database).await?;
             let removed = self
                 .0
                 .ranges
                 .placement
-                .remove_keyspace(name, Some(database.0));
+                .remove_keyspace(&name, Some(database.0));
             removed.await.map_err(of_error)
         })
     }
@@ -113,23 +126,15 @@ impl Store for RangedStore {
     }
 
     fn require_upgrade(&self) -> Reply<'_, ()> {
-        Box::pin(
-            self.0
-                .ranges
-                .require_sql_level(crate::membership::levels::Level::SQL_RULES),
-        )
+        Box::pin(self.0.ranges.require_sql_level(Level::SQL_RULES))
     }
 
     fn require_objects_level(&self) -> Reply<'_, ()> {
-        Box::pin(
-            self.0
-                .ranges
-                .require_sql_level(crate::membership::levels::Level::SQL_OBJECTS),
-        )
+        Box::pin(self.0.ranges.require_sql_level(Level::SQL_OBJECTS))
     }
 
     fn has_online_changes(&self) -> Pending<'_, bool> {
-        let level = crate::membership::levels::Level::SQL_ONLINE;
+        let level = Level::SQL_ONLINE;
         Box::pin(async move { self.0.ranges.require_sql_level(level).await.is_ok() })
     }
 
@@ -154,9 +159,7 @@ impl Store for RangedStore {
 
     fn split(&self, database: DatabaseId, key: Bytes) -> Reply<'_, ()> {
         Box::pin(async move {
-            self.0.ranges.shared.check_usable(true).map_err(of_error)?;
-            let map = self.0.map_with(database).await?;
-            let name = map.name_of(database.0).ok_or_else(no_database)?;
+            let name = self.keyspace_to_change(database).await?;
             if key.len() > split::KEY_BYTES_MAX {
                 let text = format!("a split key has at most {} bytes", split::KEY_BYTES_MAX);
                 return Err(StoreError::new(Kind::TooLarge, text));
@@ -165,7 +168,7 @@ impl Store for RangedStore {
                 self.0
                     .ranges
                     .placement
-                    .split_at(name, key)
+                    .split_at(&name, key)
                     .await
                     .map_err(of_error)?;
             }
@@ -175,10 +178,8 @@ impl Store for RangedStore {
 
     fn set_history(&self, database: DatabaseId, seconds: Option<u32>) -> Reply<'_, ()> {
         Box::pin(async move {
-            self.0.ranges.shared.check_usable(true).map_err(of_error)?;
-            let map = self.0.map_with(database).await?;
             let request = ConfigureRequest {
-                keyspace: map.name_of(database.0).ok_or_else(no_database)?.to_owned(),
+                keyspace: self.keyspace_to_change(database).await?,
                 // The request takes 0 for no change, and refuses 1.
                 history_seconds: seconds.map_or(history::HISTORY_SECONDS, |seconds| seconds.max(1)),
                 ..ConfigureRequest::default()
@@ -188,18 +189,15 @@ impl Store for RangedStore {
     }
 
     fn is_short_of_space(&self) -> bool {
-        self.0.ranges.shared.is_short_of_space()
+        self.shared().is_short_of_space()
     }
 
     fn spare_bytes(&self) -> Option<u64> {
-        self.0.ranges.shared.disk.engine.room_for_writes()
+        self.shared().disk.engine.room_for_writes()
     }
 
     fn is_pinned(&self, database: DatabaseId, at: Timestamp) -> bool {
-        self.0
-            .ranges
-            .shared
-            .is_pinned(database.0, protocol::Timestamp(at))
+        self.shared().is_pinned(database.0, protocol::Timestamp(at))
     }
 
     fn erase(&self, database: DatabaseId, span: Span, floor: Timestamp) -> Reply<'_, ()> {
@@ -207,7 +205,7 @@ impl Store for RangedStore {
     }
 
     fn connect(&self) -> Box<dyn Connection> {
-        let (data, locks) = (Arc::clone(&self.0), self.0.ranges.shared.lock_session());
+        let (data, locks) = (Arc::clone(&self.0), self.shared().lock_session());
         let pin = data.ranges.shared.pins.add();
         Box::new(RangedConnection {
             data,
@@ -222,19 +220,19 @@ impl Store for RangedStore {
     }
 
     fn deliver_cancel(&self, key: u64) -> Pending<'_, ()> {
-        Box::pin(self.0.ranges.shared.forward_cancel(key))
+        Box::pin(self.shared().forward_cancel(key))
     }
 
     fn on_cancel(&self, receiver: Box<dyn Fn(u64) + Send + Sync>) {
-        self.0.ranges.shared.locks.receivers.on_cancel(receiver);
+        self.shared().locks.receivers.on_cancel(receiver);
     }
 
     fn ask_members(&self, request: Bytes) -> Pending<'_, Vec<(u64, Option<Bytes>)>> {
-        Box::pin(self.0.ranges.shared.ask_members(request))
+        Box::pin(self.shared().ask_members(request))
     }
 
     fn respond_with(&self, responder: Responder) {
-        self.0.ranges.shared.locks.receivers.respond_with(responder);
+        self.shared().locks.receivers.respond_with(responder);
     }
 
     fn blockers(&self, waiter: ConnectionId) -> Reply<'_, Vec<ConnectionId>> {
@@ -244,26 +242,19 @@ impl Store for RangedStore {
                 "the timestamp oracle does not respond, or runs an older version",
             )
         };
-        Box::pin(async move {
-            self.0
-                .ranges
-                .shared
-                .blockers(waiter)
-                .await
-                .ok_or_else(silence)
-        })
+        Box::pin(async move { self.shared().blockers(waiter).await.ok_or_else(silence) })
     }
 
     fn decode_filters_with(&self, decode: DecodeFilter) {
-        self.0.ranges.shared.decode_filter.get_or_init(|| decode);
+        self.shared().decode_filter.get_or_init(|| decode);
     }
 
     fn clock_us(&self) -> i64 {
-        i64::try_from(self.0.ranges.shared.runtime.today().as_micros()).unwrap_or(i64::MAX)
+        i64::try_from(self.shared().runtime.today().as_micros()).unwrap_or(i64::MAX)
     }
 
     fn random(&self) -> u64 {
-        self.0.ranges.shared.runtime.random()
+        self.shared().runtime.random()
     }
 
     fn sleep(&self, duration: Duration) -> Pending<'static, ()> {
@@ -280,7 +271,7 @@ impl Store for RangedStore {
     }
 
     fn spawn(&self, task: Pending<'static, ()>) {
-        self.0.ranges.shared.runtime.spawn(task);
+        self.shared().runtime.spawn(task);
     }
 }
 

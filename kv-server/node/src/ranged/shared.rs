@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock, PoisonError, RwLock, Weak};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -85,6 +85,10 @@ pub(super) struct Directory {
 }
 
 impl Directory {
+    fn last_read(&self) -> RwLockReadGuard<'_, Option<Arc<Map>>> {
+        self.map.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
     pub(super) fn invalidate(&self) {
         self.is_stale.store(true, Ordering::Release);
     }
@@ -169,21 +173,12 @@ impl Shared {
     pub(super) fn map(&self) -> Arc<Map> {
         self.applied_map().unwrap_or_else(|error| {
             tracing::error!(%error, "cannot read the range directory");
-            let known = self
-                .directory
-                .map
-                .read()
-                .unwrap_or_else(PoisonError::into_inner);
-            known.clone().unwrap_or_default()
+            self.directory.last_read().clone().unwrap_or_default()
         })
     }
 
     pub(super) fn applied_map(&self) -> Result<Arc<Map>, StateError> {
-        let known = self
-            .directory
-            .map
-            .read()
-            .unwrap_or_else(PoisonError::into_inner);
+        let known = self.directory.last_read();
         if let Some(known) = &*known
             && !self.directory.is_stale.load(Ordering::Acquire)
         {

@@ -506,10 +506,14 @@ fn decode(content: &[u8], path: &Path) -> Result<Content, IdentityError> {
     Ok(found)
 }
 
+fn hex(text: &str) -> Option<u64> {
+    u64::from_str_radix(text, 16).ok()
+}
+
 /// `index INDEX`.
 fn decode_index(line: &str) -> Option<Index> {
     let number = line.strip_prefix("index ")?;
-    u64::from_str_radix(number, 16).ok().map(Index)
+    hex(number).map(Index)
 }
 
 /// `level LEVEL`.
@@ -521,7 +525,7 @@ fn decode_level(line: &str) -> Option<Level> {
 /// `departing ID`.
 fn decode_departing(line: &str) -> Option<NodeId> {
     let id = line.strip_prefix("departing ")?;
-    u64::from_str_radix(id, 16).ok().map(NodeId)
+    hex(id).map(NodeId)
 }
 
 /// `joined creation CREATION voters ID,ID`.
@@ -530,7 +534,6 @@ fn decode_joined(line: &str) -> Option<Joined> {
     let ["joined", "creation", creation, "voters", voters] = words[..] else {
         return None;
     };
-    let hex = |text: &str| u64::from_str_radix(text, 16).ok();
     let voters = voters.split(',').map(|id| hex(id).map(NodeId));
     Some(Joined {
         creation: hex(creation)?,
@@ -541,7 +544,6 @@ fn decode_joined(line: &str) -> Option<Joined> {
 /// `member ID store STORE urls URL,URL name NAME`. No URL that is accepted today has a blank, but older versions wrote such ones.
 /// Of a line with more than one ` name ` the first counts; written again it is the same.
 fn decode_member(line: &str) -> Option<(NodeId, Peer)> {
-    let hex = |text: &str| u64::from_str_radix(text, 16).ok();
     let (id, rest) = line.strip_prefix("member ")?.split_once(" store ")?;
     let (store, rest) = rest.split_once(" urls ")?;
     let (urls, name) = rest.split_once(" name ")?;
@@ -579,7 +581,6 @@ fn decode_group(line: &str) -> Option<(GroupId, GroupBootstrap)> {
     else {
         return None;
     };
-    let hex = |text: &str| u64::from_str_radix(text, 16).ok();
     let ids = |text: &str| {
         let ids = text.split(',').filter(|id| *id != "-");
         ids.map(|id| hex(id).map(NodeId))
@@ -603,7 +604,6 @@ fn decode_log(line: &str, peers: &mut Peers) -> Option<()> {
     let ["log", id, "incarnation", number] = words[..] else {
         return None;
     };
-    let hex = |text: &str| u64::from_str_radix(text, 16).ok();
     peers.get_mut(&NodeId(hex(id)?))?.incarnation = hex(number)?;
     Some(())
 }

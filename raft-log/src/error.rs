@@ -83,29 +83,28 @@ impl fmt::Display for Difference {
     }
 }
 
-impl LogError {
-    /// An error that has no place in a file.
-    pub(crate) fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
-        Self(Arc::new(Inner {
+impl Inner {
+    fn new(kind: ErrorKind, message: impl Into<String>, path: Option<&Path>) -> Self {
+        Self {
             kind,
             message: message.into(),
             difference: None,
-            path: None,
+            path: path.map(Path::to_owned),
             offset: None,
             source: None,
-        }))
+        }
+    }
+}
+
+impl LogError {
+    /// An error that has no place in a file.
+    pub(crate) fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
+        Self(Arc::new(Inner::new(kind, message, None)))
     }
 
     /// An error about a file as a whole.
     pub(crate) fn of(kind: ErrorKind, path: &Path, message: impl Into<String>) -> Self {
-        Self(Arc::new(Inner {
-            kind,
-            message: message.into(),
-            difference: None,
-            path: Some(path.to_owned()),
-            offset: None,
-            source: None,
-        }))
+        Self(Arc::new(Inner::new(kind, message, Some(path))))
     }
 
     /// An error at a place in a file.
@@ -116,12 +115,8 @@ impl LogError {
         message: impl Into<String>,
     ) -> Self {
         Self(Arc::new(Inner {
-            kind,
-            message: message.into(),
-            difference: None,
-            path: Some(path.to_owned()),
             offset: Some(offset),
-            source: None,
+            ..Inner::new(kind, message, Some(path))
         }))
     }
 
@@ -139,13 +134,11 @@ impl LogError {
             found: found.into(),
             advice: advice.into(),
         };
+        let message = difference.to_string();
         Self(Arc::new(Inner {
-            kind,
-            message: difference.to_string(),
             difference: Some(difference),
-            path: Some(path.to_owned()),
             offset: Some(offset),
-            source: None,
+            ..Inner::new(kind, message, Some(path))
         }))
     }
 
@@ -157,12 +150,8 @@ impl LogError {
             ErrorKind::Io
         };
         Self(Arc::new(Inner {
-            kind,
-            message: what.to_owned(),
-            difference: None,
-            path: Some(path.to_owned()),
-            offset: None,
             source: Some(source),
+            ..Inner::new(kind, what, Some(path))
         }))
     }
 

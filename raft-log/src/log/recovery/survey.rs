@@ -8,9 +8,9 @@ use super::super::LogOptions;
 use super::super::format::{
     self, BATCH_HEADER, HeaderFault, SEGMENT_DATA, SEGMENT_ID_MAX, SegmentHeader,
 };
-use super::super::inspect::batch_at;
+use super::super::inspect::{batch_at, segment_ids};
 use super::super::manifest::{self, Contents, Found};
-use super::super::segment::{segment_id, segment_path};
+use super::super::segment::segment_path;
 use super::RecoveryReport;
 use super::scan::load;
 use super::table::{self, Inventory, Kind, Label, Stock};
@@ -35,10 +35,7 @@ pub(super) fn survey(
     report: &mut RecoveryReport,
 ) -> Result<Survey, LogError> {
     let dir = &options.dir;
-    let names = vfs
-        .list(dir)
-        .map_err(|error| LogError::io("cannot list the log's directory", dir, error))?;
-    let ids: Vec<u64> = names.iter().filter_map(|name| segment_id(name)).collect();
+    let ids = segment_ids(vfs.as_ref(), dir)?;
     let found = manifest::read(vfs, dir, options.store_id)?;
     let contents = match found {
         Found::Whole(contents) | Found::Half(contents) => Some(contents),

@@ -111,7 +111,16 @@ fn idle_costs_nothing() {
         let [threads, allocated, resident] =
             [0, 1, 2].map(|at| after[at].saturating_sub(before[at]));
         println!("{threads} threads, {allocated} KiB allocated, {resident} KiB resident");
-        assert!(threads <= 4, "{threads} threads");
+        // The host starts a writer in its first busy turn, which can come during the open. A new thread has its parent's name at first.
+        let tasks = std::fs::read_dir("/proc/self/task").unwrap();
+        let names =
+            tasks.map(|task| std::fs::read_to_string(task.unwrap().path().join("comm")).unwrap());
+        let of_host =
+            names.filter(|name| matches!(name.trim(), "flotilla-host" | "flotilla-writer"));
+        assert!(
+            threads <= 3 + of_host.take(2).count() as u64,
+            "{threads} threads"
+        );
         assert!(allocated <= 2 << 10, "{allocated} KiB");
         // The rest is code. The kernel maps 64 KiB around each page in use, which is nearly all of an unoptimised program. So
         // `.ci/long state` runs this test optimised, as users build the library.

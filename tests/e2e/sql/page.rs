@@ -36,7 +36,7 @@ fn page_creates_no_database_and_lists_tables_with_their_ranges() {
         json!([["t", null, "1000"], ["t", "1000", null]])
     );
     assert_eq!(database["ranges"][0]["columns"], "id integer");
-    flotilla("ranges list --endpoint", url).with(0, "from t (1000) to the end");
+    flotilla("ranges list --endpoint", url).with(0, "from public.t (1000) to the end");
     flotilla("ranges split sql:postgres zz --endpoint", url).with(0, "sql:postgres: range");
 }
 

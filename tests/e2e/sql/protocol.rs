@@ -9,23 +9,19 @@ use super::alone;
 use super::client::{Client, SSL_REQUEST, bind, execute, frame, parse, query, startup, sync};
 
 #[test]
-fn binary_array_with_lower_bound_0_is_accepted_where_its_bounds_do_not_matter() {
+fn binary_array_keeps_its_lower_bound() {
     let running = alone(&[]);
     let mut client = Client::connect(running.setup.port);
     let array = [1, 0, 23, 2, 0, 4, 7, 4, 8].map(i32::to_be_bytes).concat();
     for (text, expected) in [
-        ("SELECT 8 = ANY($1)", Ok(&[1][..])),
-        ("SELECT 7 <> ALL($1::int[])", Ok(&[0])),
-        ("SELECT ($1::int[])[1] = ANY($1)", Err("0A000")),
-        ("SELECT $1::int[]", Err("0A000")),
+        ("SELECT 8 = ANY($1)", &[1][..]),
+        ("SELECT 7 <> ALL($1::int[])", &[0]),
+        ("SELECT ($1::int[])[1] = 8", &[1]),
+        ("SELECT $1::int[]", &array),
     ] {
         let response =
             client.ask(&[parse(text), bind(true, &[&array]), execute(0), sync()].concat());
-        assert_eq!(
-            response.code().map_or_else(|| Ok(response.value()), Err),
-            expected,
-            "{text}"
-        );
+        assert_eq!(response.value(), expected, "{text}");
     }
 }
 

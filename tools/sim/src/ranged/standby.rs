@@ -80,7 +80,11 @@ fn stop_one(
             "without {victim}, {holders} voters of {group} hold entry {due:?}: {leader:?}"
         );
     }
+    // A fault that began within the last two windows is a second failure, which the check cannot know yet. Peace alone leaves pauses.
     world.make_peace();
+    for process in world.stores.iter_mut().filter_map(|it| it.up.as_mut()) {
+        (process.host_paused_until, process.tasks_paused_until) = (0, 0);
+    }
     let crash = Crash {
         kind: CrashKind::Power,
         keep: 0,
@@ -91,10 +95,13 @@ fn stop_one(
     world.crash(place_of(victim), crash);
     let (deadline, mut waiting) = (world.now + FAILOVER_MS, groups.clone());
     while !waiting.is_empty() {
-        assert!(
-            world.now < deadline,
-            "no commit without {victim}: {waiting:?}"
-        );
+        if let Some((group, before)) = waiting.first_key_value().filter(|_| world.now >= deadline) {
+            let now = before.voters.iter().map(|id| status(world, *id, *group));
+            panic!(
+                "{group} commits nothing without {victim}: {:#?}",
+                Vec::from_iter(now)
+            );
+        }
         world.run_until(world.now + TICK_MS);
         let now = leaders(world);
         // A group that is gone was dropped or merged.

@@ -126,7 +126,8 @@ class Census:
 
 def recorded() -> dict[tuple[str, str], str]:
     """The reason for each missing name, by its kind and name."""
-    reasons, reason, kind = {}, "", ""
+    reasons: dict[tuple[str, str], str] = {}
+    reason, kind = "", ""
     for line in (Path(__file__).parent / "census.txt").read_text().splitlines():
         if line.startswith("## "):
             reason = line[3:]

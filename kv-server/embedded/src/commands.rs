@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use bytes::Bytes;
+use flotilla_keyspace::Cluster;
 use flotilla_keyspace::mvcc::{CommandOutput, CommandResult, SpaceClaim};
 use flotilla_keyspace::txn::{Claim, Guard, WriteLock};
 use flotilla_keyspace::{Error as Refusal, Replica, reply};
@@ -85,12 +86,17 @@ impl Db {
     pub(crate) fn execute_locked(&self, proposal: &Proposal) -> Result<CommandResult> {
         let mut pauses = 0..PAUSES_MAX;
         let mut pause = || pauses.next().map(|_| crate::room::sleep(PAUSE)).is_some();
-        let mut has_waited_for_space = false;
+        // A deletion is the way out of a full disk, so it also frees what a refused transaction has left in the log and the tables.
+        let only_deletes = proposal.demand.deletes > 0 && proposal.demand.adds == 0;
+        let mut waits = 0..if only_deletes { 2 } else { 1 };
         loop {
             match self.try_run(proposal) {
                 Err(error) if error.kind() == ErrorKind::Busy && !error.is_locked() && pause() => {}
-                Err(error) if error.kind() == ErrorKind::NoSpace && !has_waited_for_space => {
-                    has_waited_for_space = true;
+                Err(error) if error.kind() == ErrorKind::NoSpace && !waits.is_empty() => {
+                    if waits.next() == Some(1) {
+                        let reclaim = || Ok(self.keyspace_parts().view.request_reclaim()?);
+                        (self.release_log().and_then(|()| reclaim())).map_err(|_| error)?;
+                    }
                     let keyspace = self.keyspace_parts();
                     while (keyspace.store.is_freeing_space() || keyspace.is_alarm_clearing())
                         && pause()

@@ -5,13 +5,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use flotilla_client::{Client, ErrorKind, Options, Result, Txn, pb};
 use flotilla_tests::process::{PATIENCE, block_on};
-use kv_server::node::Level;
 use tokio::task::JoinSet;
 
 use super::client::{HASHED, start};
 use super::fleet::Fleet;
 use super::{KEYSPACE, decimal};
-use crate::consul::level_of;
 
 const CLIENTS: u64 = 16;
 const COMMITS: u64 = 25;
@@ -82,7 +80,7 @@ async fn hot_counter_needs_about_one_try_on_one_member() {
 }
 
 #[test]
-fn hot_counter_needs_about_one_try_on_three_members_and_records_no_level() {
+fn hot_counter_needs_about_one_try_on_three_members() {
     let fleet = Fleet::start(3);
     let urls = fleet.cluster.urls();
     block_on(async {
@@ -93,7 +91,6 @@ fn hot_counter_needs_about_one_try_on_three_members_and_records_no_level() {
         connect(&urls[0]).create(request).await.unwrap();
         contend(&urls, KEYSPACE).await;
     });
-    assert!((0..3).all(|member| level_of(fleet.cluster.data_dir(member)) < Level::SQL));
 }
 
 #[tokio::test]

@@ -108,7 +108,7 @@ def chart() -> str:
     ]
     for at, peer in enumerate(PEERS):
         parts += panel(290 + at * COLUMN, 86, f"library ÷ {peer}", library(peer), at == 0)
-    parts += panel(290, 310, "one server ÷ etcd 3.5", etcd(), True)
+    parts += panel(290, 310, "one server ÷ etcd 3.7", etcd(), True)
     parts += panel(290 + 2 * COLUMN, 310, "one server ÷ PostgreSQL 15", postgres(), True)
     return "\n".join([*parts, "</svg>\n"])
 

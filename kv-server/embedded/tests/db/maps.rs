@@ -369,3 +369,21 @@ fn handle_never_reads_rows_of_other_types_however_its_map_is_replaced() {
     });
     assert_eq!(kind(old.get(0)), ErrorKind::Invalid);
 }
+
+#[test]
+fn delete_under_spares_first_parts_that_extend_its_own() {
+    let firsts: [&[u8]; 7] = [b"", b"\0", b"\0\0", b"a", b"a\0", b"a\xff", b"\xff"];
+    let db = Db::in_memory().unwrap();
+    let map = db.map(Map::<(Vec<u8>, u8), ()>::new("index")).unwrap();
+    let all: Vec<_> = firsts
+        .iter()
+        .flat_map(|first| [0, 255].map(|second| (first.to_vec(), second)))
+        .collect();
+    for deleted in firsts {
+        all.iter().for_each(|key| map.put(key, ()).unwrap());
+        map.delete_under(deleted.to_vec()).unwrap();
+        let left: Vec<_> = map.iter().keys().map(Result::unwrap).collect();
+        let others = all.iter().filter(|key| key.0 != deleted);
+        assert!(left.iter().eq(others), "{deleted:?}: {left:?}");
+    }
+}

@@ -38,6 +38,8 @@ fn directory_stays_small_while_few_values_are_overwritten() {
             db.put(format!("{key:016}"), vec![7; 100 * scale as usize])
                 .unwrap();
         }
+        // The flush that frees the log takes a few ticks. Without a wait, the peak would depend on how much the machine writes meanwhile.
+        db.sync().unwrap();
         let used = disk_usage(dir.path());
         assert!(used <= 16 * MIB, "{used} bytes in round {round}");
     }

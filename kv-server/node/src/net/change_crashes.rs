@@ -22,7 +22,8 @@ use raft_node::driver::{Group, GroupConfig, bootstrap};
 
 use super::directory::{MemberDirectory, MemberGate};
 use super::join::{self, join_as};
-use super::membership::change;
+use super::membership::{change, others};
+use super::moved::Addresses;
 use crate::error::NodeError;
 use crate::files::identity::Identity;
 use crate::files::owner::{has_files, identify};
@@ -192,6 +193,12 @@ impl Running {
         gate.admit(other.member, other.store, Some(0))
     }
 
+    fn connects_to(&self, id: NodeId) -> bool {
+        let me = self.identity.member;
+        let members = others(&self.roster(), &self.peers, me, &Addresses::default());
+        members.urls.contains_key(&id)
+    }
+
     fn votes(&self, id: NodeId) -> bool {
         self.roster().get(id).is_some_and(|member| member.votes)
     }
@@ -265,6 +272,8 @@ struct World {
     crashes: u64,
     /// How often a restart found the new member in its book, and not.
     found: [u64; 2],
+    /// A restart found the new member in the outgoing half of a joint configuration.
+    found_leaving: bool,
     first: NodeId,
 }
 
@@ -288,6 +297,7 @@ impl World {
             gone: false,
             crashes: 0,
             found: [0, 0],
+            found_leaving: false,
             first: first.unwrap().me,
         }
     }
@@ -336,6 +346,7 @@ impl World {
                 if self.crashes > 0 {
                     self.found[usize::from(has_both)] += 1;
                 }
+                self.found_leaving |= running.roster().leaving.contains(&NEW);
                 self.members[side] = Some(running);
             }
             Err(_) if self.disks[side].is_down() => self.crash(side),
@@ -349,7 +360,7 @@ impl World {
         if self.members[0].is_none() {
             self.start(0);
         }
-        let is_added = |first: &Running| first.roster().get(NEW).is_some();
+        let is_added = |first: &Running| first.connects_to(NEW);
         let is_added = self.members[0].as_ref().is_some_and(is_added);
         if self.members[1].is_none() && is_added && !self.gone {
             self.start(1);
@@ -360,7 +371,7 @@ impl World {
         let [Some(first), Some(new)] = &self.members else {
             return;
         };
-        if self.linked || first.roster().get(NEW).is_none() {
+        if self.linked || !first.connects_to(NEW) || !new.connects_to(self.first) {
             return;
         }
         let admitted = [first.admit(&new.identity), new.admit(&first.identity)];
@@ -539,6 +550,23 @@ fn crash_of_the_member_that_applies_a_change_leaves_it_before_or_after() {
         let found = enumerate(0, kind);
         assert!(found.iter().all(|count| *count > 20), "{found:?}");
     }
+}
+
+/// Among these crashes is one between the two entries of the removal, when an election needs both members.
+#[test]
+fn restart_in_a_joint_configuration_connects_to_the_member_that_leaves() {
+    let mut found = false;
+    for operation in 70..82 {
+        let mut world = World::new(Plan {
+            side: 0,
+            kind: CrashKind::Power,
+            operation,
+            seed: 1,
+        });
+        world.run();
+        found |= world.found_leaving;
+    }
+    assert!(found, "the removal has moved to other operations");
 }
 
 #[test]

@@ -315,7 +315,7 @@ impl Work {
             self.parts.me,
             &self.parts.moved,
         );
-        // A member on its way out still decides, and one that left hears of it on the links that it has.
+        // A member that left hears of it on the links that it has.
         for (id, urls) in &self.told.urls {
             if !members.urls.contains_key(id) {
                 let farewell = || (urls.clone(), now + FAREWELL);
@@ -330,7 +330,7 @@ impl Work {
             self.leaving.insert(id, (urls, until));
         }
         for (id, (urls, until)) in &self.leaving {
-            if *until > now || self.roster.leaving.contains(id) {
+            if *until > now {
                 members.removed.remove(id);
                 members.urls.entry(*id).or_insert_with(|| urls.clone());
             }
@@ -673,7 +673,12 @@ pub(super) fn others(roster: &Roster, peers: &PeerBook, me: NodeId, moved: &Addr
     } else {
         let noted = |member: &&Member| peers.get(member.id).is_some();
         let noted = roster.members.iter().filter(noted);
-        noted.map(|one| (one.id, one.peer_urls.clone())).collect()
+        let staying = noted.map(|one| (one.id, one.peer_urls.clone()));
+        // The joint configuration may need the vote of a member that is being removed.
+        let with_urls = |id: &NodeId| Some((*id, peers.get(*id)?.peer_urls));
+        staying
+            .chain(roster.leaving.iter().filter_map(with_urls))
+            .collect()
     };
     for (id, urls) in &mut members.urls {
         let new = peers.get(*id).and_then(|peer| moved.get(&peer.name));

@@ -120,6 +120,33 @@ mod tests {
     }
 
     #[test]
+    fn stray_parts_of_revisions_are_refused_or_give_a_readable_snapshot() {
+        let table = TABLES.iter().position(|it| it.0 == codec::REVISION);
+        let mut parts = Vec::new();
+        for revision in [-2, 1, 2, i64::MAX] {
+            for position in [&[0, 0, 0, 0][..], &[0, 0, 0, 0, 0], &[0, 0, 0, 1]] {
+                for bytes in [0, 20] {
+                    let key = [&revision.to_be_bytes(), position].concat();
+                    let head = [table.unwrap(), key.len(), bytes].map(|n| n as u8);
+                    parts.push([&head[..], &key, &vec![codec::FORMAT; bytes]].concat());
+                }
+            }
+        }
+        let mut accepted = 0;
+        for first in &parts {
+            for second in &parts {
+                let input = [&first[..], second].concat();
+                if let Ok(restored) = install(KeyspaceKind::Etcd, &input) {
+                    let (mut content, _) = Content::open(&restored[..]).unwrap();
+                    while content.next().unwrap().is_some() {}
+                    accepted += 1;
+                }
+            }
+        }
+        assert!(accepted > 0);
+    }
+
+    #[test]
     fn short_inputs_never_panic() {
         let mut random = rand::rngs::StdRng::seed_from_u64(1);
         for _ in 0..2_000 {

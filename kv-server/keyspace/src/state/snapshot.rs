@@ -144,20 +144,21 @@ impl<'a> Pairs<'a> {
         expired: u64,
     ) -> io::Result<()> {
         let _bulk = BulkRead::start();
-        let mut is_joining = false;
+        // The revision whose record is being written.
+        let mut joining = None;
         for pair in canonical::rows(read, keys, expired, REVISION) {
             let (key, record) = pair.map_err(io::Error::other)?;
-            let part = part_of(&key);
-            if let Some((revision, 0)) = part {
-                let parts = &mut read.scan(&key, &keys.revision(revision + 1));
-                let (changes, bytes) = joined_size(parts).map_err(io::Error::other)?;
-                is_joining = length(bytes).is_ok();
-                if is_joining {
+            joining.take_if(|revision| !is_part_of(&key, *revision));
+            if let Some((revision, 0)) = part_of(&key) {
+                let rows = &mut read.scan(&key, &keys.end(REVISION));
+                let (changes, bytes) = joined_size(rows, revision).map_err(io::Error::other)?;
+                if length(bytes).is_ok() {
+                    joining = Some(revision);
                     self.add_head(REVISION, &revision.to_be_bytes(), bytes)?;
                     self.out.write_all(&part_header(revision, changes))?;
                 }
             }
-            match part.is_some() && is_joining {
+            match joining.is_some() {
                 true => self.out.write_all(&record[PART_HEADER_BYTES..])?,
                 false => self.add(REVISION, &key[PREFIX..], &record)?,
             }
@@ -188,13 +189,22 @@ impl<'a> Pairs<'a> {
     }
 }
 
-/// The changes and the bytes of the record that joins these parts.
+fn is_part_of(key: &[u8], revision: i64) -> bool {
+    part_of(key).is_some_and(|(of, _)| of == revision)
+}
+
+/// The changes and the bytes of the record that joins the parts of a revision, with which `rows` begin.
 fn joined_size(
-    parts: &mut dyn Iterator<Item = Result<Pair, EngineError>>,
+    rows: &mut dyn Iterator<Item = Result<Pair, EngineError>>,
+    revision: i64,
 ) -> Result<(u32, usize), EngineError> {
     let (mut changes, mut bytes) = (0_u32, PART_HEADER_BYTES);
-    for part in parts {
-        let mut fields = Fields::of(part?.1)?;
+    for row in rows {
+        let (key, record) = row?;
+        if !is_part_of(&key, revision) {
+            break;
+        }
+        let mut fields = Fields::of(record)?;
         fields.i64()?;
         changes = changes.saturating_add(fields.u32()?);
         bytes += fields.rest().len();

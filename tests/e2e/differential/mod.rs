@@ -286,6 +286,10 @@ impl Run {
                 } else {
                     pick(rng, &watchers)
                 };
+                // The sync may have found that etcd cancelled it. etcd keeps such a watcher, and would answer alone.
+                if self.streams[at].gone.contains(&id) {
+                    return Ok(());
+                }
                 let compared = self.streams[at].cancel(id).await;
                 self.compared(&format!("cancel of watcher {id}"), compared)
             }

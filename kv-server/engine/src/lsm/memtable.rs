@@ -266,7 +266,7 @@ pub(super) struct Active {
     chunk: BytesMut,
     /// What its keys have in common.
     lesson: Lesson,
-    rows: usize,
+    pub(super) rows: usize,
     /// Rows without a digest.
     undigested: usize,
     /// The number of rows when the digests were last recomputed.

@@ -256,7 +256,7 @@ impl LsmEngine {
             if state.phase != Phase::Open {
                 return Err(EngineError::other("write a batch", "the engine is closing"));
             }
-            let limit = state.memtable_limit;
+            let limit = self.shared.active_limit(&state);
             if state.active.memtable.bytes >= limit && state.sealed.len() < SEALED_MAX {
                 self.shared.seal(&mut state, None);
             }

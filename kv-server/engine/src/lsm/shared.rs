@@ -24,6 +24,8 @@ use crate::{Encoded, EngineError, Mark};
 pub(super) const SEALED_MAX: usize = 2;
 /// An upper estimate of the memory for indexes and filters is this part of their tables.
 const INDEX_SHARE: u64 = 32;
+/// Rows of this size on average are usually chunks of a stream.
+const LARGE_ROW_BYTES: u64 = 128 << 10;
 
 /// A memtable that takes no more writes.
 pub(super) struct Sealed {
@@ -230,6 +232,14 @@ impl Shared {
             .clamp(options.small_memtable_bytes(), options.memtable_bytes)
     }
 
+    /// The size at which the active memtable is full. Chunks arrive in order, so a large memtable would save them no merge.
+    pub(super) fn active_limit(&self, state: &State) -> u64 {
+        match state.active.memtable.bytes > LARGE_ROW_BYTES * state.active.rows as u64 {
+            true => self.files.options.small_memtable_bytes(),
+            false => state.memtable_limit,
+        }
+    }
+
     /// Shows readers what the state holds, together with a new mark.
     fn publish(&self, state: &mut State, mark: Option<Mark>) {
         state.view_number += 1;
@@ -303,7 +313,7 @@ impl Shared {
         if state.written_bytes >= state.space.measure_at {
             self.measure_space(state);
         }
-        let is_full = state.active.memtable.bytes >= state.memtable_limit;
+        let is_full = state.active.memtable.bytes >= self.active_limit(state);
         if is_full && state.sealed.len() < SEALED_MAX {
             self.seal(state, None);
         } else if !was_dirty {

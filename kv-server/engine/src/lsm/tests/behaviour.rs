@@ -442,6 +442,16 @@ fn memtables_fit_the_smallest_reserve_on_a_tight_disk() {
 }
 
 #[test]
+fn memtable_of_large_rows_is_sealed_early() {
+    for (row_bytes, sealed) in [(64 << 10, 0), (256 << 10, 1)] {
+        let (_fs, engine) = fresh(LsmOptions::default());
+        let row = |n| (key(n), Change::Put(vec![7; row_bytes].into()));
+        write(&engine, (0..(9 << 20) / row_bytes as u64).map(row));
+        assert_eq!(engine.shared.lock().sealed_count, sealed);
+    }
+}
+
+#[test]
 fn compression_shrinks_text_and_leaves_random_values_and_both_read_without_the_option() {
     for is_random in [false, true] {
         let [plain, compressed] = [false, true].map(|compresses| {

@@ -9,6 +9,7 @@ use std::marker::PhantomData;
 use std::ops::Deref;
 
 use bytes::Bytes;
+use flotilla_engine::lsm::BulkRead;
 use flotilla_keyspace::txn::{Life, View};
 
 use super::codec::{Encode, Ordered, put_part};
@@ -19,6 +20,8 @@ use crate::{Change, Db, Error, ErrorKind, KeyRange, Keys, Result, Snapshot, Txn,
 
 /// Part of the stored format.
 const CHUNK_BYTES: u64 = 256 << 10;
+/// Readers of a larger blob bypass the cache, since they would evict the rows of all maps.
+const CACHED_BYTES_MAX: u64 = 4 << 20;
 const SIZES: &str = "/s";
 
 /// Declares a named table whose values are streams of any size. Reads and writes hold only a small part of a value in memory.
@@ -379,6 +382,7 @@ impl Blob {
     }
 
     fn read_chunk(&self, number: u64) -> Result<Bytes> {
+        let _bulk = (self.size > CACHED_BYTES_MAX).then(BulkRead::start);
         let key = self.place.chunk(number);
         let chunk = match &self.view {
             Some(view) => self

@@ -290,6 +290,26 @@ fn blob_of_any_length_replaces_the_former_one_and_leaves_no_chunk() {
 }
 
 #[test]
+fn only_small_blobs_enter_the_cache() {
+    let (dir, map) = (tempfile::tempdir().unwrap(), BlobMap::<u64>::new("files"));
+    let sizes = [2 << 20, 8 << 20];
+    let db = Db::open(dir.path()).unwrap();
+    for size in sizes {
+        let content = std::io::repeat(7).take(size);
+        db.blobs(map).unwrap().put_from(size, content).unwrap();
+    }
+    db.close().unwrap();
+    let db = Db::open(dir.path()).unwrap();
+    let is_cached = sizes.map(|size| {
+        let before = db.stats().unwrap().memory_bytes;
+        let mut blob = db.blobs(map).unwrap().reader(size).unwrap().unwrap();
+        std::io::copy(&mut blob, &mut std::io::sink()).unwrap();
+        db.stats().unwrap().memory_bytes > before + size / 2
+    });
+    assert_eq!(is_cached, [true, false]);
+}
+
+#[test]
 fn failed_stream_keeps_the_former_blob_and_the_transaction() {
     struct Broken;
     impl Read for Broken {

@@ -257,6 +257,11 @@ impl LsmEngine {
                 return Err(EngineError::other("write a batch", "the engine is closing"));
             }
             let limit = self.shared.active_limit(&state);
+            // Small memtables for large rows save memory only if no more of them may wait.
+            let bytes_max = match limit < state.memtable_limit {
+                true => options.unpersisted_bytes_max / options.memtable_bytes * limit,
+                false => options.unpersisted_bytes_max,
+            };
             if state.active.memtable.bytes >= limit && state.sealed.len() < SEALED_MAX {
                 self.shared.seal(&mut state, None);
             }
@@ -267,7 +272,7 @@ impl LsmEngine {
                 .map(|sealed| sealed.memtable.bytes.min(limit))
                 .sum();
             let active = state.active.memtable.bytes;
-            if active < limit && sealed + active < options.unpersisted_bytes_max {
+            if active < limit && sealed + active < bytes_max {
                 return Ok(state);
             }
             let bytes = state.memtable_bytes();
@@ -278,7 +283,7 @@ impl LsmEngine {
                 let text = format!("the disk is full, and {bytes} bytes wait in memory");
                 return Err(disk_full("write a batch", text));
             }
-            if bytes >= options.unpersisted_bytes_max {
+            if bytes >= bytes_max {
                 state = self.wait(state, LONG_WAIT)?;
             } else if std::mem::replace(&mut has_waited, true) {
                 return Ok(state);

@@ -13,7 +13,7 @@ pub struct LsmOptions {
     /// more often. The engine seals earlier if the disk is nearly full, or if the indexes of its tables need the memory.
     pub memtable_bytes: u64,
     /// Bytes in memory that are not on disk at which a write waits for a flush; default 64 MiB, at least twice
-    /// `memtable_bytes`.
+    /// `memtable_bytes`. Rows of more than 128 KiB lower both in proportion.
     pub unpersisted_bytes_max: u64,
     /// The same while the disk is full, where waiting helps nobody: past it a write fails and the store stops. Default
     /// 128 MiB, at least `unpersisted_bytes_max`. What the front end had accepted before it saw

@@ -71,7 +71,8 @@ async fn publish(cx: &mut Context, table: &Table, mode: Mode, awaited: Mode) -> 
     cx.commit().await?;
     begin(cx)?;
     if mode == Mode::ShareUpdateExclusive {
-        cx.wait_for_holders(table.oid, awaited).await?;
+        cx.wait_for_holders(LockName::Relation(table.oid), awaited)
+            .await?;
     }
     cx.open_view().await
 }

@@ -100,16 +100,19 @@ async fn lock_pairs(cx: &mut Context, pairs: &[[Lock; 2]]) -> Result<()> {
         .lock(pairs.as_flattened(), Wait::Never)
         .await?
         .contains(&false);
-    for &[mut first, mut second] in pairs.iter().filter(|_| !are_free) {
-        loop {
-            let is_new = !cx.holds(first.0, first.1);
-            cx.lock(&[first], Wait::Queue).await?;
-            if cx.lock(&[second], Wait::Never).await?[0] {
-                break;
-            } else if is_new {
-                cx.unlock(&[first]);
-            }
-            (first, second) = (second, first);
+    for &[table, descriptor] in pairs.iter().filter(|_| !are_free) {
+        let can_release = !cx.holds(table.0, table.1) && cx.has_online_changes().await?;
+        let wait = if can_release {
+            Wait::Never
+        } else {
+            Wait::Queue
+        };
+        cx.lock(&[table], Wait::Queue).await?;
+        while !cx.lock(&[descriptor], wait).await?[0] {
+            cx.unlock(&[table]);
+            // In the descriptor's queue, sessions could take turns with one lock each for ever.
+            cx.wait_for_holders(descriptor.0, descriptor.1).await?;
+            cx.lock(&[table], Wait::Queue).await?;
         }
     }
     cx.advance().await

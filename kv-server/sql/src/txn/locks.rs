@@ -339,11 +339,14 @@ impl Context {
         Ok(())
     }
 
-    /// Waits for the transactions whose present locks on a table conflict with a mode. Later ones do not wait for this session.
+    /// Waits for the transactions whose present locks on an object conflict with a mode. Later ones do not wait for this session.
     /// It needs [`Self::has_online_changes`].
-    pub(crate) async fn wait_for_holders(&mut self, table: u32, mode: Mode) -> Result<()> {
-        let request = PlacedRequest::barrier(self.hash(LockName::Relation(table)), mode);
-        self.listed_locks.lists().awaited = Some((Target::Transactions, Mode::Share));
+    pub(crate) async fn wait_for_holders(&mut self, name: LockName<'_>, mode: Mode) -> Result<()> {
+        let request = PlacedRequest::barrier(self.hash(name), mode);
+        self.listed_locks.lists().awaited = Some(match name {
+            LockName::Relation(_) => (Target::Transactions, Mode::Share),
+            _ => (name.target(), mode),
+        });
         let reply = self.request_placed(Arc::new(request)).await;
         self.listed_locks.lists().awaited = None;
         reply.map(drop)

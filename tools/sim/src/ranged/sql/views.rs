@@ -5,6 +5,35 @@ use crate::ranged::SECOND;
 use crate::ranged::faults::Fault;
 
 #[test]
+fn changes_that_wait_for_a_table_and_for_its_descriptor_all_end() {
+    for change in [
+        "ALTER TABLE t ADD IF NOT EXISTS m int",
+        "TRUNCATE t",
+        "DROP TABLE IF EXISTS t",
+    ] {
+        let mut stage = Stage::new(3, 3, "CREATE TABLE t (id int PRIMARY KEY, n int)");
+        let (holder, mut waits) = (stage.connect(0), Vec::new());
+        // Three changes wait for the descriptor, and three for the table. The rollback frees both locks at once.
+        for text in [
+            "BEGIN; COMMENT ON INDEX t_pkey IS 'a'",
+            "INSERT INTO t VALUES (1, 0)",
+        ] {
+            stage.run(&holder, text);
+            for store in [1, 2, 1] {
+                let actor = stage.connect(store);
+                waits.push(stage.start(&actor, change));
+            }
+            stage.pass(SECOND);
+        }
+        assert!(waits.iter().all(|wait| wait.get().is_none()), "{change}");
+        stage.run(&holder, "ROLLBACK");
+        for wait in &waits {
+            stage.wait(wait).0.unwrap();
+        }
+    }
+}
+
+#[test]
 fn any_member_finds_and_ends_the_holder_of_a_lock() {
     let mut stage = Stage::new(
         3,

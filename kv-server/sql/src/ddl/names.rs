@@ -101,17 +101,20 @@ async fn lock_pairs(cx: &mut Context, pairs: &[[Lock; 2]]) -> Result<()> {
         .await?
         .contains(&false);
     for &[table, descriptor] in pairs.iter().filter(|_| !are_free) {
-        let can_release = !cx.holds(table.0, table.1) && cx.has_online_changes().await?;
-        let wait = if can_release {
-            Wait::Never
-        } else {
-            Wait::Queue
+        let wait = match cx.holds(table.0, table.1) {
+            true => Wait::Queue,
+            false => Wait::Never,
         };
         cx.lock(&[table], Wait::Queue).await?;
         while !cx.lock(&[descriptor], wait).await?[0] {
             cx.unlock(&[table]);
-            // In the descriptor's queue, sessions could take turns with one lock each for ever.
-            cx.wait_for_holders(descriptor.0, descriptor.1).await?;
+            // Sessions that queued for each lock and released it again could take turns for ever.
+            if cx.has_online_changes().await? {
+                cx.wait_for_holders(descriptor.0, descriptor.1).await?;
+            } else {
+                // Older members know no barrier. To keep the descriptor stalls no writer.
+                cx.lock(&[descriptor], Wait::Queue).await?;
+            }
             cx.lock(&[table], Wait::Queue).await?;
         }
     }

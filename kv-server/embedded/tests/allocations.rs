@@ -6,12 +6,15 @@ use std::time::Duration;
 
 use flotilla::{Db, Map};
 
-/// The median, because a write may also do the host's periodic work.
-fn allocations(mut write: impl FnMut(u32)) -> u64 {
+/// Checks the median, because a write may also do the host's periodic work. On a busy machine the host's thread may do most writes, with
+/// five allocations fewer for the caller, so those do not count.
+fn assert_allocations(limit: u64, mut write: impl FnMut(u32)) {
     let count = |n| allocation_counter::measure(|| write(n)).count_total;
-    let mut counts: Vec<_> = (0..500).map(count).collect();
+    let own = (0..100_000).map(count).filter(|count| count + 3 >= limit);
+    let mut counts: Vec<_> = own.take(500).collect();
+    assert_eq!(counts.len(), 500, "the caller does few writes itself");
     counts.sort_unstable();
-    counts[counts.len() / 2]
+    assert!(counts[250] <= limit, "{}", counts[250]);
 }
 
 #[test]
@@ -19,11 +22,6 @@ fn small_write_makes_few_allocations() {
     let db = Db::options().sync_every(Duration::MAX);
     let db = db.open_temporary().unwrap();
     let rows = db.map(Map::<u32>::new("rows")).unwrap();
-    let plain = allocations(|n| _ = db.put(n.to_be_bytes(), [7; 100]).unwrap());
-    let mapped = allocations(|n| rows.put(n, [7; 100]).unwrap());
-    // Fewer would mean that another thread has done the work.
-    assert!(
-        (6..=9).contains(&plain) && (6..=12).contains(&mapped),
-        "{plain}, {mapped}"
-    );
+    assert_allocations(9, |n| _ = db.put(n.to_be_bytes(), [7; 100]).unwrap());
+    assert_allocations(12, |n| rows.put(n, [7; 100]).unwrap());
 }

@@ -84,6 +84,11 @@ impl Keyspace {
         Ok(())
     }
 
+    /// Allows the next round at once. A discarded transaction leaves space to reclaim, but no new revision.
+    pub(crate) fn note_discard(&self) {
+        self.progress().started = None;
+    }
+
     fn progress(&self) -> MutexGuard<'_, State> {
         self.room.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -150,10 +155,7 @@ impl Keyspace {
                 false
             }
             Stage::Compacting(is_answered) => {
-                let is_compacted = is_answered.load(Ordering::Acquire)
-                    && self.store.finished_compact_revision().max(0)
-                        >= self.store.compact_revision();
-                if !is_compacted {
+                if !is_answered.load(Ordering::Acquire) || self.store.is_freeing_space() {
                     return true;
                 }
                 state.stage = Stage::Reclaiming;

@@ -319,6 +319,7 @@ impl Drop for Exclusive {
             let discard = TxnOp::Discard(self.nonce).to_bytes();
             (keyspace.handle).propose(keyspace.group, discard, Box::new(drop));
             self.guard.register(0);
+            keyspace.note_discard();
             keyspace.store.request_upkeep();
         }
         if let Some((begun, round_trip)) = self.begun {

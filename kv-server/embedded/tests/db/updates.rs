@@ -232,7 +232,10 @@ fn failed_large_transaction_changes_nothing_and_frees_its_space() {
     });
     assert_eq!(unchecked.unwrap_err().kind(), ErrorKind::NoSpace);
     let panics = || db.update(|txn| fill(txn, 70, 3).map(|()| panic!("on purpose")));
-    assert!(std::panic::catch_unwind(std::panic::AssertUnwindSafe(panics)).is_err());
+    // Each needs the space of the one before, at the same revision.
+    for _ in 0..8 {
+        assert!(std::panic::catch_unwind(std::panic::AssertUnwindSafe(panics)).is_err());
+    }
     assert_eq!((bytes(&db), db.count(..).unwrap()), (vec![1, 1], 3));
     db.update(|txn| fill(txn, 70, 4)).unwrap();
     db.map(ROWS).unwrap().clear().unwrap();

@@ -431,7 +431,7 @@ impl Store {
     /// Whether a compaction, the end of a draft or the engine is about to free disk space.
     #[must_use]
     pub fn is_freeing_space(&self) -> bool {
-        self.finished_compact_revision() < self.compact_revision()
+        self.finished_compact_revision().max(0) < self.compact_revision()
             || self.is_dropping_draft()
             || matches!(self.engine().is_reclaiming(), Ok(true))
     }

@@ -171,7 +171,8 @@ class Generator:
         return [
             f"SELECT v, count(*), sum(a) FROM ({query}) s GROUP BY v",
             f"WITH s AS ({query}) SELECT * FROM s WHERE a > {self.number()}",
-            f"WITH s AS ({query}) UPDATE t SET v = s.a FROM s WHERE s.id = t.id RETURNING t.*",
+            # `FOR KEY SHARE` would read on after the wait of the UPDATE, and return the newest versions. That difference is documented.
+            f"WITH s AS ({query.replace('KEY SHARE', 'SHARE')}) UPDATE t SET v = s.a FROM s WHERE s.id = t.id RETURNING t.*",
             f"SELECT id, rank() OVER (ORDER BY v) FROM ({query}) s",
         ][kind - 1]
 

@@ -13,6 +13,8 @@ from servers import Failed, Server
 from sessions import Session
 
 TRANSACTIONS_PER_GRAPH = 12
+# PostgreSQL's session keeps the plans of dropped keys, and becomes slower with each.
+GRAPHS_PER_SESSION = 50
 # Pairs of a parent's type and those of its children.
 FAMILIES: list[dict[str, list[str]]] = [
     {"int4": ["int4"]},
@@ -226,12 +228,16 @@ def play_graph(pair: Pair, seed: int) -> int:
 def check(reference: Server, subject: Server, graphs: int, seed: int) -> str:
     for server in reference, subject:
         server.psql("CREATE DATABASE keys")
-    with Session(reference, "keys") as first, Session(subject, "keys") as second:
-        first.run("SET enable_seqscan = off; SET enable_bitmapscan = off")
-        pair, written = Pair(first, second, compares_violations=True), 0
-        for graph in range(seed, seed + graphs):
-            if len(pair.differences) < REPORTED_MAX:
-                written += play_graph(pair, graph)
+    with Session(subject, "keys") as second:
+        pair, written = Pair(second, second, compares_violations=True), 0
+        for start in range(0, graphs, GRAPHS_PER_SESSION):
+            with Session(reference, "keys") as first:
+                first.run("VACUUM")
+                first.run("SET enable_seqscan = off; SET enable_bitmapscan = off")
+                pair.sessions = first, second
+                for graph in range(seed, seed + graphs)[start : start + GRAPHS_PER_SESSION]:
+                    if len(pair.differences) < REPORTED_MAX:
+                        written += play_graph(pair, graph)
     if pair.differences:
         hint = "to repeat one: tests/interop/sql/run keys --graphs 1 --seed GRAPH"
         raise Failed("\n\n".join([*pair.differences, f"{len(pair.differences)} graphs differ; {hint}"]))

@@ -43,6 +43,27 @@ fn needs_check(key: &ForeignKey, values: &[Value]) -> bool {
     !has_null(values) || (key.is_match_full && !values.iter().all(Value::is_null))
 }
 
+/// Whether an updated child names the same parent as before. The parent's type decides: `'a'` and `'a '` are one `char(4)`.
+fn keeps_parent(
+    table: &Table,
+    key: &ForeignKey,
+    old: &[Value],
+    new: &[Value],
+    cx: &Context,
+) -> bool {
+    let parent = cx.catalog().table_by_oid(key.parent);
+    key.columns.iter().zip(&key.referenced).all(|(&at, &its)| {
+        let from = table.columns[at].ty;
+        let to = parent.map_or(from, |parent| parent.columns[its].ty);
+        let cast = |row: &[Value]| Cast { from, to }.apply(row[at].clone(), &cx.types).ok();
+        let are_cast_alike =
+            || (cast(old).zip(cast(new))).is_some_and(|(old, new)| compare(to, &old, &new).is_eq());
+        !old[at].is_null()
+            && !new[at].is_null()
+            && (compare(from, &old[at], &new[at]).is_eq() || (from != to && are_cast_alike()))
+    })
+}
+
 /// The events for the insertion, update or deletion of a row, in the order of PostgreSQL's triggers.
 ///
 /// An update of a row that `is_own` supersedes the waiting checks of the old version, so it queues them again.
@@ -51,6 +72,7 @@ pub(super) fn checks_for(
     old: Option<&[Value]>,
     new: Option<&[Value]>,
     is_own: bool,
+    cx: &Context,
 ) -> Vec<Event> {
     let (table, mut checks) = (&rules.table, Vec::new());
     let mut add = |oid, cause, values, timing| {
@@ -101,14 +123,7 @@ pub(super) fn checks_for(
     }
     let Some(new) = new else { return checks };
     for key in &table.foreign_keys {
-        let is_equal = |old: &[Value]| {
-            key.columns.iter().all(|&at| {
-                !old[at].is_null()
-                    && !new[at].is_null()
-                    && compare(table.columns[at].ty, &old[at], &new[at]).is_eq()
-            })
-        };
-        if is_own || !old.is_some_and(is_equal) {
+        if is_own || !old.is_some_and(|old| keeps_parent(table, key, old, new, cx)) {
             let values = pick(new, &key.columns);
             if needs_check(key, &values) {
                 add(key.oid, Cause::Written, values, key.timing);

@@ -155,7 +155,7 @@ impl Edit {
             is_own = !table.foreign_keys.is_empty() && cx.is_written(key)?;
         }
         let (old, new) = (old.map(|(_, row)| row), has_row.then_some(&edit.row[..]));
-        edit.checks = constraints::checks_for(rules, old, new, is_own);
+        edit.checks = constraints::checks_for(rules, old, new, is_own, cx);
         edit._memory = cx.hold(
             edit.writes
                 .iter()

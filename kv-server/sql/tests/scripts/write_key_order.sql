@@ -83,6 +83,13 @@ create table exact (k numeric references rounded, i int references rounded on de
 insert into rounded values (0.1), (16777216); insert into exact values (0.1, 16777217);
 delete from rounded where k < 1;
 delete from rounded where k > 1; select * from exact;
+-- So a change that the parent's type cannot show needs no parent.
+create table orphan (k text, n numeric, i int); insert into orphan values ('zz', 0.3, 33554432);
+alter table orphan add foreign key (k) references padded not valid, add foreign key (n) references rounded not valid, add foreign key (i) references rounded not valid;
+update orphan set k = 'zz ', n = 0.30000000001, i = 33554433;
+update orphan set k = ' zz';
+update orphan set n = 0.31;
+update orphan set i = 33554440;
 
 -- Only an index to which a foreign key could refer makes an update conflict with a new child.
 create table account (id int primary key, email text, nick text, is_active bool);

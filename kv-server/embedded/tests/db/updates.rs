@@ -245,6 +245,27 @@ fn failed_large_transaction_changes_nothing_and_frees_its_space() {
     });
 }
 
+/// With all history no write makes room, so the member has to clear its alarm without a new revision.
+#[test]
+fn alarm_clears_after_a_discarded_transaction() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = Db::options().history(Keep::All).quota(48 << 20);
+    let db = options.open(&dir).unwrap();
+    (0..660_u32).for_each(|n| _ = db.put(n.to_be_bytes(), vec![1; 64 << 10]).unwrap());
+    let has_alarm = || {
+        let alerts = db.health().unwrap().active_alerts;
+        alerts.iter().any(|alert| alert.what.contains("NOSPACE"))
+    };
+    for _ in 0..2 {
+        let txn = db.begin_exclusive().unwrap();
+        assert_eq!(fill(&txn, 1200, 2).unwrap_err().kind(), ErrorKind::NoSpace);
+        until("the alarm is raised", has_alarm);
+        drop(txn);
+        until("the alarm is cleared", || !has_alarm());
+    }
+    db.update(|txn| fill(txn, 2, 4)).unwrap();
+}
+
 #[test]
 fn killed_transaction_leaves_no_trace_in_any_kind_of_open() {
     if let Some(dir) = child_dir() {

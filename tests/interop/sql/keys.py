@@ -15,6 +15,7 @@ from sessions import Session
 TRANSACTIONS_PER_GRAPH = 12
 # PostgreSQL's session keeps the plans of dropped keys, and becomes slower with each.
 GRAPHS_PER_SESSION = 50
+NAME_LENGTHS = "SELECT DISTINCT length(tgname) FROM pg_trigger WHERE tgname LIKE 'RI%'"
 # Pairs of a parent's type and those of its children.
 FAMILIES: list[dict[str, list[str]]] = [
     {"int4": ["int4"]},
@@ -203,6 +204,9 @@ def play_graph(pair: Pair, seed: int) -> int:
             return 0
         if result.code:
             raise Failed(f"graph {seed}: {statement}: {result.message}")
+    # PostgreSQL fires the triggers of keys by name, and their names end in an OID: 100000 comes before 99999.
+    if reference.run(NAME_LENGTHS).rows[1:]:
+        return play_graph(pair, seed)
     for statement in graph.for_reference:
         reference.run(statement)
     for _ in range(TRANSACTIONS_PER_GRAPH):

@@ -10,6 +10,8 @@ from differential import REPORTED_MAX, Pair
 from servers import Failed, Server
 from sessions import Session
 
+# PostgreSQL's session keeps the functions of dropped triggers, and becomes slower with each.
+CASES_PER_SESSION = 200
 CALLS = {
     "next_a": "nextval('a')",
     "next_b": "nextval('b')",
@@ -75,16 +77,21 @@ def play_case(pair: Pair, seed: int) -> None:
 def check(reference: Server, subject: Server, cases: int, seed: int) -> str:
     for server in reference, subject:
         server.psql("CREATE DATABASE state")
-    with Session(reference, "state") as first, Session(subject, "state") as second:
-        first.run("SET enable_hashjoin = off; SET enable_mergejoin = off")
-        pair = Pair(first, second)
-        for session in pair.sessions:
-            session.run(f"CREATE SEQUENCE a; CREATE SEQUENCE b; {RESET}")
+        with Session(server, "state") as session:
+            session.run("CREATE SEQUENCE a; CREATE SEQUENCE b")
             for name, call in CALLS.items():
                 session.run(f"CREATE FUNCTION {name}() RETURNS int8 LANGUAGE plpgsql AS $$ BEGIN RETURN {call}; END $$")
-        for case in range(seed, seed + cases):
-            if len(pair.differences) < REPORTED_MAX:
-                play_case(pair, case)
+    with Session(subject, "state") as second:
+        pair = Pair(second, second)
+        second.run(RESET)
+        for start in range(0, cases, CASES_PER_SESSION):
+            with Session(reference, "state") as first:
+                first.run("VACUUM")
+                first.run(f"SET enable_hashjoin = off; SET enable_mergejoin = off; {RESET}")
+                pair.sessions = first, second
+                for case in range(seed, seed + cases)[start : start + CASES_PER_SESSION]:
+                    if len(pair.differences) < REPORTED_MAX:
+                        play_case(pair, case)
     if pair.differences:
         hint = "to repeat one: tests/interop/sql/run state --orders 1 --seed CASE"
         raise Failed("\n\n".join([*pair.differences, f"{len(pair.differences)} cases differ; {hint}"]))

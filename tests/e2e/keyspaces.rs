@@ -426,6 +426,36 @@ fn fill(client: &Client) -> i64 {
     unreachable!("a range without an end")
 }
 
+#[test]
+fn keyspaces_are_ready_only_with_all_acknowledged_writes() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut setup = Setup::new(binary(), &dir.path().join("data"));
+    let all: Vec<_> = (0..4).map(|n| Served::new(format!("k{n}"))).collect();
+    setup.flags = all.iter().flat_map(Served::flags).collect();
+    let value = "v".repeat(256 << 10);
+    let mut acknowledged = [1; 4];
+    for _ in 0..4 {
+        let server = setup.start();
+        for (one, acknowledged) in all.iter().zip(&mut acknowledged) {
+            one.wait(&server);
+            let (log, name) = (
+                server.log(),
+                format!("keyspace=\"{}\" cluster_id", one.name),
+            );
+            let ready = log.lines().find(|line| line.contains(&name)).unwrap();
+            assert!(
+                ready.ends_with(&format!("revision={acknowledged}")),
+                "{acknowledged}: {ready}"
+            );
+            let client = one.client();
+            for _ in 0..12 {
+                *acknowledged = client.put_at("key", &value).unwrap().1;
+            }
+        }
+        server.kill_9();
+    }
+}
+
 /// A number of the metrics at a keyspace's URL.
 fn metric(one: &Served, name: &str) -> i64 {
     let page = http::metrics(&one.url);

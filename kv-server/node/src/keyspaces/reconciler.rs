@@ -215,6 +215,8 @@ pub(crate) enum Task {
     Settle(NodeId),
     Register(String),
     Begin(GroupId),
+    /// A read barrier, before clients may connect.
+    CatchUp(GroupId),
     Publish(GroupId),
     Follow(GroupId),
 }
@@ -247,6 +249,7 @@ impl KeyspaceReconciler {
                     serve,
                     settling: Settling::default(),
                     served: BTreeSet::new(),
+                    caught_up: BTreeSet::new(),
                     under_way: BTreeSet::new(),
                     failed: BTreeSet::new(),
                     told: BTreeSet::new(),
@@ -275,6 +278,7 @@ struct Work {
     wanted: Vec<(KeyspaceKind, WantedKeyspace)>,
     serve: Serve,
     served: BTreeSet<String>,
+    caught_up: BTreeSet<GroupId>,
     settling: Settling,
     under_way: BTreeSet<Task>,
     /// Those of them that failed: they are tried again after a pause.
@@ -356,6 +360,9 @@ impl Work {
             return self.step_done(task, outcome);
         }
         let Err(error) = outcome else {
+            if let Task::CatchUp(group) = task {
+                self.caught_up.insert(group);
+            }
             self.told.remove(&task);
             self.under_way.remove(&task);
             return;
@@ -500,6 +507,13 @@ impl Work {
             let Some(keyspace) = keyspace.filter(|_| !self.served.contains(&wanted.name)) else {
                 continue;
             };
+            // A server's status and serializable reads do not wait for the log. The library has no URLs, and its reads wait.
+            if !wanted.client_urls.is_empty() && !self.caught_up.contains(&keyspace.group) {
+                if self.under_way.insert(Task::CatchUp(keyspace.group)) {
+                    self.catch_up(keyspace.group);
+                }
+                continue;
+            }
             let Parts {
                 context,
                 store,
@@ -520,6 +534,22 @@ impl Work {
             self.served.insert(wanted.name.clone());
         }
         Ok(())
+    }
+
+    /// Reports when the group has applied all acknowledged writes. Like the default keyspace, it is also served if it finds no leader
+    /// in time, or cannot apply its log.
+    fn catch_up(&self, group: GroupId) {
+        let events = self.events.clone();
+        let done = Box::new(move |outcome| {
+            let outcome = match outcome {
+                Err(error @ (HostError::NotLeader(_) | HostError::LeaderChanged)) => {
+                    Err(error.to_string())
+                }
+                _ => Ok(()),
+            };
+            drop(events.send(Event::Done(Task::CatchUp(group), outcome)));
+        });
+        self.parts.handle.read_barrier(group, done);
     }
 
     /// Tells the members of each keyspace where this one serves it.

@@ -8,7 +8,7 @@ use flotilla_sql_store::batch::Spans;
 use flotilla_sql_store::extents::{Extent, Place, PlacedRequest};
 use flotilla_sql_store::testing::{Bug, bug};
 use flotilla_sql_store::{
-    DatabaseId, Direction, Grant, LockRequest, Mode, Name, Scope, StoreErrorKind, Wait,
+    DatabaseId, Direction, Grant, LockRequest, Mode, Name, Pending, Scope, StoreErrorKind, Wait,
 };
 use flotilla_sql_types::{Error, Result, Value, code, shape};
 use xxhash_rust::xxh3::xxh3_128_with_seed;
@@ -16,6 +16,7 @@ use xxhash_rust::xxh3::xxh3_128_with_seed;
 use super::context::{Context, Isolation};
 use super::listed_locks::Target;
 use super::reads::UNSORTED_KEYS_MAX;
+use super::reads::try_join;
 use super::shared::store_error;
 use crate::schema::Table;
 
@@ -511,8 +512,13 @@ impl Context {
         if at == latest || keys.is_empty() {
             return Ok(vec![None; keys.len()]);
         }
-        let before = self.get_stored(keys, at).await?;
-        let after = self.get_stored(keys, latest).await?;
+        // Both in one round trip, because other sessions may be waiting for the caller's locks.
+        let (mut before, mut after) = (Vec::new(), Vec::new());
+        let reads =
+            [(&mut before, at), (&mut after, latest)].map(|(found, at)| -> Pending<'_, _> {
+                Box::pin(async move { self.get_stored(keys, at).await.map(|read| *found = read) })
+            });
+        try_join(reads.into()).await?;
         let pairs = before.into_iter().zip(after);
         Ok(pairs.map(|(a, b)| (a != b).then_some(b.value)).collect())
     }

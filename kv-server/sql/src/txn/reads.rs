@@ -30,7 +30,7 @@ const COMPARED_KEYS: usize = 2048;
 const STORAGES_AT_ONCE: usize = 8;
 
 /// Runs tasks side by side, up to the first error.
-async fn try_join(mut tasks: Vec<Pending<'_, Result<()>>>) -> Result<()> {
+pub(super) async fn try_join(mut tasks: Vec<Pending<'_, Result<()>>>) -> Result<()> {
     std::future::poll_fn(|context| {
         for at in (0..tasks.len()).rev() {
             if tasks[at].as_mut().poll(context)?.is_ready() {

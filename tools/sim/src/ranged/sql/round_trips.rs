@@ -105,23 +105,34 @@ fn sessions_of_one_member_do_not_queue() {
     }
 }
 
-#[test]
-fn hot_row_at_the_oracle_commits_once_per_round_trip() {
+/// The round trips until six sessions of one member have updated the same row.
+fn trips_of_a_hot_row(store: usize) -> Option<u64> {
     let mut stage = Stage::new(
         3,
         3,
         "CREATE TABLE t (id int PRIMARY KEY, n int); INSERT INTO t VALUES (1, 0)",
     );
     let (actors, update) = (
-        [(); 6].map(|()| stage.connect(0)),
+        [(); 6].map(|()| stage.connect(store)),
         "UPDATE t SET n = n + 1 WHERE id = 1",
     );
     for actor in &actors {
         stage.run(actor, update);
     }
     let running = actors.each_ref().map(|actor| stage.start(actor, update));
-    assert_eq!(running.iter().map(|one| stage.wait(one).1).max(), Some(7));
+    let trips = running.iter().map(|one| stage.wait(one).1).max();
     assert_eq!(stage.run(&actors[0], "SELECT n FROM t").0, [12]);
+    trips
+}
+
+#[test]
+fn hot_row_at_the_oracle_commits_once_per_round_trip() {
+    assert_eq!(trips_of_a_hot_row(0), Some(7));
+}
+
+#[test]
+fn hot_row_at_another_member_commits_once_per_six_round_trips() {
+    assert_eq!(trips_of_a_hot_row(1), Some(36));
 }
 
 #[test]

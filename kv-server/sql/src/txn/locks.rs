@@ -15,8 +15,7 @@ use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use super::context::{Context, Isolation};
 use super::listed_locks::Target;
-use super::reads::UNSORTED_KEYS_MAX;
-use super::reads::try_join;
+use super::reads::{UNSORTED_KEYS_MAX, try_join};
 use super::shared::store_error;
 use crate::schema::Table;
 

@@ -148,7 +148,8 @@ fn ours(task: &str, dir: &Path, count: u64) -> Result<Duration, Failure> {
 fn theirs(task: &str, dir: &Path, count: u64) -> Result<Duration, Failure> {
     let db =
         (redb::Database::builder().set_cache_size(MEMORY as usize)).create(dir.join("redb"))?;
-    let write = |run: &dyn Fn(&mut redb::Table<'_, u64, &[u8]>) -> Result<(), Failure>| {
+    type Rows<'t> = redb::Table<'t, u64, &'static [u8]>;
+    let write = |run: &dyn Fn(&mut Rows<'_>) -> Result<(), Failure>| {
         let txn = db.begin_write()?;
         run(&mut txn.open_table(TABLE)?)?;
         Ok::<_, Failure>(txn.commit()?)

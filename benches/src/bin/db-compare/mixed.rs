@@ -262,7 +262,8 @@ pub(crate) fn run(options: &Options) -> Result<Table, Failure> {
         };
         let mut subjects = Vec::new();
         for name in &engines {
-            if !rows.is_empty() && !(*name == "RocksDB" && group.has_tables) {
+            let is_able = *name != "RocksDB" || !group.has_tables;
+            if is_able && !rows.is_empty() {
                 subjects.push((*name, prepare(name, dir.path(), group, keys, mode)?));
             }
         }

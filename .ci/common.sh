@@ -102,14 +102,21 @@ for unit in map(json.loads, sys.stdin):
     [ "${#failed[@]}" = 0 ] || fail "tests of ${failed[*]}"
 }
 
-# with_each_feature COMMAND...: appends cargo's arguments for each documented feature alone. The workspace has them together.
-with_each_feature() {
+# with_each_light_feature COMMAND...: appends cargo's arguments for each documented feature alone. The workspace has them together.
+with_each_light_feature() {
     local feature
     "$@" -p raft-log --features sim
     "$@" -p multiraft --no-default-features --all-targets
     "$@" -p flotilla-client
     "$@" -p flotilla-db --no-default-features --all-targets
     "$@" -p flotilla-db --no-default-features --features lean
-    for feature in json postcard stream sql cluster serve; do "$@" -p flotilla-db --features "$feature"; done
+    for feature in json postcard stream sql; do "$@" -p flotilla-db --features "$feature"; done
+}
+
+# with_each_feature COMMAND...: adds those that compile the network and the servers again, which is too slow for .ci/run.
+with_each_feature() {
+    with_each_light_feature "$@"
+    "$@" -p flotilla-db --features cluster
+    "$@" -p flotilla-db --features serve
     "$@" -p flotilla --no-default-features
 }

@@ -165,7 +165,7 @@ fn names(dir: &Path) -> Vec<String> {
 
 /// Checks that the engine was migrated, not rebuilt from the log, and that the old files are gone.
 fn assert_migrated(data_dir: &Path) {
-    assert_eq!(format_of(data_dir), "flotilla-identity 11");
+    assert_eq!(format_of(data_dir), "flotilla-identity 12");
     let mut engine = names(&data_dir.join("engine"));
     engine.retain(|name| name != "reserve");
     assert_eq!(engine, ["4", "version"]);
@@ -229,7 +229,7 @@ fn backup_is_restored_with_all_that_was_there() {
         has_all(&client, release, "one.default.txt.gz");
         has_user_and_floor(&client);
         stop(server);
-        assert_eq!(format_of(&data), "flotilla-identity 11");
+        assert_eq!(format_of(&data), "flotilla-identity 12");
     }
 }
 
@@ -364,7 +364,7 @@ fn damaged_old_engine_is_moved_aside_and_rebuilt_in_the_new_format() {
     assert_eq!(client.get("plain", false).unwrap().as_deref(), Some("kept"));
     stop(server);
     assert!(setup.data_dir.join("engine.damaged-1/tables/1").exists());
-    assert_eq!(format_of(&setup.data_dir), "flotilla-identity 11");
+    assert_eq!(format_of(&setup.data_dir), "flotilla-identity 12");
 }
 
 #[test]

@@ -252,7 +252,7 @@ fn identity_that_is_newer_damaged_or_missing_is_refused() {
     let good = fs::read_to_string(&path).unwrap();
     fs::write(
         &path,
-        good.replacen("flotilla-identity 11", "flotilla-identity 99", 1),
+        good.replacen("flotilla-identity 12", "flotilla-identity 99", 1),
     )
     .unwrap();
     refused(&setup, 1, &["IDENTITY", "format version 99"]);

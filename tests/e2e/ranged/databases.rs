@@ -26,7 +26,7 @@ fn first_database_waits_for_a_member_of_an_older_version() {
     let refused = client.ask(&query("CREATE TABLE t (id int)"));
     assert_eq!(refused.code(), Some("57P03"));
     assert!(level_of(cluster.data_dir(0)) < Level::SQL);
-    assert_eq!(format_of(cluster.data_dir(0)), "flotilla-identity 11");
+    assert_eq!(format_of(cluster.data_dir(0)), "flotilla-identity 12");
     older.stop();
 }
 

@@ -97,7 +97,7 @@ fn deleting_many_keys_stays_within_twice_the_budget_and_others_continue() {
     drop((watch, other));
     db.close().unwrap();
     let identity = std::fs::read_to_string(dir.join("IDENTITY")).unwrap();
-    assert!(identity.starts_with("flotilla-identity 11\n"));
+    assert!(identity.starts_with("flotilla-identity 12\n"));
     assert_eq!(open().count(..).unwrap(), 1);
 }
 

@@ -16,9 +16,9 @@ use raft_log::{NodeId, StoreId};
 use crate::files::text;
 
 /// The newest layout of a data directory that this version reads and writes.
-pub const FORMAT_VERSION: u32 = 11;
+pub const FORMAT_VERSION: u32 = 12;
 /// The layout of what this version writes into the engine.
-pub(crate) const FORMAT_ENGINE: u32 = 11;
+pub(crate) const FORMAT_ENGINE: u32 = 12;
 /// The layout that every version reads.
 const FORMAT_FIRST: u32 = 1;
 

@@ -64,8 +64,11 @@ impl Level {
     /// knows the entry for a change of SQL roles.
     #[doc(hidden)]
     pub const LIBRARY: Self = Self(16);
+    /// The member knows the commands and records that format 12 adds to access control and retention.
+    #[doc(hidden)]
+    pub const SAFE_DEFAULTS: Self = Self(17);
     /// That of this version.
-    pub const NEWEST: Self = Self::LIBRARY;
+    pub const NEWEST: Self = Self::SAFE_DEFAULTS;
 
     /// The one that a keyspace of a kind needs.
     pub(crate) fn of(kind: KeyspaceKind) -> Self {
@@ -79,6 +82,7 @@ impl Level {
     /// The format that a data directory needs once all members have this level, so that older versions do not open it.
     pub(crate) fn format(self) -> u32 {
         match self {
+            level if level >= Self::SAFE_DEFAULTS => 12,
             level if level >= Self::LIBRARY => 11,
             level if level >= Self::UPLOADS => 10,
             level if level >= Self::PARITY => 7,

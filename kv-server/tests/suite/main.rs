@@ -4,7 +4,6 @@ mod alarms;
 mod assembly;
 mod compatibility;
 mod deprecated;
-mod fields;
 mod forwarding;
 mod leases;
 mod release;

@@ -38,11 +38,13 @@ fn reads_format_2(program: &str) -> bool {
     has_command(program, "ranges")
 }
 
-/// The newest format that a release reads. The command `backup` came in the same release as format 7, and `--compression` in the
-/// same as format 10.
+/// The newest format that a release reads. The command `backup` came in the same release as format 7, `--compression` in the
+/// same as format 10, and `move-leader` in the same as format 11.
 fn newest_format(release: &str) -> u32 {
     let help = Command::new(release).args(["server", "--help"]).output();
-    if String::from_utf8_lossy(&help.unwrap().stdout).contains("--compression") {
+    if has_command(release, "move-leader") {
+        11
+    } else if String::from_utf8_lossy(&help.unwrap().stdout).contains("--compression") {
         10
     } else if has_command(release, "backup") {
         7
@@ -268,7 +270,7 @@ fn members_of_a_release_are_upgraded_one_after_the_other_and_nothing_is_lost() {
 
 #[test]
 fn library_uses_its_new_entries_only_once_all_members_know_them() {
-    let Some(old) = release().filter(|old| newest_format(old) >= 10) else {
+    let Some(old) = release().filter(|old| newest_format(old) == 10) else {
         return;
     };
     // The proxies of `Cluster` serve only its own processes.

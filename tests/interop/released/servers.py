@@ -1,4 +1,4 @@
-"""Server processes, HTTP requests and archives for kinds.py, whole.py and depth.py."""
+"""Server processes, HTTP requests and archives for the checks of released data."""
 import base64
 import json
 import os
@@ -82,6 +82,6 @@ def pack(work: Path, archive: Path, *folders: str) -> None:
     subprocess.run(["tar", "-C", work, "--sparse", "--numeric-owner", "--owner=0", "--group=0", "-cJf", archive, *folders], check=True)
 
 
-def unpack(archive: Path, work: Path) -> None:
+def unpack(archive: Path, work: Path, *files: str) -> None:
     work.mkdir(exist_ok=True)
-    subprocess.run(["tar", "--no-same-owner", "-C", work, "-xf", archive], check=True)
+    subprocess.run(["tar", "--no-same-owner", "-C", work, "-xf", archive, *files], check=True)

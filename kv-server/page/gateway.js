@@ -41,11 +41,15 @@ export class Refused extends Error {
 /** Only here, so that it ends with the page. */
 let token = "";
 let user = "";
+let logouts = 0;
 /** @type {Set<() => void>} */
 const listeners = new Set();
 
 /** Who is logged in; empty for nobody. */
 export const whoami = () => user;
+
+/** How many logins have ended. */
+export const countLogouts = () => logouts;
 
 /** @param {() => void} listener */
 export function onLogin(listener) {
@@ -55,6 +59,7 @@ export function onLogin(listener) {
 
 /** @param {string} name @param {string} given */
 function know(name, given) {
+  if (token) logouts++;
   [user, token] = [name, given];
   for (const listener of listeners) listener();
 }

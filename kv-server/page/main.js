@@ -4,7 +4,7 @@ import { html, render, useEffect, useRef, useState } from "./others/preact.js";
 import { visible } from "./bytes.js";
 import { Disk } from "./disk.js";
 import { Sails, Theme } from "./frame.js";
-import { about, logout } from "./gateway.js";
+import { about, countLogouts, logout } from "./gateway.js";
 import { Keys } from "./keys.js";
 import { Keyspaces } from "./keyspaces.js";
 import { Leases } from "./leases.js";
@@ -78,6 +78,8 @@ function Page() {
     return () => removeEventListener("hashchange", change);
   }, []);
   const [name, title, Part] = asked();
+  // A logout replaces the part, which ends its requests and discards what it has read.
+  useUser();
   const pages = PAGES.filter(([, , , need]) => !need || has[need]);
   // On a phone the menu is longer than the screen is wide.
   useEffect(() => document.querySelector("nav [aria-current]")?.scrollIntoView({ block: "nearest", inline: "center" }), [name]);
@@ -91,7 +93,7 @@ function Page() {
       <nav aria-label="Pages">${pages.map(([to, words]) => html`<a key=${to} href=${`#/${to}`} aria-current=${to === name ? "page" : null}>${words}</a>`)}</nav>
       <span class="push right"><${Seen} /><span class="tag opt">read only</span><${User} /><${Theme} /></span>
     </header>
-    <main id="content" ref=${content} tabindex="-1" class=${`page-${name}`}><${Part} /></main>
+    <main id="content" ref=${content} tabindex="-1" class=${`page-${name}`}><${Part} key=${countLogouts()} /></main>
     <${TabName} part=${name} title=${title} />`;
 }
 

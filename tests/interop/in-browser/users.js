@@ -58,6 +58,18 @@ export async function users_log_in_and_read_what_their_roles_allow(browser) {
   await page.getByRole("button", { name: "Log out" }).click();
   await login("root", "top");
   await page.getByText("--host-whitelist").waitFor();
+  // A logout ends a watch, and removes its rows.
+  await page.getByRole("link", { name: "Watch" }).click();
+  await page.getByLabel("From revision").fill("1");
+  await page.getByRole("button", { name: "Watch", exact: true }).click();
+  await page.getByText("s3cret").waitFor();
+  const aborted = page.waitForEvent("requestfailed", (request) => request.url().endsWith("/v3/watch"));
+  await page.getByRole("button", { name: "Log out" }).click();
+  await aborted;
+  await page.getByText("s3cret").waitFor({ state: "detached" });
+  await page.getByRole("link", { name: "Settings" }).click();
+  await login("root", "top");
+  await page.getByText("--host-whitelist").waitFor();
   const kept = await page.evaluate(() => [document.cookie, localStorage.length, sessionStorage.length]);
   assert.deepEqual([kept, await context.cookies()], [["", 0, 0], []], "the token is in the memory of the page alone");
   await page.reload();

@@ -107,10 +107,24 @@ fn check_writes(operations: &[Operation]) -> Result<(), Status> {
     }
 }
 
+/// The start of the permission name of a database.
+const DATABASE: &str = "sql:";
+
 /// The name under which roles grant the keys of a keyspace: its own, or `sql:` and the name of its database.
 pub(crate) fn permission_name(keyspaces: &impl RangedKeyspaces, keyspace: &str) -> String {
     let database = keyspaces.database_of(keyspace);
-    database.map_or_else(|| keyspace.to_owned(), |name| format!("sql:{name}"))
+    database.map_or_else(|| keyspace.to_owned(), |name| format!("{DATABASE}{name}"))
+}
+
+/// Refuses a caller who may not read all keys of a keyspace. Only root reads those of a database, because raw keys bypass SQL's
+/// privileges and row security.
+pub(crate) fn check_whole(access: &Access, name: &str) -> Result<(), Error> {
+    if name.starts_with(DATABASE) {
+        return access.root();
+    }
+    // `0` is the byte after the slash.
+    let (start, end) = (format!("@{name}/"), format!("@{name}0"));
+    access.check(|users, who| users.check_ranged_read(who, start.as_bytes(), end.as_bytes()))
 }
 
 /// Refuses a caller who may not do all of it: the keys of a ranged keyspace are those of `@NAME/` in the roles of the default one. Notes
@@ -121,6 +135,9 @@ pub(crate) fn check_access(
     transaction: &mut Transaction,
 ) -> Result<(), Error> {
     access.known()?;
+    if name.starts_with(DATABASE) {
+        check_whole(access, name)?;
+    }
     let prefix = format!("@{name}/");
     let of = |key: &[u8]| [prefix.as_bytes(), key].concat();
     // The byte behind the slash.

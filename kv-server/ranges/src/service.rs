@@ -93,7 +93,7 @@ impl<R: RangedKeyspaces> RangedService<R> {
             Some(turn) => Box::pin(turn.take(&self.keyspaces, &access, &transaction)).await?,
             None => None,
         };
-        let (done, affected) = self
+        let (done, mut affected) = self
             .keyspaces
             .execute(transaction)
             .await
@@ -104,6 +104,13 @@ impl<R: RangedKeyspaces> RangedService<R> {
             let only_reads = (transaction.operations.iter()).all(|one| one.writes_from().is_none());
             if name != checked && only_reads {
                 request::check_access(&access, &name, &mut transaction).map_err(denied)?;
+            }
+            // The boundaries of ranges are keys, which the caller may have no right to see.
+            if request::check_whole(&access, &name).is_err() {
+                for range in &mut affected {
+                    range.start.clear();
+                    range.end.clear();
+                }
             }
         }
         let outcome = match done.is_committed {
@@ -176,7 +183,7 @@ impl<R: RangedKeyspaces> Ranged for RangedService<R> {
             .map_err(of_error)?;
         let check_reader = |keyspace: &str| {
             let name = request::permission_name(&self.keyspaces, keyspace);
-            crate::backup::check_access(&access, &name)
+            request::check_whole(&access, &name)
         };
         // The boundaries of a database's ranges contain values of its rows.
         let is_database = |keyspace: &str| self.keyspaces.database_of(keyspace).is_some();

@@ -178,7 +178,7 @@ fn passwords_set_after_the_first_database_use_scram_and_older_ones_clear_text() 
 }
 
 #[test]
-fn only_readers_of_a_database_see_the_boundaries_of_its_ranges() {
+fn only_root_lists_the_boundaries_of_the_ranges_of_a_database() {
     let running = alone(&["--bcrypt-cost=4"]);
     let url = &running.setup.url();
     add_user(url, "alice", "secret");
@@ -186,18 +186,18 @@ fn only_readers_of_a_database_see_the_boundaries_of_its_ranges() {
     root.run("CREATE TABLE t (name text PRIMARY KEY)");
     root.run("ALTER TABLE t SPLIT AT VALUES ('Silver')");
     require_root(url);
-    let list = |keyspace: &[&str]| {
+    let list = |user: &str, keyspace: &[&str]| {
         let mut command = std::process::Command::new(crate::binary());
-        command.args(["ranges", "list", "--user=alice:secret", "--endpoint", url]);
+        command.args(["ranges", "list", "--user", user, "--endpoint", url]);
         let output = command.args(keyspace).output().unwrap();
         let shows_value = String::from_utf8_lossy(&output.stdout).contains("Silver");
         (output.status.success(), shows_value)
     };
-    assert_eq!(list(&[]), (true, false));
-    assert_eq!(list(&["sql:postgres"]), (false, false));
     grant(url, "alice", Type::Read);
-    assert_eq!(list(&[]), (true, true));
-    assert_eq!(list(&["sql:postgres"]), (true, true));
+    assert_eq!(list("alice:secret", &[]), (true, false));
+    assert_eq!(list("alice:secret", &["sql:postgres"]), (false, false));
+    assert_eq!(list("root:top", &[]), (true, true));
+    assert_eq!(list("root:top", &["sql:postgres"]), (true, true));
 }
 
 #[test]

@@ -12,8 +12,14 @@ use crate::binary;
 pub(super) struct Cli(pub(super) String);
 
 impl Cli {
+    /// A first word `token=SECRET` sets the Consul token.
     fn command(&self, line: &str) -> Command {
         let mut command = Command::new(binary());
+        let token = line
+            .strip_prefix("token=")
+            .and_then(|rest| rest.split_once(' '));
+        let (token, line) = token.unwrap_or(("", line));
+        command.env("CONSUL_HTTP_TOKEN", token);
         command.args(line.split(' ').map(|word| word.replace('~', " ")));
         command.env("FLOTILLA_ENDPOINTS", &self.0);
         command
@@ -21,8 +27,8 @@ impl Cli {
 
     pub(super) fn run(&self, line: &str) -> (i32, String) {
         let output = self.command(line).output().unwrap();
-        let text = String::from_utf8([output.stdout, output.stderr].concat());
-        (output.status.code().unwrap(), text.unwrap())
+        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        (output.status.code().unwrap(), text)
     }
 
     #[track_caller]
@@ -33,8 +39,9 @@ impl Cli {
     }
 
     pub(super) fn enable(&self) {
-        self.ok("user add root:top");
-        self.ok("auth enable");
+        // With the credentials of the other keyspaces, in case they are protected.
+        self.ok("token=top user add root:top --user root:top");
+        self.ok("token=top auth enable --user root:top");
     }
 }
 
@@ -126,8 +133,10 @@ fn permission_reaches_ranged_keyspaces_and_databases_only_if_it_names_them() {
         ("--ranged bank k --from-key", [false, true, false, false]),
         ("--ranged bank a k", [false; 4]),
         ("--database postgres", [false, false, true, false]),
-        ("@ --prefix", [false, true, true, true]),
-        (" --prefix", [true; 4]),
+        ("@ --prefix", [false; 4]),
+        ("@sql: --prefix", [false; 4]),
+        ("@a/ @z/", [false; 4]),
+        (" --prefix", [true, false, false, false]),
     ] {
         cli.ok(&format!("role grant app readwrite {keys} --user root:top"));
         let may = |line: &str| cli.run(&format!("{line} --user al:pw")).0 == 0;
@@ -140,4 +149,51 @@ fn permission_reaches_ranged_keyspaces_and_databases_only_if_it_names_them() {
         assert_eq!(found, expected, "{keys}");
         cli.ok(&format!("role revoke app {keys} --user root:top"));
     }
+}
+
+#[test]
+fn grant_follows_its_database_or_keyspace_and_not_the_name() {
+    let (_dir, _server, cli) = start();
+    cli.enable();
+    let root = |line: &str| cli.ok(&format!("{line} --user root:top"));
+    let sql = |text: &str| root(&format!("sql -c {}", text.replace(' ', "~")));
+    for line in ["user add al:pw", "role add app", "user grant al app"] {
+        root(line);
+    }
+    let opens = |name: &str| {
+        cli.run(&format!("sql -d {name} -c select~1 --user al:pw"))
+            .0
+            == 0
+    };
+
+    // A grant that comes first waits for the creation, also for that of a copy.
+    root("role grant app read --database staging");
+    root("role grant app read --database copy");
+    sql("create database staging");
+    root("sql -d staging -c create~table~t(a~int)");
+    sql("create database prod");
+    sql("create database copy template staging");
+    assert_eq!(["staging", "copy", "prod"].map(opens), [true, true, false]);
+
+    sql("alter database staging rename to old");
+    sql("create database staging");
+    assert_eq!(["old", "staging"].map(opens), [true, false]);
+    let failed = cli.run("sql -c alter~database~old~rename~to~prod --user root:top");
+    assert!(failed.0 != 0 && opens("old"), "{failed:?}");
+
+    sql("drop database old");
+    sql("create database old");
+    root("role grant app read --database unused");
+    sql("alter database prod rename to unused");
+    root("ranges drop sql:copy --yes");
+    sql("create database copy");
+    assert_eq!(["old", "unused", "copy"].map(opens), [false; 3]);
+
+    root("ranges create bank");
+    root("role grant app readwrite --ranged bank k --prefix");
+    cli.ok("put -k bank k 1 --user al:pw");
+    root("ranges drop bank --yes");
+    root("ranges create bank");
+    assert_ne!(cli.run("put -k bank k 1 --user al:pw").0, 0);
+    assert!(!root("role get app").contains(" on "));
 }

@@ -147,9 +147,7 @@ fn describe(key: &[u8], end: &[u8]) -> (String, Value) {
             format!("the {kind} {name}")
         }
         (_, []) => format!("the key {from}"),
-        (_, [0]) if matches!(key, [] | [0]) => {
-            "all keys, ranged keyspaces and SQL databases".to_owned()
-        }
+        (_, [0]) if matches!(key, [] | [0]) => "all keys".to_owned(),
         (_, [0]) => format!("the keys from {from}"),
         _ if is_prefix => format!("the prefix {from}"),
         _ => format!("the keys from {from} before {to}"),

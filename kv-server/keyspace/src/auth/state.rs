@@ -41,19 +41,20 @@ struct Permissions {
     ranged_write: KeySet,
 }
 
-/// The part of a permission that applies to ranged keyspaces and SQL databases, whose keys roles name as `@NAME/KEY`. A range of etcd's keys
-/// that only happens to include `@`, such as all keys from `/`, has none. A permission for all keys applies in full.
+/// The ranged keyspace or SQL database that a permission names: its key begins with `@NAME/`. A range of etcd's keys that only includes
+/// such keys, such as the prefix `@` or all keys, names none.
+fn ranged_name(held: &Permission) -> Option<&[u8]> {
+    let rest = held.key.strip_prefix(b"@")?;
+    Some(&rest[..rest.iter().position(|byte| *byte == b'/')?])
+}
+
+/// The part of a permission that lies within the ranged keyspace or SQL database that it names.
 fn ranged_part(held: &Permission) -> Option<Permission> {
-    let (key, end) = (&held.key[..], &held.range_end[..]);
-    if !key.starts_with(b"@") {
-        return matches!((key, end), ([] | [0], [0])).then(|| held.clone());
-    }
+    // `0` is the byte after the slash.
+    let last = [b"@", ranged_name(held)?, b"0"].concat();
     let mut part = held.clone();
-    // A range that starts in one keyspace and runs past all names ends with that keyspace.
-    if let Some(slash) = key.iter().position(|byte| *byte == b'/')
-        && end.first().is_some_and(|first| *first != b'@')
-    {
-        part.range_end = [&key[..slash], b"0"].concat().into();
+    if part.range_end[..] == [0] || part.range_end > last {
+        part.range_end = last.into();
     }
     Some(part)
 }
@@ -218,6 +219,19 @@ impl AuthState {
             }]);
         }
         Some(role.key_permission.clone())
+    }
+
+    /// The permissions that name a ranged keyspace, or an SQL database as `sql:NAME`, each with its role.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn grants_on(&self, name: &str) -> Vec<(String, Permission)> {
+        let mut grants = Vec::new();
+        for (role, record) in &self.roles {
+            let held = record.key_permission.iter();
+            let held = held.filter(|held| ranged_name(held) == Some(name.as_bytes()));
+            grants.extend(held.map(|held| (role.clone(), held.clone())));
+        }
+        grants
     }
 
     /// True when the user exists and holds the role.

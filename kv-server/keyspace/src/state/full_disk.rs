@@ -38,7 +38,11 @@ pub fn passes_full_disk(payload: &Bytes) -> bool {
     match &command.action {
         Action::Op(Op::DeleteRange(_) | Op::LeaseRevoke(_) | Op::LeaseCheckpoint(_)) => true,
         Action::Op(Op::Txn(txn)) => !may_put(txn),
-        Action::Op(Op::Auth(auth)) => matches!(auth.op, Some(auth_command::Op::AssignToken(_))),
+        // Dropping a database or a ranged keyspace begins by revoking its grants.
+        Action::Op(Op::Auth(auth)) => matches!(
+            auth.op,
+            Some(auth_command::Op::AssignToken(_) | auth_command::Op::RoleRevokePermission(_))
+        ),
         Action::Op(_) => frees(&command.action),
         Action::FlatTxn(txn) => txn.puts == 0,
         // The proposer of a draft's commit has checked its size.

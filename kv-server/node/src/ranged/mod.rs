@@ -15,6 +15,7 @@ mod counts;
 mod disk;
 mod executor;
 mod feed;
+mod grants;
 mod history;
 mod keyspaces;
 mod lock_session;

@@ -6,6 +6,7 @@ use raft_log::{GroupId, NodeId};
 use multiraft::ranged::{Refusal, Surroundings as _};
 
 use super::{Placement, Places};
+use crate::ranged::keyspaces::names::backup_name;
 use crate::ranged::map::{self, Map};
 use crate::ranged::routing::client::Client;
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
@@ -200,6 +201,11 @@ impl Placement {
                 let operations = map.drop_keyspace(name).filter(|_| is_meant);
                 let operations =
                     operations.ok_or_else(|| RangedError::NoKeyspace(name.to_owned()))?;
+                // The grants wait for the restore that replaces an unfinished one.
+                if let Some(row) = map.keyspaces.get(name).filter(|row| !row.is_closed()) {
+                    let granted = backup_name(name, row.database.as_deref());
+                    self.shared.revoke_grants(&granted).await?;
+                }
                 if self.shared.commit(&client, operations).await? {
                     return self.shared.fresh().await.map(drop);
                 }

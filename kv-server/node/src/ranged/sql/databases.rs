@@ -18,6 +18,8 @@ use flotilla_proto::v1::CreateRequest;
 
 /// PostgreSQL's limit of an identifier.
 const NAME_BYTES_MAX: usize = 63;
+/// SQL fills the copy of a template under such a name, so its rename is a creation.
+const UNFINISHED_PREFIX: &str = "pg_unfinished_";
 
 impl Ranges {
     /// Checks the name of a new database, and makes all members record the level `SQL`.
@@ -57,6 +59,39 @@ impl Ranges {
         to: &str,
     ) -> Result<(), StoreError> {
         self.prepare_database(to).await.map_err(of_error)?;
+        if from.starts_with(UNFINISHED_PREFIX) {
+            return self.change_name(creation, from, to, &[]).await;
+        }
+        let names = [from, to].map(|name| format!("sql:{name}"));
+        let grants = self.shared.grants_on(&names[0]).await.map_err(of_error)?;
+        let renamed = self.change_name(creation, from, to, &names).await;
+        let now = match &renamed {
+            Ok(()) => Some(to.to_owned()),
+            Err(_) if grants.is_empty() => None,
+            Err(_) => {
+                let map = self.shared.fresh().await.map_err(|error| {
+                    of_error(RangedError::NotReady(format!(
+                        "the rename was interrupted, and roles may have lost their grants on the database: {error}"
+                    )))
+                })?;
+                map.created(creation).and_then(|row| row.database.clone())
+            }
+        };
+        if let Some(now) = now.map(|name| format!("sql:{name}")) {
+            let restored = self.shared.restore_grants(grants, &names[0], &now);
+            restored.await.map_err(of_error)?;
+        }
+        renamed
+    }
+
+    /// Changes the name in the directory, after it has revoked the grants on `revoked`.
+    async fn change_name(
+        &self,
+        creation: u64,
+        from: &str,
+        to: &str,
+        revoked: &[String],
+    ) -> Result<(), StoreError> {
         let client = self.shared.client(None);
         loop {
             let map = self.shared.fresh().await.map_err(of_error)?;
@@ -71,6 +106,9 @@ impl Ranges {
                     ));
                 }
                 _ => {}
+            }
+            for name in revoked {
+                self.shared.revoke_grants(name).await.map_err(of_error)?;
             }
             let operations = map.rename_database(&row.keyspace, from, to);
             if self

@@ -1,4 +1,4 @@
-//! The RPC of `flotilla backup`. It needs root, and runs each call on a thread of its own, as fast as the client reads.
+//! The RPC of `flotilla backup`. It needs the right to all keyspaces, and runs each call on a thread of its own, as fast as the client reads.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use tonic_prost::ProstCodec;
 use crate::api::EtcdApi;
 use crate::node::backup::{Backups, CallError};
 use crate::node::{GroupReplica, NodeView};
-use crate::server::access_of;
+use crate::server::on_behalf_of;
 
 /// The gRPC path.
 pub const PATH: &str = "/flotilla.cli.Backup/Call";
@@ -53,8 +53,8 @@ type Records = ReceiverStream<Result<Record, Status>>;
 impl Service {
     async fn start(self, request: Request<Call>) -> Result<Response<Records>, Status> {
         let (metadata, extensions, Call { op }) = request.into_parts();
-        let access = access_of(&self.api, &Request::from_parts(metadata, extensions, ())).await?;
-        access.root().map_err(crate::ApiError::from)?;
+        let caller = on_behalf_of(&*self.api, &Request::from_parts(metadata, extensions, ()));
+        caller.check_owner().await?;
         let op =
             op.ok_or_else(|| Status::unimplemented("the member does not know this request"))?;
         let busy = |why: String| {

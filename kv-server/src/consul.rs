@@ -42,8 +42,10 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tracing::{error, info, warn};
 
+use crate::api::{Api as _, EtcdApi};
+use crate::auth::Caller;
 use crate::exposure::{Exposure, Role};
-use crate::node::{Front, KeyspaceKind, Node, NodeView, WantedKeyspace};
+use crate::node::{Front, GroupReplica, KeyspaceKind, Node, NodeView, WantedKeyspace};
 use crate::server::ServerOptions;
 use crate::services::Services;
 use node_name::{Fronts, Unclaimed, claim_name};
@@ -67,6 +69,8 @@ pub(crate) type Listening = (PreparedConsul, Vec<Vec<Listener>>);
 pub(crate) struct Beside {
     /// The members, and the access control that protects them.
     pub(crate) view: NodeView,
+    /// The default keyspace, whose users protect the datacenters while they have no ACLs.
+    pub(crate) api: Arc<EtcdApi<GroupReplica, NodeView>>,
     pub(crate) exposure: Arc<Exposure>,
     pub(crate) endpoints: Endpoints,
     pub(crate) scans: Arc<ScanPool>,
@@ -392,6 +396,7 @@ impl Work {
         );
         let consul =
             started.map_err(|error| format!("starting the thread of Consul's agent: {error}"))?;
+        share_credentials(&consul, &self.beside.api);
         if let Some(links) = &self.links {
             links.admit_with(consul.admission());
         }
@@ -446,4 +451,25 @@ impl Work {
         local.read_keys_with(Arc::clone(&front.keyspace.readers));
         local
     }
+}
+
+/// Lets Consul's API accept a login of root, and etcd's API a management token.
+fn share_credentials(consul: &Arc<Consul<Local>>, api: &Arc<EtcdApi<GroupReplica, NodeView>>) {
+    // A strong reference would close a cycle.
+    let weak = Arc::downgrade(consul);
+    api.accept_consul_tokens(Box::new(move |secret| match weak.upgrade() {
+        Some(consul) => compiled::is_management_token(consul, secret),
+        None => Box::pin(async { false }),
+    }));
+    let api = Arc::clone(api);
+    compiled::accept_root(
+        consul,
+        Box::new(move |token| {
+            let caller = api.called_by(Caller {
+                token: Some(token),
+                common_name: None,
+            });
+            Box::pin(async move { caller.check_root().await.is_ok() })
+        }),
+    );
 }

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use flotilla_keyspace::Cluster as _;
+use flotilla_keyspace::auth::protection::Protections;
 use multiraft::sockets::local_addr;
 use multiraft::tls::{Listener, ServerTls};
 use tracing::warn;
@@ -27,9 +28,10 @@ pub(crate) enum Role {
 
 impl Role {
     /// What strangers can do there, and the remedy; `None` if users protect the listener.
-    fn risk(&self, has_users: bool) -> Option<String> {
+    fn risk(&self, on: Protections) -> Option<String> {
         let text = match self {
-            Self::Client | Self::Sql if has_users => return None,
+            Self::Client | Self::Sql | Self::Keyspace(..) if on.users => return None,
+            Self::Consul | Self::Dns if on.users && !on.acls => return None,
             Self::Keyspace(_, store) if store.auth_enabled() => return None,
             Self::Keyspace(name, _) => {
                 return Some(format!(
@@ -37,7 +39,7 @@ impl Role {
                 ));
             }
             Self::Client => {
-                "(etcd and SQL): anybody can read and write, and back up all keyspaces, Consul's too; run `flotilla auth enable`"
+                "(etcd and SQL): anybody can read and write its keys and tables; run `flotilla auth enable`"
             }
             Self::Sql => {
                 "(SQL): anybody can read and write all tables; run `flotilla auth enable`, or use https with --trusted-ca-file"
@@ -101,7 +103,7 @@ impl Exposure {
     pub(crate) fn open(&self) -> Vec<String> {
         let protections = self.view.protections();
         let line = |(role, address): &(Role, SocketAddr)| {
-            let risk = role.risk(protections.users)?;
+            let risk = role.risk(protections)?;
             Some(match address.port() {
                 0 => format!("a Unix socket {risk}"),
                 _ => format!("{address} {risk}"),

@@ -43,6 +43,9 @@ pub struct LocateResponse {
     /// The node id of this member in Consul's API.
     #[prost(string, tag = "5")]
     pub node_id: String,
+    /// Consul has no ACLs, so its API takes the token of a login in the default keyspace.
+    #[prost(bool, tag = "6")]
+    pub takes_login: bool,
 }
 
 /// `served` has the keyspaces that this member listens for, and `registry` is the default keyspace's store, which lists all.

@@ -114,7 +114,7 @@ fn call(
     command: impl AsyncFnOnce(Client) -> Result<Report, Status>,
 ) -> Result<(), Failure> {
     server.run(async |_, connection| {
-        command(Client::new(connection.caller()))
+        command(Client::new(connection.owner()))
             .await
             .map_err(|status| {
                 let failure = connection.failed(&status);

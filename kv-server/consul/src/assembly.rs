@@ -46,7 +46,7 @@ impl<K: ConsulKeyspace> Consul<K> {
         let datacenters: Vec<_> = datacenters.collect();
         let home = datacenters.first().expect("a server has a datacenter");
         let authority = agent.acl.clone().map(|options| {
-            let tokens = Tokens::new(home.keyspace.clone(), &agent.node, options);
+            let tokens = Tokens::new(home.keyspace.clone(), &home.name, &agent.node, options);
             Box::new(tokens) as Box<dyn Authority>
         });
         Arc::new(Self {
@@ -60,6 +60,7 @@ impl<K: ConsulKeyspace> Consul<K> {
             runner,
             table: crate::service::table(),
             authority,
+            is_root: OnceLock::new(),
             live: Live::default(),
             waiting: AtomicUsize::new(0),
             archives: Archives::default(),

@@ -16,6 +16,8 @@ use crate::client::Stateless;
 use crate::configuration::{Checked, Configuration};
 use crate::dns::{Options, Resolver};
 pub use crate::live::{Process, Warnings};
+pub use crate::permission::IsRoot;
+use crate::permission::{Access, Resource};
 use crate::server::{Agent, Consul};
 
 /// A local keyspace over any replica.
@@ -85,4 +87,21 @@ pub fn register(
     consul: &Consul<Local>,
 ) -> Pin<Box<dyn Future<Output = Result<(), String>> + Send + '_>> {
     Box::pin(crate::agent::load(consul))
+}
+
+/// Admits root while the cluster has authentication enabled and Consul has no ACLs. Only the first call has an effect.
+pub fn accept_root(consul: &Consul<Local>, is_root: IsRoot) {
+    consul.is_root.get_or_init(|| is_root);
+}
+
+/// Looks up whether a secret is a token that may read the secrets of all tokens. Without a leader an unknown one is none.
+#[must_use]
+pub fn is_management_token(
+    consul: Arc<Consul<Local>>,
+    secret: String,
+) -> Pin<Box<dyn Future<Output = bool> + Send>> {
+    Box::pin(async move {
+        let caller = consul.caller(secret.into(), &consul.home().name).await;
+        caller.is_ok_and(|caller| caller.may(Resource::Acl, "", Access::Write))
+    })
 }

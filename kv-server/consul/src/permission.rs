@@ -1,6 +1,6 @@
 //! Whether a token may do something: the question that handlers ask, and the seam to the access control lists that answer it.
 //!
-//! Without an [`Authority`], everybody may do everything.
+//! Without an [`Authority`], everybody may do everything, or only root while the cluster has authentication enabled.
 
 use std::fmt;
 use std::future::Future;
@@ -52,6 +52,9 @@ pub(crate) trait Rules: Send + Sync {
 /// The rules of a token, or the reason why there are none.
 pub(crate) type Looking<'a> =
     Pin<Box<dyn Future<Output = Result<Arc<dyn Rules>, Failure>> + Send + 'a>>;
+
+/// Looks up whether a token is that of a login with the role `root` in the default keyspace.
+pub type IsRoot = Box<dyn Fn(Arc<str>) -> Pin<Box<dyn Future<Output = bool> + Send>> + Send + Sync>;
 
 /// Knows all tokens.
 pub(crate) trait Authority: Send + Sync {

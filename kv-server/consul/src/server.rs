@@ -21,7 +21,7 @@ use crate::answer::{Answer, Failure};
 use crate::archive::Archives;
 use crate::catalog_log::Line;
 use crate::network::Network;
-use crate::permission::{Authority, Caller};
+use crate::permission::{Authority, Caller, IsRoot};
 use crate::probe::{Runner, Scripts};
 use crate::relay::Relays;
 use crate::request::Consistency;
@@ -29,6 +29,9 @@ use crate::route::Table;
 
 /// How long a request waits for a leader.
 pub(crate) const LEADER_WAIT: Duration = Duration::from_secs(7);
+
+const NEEDS_ROOT: &str = "Permission denied: the cluster has authentication enabled, and Consul has no ACLs: set acl.enabled on the \
+    servers, or send the token of a login as root, as `flotilla get -k DATACENTER --user root` does";
 
 const KNOWN_LEADER: HeaderName = HeaderName::from_static("x-consul-knownleader");
 const LAST_CONTACT: HeaderName = HeaderName::from_static("x-consul-lastcontact");
@@ -286,6 +289,8 @@ pub struct Consul<K: ConsulKeyspace> {
     pub(crate) table: Table<K>,
     /// None while everybody may do everything.
     pub(crate) authority: Option<Box<dyn Authority>>,
+    /// Decides in its place while the default keyspace has authentication enabled.
+    pub(crate) is_root: OnceLock<IsRoot>,
     /// In place of the one that the agent began with.
     pub(crate) default_token: RwLock<Arc<str>>,
     pub(crate) live: crate::live::Live,
@@ -336,7 +341,11 @@ impl<K: ConsulKeyspace> Consul<K> {
     ) -> Result<Caller, Failure> {
         let rules = match &self.authority {
             Some(authority) => Some(authority.rules(&secret, datacenter).await?),
-            None => None,
+            None if !self.membership.auth_enabled() => None,
+            None => match self.is_root.get() {
+                Some(is_root) if is_root(Arc::clone(&secret)).await => None,
+                _ => return Err(Failure::forbidden(NEEDS_ROOT)),
+            },
         };
         Ok(Caller { secret, rules })
     }

@@ -160,12 +160,14 @@ impl<K: ConsulKeyspace> Front<K> {
                 self.datacenter(&self.datacenter, &parameters)?,
             ),
         };
-        // Tokens hold in all datacenters, so the rules of their home decide about them.
-        let datacenter = Arc::clone(match route.pattern.starts_with("/v1/acl/") {
+        // One datacenter stores all tokens, so its rules decide about them. A local token can read itself where it is valid.
+        let is_about_tokens =
+            route.pattern.starts_with("/v1/acl/") && route.pattern != "/v1/acl/token/self";
+        let deciding = match is_about_tokens {
             true => self.server.home(),
             false => named,
-        });
-        if let Err(failure) = crate::quarantine::check(&self.server, &datacenter)
+        };
+        if let Err(failure) = crate::quarantine::check(&self.server, deciding)
             && !crate::quarantine::is_exempt(&method, route.pattern, &parameters)
         {
             return Err(failure);
@@ -181,7 +183,7 @@ impl<K: ConsulKeyspace> Front<K> {
                 secret,
                 rules: Some(Arc::new(Nothing)),
             },
-            false => self.server.caller(secret, &datacenter.name).await?,
+            false => self.server.caller(secret, &deciding.name).await?,
         };
         if let Some(identity) = &identity
             && agent::clients::needs_node(route.pattern)?
@@ -199,7 +201,7 @@ impl<K: ConsulKeyspace> Front<K> {
             is_certified: transport.is_some_and(|transport| transport.is_certified),
             client,
             server: Arc::clone(&self.server),
-            datacenter,
+            datacenter: Arc::clone(named),
             caller,
             method,
             headers: parts.headers,

@@ -1,10 +1,12 @@
 //! The cluster around a keyspace as front ends see it: its members, and the disk of this one.
 
 use std::pin::Pin;
+use std::sync::Arc;
 
 use flotilla_proto::etcdserverpb::{AlarmMember, Member};
 
 use crate::Error;
+use crate::auth::AuthState;
 use crate::auth::protection::Protections;
 
 /// The members of a cluster, and what this one has room for.
@@ -38,6 +40,12 @@ pub trait Cluster: Send + Sync + 'static {
     #[doc(hidden)]
     fn protections(&self) -> Protections {
         Protections::default()
+    }
+
+    /// The users of each other etcd keyspace that has authentication enabled.
+    #[doc(hidden)]
+    fn other_users(&self) -> Vec<Arc<AuthState>> {
+        Vec::new()
     }
 
     /// Records that all members support stores, or says which do not.

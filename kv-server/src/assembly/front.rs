@@ -106,6 +106,8 @@ pub(super) struct Serving {
     pub(super) metrics: AllMetrics,
     /// For the pages of the other keyspaces; those of the default one have it by themselves.
     pub(super) live: Option<Arc<Live>>,
+    /// The default keyspace, once it is served. Its users protect the others.
+    pub(super) default: Option<Arc<EtcdApi<GroupReplica, NodeView>>>,
 }
 
 impl Serving {
@@ -131,6 +133,7 @@ impl Serving {
             authenticator: Arc::new(authenticator),
             metrics: AllMetrics::default(),
             live: None,
+            default: None,
         })
     }
 
@@ -202,7 +205,10 @@ impl Serving {
         let scans = Arc::clone(&self.scans);
         let api = EtcdApi::new(replica, Arc::new(view), scans, options);
         let api = api.with_key_readers(keyspace.readers);
-        let api = api.with_authenticator(authenticator);
+        let mut api = api.with_authenticator(authenticator);
+        if let Some(default) = &self.default {
+            api = api.guarded_by(Arc::clone(default));
+        }
         let watches = WatchOptions {
             election: Duration::from_millis(election_ms),
             progress_interval: setup.progress_interval,

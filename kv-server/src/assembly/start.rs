@@ -106,6 +106,7 @@ pub(super) fn serve(
     let (sql, sql_page) = sql.unzip();
     let mut parts = serving.parts(front, Arc::clone(&metrics), authenticator);
     let api = Arc::clone(&parts.api);
+    serving.default = Some(Arc::clone(&api));
     let (ranged, admin, execute) = ranged(node.ranges().clone(), &api, &serving.setup.options);
     parts.services = parts.services.add_service(ranged).add_service(admin);
     let backups = crate::backup::routes(node.backups(), Arc::clone(&api));
@@ -147,13 +148,16 @@ pub(super) fn serve(
     )
     .map_err(StartError::io(UNSERVED))?;
     let of_page = Arc::clone(&metrics);
-    let opened = handle.doors().open_pages(listeners.pages, api, metrics);
+    let opened = handle
+        .doors()
+        .open_pages(listeners.pages, Arc::clone(&api), metrics);
     for address in opened.map_err(StartError::io(UNSERVED))? {
         info!(%address, "serving health and metrics");
     }
     let consul = consul.map(|consul| {
         let beside = Beside {
             view,
+            api,
             exposure: Arc::clone(&exposure),
             endpoints: handle.endpoints().clone(),
             scans: Arc::clone(&serving.scans),
@@ -293,6 +297,7 @@ fn locations(
                 client_ports: addresses.iter().map(|at| u32::from(at.port())).collect(),
                 cluster_id: cluster_of(cluster, &one.name),
                 node_id: node_id.clone().unwrap_or_default(),
+                takes_login: consul.is_some_and(|(consul, _)| !consul.has_acls()),
             };
             located.insert(one.name.clone(), location);
         }

@@ -31,7 +31,7 @@ enum Protection {
 
 use Protection::{AclsAllow, AclsDeny, Certificates, KeyspaceUsers, Users};
 
-fn url(port: u16) -> String {
+pub(super) fn url(port: u16) -> String {
     format!("http://127.0.0.1:{port}")
 }
 
@@ -134,11 +134,10 @@ fn check(on: &[Protection], way: &str, open: &str) {
     server.wait_for_line("serving SQL");
     if has(Users) {
         cli.enable();
-        assert_eq!(ask(keyspace, "GET /ui/settings", "").0, 403);
-        assert_eq!(
-            ask(keyspace, "POST /v3/maintenance/defragment", "{}").0,
-            403
-        );
+        for request in ["GET /ui/settings", "POST /v3/maintenance/defragment"] {
+            let (_, text) = ask(keyspace, request, "{}");
+            assert!(text.contains("user name is empty"), "{request}: {text}");
+        }
     }
     if has(KeyspaceUsers) {
         assert!(!cli.ok("status").contains("open listener"));
@@ -200,7 +199,7 @@ fn check(on: &[Protection], way: &str, open: &str) {
 #[test]
 fn any_access_control_protects_the_members_at_every_listener() {
     for (on, way, open) in [
-        (&[Users][..], "--user root", "peer consul keyspace"),
+        (&[Users][..], "--user root", "peer"),
         (&[KeyspaceUsers], "auth enable", "etcd peer consul sql"),
         (&[AclsDeny], "operator:write", "etcd peer keyspace sql"),
         (
@@ -213,12 +212,8 @@ fn any_access_control_protects_the_members_at_every_listener() {
             "client certificate",
             "etcd peer consul keyspace sql",
         ),
-        (&[Users, AclsAllow], "--user root", "peer consul keyspace"),
-        (
-            &[Users, Certificates],
-            "--user root",
-            "peer consul keyspace",
-        ),
+        (&[Users, AclsAllow], "--user root", "peer consul"),
+        (&[Users, Certificates], "--user root", "peer"),
     ] {
         println!("{on:?}");
         check(on, way, open);
@@ -244,7 +239,7 @@ fn acls_protect_the_members_also_at_a_member_that_does_not_serve_consul() {
 }
 
 #[test]
-fn stranger_from_another_machine_cannot_create_root_beside_acls() {
+fn stranger_from_another_machine_cannot_create_root_beside_client_certificates() {
     // A network namespace of its own gives the server an address that is not loopback.
     let isolated = |rest: &str| {
         let script = format!("ip link set lo up && ip address add 192.0.2.1 dev lo && exec {rest}");
@@ -259,11 +254,15 @@ fn stranger_from_another_machine_cannot_create_root_beside_acls() {
         return flotilla_effort::skip("cannot create a network namespace");
     }
     let dir = tempfile::tempdir().unwrap();
-    fs::write(dir.path().join("a.hcl"), "acl { enabled = true }").unwrap();
-    let mut command = isolated(
+    let authority = Authority::new(dir.path(), "authority");
+    let own = authority.issue("host", 1, &["127.0.0.1"]);
+    let mut command = isolated(&format!(
         "\"$0\" server --bcrypt-cost 4 --listen-client-urls http://0.0.0.0:2379 --advertise-client-urls http://192.0.2.1:2379 \
-         --consul http://127.0.0.1:8500 --consul-config a.hcl",
-    );
+         --consul https://127.0.0.1:8500 --cert-file {} --key-file {} --trusted-ca-file {}",
+        own.cert.display(),
+        own.key.display(),
+        authority.file().display(),
+    ));
     let server = Server::spawn(command.current_dir(dir.path()), String::new());
     server.wait_for_line(SERVED);
     for (host, line, expected) in [

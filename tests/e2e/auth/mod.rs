@@ -7,6 +7,7 @@
 
 mod cluster;
 mod commands;
+mod crossing;
 mod listeners;
 mod tools;
 

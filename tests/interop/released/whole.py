@@ -70,6 +70,16 @@ def call(path: str, body: Any, port: int = CLIENT, user: str | None = "root") ->
         return json.load(response)
 
 
+def staging(path: str, body: Any, member: int = 0) -> Any:
+    """Earlier releases serve this keyspace to everybody. Now it needs the cluster's root."""
+    try:
+        return call(path, body, STAGING + 4 * member, None)
+    except urllib.error.HTTPError as error:
+        if b"user name is empty" not in error.read():
+            raise
+    return call(path, body, STAGING + 4 * member)
+
+
 def consul(path: str, body: Any = None, method: str | None = None, port: int = CONSUL, token: str = MANAGEMENT) -> Any:
     with request(port, "/v1/" + path, body, method or ("GET" if body is None else "PUT"), {"X-Consul-Token": token}) as response:
         return json.loads(response.read() or "null")
@@ -163,7 +173,7 @@ def start(work: Path, members: int) -> None:
               "--bcrypt-cost", "4", "--election-timeout", "3000")
     for i in range(members):
         patiently(lambda: request(CLIENT + 4 * i, "/readyz", None, None, {}).close())
-        patiently(lambda: call("/v3/kv/range", {"key": b64("x")}, STAGING + 4 * i, None))
+        patiently(lambda: staging("/v3/kv/range", {"key": b64("x")}, i))
         patiently(lambda: consul("catalog/nodes?consistent", port=CONSUL + 4 * i))
 
 
@@ -217,7 +227,7 @@ def fill(stage: int) -> None:
         call("/v3/kv/put", pair(f"app/{i % 20}", f"value {stage} {i}"))
         consul(f"kv/config/{i % 20}?flags={i}", f"setting {stage} {i}".encode())
     call("/v3/kv/txn", {"success": [{"request_delete_range": {"key": b64(f"app/{stage}")}}, {"request_put": pair("app/stage", str(stage))}]})
-    call("/v3/kv/put", pair(f"app/{stage}", "staged"), STAGING, None)
+    staging("/v3/kv/put", pair(f"app/{stage}", "staged"))
     consul(f"kv/config/{stage}", method="DELETE")
     execute("bank", *({"put": pair(f"account/{i}", str(100 + stage))} for i in range(10 * stage, 50)))
     execute("bank", {"delete": {"key": b64(f"account/{stage}")}})
@@ -279,7 +289,7 @@ def look(member: int = 0) -> dict[str, Any]:
         "lease": call("/v3/lease/timetolive", {"ID": LEASE, "keys": True}, port).get("keys"),
         "users": {user: call("/v3/auth/user/get", {"name": user}, port)["roles"] for user in call("/v3/auth/user/list", {}, port)["users"]},
         "roles": [call("/v3/auth/role/get", {"role": role}, port)["perm"] for role in ("app", "reader")],
-        "staging": call("/v3/kv/range", prefix("app"), STAGING + 4 * member, None)["kvs"],
+        "staging": staging("/v3/kv/range", prefix("app"), member)["kvs"],
         "consul": [[one.get(name) for name in fields] for one in consul("kv/?recurse&consistent", port=CONSUL + 4 * member)],
         "consul by token": consul("kv/?keys&consistent", token=WEB_TOKEN),
         "web": instances("web"),
@@ -304,7 +314,7 @@ def write(name: str) -> None:
     call("/v3/lease/revoke", {"ID": LEASE})
     expect(f"{name}: revoked lease", call("/v3/kv/range", {"key": b64("app/leased")}).get("kvs"), None)
     call("/v3/kv/put", pair("app/later", "x"))
-    call("/v3/kv/put", pair("app/later", "x"), STAGING, None)
+    staging("/v3/kv/put", pair("app/later", "x"))
     for user in None, "reader":
         expect(f"{name}: put by {user}", is_refused(lambda: call("/v3/kv/put", pair("app/9", "no"), user=user)), True)
     expect(f"{name}: put by a token", is_refused(lambda: consul("kv/config/9", b"no", token=WEB_TOKEN)), True)

@@ -112,6 +112,11 @@ impl Connection {
         Caller::new(self.channel.clone(), self.token.clone())
     }
 
+    /// As [`Self::caller`], for requests that give access to all keyspaces: backups, and changes of users.
+    pub fn owner(&self) -> Caller {
+        Caller::new(self.channel.clone(), self.token.clone().with_proofs())
+    }
+
     /// The failure of a request on this connection.
     pub fn failed(&self, status: &Status) -> Failure {
         Failure::failed(&self.url, explain(status))

@@ -6,9 +6,10 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use clap::Args;
+use kv_server::api::Proofs;
 use kv_server::pb::etcdserverpb::AuthenticateRequest;
 use kv_server::pb::etcdserverpb::auth_client::AuthClient;
-use tonic::metadata::{Ascii, MetadataValue};
+use tonic::metadata::{Ascii, BinaryMetadataValue, MetadataValue};
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
@@ -88,12 +89,29 @@ impl User {
 
 /// Adds a token to each request, if there is one.
 #[derive(Clone, Default)]
-pub struct Token(Option<MetadataValue<Ascii>>);
+pub struct Token {
+    token: Option<MetadataValue<Ascii>>,
+    /// The login that the server did not need, because its default keyspace has authentication disabled.
+    unused: Option<AuthenticateRequest>,
+    proofs: Option<BinaryMetadataValue>,
+}
 
 impl Token {
+    /// Without a token, also sends the credentials for other keyspaces: the unused login, and the Consul token of the environment.
+    pub(crate) fn with_proofs(mut self) -> Self {
+        let consul_token = std::env::var("CONSUL_HTTP_TOKEN").unwrap_or_default();
+        let proofs = Proofs {
+            consul_token: consul_token.trim().to_owned(),
+            login: self.unused.take(),
+        };
+        let is_needed = self.token.is_none() && proofs != Proofs::default();
+        self.proofs = is_needed.then(|| proofs.to_metadata());
+        self
+    }
+
     /// As it is sent, if there is one.
     pub fn text(&self) -> Option<&[u8]> {
-        self.0.as_ref().map(MetadataValue::as_encoded_bytes)
+        self.token.as_ref().map(MetadataValue::as_encoded_bytes)
     }
 }
 
@@ -102,8 +120,13 @@ pub type Caller = InterceptedService<Channel, Token>;
 
 impl Interceptor for Token {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        if let Some(token) = &self.0 {
+        if let Some(token) = &self.token {
             request.metadata_mut().insert("token", token.clone());
+        }
+        if let Some(proofs) = &self.proofs {
+            request
+                .metadata_mut()
+                .insert_bin(Proofs::KEY, proofs.clone());
         }
         Ok(request)
     }
@@ -177,20 +200,29 @@ fn log_in_boxed<'a>(
             name: user.name.clone(),
             password: user.password.0.clone(),
         };
-        let token = match AuthClient::new(channel.clone()).authenticate(request).await {
+        let token = match AuthClient::new(channel.clone())
+            .authenticate(request.clone())
+            .await
+        {
             Ok(answer) => answer.into_inner().token,
             Err(status)
                 if status.code() == Code::FailedPrecondition
                     && status.message().ends_with("authentication is not enabled") =>
             {
-                return Ok(Token::default());
+                return Ok(Token {
+                    unused: Some(request),
+                    ..Token::default()
+                });
             }
             Err(status) => return Err(status),
         };
         let token = token
             .parse()
             .map_err(|_| Status::internal("the server's token is not valid gRPC metadata"))?;
-        Ok(Token(Some(token)))
+        Ok(Token {
+            token: Some(token),
+            ..Token::default()
+        })
     })
 }
 

@@ -31,6 +31,7 @@ const RECOVERY: &str = "agent-recovery";
 pub(crate) struct Tokens<K> {
     /// The keyspace that they are in.
     home: K,
+    home_name: String,
     /// This member's node.
     node: String,
     options: Options,
@@ -104,9 +105,10 @@ impl permission::Rules for Permissions {
 
 impl<K: ConsulKeyspace> Tokens<K> {
     /// Knows the tokens in a keyspace.
-    pub(crate) fn new(home: K, node: &str, options: Options) -> Self {
+    pub(crate) fn new(home: K, home_name: &str, node: &str, options: Options) -> Self {
         Self {
             home,
+            home_name: home_name.to_owned(),
             node: node.to_owned(),
             agent_recovery: RwLock::new(options.agent_recovery.clone()),
             options,
@@ -165,7 +167,14 @@ impl<K: ConsulKeyspace> Tokens<K> {
         }
         // A secret that is also a stored token keeps the permissions of that token.
         let token = store.by_secret(secret)?;
-        let Some(token) = token.filter(|token| !token.record.is_over(time::now())) else {
+        let is_valid = |token: &Token| {
+            let own = match token.datacenter.as_str() {
+                "" => &self.home_name,
+                own => own,
+            };
+            !token.is_over(time::now()) && (!token.local || own == datacenter)
+        };
+        let Some(token) = token.filter(|token| is_valid(&token.record)) else {
             // The caller creates the initial management token.
             let is_known = is_recovery && secret != self.options.initial_management;
             return Ok(is_known.then(|| Permissions {

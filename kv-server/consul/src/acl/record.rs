@@ -82,8 +82,11 @@ pub(super) struct Token {
     pub(super) grants: Grants,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) roles: Vec<Link>,
-    /// Clients that copy tokens between datacenters look at it. Here each token holds in all.
+    /// It is valid in only one datacenter.
     pub(super) local: bool,
+    /// That datacenter; empty for the one that stores the tokens. Responses leave it out.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(super) datacenter: String,
     /// RFC 3339.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) expiration_time: Option<String>,

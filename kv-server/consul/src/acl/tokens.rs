@@ -116,6 +116,7 @@ fn grant(
 }
 
 async fn create<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
+    let named = Arc::clone(&call.datacenter);
     begin(&mut call, Access::Write)?;
     let (body, grants) = read_body(&mut call).await?;
     call.datacenter.fresh().await?;
@@ -123,6 +124,10 @@ async fn create<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
     let now = time::now();
     let mut token = Token {
         local: body.local,
+        datacenter: match body.local && !Arc::ptr_eq(&named, &call.datacenter) {
+            true => named.name.clone(),
+            false => String::new(),
+        },
         expiration_time: expiration(&body, now)?,
         create_time: time::text(now),
         ..Token::default()
@@ -308,6 +313,7 @@ async fn list<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
 fn name_links(store: Store<'_>, token: &mut Token, with_secret: bool) -> Result<(), Failure> {
     token.grants.policies = store.with_names::<Policy>(&token.grants.policies)?;
     token.roles = store.with_names::<Role>(&token.roles)?;
+    token.datacenter.clear();
     if !with_secret {
         "<hidden>".clone_into(&mut token.secret);
     }

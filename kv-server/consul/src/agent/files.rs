@@ -130,6 +130,9 @@ async fn advance<K: ConsulKeyspace>(
     // DNS queries never wait for a token. This lookup creates the initial management token, if DNS uses that one.
     if let Err(failure) = server.caller(server.dns_token(), &datacenter.name).await {
         match failure.status.is_client_error() {
+            true if server.authority.is_none() => tracing::warn!(
+                "authentication is enabled, so Consul's API serves only root, and its DNS nobody; set acl.enabled to serve others"
+            ),
             true => tracing::warn!(
                 "DNS queries are refused until the token in acl.tokens.dns or acl.tokens.default exists"
             ),

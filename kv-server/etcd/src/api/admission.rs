@@ -43,6 +43,8 @@ impl Needs {
 pub(crate) struct Admission<K> {
     pub(crate) keyspace: K,
     pub(crate) authenticator: Option<Arc<Authenticator>>,
+    /// That of the default keyspace, if this is another one.
+    pub(crate) default: Option<Arc<Self>>,
 }
 
 impl<K: Keyspace> Admission<K> {
@@ -51,19 +53,41 @@ impl<K: Keyspace> Admission<K> {
         self.keyspace.status().leader.is_some()
     }
 
+    /// The default keyspace, while its users protect this one, which has no authentication of its own. Only its root is admitted then.
+    pub(crate) fn guardian(&self) -> Option<&Self> {
+        let default = self.default.as_deref()?;
+        (!self.keyspace.auth_enabled() && default.keyspace.auth_enabled()).then_some(default)
+    }
+
+    /// A number that changes with the users and roles that decide here.
+    pub(crate) fn auth_changes(&self) -> u64 {
+        let default = self.default.as_ref();
+        self.keyspace.auth_changes() + default.map_or(0, |default| default.keyspace.auth_changes())
+    }
+
     /// Waits until this member knows the caller, if anybody can, for at most about `patience`.
     pub(crate) async fn catch_up(&self, caller: &Caller, patience: Duration) {
-        if let Some(authenticator) = &self.authenticator {
-            let applied = || self.keyspace.status().applied.0;
-            let users = self.keyspace.users();
+        let own = self.guardian().unwrap_or(self);
+        if let Some(authenticator) = &own.authenticator {
+            let applied = || own.keyspace.status().applied.0;
+            let users = own.keyspace.users();
             authenticator
                 .catch_up(caller, &users, applied, patience)
                 .await;
         }
     }
 
-    /// Finds out who calls. Refuses a token that is not known.
+    /// What the caller may do in this keyspace. Refuses a token that is not known.
     pub(crate) fn access(&self, caller: &Caller) -> Result<Access, ApiError> {
+        let Some(guardian) = self.guardian() else {
+            return self.identify(caller);
+        };
+        guardian.identify(caller)?.root()?;
+        Ok(Access::default())
+    }
+
+    /// Finds the caller among this keyspace's own users.
+    pub(crate) fn identify(&self, caller: &Caller) -> Result<Access, ApiError> {
         if !self.keyspace.auth_enabled() {
             return Ok(Access::default());
         }

@@ -9,12 +9,13 @@ mod downgrade;
 mod leadership;
 mod leases;
 mod members;
+mod owner;
 mod range_stream;
 mod snapshot;
 
 use std::ops::Deref;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use flotilla_http::Transport;
@@ -34,6 +35,7 @@ use flotilla_keyspace::key_readers::KeyReaders;
 use flotilla_keyspace::mvcc::CommandResult;
 use flotilla_keyspace::{Cluster, Error, LinearKeyspace, LocalKeyspace, LocalState};
 
+pub use owner::{IsManagementToken, Proofs};
 pub use range_stream::RangeCursor;
 pub(crate) use range_stream::is_sorted;
 
@@ -89,11 +91,15 @@ pub struct EtcdApi<K, C> {
     shared: Arc<Shared<K, C>>,
     caller: Caller,
     transport: Transport,
+    proofs: Option<Arc<Proofs>>,
 }
 
 /// The parts that all callers have in common.
 pub struct Shared<K, C> {
     admission: Admission<K>,
+    /// The API of the default keyspace, if this is another one.
+    default: Option<Arc<EtcdApi<K, C>>>,
+    is_management_token: OnceLock<IsManagementToken>,
     cluster: Arc<C>,
     options: ApiOptions,
     snapshots: snapshot::Streams,
@@ -146,9 +152,12 @@ impl<K: LinearKeyspace, C: Cluster> EtcdApi<K, C> {
         let admission = Admission {
             keyspace,
             authenticator: None,
+            default: None,
         };
         let shared = Shared {
             admission,
+            default: None,
+            is_management_token: OnceLock::new(),
             cluster,
             options,
             snapshots: snapshot::Streams::default(),
@@ -161,7 +170,17 @@ impl<K: LinearKeyspace, C: Cluster> EtcdApi<K, C> {
             shared: Arc::new(shared),
             caller: Caller::default(),
             transport: Transport::default(),
+            proofs: None,
         }
+    }
+
+    /// Lets the users of the default keyspace protect this one while it has none of its own. To be called before the first clone.
+    #[must_use]
+    pub fn guarded_by(mut self, default: Arc<Self>) -> Self {
+        let shared = self.shared_mut();
+        shared.admission.default = Some(Arc::new(default.admission.clone()));
+        shared.default = Some(default);
+        self
     }
 
     /// Knows users by `authenticator`; without it there is no authentication. To be called before the first clone.
@@ -191,7 +210,7 @@ impl<K: LinearKeyspace, C: Cluster> EtcdApi<K, C> {
 
     /// Finds out who calls. Refuses a token that is not known.
     async fn access(&self) -> Result<Access, ApiError> {
-        if !self.keyspace().auth_enabled() {
+        if !self.keyspace().auth_enabled() && self.admission.guardian().is_none() {
             return Ok(Access::default());
         }
         let patience = self.options.request_timeout();

@@ -20,7 +20,9 @@ use crate::pb::etcdserverpb as pb;
 use flotilla_keyspace::mvcc::Tally;
 
 pub(crate) use etcd::is_sorted;
-pub use etcd::{ApiOptions, EtcdApi, RangeCursor, STORAGE_VERSION, VERSION};
+pub use etcd::{
+    ApiOptions, EtcdApi, IsManagementToken, Proofs, RangeCursor, STORAGE_VERSION, VERSION,
+};
 pub use flotilla_keyspace::ids::{cluster_id, member_id, restored_cluster_id};
 pub use flotilla_keyspace::{
     Cluster, DataSize, Keyspace, LinearKeyspace, LocalKeyspace, LocalState, Replica, ScanPool,
@@ -45,9 +47,9 @@ macro_rules! unary_calls {
             where
                 Self: Sized;
 
-            /// Notes what the connection proves about the caller.
+            /// Notes what the connection proves about the caller, and the caller's credentials for other keyspaces.
             #[doc(hidden)]
-            fn set_transport(&mut self, _transport: flotilla_http::Transport) {}
+            fn set_evidence(&mut self, _transport: flotilla_http::Transport, _proofs: Option<std::sync::Arc<Proofs>>) {}
 
             /// Fails if only the users of another keyspace may administer the server.
             #[doc(hidden)]

@@ -305,13 +305,18 @@ impl Dispatch {
 impl Service for Dispatch {
     type Body = Body;
 
-    /// Changes of members and of users do.
+    /// Backups, and changes of members and of users do.
     fn needs_transport(&self, path: &str) -> bool {
         match path.strip_prefix("/etcdserverpb.") {
-            Some(method) => method.starts_with("Cluster/") || method.starts_with("Auth/"),
-            None => {
-                path.starts_with("/v3") && (path.contains("/cluster/") || path.contains("/auth/"))
+            Some(method) => {
+                method.starts_with("Cluster/")
+                    || method.starts_with("Auth/")
+                    || method == "Maintenance/Snapshot"
             }
+            None if path.starts_with("/v3") => ["/cluster/", "/auth/", "/snapshot"]
+                .iter()
+                .any(|part| path.contains(part)),
+            None => path.starts_with("/flotilla.cli.Backup/"),
         }
     }
 

@@ -152,12 +152,17 @@ impl<A: Api> Front<A> {
 
     /// The api on behalf of who calls, and what is asked of it.
     fn called<T>(&self, request: Request<T>) -> (A, T) {
-        let mut api = self.api.called_by(caller_of(&request));
-        if let Some(transport) = request.extensions().get::<Transport>() {
-            api.set_transport(*transport);
-        }
-        (api, request.into_inner())
+        (on_behalf_of(&*self.api, &request), request.into_inner())
     }
+}
+
+/// The API on behalf of the sender of a request.
+pub fn on_behalf_of<A: Api, T>(api: &A, request: &Request<T>) -> A {
+    let mut api = api.called_by(caller_of(request));
+    let transport = request.extensions().get::<Transport>().copied();
+    let proofs = crate::api::Proofs::of(request.metadata());
+    api.set_evidence(transport.unwrap_or_default(), proofs);
+    api
 }
 
 /// True for a transaction that could read a range of any size.

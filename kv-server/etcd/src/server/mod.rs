@@ -40,6 +40,7 @@ mod watch_tests;
 pub use extension::{UnaryMethod, access_of};
 pub use flotilla_http::{BrowserRules, ConnectionInfo, ConnectionOptions, Gathered};
 pub use gateway::ROUTES as JSON_ROUTES;
+pub use grpc::on_behalf_of;
 pub use handle::{Doors, ServerHandle, serve, serve_extended, serve_to, service};
 pub use health::{HealthSource, Lines};
 pub use metrics::Metrics;

@@ -13,6 +13,7 @@ use std::task::{Context, Poll, Waker};
 use std::thread::ThreadId;
 use std::time::Duration;
 
+use bytes::Bytes;
 use prometheus::IntCounterVec;
 use raft_log::NodeId;
 use tokio::sync::Semaphore;
@@ -115,6 +116,7 @@ impl WatchService {
         let admission = Admission {
             keyspace,
             authenticator: None,
+            default: None,
         };
         Self::with(admission, metrics, options)
     }
@@ -160,29 +162,50 @@ impl<K: LinearKeyspace> Shared<K> {
         &self.admission.keyspace
     }
 
-    /// The user of a watcher that is to be; refuses one who may not read all of its range.
+    /// The user of a watcher that is to be; refuses one who may not read all of its range. Stores the user's password hash in `password`.
     fn judge(
         &self,
         caller: &Caller,
         create: &WatchCreateRequest,
+        password: &mut Option<Bytes>,
     ) -> Result<Option<Arc<str>>, ApiError> {
-        let access = self.admission.access(caller)?;
+        let guardian = self.admission.guardian();
+        let admission = guardian.unwrap_or(&self.admission);
+        // Read first, so that a change of the password in between ends the watcher.
+        let users = admission.keyspace.users();
+        let access = admission.identify(caller)?;
         // As the watcher will read them: no key is the smallest one.
         let key = match create.key.as_ref() {
             [] => b"\0",
             key => key,
         };
-        access.check(|state, who| state.check_read(who, key, &create.range_end))?;
-        Ok(access.who().map(|who| Arc::clone(&who.user)))
+        check_watch(&access, guardian.is_some(), key, &create.range_end)?;
+        let user = access.who().map(|who| Arc::clone(&who.user));
+        let record = caller.token.as_ref().and(user.as_ref());
+        let record = record.and_then(|user| users.user(user));
+        *password = record.map(|record| record.password.clone());
+        Ok(user)
     }
 
-    /// Ends the watchers that users and roles do not allow any more.
-    fn judge_again(&self, feed: &mut Feed) {
-        let users = (self.keyspace().auth_enabled()).then(|| self.keyspace().users());
+    /// Ends the watchers that users and roles do not allow any more, and those of a login whose `password` was changed or locked.
+    fn judge_again(&self, feed: &mut Feed, password: Option<&Bytes>) {
+        let guardian = self.admission.guardian();
+        let keyspace = &guardian.unwrap_or(&self.admission).keyspace;
+        let users = keyspace.auth_enabled().then(|| keyspace.users());
+        let has_ended = |user: &str| {
+            users.as_ref().is_some_and(|users| {
+                let now = users.user(user).map(|record| &record.password);
+                users.is_locked(user) || password.is_some_and(|old| now != Some(old))
+            })
+        };
         feed.end_unless(|user, key, range_end| {
             let access = Access::again(users.clone(), user);
-            let judged = access.check(|state, who| state.check_read(who, key, range_end));
-            judged.map_err(|error| in_full(&error.into()))
+            let judged = check_watch(&access, guardian.is_some(), key, range_end);
+            judged.map_err(|error| in_full(&error.into()))?;
+            match user.is_some_and(|user| has_ended(user)) {
+                true => Err(in_full(&ApiError::InvalidAuthToken)),
+                false => Ok(()),
+            }
         });
     }
 
@@ -215,6 +238,14 @@ impl<K: LinearKeyspace> Shared<K> {
         let signal = self.keyspace().events().subscribe();
         tokio::spawn(relay(Arc::clone(self), Arc::downgrade(&lane), signal));
         lane
+    }
+}
+
+/// Refuses who may not watch a range. Of the users of a [guardian](Admission::guardian), only root may.
+fn check_watch(access: &Access, is_guarded: bool, key: &[u8], end: &[u8]) -> Result<(), Error> {
+    match is_guarded {
+        true => access.root(),
+        false => access.check(|state, who| state.check_read(who, key, end)),
     }
 }
 
@@ -278,6 +309,8 @@ pub struct Answers<K: LinearKeyspace> {
     /// None once the client said that it asks no more; its watchers go on.
     requests: Option<Streaming<WatchRequest>>,
     caller: Caller,
+    /// The hash of the password with which the caller logged in.
+    password: Option<Bytes>,
     /// The users and roles by which the watchers were judged.
     judged: u64,
     needs_leader: bool,
@@ -327,7 +360,8 @@ impl<K: LinearKeyspace> Watch for WatchService<K> {
             feed: Feed::new(Arc::clone(keyspace.events()), shared.options.feed),
             requests: Some(request.into_inner()),
             caller,
-            judged: keyspace.auth_changes(),
+            password: None,
+            judged: shared.admission.auth_changes(),
             needs_leader: needs.leader,
             report: Box::pin(sleep(report_every)),
             report_every,
@@ -361,7 +395,7 @@ impl<K: LinearKeyspace> Answers<K> {
                     };
                     let judged = match &request.request_union {
                         Some(RequestUnion::CreateRequest(create)) => {
-                            self.shared.judge(&self.caller, create)
+                            self.shared.judge(&self.caller, create, &mut self.password)
                         }
                         _ => Ok(None),
                     };
@@ -449,10 +483,11 @@ impl<K: LinearKeyspace> Answers<K> {
             self.take_results(context)?;
             // Looked at after the hub's last news: what was published before a change may still be sent after it, what
             // came behind it is not.
-            let changes = self.shared.keyspace().auth_changes();
+            let changes = self.shared.admission.auth_changes();
             if self.judged != changes {
                 self.judged = changes;
-                self.shared.judge_again(&mut self.feed);
+                self.shared
+                    .judge_again(&mut self.feed, self.password.as_ref());
             }
             match self.feed.step() {
                 Step::Send(response) => return Ok(Poll::Ready(response)),

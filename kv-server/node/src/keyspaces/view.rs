@@ -19,6 +19,7 @@ use crate::membership::peers::PeerBook;
 use crate::membership::roster::Roster;
 use crate::startup::config::DATA_GROUP;
 use flotilla_engine::{Engine, EngineError};
+use flotilla_keyspace::auth::AuthState;
 use flotilla_keyspace::auth::protection::{Configured, Protections};
 use flotilla_keyspace::lease::Lessor;
 use flotilla_keyspace::mvcc::{CommandOutput, SpaceLimits, Store};
@@ -209,6 +210,12 @@ impl Cluster for NodeView {
             &others.unwrap_or_default(),
             self.configured,
         )
+    }
+
+    fn other_users(&self) -> Vec<Arc<AuthState>> {
+        let others = self.cluster.iter().flat_map(|(_, list)| list());
+        let users = others.map(|store| store.auth());
+        users.filter(|users| users.is_enabled()).collect()
     }
 
     fn allow_stores(&self) -> Result<(), Error> {

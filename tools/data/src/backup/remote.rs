@@ -53,7 +53,7 @@ fn error_of(url: &str, status: &Status) -> CallError {
             "{url} does not support `flotilla backup`: upgrade it, or use the client URL of its default keyspace"
         )),
         Code::PermissionDenied => CallError::Refused(format!(
-            "{url}: {}; backups need the role root",
+            "{url}: {}; backups need the role root, or the credentials of each protected keyspace",
             status.message()
         )),
         Code::Unavailable if is_of_call => CallError::Unavailable(status.message().to_owned()),
@@ -125,7 +125,7 @@ impl Remote {
 
     fn stream(&self, connection: &Connection, op: Op, sink: Sink<'_>) -> Result<(), CallError> {
         let (url, wait) = (&connection.url, silence_max(&op));
-        let mut grpc = Grpc::new(connection.caller()).max_decoding_message_size(RECORD_BYTES_MAX);
+        let mut grpc = Grpc::new(connection.owner()).max_decoding_message_size(RECORD_BYTES_MAX);
         let mut records = self.within(url, wait, async {
             grpc.ready()
                 .await

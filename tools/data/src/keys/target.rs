@@ -161,7 +161,10 @@ impl TargetArgs {
                     flags_of(&found).1
                 ));
                 if found.is_consul {
-                    let consul = self.consul(runtime, &url)?;
+                    let mut consul = self.consul(runtime, &url)?;
+                    if let Some(token) = connection.token.text().filter(|_| found.takes_login) {
+                        consul.token = HeaderValue::from_bytes(token).ok();
+                    }
                     // A remote host may be a load balancer, behind which any member can answer.
                     if is_local(&host_of(&connection.url))
                         && consul.node_id()?.is_some_and(|id| id != found.node_id)

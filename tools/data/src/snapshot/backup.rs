@@ -156,7 +156,7 @@ impl Incoming {
         let runtime = runtime()?;
         let connection = runtime.block_on(connector.connect());
         let connection = connection.map_err(|failure| failure.map(with_advice))?;
-        let mut client = MaintenanceClient::new(connection.caller());
+        let mut client = MaintenanceClient::new(connection.owner());
         let url = connection.url;
         let response = runtime.block_on(client.snapshot(SnapshotRequest {}));
         let response = response.map_err(|status| {

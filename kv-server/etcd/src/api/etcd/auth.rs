@@ -46,10 +46,10 @@ impl<K: LinearKeyspace, C: Cluster> EtcdApi<K, C> {
         }
     }
 
-    /// Proposes what only root may change.
+    /// Proposes what only root may change. Root may back up all keyspaces, so a stranger must not create root.
     pub(super) async fn change_auth(&self, op: AuthOp) -> Result<Header, ApiError> {
         self.authenticator()?;
-        self.permit_user_change().await?;
+        self.check_owner().await?;
         Ok(self.propose_auth(op).await?.header)
     }
 
@@ -276,7 +276,12 @@ impl<K: LinearKeyspace, C: Cluster> AuthApi for EtcdApi<K, C> {
         &self,
         request: pb::AuthenticateRequest,
     ) -> Result<pb::AuthenticateResponse, ApiError> {
-        self.log_in(request).await
+        let guardian = self.admission.guardian().and(self.default.as_deref());
+        let mut response = guardian.unwrap_or(self).log_in(request).await?;
+        if guardian.is_some() {
+            response.header = self.header();
+        }
+        Ok(response)
     }
 
     async fn user_add(

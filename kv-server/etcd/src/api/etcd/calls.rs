@@ -11,7 +11,7 @@ use super::{
 };
 use crate::ApiError;
 use crate::api::admission::LEADER_LOST_LOOKS;
-use crate::api::{Api, Details, Gauges, SnapshotParts};
+use crate::api::{Api, Details, Gauges, Proofs, SnapshotParts};
 use crate::auth::Caller;
 use crate::codec::{KeyWriter, WrittenKeys};
 use crate::pb::command::SetAlarm;
@@ -358,11 +358,12 @@ impl<K: LinearKeyspace, C: Cluster> Api for EtcdApi<K, C> {
             shared: Arc::clone(&self.shared),
             caller,
             transport: self.transport,
+            proofs: self.proofs.clone(),
         }
     }
 
-    fn set_transport(&mut self, transport: flotilla_http::Transport) {
-        self.transport = transport;
+    fn set_evidence(&mut self, transport: flotilla_http::Transport, proofs: Option<Arc<Proofs>>) {
+        (self.transport, self.proofs) = (transport, proofs);
     }
 
     fn check_server_scope(&self) -> Result<(), ApiError> {
@@ -397,7 +398,7 @@ impl<K: LinearKeyspace, C: Cluster> Api for EtcdApi<K, C> {
     }
 
     async fn snapshot(&self) -> Result<SnapshotParts, ApiError> {
-        self.access().await?.root()?;
+        self.check_owner().await?;
         self.keyspace().check_sound()?;
         let group = self.keyspace().status();
         if group.leader.is_none() && group.applied < group.last_index {

@@ -30,20 +30,12 @@ impl<K: LinearKeyspace, C: Cluster> EtcdApi<K, C> {
                 "flotilla: membership changes must be sent to the default keyspace".to_owned();
             return Err(ApiError::Other(Code::FailedPrecondition, text));
         }
+        // A certificate says nothing about ACLs or the users of other keyspaces, whose data a new member receives.
+        if credential == Credential::ClientCertificate {
+            self.check_owner().await?;
+        }
         let permit = self.cluster.protections().permit(credential);
         permit.map_err(|text| ApiError::Other(Code::PermissionDenied, format!("flotilla: {text}")))
-    }
-
-    /// Refuses a caller who may not change users and roles. Root may change the members, so a stranger must not create root.
-    pub(super) async fn permit_user_change(&self) -> Result<(), ApiError> {
-        let credential = self.root_credential().await?;
-        let is_exempt = self.transport.is_local || !self.options.changes_members;
-        if is_exempt || self.cluster.protections().permit(credential).is_ok() {
-            return Ok(());
-        }
-        let text = "flotilla: other access control is on, so until authentication is enabled, change users and roles on a member's \
-                    machine through a loopback address or a Unix socket, or with a client certificate";
-        Err(ApiError::Other(Code::PermissionDenied, text.to_owned()))
     }
 
     /// The caller's credential. While authentication is enabled, it fails for all but root.

@@ -1,0 +1,103 @@
+//! Decides who may have the data of all keyspaces: by a backup, or by becoming root of the default keyspace.
+//!
+//! While the default keyspace has authentication enabled, that is its root. Otherwise its port admits everybody, so the caller must
+//! satisfy each protection that is on elsewhere, with [`Proofs`].
+
+use std::pin::Pin;
+use std::sync::Arc;
+
+use prost::Message;
+use tonic::Code;
+use tonic::metadata::{BinaryMetadataValue, MetadataMap};
+
+use super::EtcdApi;
+use crate::ApiError;
+use crate::auth::AuthState;
+use crate::pb::etcdserverpb::AuthenticateRequest;
+use flotilla_keyspace::{Cluster, LinearKeyspace};
+
+/// Looks up whether a secret is a Consul token with `acl:write`.
+pub type IsManagementToken =
+    Box<dyn Fn(String) -> Pin<Box<dyn Future<Output = bool> + Send>> + Send + Sync>;
+
+/// Credentials for the other keyspaces. They travel encoded in the metadata key [`Self::KEY`].
+#[derive(Clone, PartialEq, Message)]
+#[prost(skip_debug)]
+pub struct Proofs {
+    /// A Consul token; empty for none.
+    #[prost(string, tag = "1")]
+    pub consul_token: String,
+    /// A user of the other etcd keyspaces.
+    #[prost(message, optional, tag = "2")]
+    pub login: Option<AuthenticateRequest>,
+}
+
+impl Proofs {
+    /// The metadata key.
+    pub const KEY: &str = "flotilla-proofs-bin";
+
+    /// The value for that key.
+    #[must_use]
+    pub fn to_metadata(&self) -> BinaryMetadataValue {
+        BinaryMetadataValue::from_bytes(&self.encode_to_vec())
+    }
+
+    pub(crate) fn of(metadata: &MetadataMap) -> Option<Arc<Self>> {
+        let encoded = metadata.get_bin(Self::KEY)?.to_bytes().ok()?;
+        Self::decode(encoded).ok().map(Arc::new)
+    }
+}
+
+impl<K: LinearKeyspace, C: Cluster> EtcdApi<K, C> {
+    /// Accepts Consul's management tokens as proofs from now on. Only the first call has an effect.
+    pub fn accept_consul_tokens(&self, is_management_token: IsManagementToken) {
+        self.is_management_token.get_or_init(|| is_management_token);
+    }
+
+    /// Refuses a caller who may not have all data that this port can reach.
+    ///
+    /// # Errors
+    /// The refusal, which names the missing credential.
+    pub async fn check_owner(&self) -> Result<(), ApiError> {
+        let access = self.access().await?;
+        access.root()?;
+        if access.who().is_some() || !self.options.changes_members {
+            return Ok(());
+        }
+        let on = self.cluster.protections();
+        let missing = if on.certificates && !self.transport.is_local && !self.transport.is_certified
+        {
+            "clients need certificates: present one, or connect on a member's machine through a loopback address or a Unix socket"
+        } else if on.acls && !self.has_management_token().await {
+            "Consul's ACLs are enabled: run `flotilla` with a management token in CONSUL_HTTP_TOKEN, against a member that serves Consul"
+        } else if !self.is_root_of(self.cluster.other_users()).await? {
+            "another keyspace has authentication enabled: run `flotilla` with a --user that has the role root in each such keyspace"
+        } else {
+            return Ok(());
+        };
+        let text = format!("flotilla: this request gives access to all keyspaces, and {missing}");
+        Err(ApiError::Other(Code::PermissionDenied, text))
+    }
+
+    async fn has_management_token(&self) -> bool {
+        match (self.is_management_token.get(), &self.proofs) {
+            (Some(check), Some(proofs)) => check(proofs.consul_token.clone()).await,
+            _ => false,
+        }
+    }
+
+    async fn is_root_of(&self, keyspaces: Vec<Arc<AuthState>>) -> Result<bool, ApiError> {
+        let Some(login) = self.proofs.as_ref().and_then(|all| all.login.as_ref()) else {
+            return Ok(keyspaces.is_empty());
+        };
+        for users in keyspaces {
+            let hash = users.user(&login.name).map(|user| user.password.clone());
+            let passwords = self.authenticator()?.passwords();
+            let is_verified = passwords.verify(login.password.clone(), hash).await?;
+            if !is_verified || !users.has_role(&login.name, "root") {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+}

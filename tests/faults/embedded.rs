@@ -41,7 +41,7 @@ const ROUNDS_PER_DIRECTORY: u64 = 10;
 const LONG: usize = 10_000;
 
 fn options(variant: &str) -> Options {
-    let options = Db::options();
+    let options = Db::options().history(Keep::All);
     match variant {
         "deferred" => options.sync_every(Duration::MAX),
         "deferred-with-timer" => options

@@ -12,7 +12,7 @@
 use std::io::{self, BufRead, BufReader};
 use std::{collections::BTreeSet, fs, path::Path, time::SystemTime};
 
-use flotilla::{Db, Keep, Map, Postcard, Txn};
+use flotilla::{Db, Map, Postcard, Txn};
 use serde::{Deserialize, Serialize};
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
@@ -125,7 +125,7 @@ fn main() -> Result<()> {
     let read_only = Db::options().read_only(true);
     match &args[..] {
         [dir, command, root] if command == "scan" => {
-            let db = Db::options().history(Keep::None).open(dir)?;
+            let db = Db::open(dir)?;
             println!("{}", db.try_update(|txn| scan(txn, root.as_ref()))?);
             Ok(db.close()?)
         }

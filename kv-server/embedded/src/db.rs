@@ -12,9 +12,7 @@ use flotilla_keyspace::Error as Refusal;
 use flotilla_keyspace::mvcc::{CommandResult, Retention, Store};
 use flotilla_keyspace::watch::WatchHub;
 use flotilla_keyspace::{LocalKeyspace, reply};
-use flotilla_node::{
-    GroupReplica, Identity, InitialState, Node, NodeConfig, NodeError, NodeOptions, Observers,
-};
+use flotilla_node::{GroupReplica, Identity, Node, NodeConfig, NodeError, NodeOptions, Observers};
 use flotilla_proto::command::command::Op;
 use flotilla_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use flotilla_proto::etcdserverpb::{CompactionRequest, Compare, ResponseHeader};
@@ -35,8 +33,6 @@ use crate::snapshot::{Entries, Snapshot};
 use crate::wait::block_on;
 use crate::{Error, ErrorKind, Result};
 
-/// Revisions that a new database keeps.
-const HISTORY: i64 = 10_000;
 /// The first pause between two tries to lock the directory, and the longest.
 const LOCK_PAUSE: Duration = Duration::from_millis(10);
 const LOCK_PAUSE_MAX: Duration = Duration::from_millis(500);
@@ -380,8 +376,7 @@ impl Db {
     /// All keys as they were at a revision.
     ///
     /// ```
-    /// # let dir = tempfile::tempdir().unwrap();
-    /// # let db = flotilla::Db::open(dir.path())?;
+    /// let db = flotilla::Db::options().history(flotilla::Keep::All).open_temporary()?;
     /// let first = db.put("a", "1")?;
     /// db.put("a", "2")?;
     /// assert_eq!(db.at(first)?.get("a")?, Some("1".into()));
@@ -579,13 +574,18 @@ impl Db {
     /// ```
     ///
     /// # Errors
-    /// [`ErrorKind::Compacted`] when it was removed before, and as for [`Db::put`].
+    /// [`ErrorKind::Compacted`] when it was removed before, except under [`Keep::None`]; and as for [`Db::put`].
     pub fn compact(&self, before: i64) -> Result<()> {
         let request = CompactionRequest {
             revision: before,
             physical: false,
         };
-        self.run(Op::Compact(request)).map(drop)
+        let keeps_none = self.store().retention() == retention(Keep::None);
+        match self.run(Op::Compact(request)) {
+            // The database compacts each revision by itself, perhaps before the caller can.
+            Err(error) if error.kind() == ErrorKind::Compacted && keeps_none => Ok(()),
+            result => result.map(drop),
+        }
     }
 }
 
@@ -736,11 +736,6 @@ fn start(
     if let Some(name) = name {
         config.name.clone_from(name);
     }
-    // One that joins a cluster takes its history as it is.
-    let of_new = match config.initial_state {
-        InitialState::New => HISTORY,
-        InitialState::Existing => 0,
-    };
     let settings = if options.in_memory {
         settings.in_memory()
     } else {
@@ -750,7 +745,7 @@ fn start(
         settings.read_only()
     } else {
         config.upkeep.quota_bytes = options.quota;
-        settings.retain(options.history.map(retention), of_new)
+        settings.retain(options.history.map(retention), retention(Keep::None))
     };
     let failing = failing.clone();
     let on_failure = move |cause: &str| failing.report(cause);

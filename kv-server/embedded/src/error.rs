@@ -171,7 +171,10 @@ impl From<Refusal> for Error {
         let kind = match &refusal {
             Refusal::Group(error) => return error.clone().into(),
             Refusal::TooLarge => ErrorKind::TooLarge,
-            Refusal::Compacted => ErrorKind::Compacted,
+            Refusal::Compacted => {
+                let text = format!("{refusal}; `Options::history` sets how much history is kept");
+                return Self::caused(ErrorKind::Compacted, refusal).saying(&text);
+            }
             Refusal::NoSpace => return Self::caused(ErrorKind::NoSpace, refusal).saying(NO_SPACE),
             // The last two: users or roles were changed while the write was under way.
             Refusal::TooManyRequests | Refusal::AuthOldRevision | Refusal::UserEmpty => {

@@ -3,7 +3,7 @@
 //! Declare each table as a [`Map`], and change any number of them in one transaction with [`Db::update`]:
 //!
 //! ```
-//! use flotilla::{Db, Keep, Map};
+//! use flotilla::{Db, Map};
 //!
 //! const BOATS: Map<u64, String> = Map::new("boats");
 //! const BY_OWNER: Map<(String, u64), ()> = Map::new("boats by owner");
@@ -11,7 +11,7 @@
 //! # fn main() -> flotilla::Result<()> {
 //! # let dir = tempfile::tempdir().unwrap();
 //! # std::env::set_current_dir(dir.path()).unwrap();
-//! let db = Db::options().history(Keep::None).open("app.data")?;
+//! let db = Db::open("app.data")?;
 //! db.update(|txn| {
 //!     txn.map(BOATS)?.put(7, "Hispaniola")?;
 //!     txn.map(BY_OWNER)?.put(("Anna", 7), ())
@@ -27,15 +27,14 @@
 //! # }
 //! ```
 //!
-//! # History takes disk space
+//! # History
 //!
-//! Each commit gets a number, its *revision*. By default the database keeps the values that the last 10,000 revisions replaced or deleted,
-//! **whatever their size**. So a program that rewrites 1 MB in each commit keeps about 10 GB of history, before compression. Choose with
+//! Each commit gets a number, its *revision*. A new database keeps no replaced or deleted values. If you need them, choose with
 //! [`Options::history`]:
 //!
 //! | your program | choose |
 //! |---|---|
-//! | reads only current data | [`Keep::None`]. Snapshots, transactions and running watches still work |
+//! | reads only current data | [`Keep::None`], the default. Snapshots, transactions and running watches still work |
 //! | resumes watches after a restart, or reads the recent past | [`Keep::Bytes`], with the disk space that you can spare |
 //! | needs a known number of past commits, or all | [`Keep::Revisions`], [`Keep::All`] |
 //!

@@ -25,7 +25,7 @@ pub enum Keep {
     /// The newest revisions whose replaced values and changed keys fit into about so many bytes, in each keyspace. Older ones are removed in
     /// the background. While a watch is open the limit is at least 32 MiB, so that the watch may lag by that much.
     Bytes(u64),
-    /// No history: the same as `Bytes(0)`. Snapshots, transactions and watches still work.
+    /// No history, which is the default: the same as `Bytes(0)`. Snapshots, transactions and watches still work.
     None,
 }
 
@@ -145,8 +145,8 @@ impl Options {
         self
     }
 
-    /// How much history to keep, from now on: the directory remembers it. A database that this library creates keeps 10,000
-    /// revisions unless this is called, and one that a server made keeps all.
+    /// How much history to keep, from now on: the directory remembers it. A database that this library creates has
+    /// [`Keep::None`] unless this is called, and one that a server made keeps all.
     pub fn history(mut self, keep: Keep) -> Self {
         self.history = Some(keep);
         self
@@ -201,7 +201,7 @@ impl Options {
     /// As [`Db::in_memory`], with these options. [`Options::quota`] limits its data.
     ///
     /// ```
-    /// let cache = flotilla::Db::options().history(flotilla::Keep::None).quota(256 << 20).open_in_memory()?;
+    /// let cache = flotilla::Db::options().quota(256 << 20).open_in_memory()?;
     /// # Ok::<(), flotilla::Error>(())
     /// ```
     ///

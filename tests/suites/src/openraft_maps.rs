@@ -1,7 +1,7 @@
 //! The log store and the state machine of openraft on Flotilla's maps, for any type config. Copy this file; it needs the crates
 //! `flotilla-db` with its feature `postcard`, `futures-util`, `openraft` with its feature `serde`, and `postcard`.
 //!
-//! Both can share a keyspace. Open it with `Keep::None`, or its history keeps the purged entries.
+//! Both can share a keyspace.
 //!
 //! # Limits
 //!

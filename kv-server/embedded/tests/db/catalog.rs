@@ -46,7 +46,7 @@ fn dropped_keyspaces_stay_dropped_after_a_restart() {
 
 #[test]
 fn drop_leaves_no_key_in_the_history_even_if_it_was_interrupted() {
-    let db = Db::temporary().unwrap();
+    let db = super::with_history().open_temporary().unwrap();
     for (name, is_interrupted) in [("whole", false), ("interrupted", true)] {
         let keyspace = db.keyspace(name).unwrap();
         let revision = || keyspace.snapshot().unwrap().revision();

@@ -163,6 +163,20 @@ fn member_that_does_not_lead_removes_no_history() {
 }
 
 #[test]
+fn member_that_joins_keeps_no_history_by_default() {
+    let dir = tempfile::tempdir().unwrap();
+    let leader = Db::open(dir.path().join("0")).unwrap();
+    let (at, url) = (leader.cluster().listen("http://127.0.0.1:0"), free_url());
+    leader.cluster().add_learner(&url).unwrap();
+    let options = Db::options().listen(&url).join(at.unwrap());
+    let _joined = options.open(dir.path().join("1")).unwrap();
+    for name in ["0", "1"] {
+        let setting = std::fs::read_to_string(dir.path().join(name).join("HISTORY")).unwrap();
+        assert!(setting.contains("bytes 0\n"), "{setting}");
+    }
+}
+
+#[test]
 fn cluster_calls_that_cannot_work_say_what_is_missing() {
     // This test waits for timeouts of the product in real time.
     if flotilla_effort::effort() < flotilla_effort::Effort::Ci {

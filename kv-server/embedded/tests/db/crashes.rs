@@ -205,7 +205,7 @@ fn watch_resumes_without_a_gap_after_kill_9() {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
-    let db = Db::open(dir.path()).unwrap();
+    let db = super::with_history().open(dir.path()).unwrap();
     for _ in 0..10 {
         db.put("a", "").unwrap();
     }

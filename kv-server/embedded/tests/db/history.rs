@@ -31,8 +31,43 @@ fn compacted_past(db: &Db, revision: i64) -> bool {
 }
 
 #[test]
-fn history_is_bounded_where_this_library_made_the_directory() {
+fn new_database_keeps_no_history_and_accepts_any_compaction() {
     let dir = tempfile::tempdir().unwrap();
+    drop(Db::open(dir.path()).unwrap());
+    let all = [Db::open(dir.path()), Db::temporary(), Db::in_memory()].map(Result::unwrap);
+    for db in all
+        .iter()
+        .cloned()
+        .chain([all[0].keyspace("other").unwrap()])
+    {
+        let first = db.put("secret", vec![1; 1 << 20]).unwrap();
+        db.delete("secret").unwrap();
+        super::until("the value goes", || db.stats().unwrap().bytes < 1_000);
+        let error = db.at(first).unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::Compacted);
+        assert!(error.to_string().contains("Options::history"), "{error}");
+        db.compact(first).unwrap();
+        db.compact(db.put("a", "1").unwrap()).unwrap();
+        assert_eq!(super::kind(db.compact(first + 9)), ErrorKind::Invalid);
+    }
+}
+
+#[test]
+fn directory_without_a_setting_keeps_all_history() {
+    let dir = tempfile::tempdir().unwrap();
+    drop(Db::open(dir.path()).unwrap());
+    std::fs::remove_file(dir.path().join("HISTORY")).unwrap();
+    let db = Db::open(dir.path()).unwrap();
+    fill(&db, 10);
+    db.shrink().unwrap();
+    assert_eq!(db.stats().unwrap().compacted, 0);
+}
+
+#[test]
+fn limit_in_revisions_is_remembered_until_it_is_changed() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = Db::options().history(Keep::Revisions(10_000));
+    drop(options.open(dir.path()).unwrap());
     let db = Db::open(dir.path()).unwrap();
     fill(&db, 21_000);
     assert!(compacted_past(&db, 1), "{:?}", db.stats());
@@ -125,8 +160,7 @@ fn open_watch_keeps_its_history_until_the_quota_is_reached() {
 
 #[test]
 fn past_is_read_as_it_was() {
-    let dir = tempfile::tempdir().unwrap();
-    let db = Db::open(dir.path()).unwrap();
+    let db = super::with_history().open_temporary().unwrap();
     let first = db.put("a", "1").unwrap();
     let mut batch = Batch::new();
     batch.put("a", "2").put("b", "3");
@@ -235,7 +269,8 @@ fn each_kind_of_restore_keeps_each_retention() {
         let dir = tempfile::tempdir().unwrap();
         let at = |name: &str| dir.path().join(name);
         // The archive's first moment has another retention.
-        let db = Db::open(at("original")).unwrap();
+        let options = Db::options().history(Keep::Revisions(10_000));
+        let db = options.open(at("original")).unwrap();
         db.backup_all(at("archive")).unwrap();
         db.close().unwrap();
         let options = keep.map_or_else(Db::options, |keep| Db::options().history(keep));

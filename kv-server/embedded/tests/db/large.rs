@@ -261,7 +261,10 @@ fn watch_of_one_batch_takes_little_more_memory_than_its_changes() {
     let Some(dir) = child_dir() else {
         let (dir, mut batch) = (tempfile::tempdir().unwrap(), Batch::new());
         (0..keys).for_each(|n| _ = batch.put(n.to_be_bytes(), ""));
-        let db = Db::options().batch_bytes_max(64 << 20).open(&dir).unwrap();
+        let db = super::with_history()
+            .batch_bytes_max(64 << 20)
+            .open(&dir)
+            .unwrap();
         db.write(batch).unwrap();
         db.close().unwrap();
         return eprint!("{}", run_limited("true", NAME, dir.path()));

@@ -45,7 +45,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use flotilla::Db;
+use flotilla::{Db, ErrorKind, Keep, Options};
 
 /// Names the directory for a test that runs itself as another process.
 const CHILD: &str = "FLOTILLA_TEST_CHILD";
@@ -102,6 +102,15 @@ fn until(what: &str, mut is_so: impl FnMut() -> bool) {
         assert!(begun.elapsed() < Duration::from_secs(60), "{what}");
         std::thread::park_timeout(Duration::from_millis(20));
     }
+}
+
+/// For a test that reads the past.
+fn with_history() -> Options {
+    Db::options().history(Keep::All)
+}
+
+fn kind<T: std::fmt::Debug>(result: flotilla::Result<T>) -> ErrorKind {
+    result.unwrap_err().kind()
 }
 
 /// All keys with their values, as text.

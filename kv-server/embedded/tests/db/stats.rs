@@ -69,7 +69,7 @@ fn compression_shrinks_the_tables_and_they_open_without_it() {
 
 #[test]
 fn history_that_exceeds_the_data_is_counted_and_reported() {
-    let db = Db::in_memory().unwrap();
+    let db = super::with_history().open_in_memory().unwrap();
     let has_alert =
         || (db.health().unwrap().active_alerts.iter()).any(|it| it.name == "history-large");
     let mut revisions = Vec::new();

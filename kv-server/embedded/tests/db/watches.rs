@@ -10,7 +10,7 @@ fn watch_resumes_without_a_gap() {
     const KEYS: i64 = 3_000;
     let dir = tempfile::tempdir().unwrap();
     let (mut seen, mut next) = (0, 1);
-    let mut db = Db::open(dir.path()).unwrap();
+    let mut db = super::with_history().open(dir.path()).unwrap();
     while seen < KEYS {
         // It sees a part, slowly, while others write; then the database is closed and opened.
         let mut watch = db.watch_from(prefix("n/"), next).unwrap();

@@ -111,7 +111,7 @@ pub(crate) struct Wish {
     /// None for as much as the directory is known to keep.
     pub(crate) retention: Option<Retention>,
     /// For a directory that is created.
-    pub(crate) of_new: i64,
+    pub(crate) of_new: Retention,
 }
 
 impl Wish {
@@ -120,7 +120,7 @@ impl Wish {
         let known = read(vfs.as_ref(), dir)?;
         let is_new =
             Identity::read(vfs.as_ref(), dir)?.is_none() && !has_files(vfs, &dir.join("log"))?;
-        let of_new = is_new.then_some(of_revisions(self.of_new));
+        let of_new = is_new.then_some(self.of_new);
         let kept = self
             .retention
             .or(of_new)

@@ -144,13 +144,13 @@ impl NodeOptions {
     /// that is created.
     #[must_use]
     pub fn history(self, revisions: Option<i64>, of_new: i64) -> Self {
-        self.retain(revisions.map(of_revisions), of_new)
+        self.retain(revisions.map(of_revisions), of_revisions(of_new))
     }
 
     /// The same with any kind of limit. One in bytes applies to the stores that the caller passes it to.
     #[doc(hidden)]
     #[must_use]
-    pub fn retain(mut self, retention: Option<Retention>, of_new: i64) -> Self {
+    pub fn retain(mut self, retention: Option<Retention>, of_new: Retention) -> Self {
         self.history = Some(Wish { retention, of_new });
         self
     }

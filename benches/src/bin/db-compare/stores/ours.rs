@@ -11,6 +11,7 @@ use super::{Change, Mode, NO_HISTORY, Store, Tally, digest, modified};
 
 pub(super) fn open(name: &str, dir: &Path, memory: u64, mode: Mode) -> Result<Db, Failure> {
     let options = Db::options().memory(memory);
+    let options = options.history(Keep::Revisions(10_000));
     let options = match mode {
         Mode::Usual if name == NO_HISTORY => options.history(Keep::None),
         Mode::Usual => options,

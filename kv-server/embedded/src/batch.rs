@@ -8,8 +8,9 @@ use flotilla_keyspace::txn::{Life, Put, Span, Spans};
 use crate::handle::{Handle, commit};
 use crate::keys::{KeyRange, Keys};
 use crate::lease::{Lease, until};
+use crate::plain::is_reserved;
 use crate::proposal::{Proposal, Write};
-use crate::{Db, Result};
+use crate::{Db, Error, ErrorKind, Result};
 
 /// A smaller batch keeps the changes that later ones have replaced.
 const PRUNED_BYTES_MIN: usize = 4 << 20;
@@ -38,6 +39,10 @@ pub struct Batch {
     ranges: Spans,
     /// The maps that it writes to.
     maps: Vec<Arc<Handle>>,
+    /// A key below `.m/` that it puts as a plain key.
+    reserved_put: Option<Vec<u8>>,
+    /// Its deletions of plain keys below `.m/`. Only the database can tell those from the keys of maps.
+    reserved_deletions: Spans,
 }
 
 /// The change of one key, by its offsets in the buffer.
@@ -61,7 +66,7 @@ impl Batch {
 
     /// Writes a key.
     pub fn put(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> &mut Self {
-        self.add(key.as_ref(), Some((value.as_ref(), Life::Unlimited)))
+        self.put_plain(key.as_ref(), value.as_ref(), Life::Unlimited)
     }
 
     /// Writes a key that is deleted when the lease ends.
@@ -71,10 +76,7 @@ impl Batch {
         value: impl AsRef<[u8]>,
         lease: &Lease,
     ) -> &mut Self {
-        self.add(
-            key.as_ref(),
-            Some((value.as_ref(), Life::Lease(lease.id()))),
-        )
+        self.put_plain(key.as_ref(), value.as_ref(), Life::Lease(lease.id()))
     }
 
     /// Writes a key that expires, as [`Db::put_until`] does.
@@ -92,15 +94,26 @@ impl Batch {
         value: impl AsRef<[u8]>,
         end: SystemTime,
     ) -> &mut Self {
-        self.add(key.as_ref(), Some((value.as_ref(), until(end))))
+        self.put_plain(key.as_ref(), value.as_ref(), until(end))
+    }
+
+    #[inline]
+    fn put_plain(&mut self, key: &[u8], value: &[u8], life: Life) -> &mut Self {
+        if is_reserved(key) {
+            self.reserved_put.get_or_insert_with(|| key.to_vec());
+        }
+        self.add(key, Some((value, life)))
     }
 
     /// Deletes a key; one that does not exist is fine.
     pub fn delete(&mut self, key: impl AsRef<[u8]>) -> &mut Self {
-        self.add(key.as_ref(), None)
+        match is_reserved(key.as_ref()) {
+            true => self.delete_range(Keys::one(key.as_ref())),
+            false => self.add(key.as_ref(), None),
+        }
     }
 
-    /// Deletes all keys of a range, also those that the batch has written so far.
+    /// Deletes all keys of a range, also those that the batch has written so far. It deletes no map.
     ///
     /// ```
     /// let db = flotilla::Db::in_memory()?;
@@ -112,18 +125,27 @@ impl Batch {
     /// # Ok::<(), flotilla::Error>(())
     /// ```
     pub fn delete_range(&mut self, keys: impl KeyRange) -> &mut Self {
-        let number = self.changes.len() as u64;
-        self.ranges.insert(Span {
-            number,
-            ..keys.keys().into_span()
-        });
+        let (keys, number) = (keys.keys(), self.changes.len() as u64);
+        let mut insert = |keys: Keys| {
+            self.ranges.insert(Span {
+                number,
+                ..keys.into_span()
+            })
+        };
+        if keys.skips_maps() {
+            let (outside, inside) = keys.split_at_maps();
+            outside.for_each(insert);
+            self.reserved_deletions.insert(inside.into_span());
+        } else {
+            insert(keys);
+        }
         self
     }
 
     /// True without any change.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.changes.is_empty() && self.ranges.is_empty()
+        self.changes.is_empty() && self.ranges.is_empty() && self.reserved_deletions.is_empty()
     }
 
     /// Makes the batch fail if this map is dropped first.
@@ -217,9 +239,26 @@ impl Batch {
         order.iter().map(write).collect()
     }
 
+    /// Its deleted ranges, with one for each plain key below `.m/` that it deletes.
+    fn deleted_ranges(&self, db: &Db) -> Result<Spans> {
+        let mut all = self.ranges.clone();
+        if db.is_raw() && !self.reserved_deletions.is_empty() {
+            let text = "a batch cannot delete the stored keys of maps; use `delete`, `delete_range` or a transaction of the raw handle";
+            return Err(Error::new(ErrorKind::Invalid, text));
+        }
+        for span in self.reserved_deletions.to_vec() {
+            for entry in db.range(Keys::new(span.from.clone(), span.to.clone())) {
+                all.insert(Keys::one(&entry?.key).into_span());
+            }
+        }
+        Ok(all)
+    }
+
     /// The command for all of it; none without a change. Older members get one of etcd's where that suffices.
     pub(crate) fn to_proposal(&self, db: &Db, may_block: bool) -> Result<Option<Proposal>> {
-        let (sorted, ranges) = (self.sorted(), self.ranges.to_vec());
+        (self.reserved_put.iter()).try_for_each(|key| db.check_put(key))?;
+        let deleted = self.deleted_ranges(db)?;
+        let (sorted, ranges) = (self.sorted(), deleted.to_vec());
         let needs_commit = |(key, put): &(&[u8], Put<&[u8]>)| {
             put.is_some_and(|(_, life)| {
                 matches!(life, Life::Until(_)) || self.ranges.find(key).is_some()
@@ -233,13 +272,8 @@ impl Batch {
         {
             return commit(db, &self.maps, &sorted, &ranges).map(Some);
         }
-        let ends = ranges.into_iter().map(|range| {
-            Keys {
-                from: range.from.clone(),
-                to: range.to.clone(),
-            }
-            .on_wire()
-        });
+        let ends = ranges.into_iter();
+        let ends = ends.map(|range| Keys::new(range.from.clone(), range.to.clone()).on_wire());
         let ends: Vec<_> = ends.collect();
         let mut writes: Vec<_> = sorted
             .into_iter()

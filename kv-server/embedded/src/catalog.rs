@@ -15,7 +15,7 @@ use raft_log::sort::ColdSort;
 use crate::keyspaces::DEFAULT;
 use crate::shared::Shared;
 use crate::wait::block_on;
-use crate::{Db, Error, ErrorKind, Result};
+use crate::{Db, Error, ErrorKind, KeyRange, Result};
 
 /// The kind of a keyspace, which decides how it is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -138,7 +138,7 @@ impl Db {
         let refusal = match listed.or(find(self.all_keyspaces()?)).map(|one| one.kind) {
             None => return Ok(false),
             Some(KeyspaceKind::Etcd) if name != DEFAULT => None,
-            Some(KeyspaceKind::Etcd) => Some("the default keyspace; use `delete_range(..)`"),
+            Some(KeyspaceKind::Etcd) => Some("the default keyspace; use `raw().delete_range(..)`"),
             Some(KeyspaceKind::Consul) => Some("a Consul datacenter"),
             Some(KeyspaceKind::Ranged) => Some("a ranged keyspace; use `drop_ranged`"),
         };
@@ -146,7 +146,7 @@ impl Db {
             let text = format!("cannot drop {name:?}, which is {what}");
             return Err(Error::new(ErrorKind::Invalid, text));
         }
-        let keyspace = self.keyspace(name)?;
+        let keyspace = self.raw().keyspace(name)?;
         keyspace.delete_all()?;
         let rest = keyspace.forget_leases_and_history();
         rest.map_err(|error| error.after("the keys were deleted, but not their history"))?;
@@ -155,7 +155,7 @@ impl Db {
 
     /// Deletes all keys at once, or else in parts that fit on the disk.
     fn delete_all(&self) -> Result<()> {
-        match self.delete_range(..) {
+        match self.delete_stored(&[(..).keys()]) {
             Err(error) if error.kind() == ErrorKind::NoSpace => {}
             deleted => return deleted.map(drop),
         }

@@ -8,7 +8,7 @@ use flotilla_keyspace::Cluster;
 use flotilla_keyspace::mvcc::{CommandOutput, CommandResult, SpaceClaim};
 use flotilla_keyspace::txn::{Claim, Guard, WriteLock};
 use flotilla_keyspace::{Error as Refusal, Replica, reply};
-use flotilla_node::GroupReplica;
+use flotilla_node::{GroupReplica, Level};
 use flotilla_proto::command::command::Op;
 use multiraft::HostError;
 
@@ -175,6 +175,17 @@ impl Db {
             || (may_block && self.keyspace_parts().is_alone() && self.require_level().is_ok())
     }
 
+    /// Whether a map's descriptor may have a layout. The program on an older member could not open such a map.
+    pub(crate) fn knows_layouts(&self) -> bool {
+        let known = &self.shared().knows_layouts;
+        if !known.load(Relaxed) && self.shared().check_writable().is_ok() {
+            let settled =
+                (self.shared()).with_node(|node| Ok(node.require_level(Level::SAFE_DEFAULTS)));
+            known.fetch_or(settled.is_ok_and(|it| block_on(it).is_ok()), Relaxed);
+        }
+        known.load(Relaxed)
+    }
+
     /// Precedes an entry that older members do not know.
     pub(crate) fn require_level(&self) -> Result<()> {
         match self.shared().has_level.load(Relaxed) {
@@ -189,7 +200,9 @@ impl Db {
             return Ok(());
         }
         self.shared().check_writable()?;
-        let settled = self.shared().with_node(|node| Ok(node.require_library()))?;
+        let settled = self
+            .shared()
+            .with_node(|node| Ok(node.require_level(Level::LIBRARY)))?;
         if let Err(reason) = settled.await {
             self.shared().check()?;
             let kind = match &reason {

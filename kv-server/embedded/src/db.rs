@@ -23,13 +23,14 @@ use tempfile::TempDir;
 use crate::batch::Batch;
 use crate::cluster::Bound;
 use crate::entry::Entry;
-use crate::keys::KeyRange;
+use crate::keys::{KeyRange, Keys};
 use crate::keyspaces::{Keyspace, Keyspaces};
 use crate::options::{Keep, Options};
 use crate::pending::Pending;
 use crate::proposal::{Proposal, Write};
 use crate::shared::{Failing, Shared, Syncs, is_any_closing};
 use crate::snapshot::{Entries, Snapshot};
+use crate::stored::deleted;
 use crate::wait::block_on;
 use crate::{Error, ErrorKind, Result};
 
@@ -53,6 +54,8 @@ const REPLAY_ENTRIES: u64 = 32_000;
 pub struct Db {
     shared: Arc<Shared>,
     keyspace: Arc<Keyspace>,
+    /// See [`Db::raw`].
+    is_raw: bool,
 }
 
 impl fmt::Debug for Db {
@@ -191,6 +194,7 @@ impl Db {
         let db = Self {
             shared: Arc::new(shared),
             keyspace,
+            is_raw: false,
         };
         peers.publish(&db)?;
         db.expire_overdue_keys();
@@ -222,10 +226,30 @@ impl Db {
                 keyspaces.wait(name, || self.shared.check())?
             }
         };
-        let shared = Arc::clone(&self.shared);
-        let db = Self { shared, keyspace };
+        let db = Self {
+            keyspace,
+            ..self.clone()
+        };
         db.expire_overdue_keys();
         Ok(db)
+    }
+
+    /// A handle whose calls on plain keys also reach the stored keys of maps, below `.m/`. So do its snapshots, transactions, watches and
+    /// keyspaces. Use it to copy or watch a whole database; its writes do not check the types of maps.
+    ///
+    /// ```
+    /// let db = flotilla::Db::in_memory()?;
+    /// db.map(<flotilla::Map>::new("boats"))?.put("Anna", "4")?;
+    /// assert_eq!(db.get(".m/boats/Anna")?, None);
+    /// assert_eq!(db.raw().get(".m/boats/Anna")?, Some("4".into()));
+    /// # Ok::<(), flotilla::Error>(())
+    /// ```
+    #[must_use]
+    pub fn raw(&self) -> Self {
+        Self {
+            is_raw: true,
+            ..self.clone()
+        }
     }
 
     /// Closes the directory for all clones, and says whether that went well. What was acknowledged is on disk in any case; with
@@ -247,7 +271,7 @@ impl Db {
     }
 }
 
-/// Reads. [`Snapshot`] and [`Txn`](crate::Txn) have the same.
+/// Reads of plain keys, which leave out maps. [`Snapshot`] and [`Txn`](crate::Txn) have the same.
 impl Db {
     /// The value of a key.
     ///
@@ -263,8 +287,10 @@ impl Db {
     /// # Errors
     /// Of the disk; and when the database is closed.
     pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Bytes>> {
-        self.fresh_key(key.as_ref())?;
-        Ok(self.store().value(key.as_ref())?)
+        match self.guards(key.as_ref()) {
+            true => Ok(self.entry(key)?.map(|entry| entry.value)),
+            false => self.stored_value(key.as_ref()),
+        }
     }
 
     /// A key with its value, and where both come from.
@@ -281,8 +307,11 @@ impl Db {
     /// # Errors
     /// As for [`Db::get`].
     pub fn entry(&self, key: impl AsRef<[u8]>) -> Result<Option<Entry>> {
-        self.fresh_key(key.as_ref())?;
-        Ok(self.store().get(key.as_ref())?.map(Entry::from))
+        let key = key.as_ref();
+        match self.guards(key) {
+            true => self.snapshot_of(&Keys::one(key))?.entry(key),
+            false => self.stored_entry(key),
+        }
     }
 
     /// The keys of a range in their order, or backwards with [`Iterator::rev`]: all as of this moment, whatever is written
@@ -369,11 +398,10 @@ impl Db {
     /// As for [`Db::get`].
     pub fn snapshot(&self) -> Result<Snapshot> {
         self.fresh()?;
-        let view = self.store().snapshot(None)?;
-        Ok(Snapshot::new(Arc::clone(&self.shared), view))
+        self.local_snapshot()
     }
 
-    /// All keys as they were at a revision.
+    /// All keys as they were at a revision, also those whose deadline has passed since. It needs [`Options::history`].
     ///
     /// ```
     /// let db = flotilla::Db::options().history(flotilla::Keep::All).open_temporary()?;
@@ -388,7 +416,7 @@ impl Db {
     pub fn at(&self, revision: i64) -> Result<Snapshot> {
         self.fresh()?;
         let view = self.store().snapshot(Some(revision))?;
-        Ok(Snapshot::new(Arc::clone(&self.shared), view))
+        Ok(Snapshot::new(self, view))
     }
 }
 
@@ -406,8 +434,9 @@ impl Db {
     ///
     /// # Errors
     /// [`ErrorKind::NoSpace`] while the disk is full; nothing was written then. Only after [`ErrorKind::OutcomeUnknown`] it is not
-    /// known whether the write happened.
+    /// known whether the write happened. [`ErrorKind::Invalid`] for a key below `.m/`, where maps are stored.
     pub fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<i64> {
+        self.check_put(key.as_ref())?;
         let write = Write::new(key.as_ref(), Some((value.as_ref(), 0)));
         self.execute(&Proposal::single(write)?).map(revision)
     }
@@ -426,10 +455,15 @@ impl Db {
     /// # Errors
     /// As for [`Db::put`].
     pub fn delete(&self, key: impl AsRef<[u8]>) -> Result<bool> {
-        Ok(self.deleted(key.as_ref(), &[])? > 0)
+        let key = key.as_ref();
+        let proposal = Proposal::single(Write::new(key, None))?;
+        if self.guards(key) || self.has_overdue_keys() {
+            return self.swap_in_txn(key, &|old| old.is_some(), None);
+        }
+        Ok(deleted(self.execute(&proposal)?) > 0)
     }
 
-    /// Deletes the keys of a range. Says how many there were.
+    /// Deletes the keys of a range, but no map. Says how many there were.
     ///
     /// ```
     /// # let dir = tempfile::tempdir().unwrap();
@@ -444,24 +478,7 @@ impl Db {
     /// # Errors
     /// As for [`Db::put`].
     pub fn delete_range(&self, keys: impl KeyRange) -> Result<u64> {
-        let keys = keys.keys();
-        if keys.is_empty() {
-            return Ok(0);
-        }
-        let (key, range_end) = keys.on_wire();
-        self.deleted(&key, &range_end)
-    }
-
-    fn deleted(&self, key: &[u8], range_end: &[u8]) -> Result<u64> {
-        let (operand, lease) = (range_end, None);
-        match self.execute(&Proposal::single(Write {
-            key,
-            operand,
-            lease,
-        })?)? {
-            CommandResult::DeleteRange(response) => Ok(response.deleted.unsigned_abs()),
-            _ => Ok(0),
-        }
+        self.delete_keys(keys.keys().with_maps_if(self.is_raw))
     }
 
     /// Makes several changes together. Gives the revision that they made.
@@ -543,7 +560,13 @@ impl Db {
         old: Option<&[u8]>,
         new: Option<&[u8]>,
     ) -> Result<bool> {
-        let write = Write::new(key.as_ref(), new.map(|value| (value, 0)));
+        let key = key.as_ref();
+        let write = Write::new(key, new.map(|value| (value, 0)));
+        write.check()?;
+        new.map_or(Ok(()), |_| self.check_put(key))?;
+        if self.guards(key) || self.has_overdue_keys() {
+            return self.swap_in_txn(key, &|found| found == old, new);
+        }
         let (target, union) = match old {
             Some(value) => (
                 CompareTarget::Value,
@@ -554,7 +577,7 @@ impl Db {
         let compare = Compare {
             result: CompareResult::Equal.into(),
             target: target.into(),
-            key: Bytes::copy_from_slice(key.as_ref()),
+            key: Bytes::copy_from_slice(key),
             target_union: Some(union),
             ..Compare::default()
         };
@@ -607,11 +630,16 @@ impl Db {
         &self.keyspace
     }
 
+    pub(crate) fn is_raw(&self) -> bool {
+        self.is_raw
+    }
+
     /// The same database with its first keyspace, which knows the members.
     pub(crate) fn first(&self) -> Self {
-        let shared = Arc::clone(&self.shared);
-        let keyspace = shared.keyspaces().first();
-        Self { shared, keyspace }
+        Self {
+            keyspace: self.shared.keyspaces().first(),
+            ..self.clone()
+        }
     }
 
     /// Asks the keyspace as a front end does, also where another member leads.

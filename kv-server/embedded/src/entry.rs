@@ -3,11 +3,8 @@
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use flotilla_keyspace::mvcc::{Event, EventKind};
 use flotilla_keyspace::txn::deadline_of_id;
 use flotilla_proto::mvccpb::KeyValue;
-
-use crate::keys::Keys;
 
 /// A key with its value, and where both come from.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -87,26 +84,12 @@ impl Change {
 /// All that one write changed among the keys that are looked at.
 ///
 /// A write that deletes more than about 50,000 of these keys (fewer if they are long), or that puts more than 64 MiB, arrives as several
-/// consecutive `Changes` with the same revision. [`Watch::is_partial`](crate::Watch::is_partial) says whether more of it follows. To resume
-/// safely in the middle of such a write, watch from its own revision.
+/// consecutive `Changes`. Only the last has the write's revision, and the others have the one before it. So a watch that resumes after the
+/// `revision` of any item misses nothing, but may repeat the start of such a write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Changes {
-    /// The revision that the write made.
+    /// The revision that the write made, or the one before it if more of the write follows.
     pub revision: i64,
     /// Its changes, in their order; never empty.
     pub changes: Vec<Change>,
-}
-
-impl Changes {
-    /// Those of a revision that concern `keys`; none when there are none.
-    pub(crate) fn among(keys: &Keys, revision: i64, events: &[Event]) -> Option<Self> {
-        let events = events.iter().filter(|event| keys.contains(&event.kv.key));
-        let changes: Vec<_> = events
-            .map(|event| match event.kind {
-                EventKind::Put => Change::Put(event.kv.clone().into()),
-                EventKind::Delete => Change::Delete(event.kv.key.clone()),
-            })
-            .collect();
-        (!changes.is_empty()).then_some(Self { revision, changes })
-    }
 }

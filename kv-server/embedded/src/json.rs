@@ -155,7 +155,8 @@ impl Db {
     /// It has all keys that begin with `name/`. A transaction uses tables through [`Txn::table`], and a batch through [`Table::key`]
     /// and [`Table::value`].
     ///
-    /// Any name is accepted, but the rows of `jobs/failed` lie inside the table `jobs`, so prefer a name such as `jobs.failed`.
+    /// The rows of `jobs/failed` would lie inside the table `jobs`. So a table with `/` in its name accepts puts only while it has rows that
+    /// an earlier release wrote, or if it comes from [`Db::raw`]. Choose a name such as `jobs.failed`.
     /// [`Table::iter`] returns an error for each row whose key is not of the table's type. [`Table::range`] and transactions skip such a row
     /// if its key continues with text and another `/`.
     ///
@@ -217,9 +218,25 @@ impl<K: Key, V: Serialize + DeserializeOwned> Table<K, V> {
     /// Writes a key. Gives the revision that this made.
     ///
     /// # Errors
-    /// As for [`Table::value`] and [`Db::put`].
+    /// [`ErrorKind::Invalid`] for a new table with `/` in its name; and as for [`Table::value`] and [`Db::put`].
     pub fn put(&self, key: &K, value: &V) -> Result<i64> {
+        self.check_name()?;
         self.db.put(self.key(key), self.value(value)?)
+    }
+
+    /// Refuses the first row of a table that would lie inside another one.
+    fn check_name(&self) -> Result<()> {
+        let name = &self.prefix[..self.prefix.len() - 1];
+        let has_rows = || self.db.range(prefix(&self.prefix)).next().transpose();
+        if !name.contains(&b'/') || self.db.is_raw() || has_rows()?.is_some() {
+            return Ok(());
+        }
+        let text = format!(
+            "the table \"{}\" would share its keys with the table before its `/`; choose a name without `/`, or keep this one with \
+             `db.raw().table(..)`",
+            name.escape_ascii()
+        );
+        Err(Error::new(ErrorKind::Invalid, text))
     }
 
     /// Deletes a key. Says whether there was one.
@@ -264,10 +281,7 @@ impl<K: Key, V: Serialize + DeserializeOwned> Table<K, V> {
         let stored = |bound: Bound<&K>| bound.map(|key| self.key(key));
         let keys = (stored(keys.start_bound()), stored(keys.end_bound())).keys();
         let all = prefix(&self.prefix);
-        Keys {
-            from: keys.from.max(all.from),
-            to: keys.to.or(all.to),
-        }
+        Keys::new(keys.from.max(all.from), keys.to.or(all.to))
     }
 
     /// None for a row of a table whose name continues this one's, such as `jobs/failed` for `jobs`.
@@ -358,9 +372,10 @@ impl<K: Key, V: Serialize + DeserializeOwned> TxnTable<'_, K, V> {
     /// Writes a key.
     ///
     /// # Errors
-    /// As for [`Table::value`].
+    /// As for [`Table::put`].
     pub fn put(&mut self, key: &K, value: &V) -> Result<()> {
         self.check()?;
+        self.table.check_name()?;
         self.txn.put(self.table.key(key), self.table.value(value)?);
         Ok(())
     }

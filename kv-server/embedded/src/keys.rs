@@ -11,11 +11,13 @@ pub struct Keys {
     pub(crate) from: Bytes,
     /// None for all that follow.
     pub(crate) to: Option<Bytes>,
+    /// The range includes the keys of maps. Otherwise calls skip them.
+    pub(crate) reaches_maps: bool,
 }
 
 /// An argument for several keys: `..`, `"a".."b"`, `"a"..="b"`, `"a"..`, and [`prefix`].
 ///
-/// Keys are bytes, and in their order: `"10"` comes before `"9"`.
+/// Keys are bytes, and in their order: `"10"` comes before `"9"`. These ranges leave out maps; a [`Map`](crate::Map) selects its own rows.
 pub trait KeyRange {
     /// The keys.
     fn keys(self) -> Keys;
@@ -40,7 +42,7 @@ pub fn prefix(bytes: impl AsRef<[u8]>) -> Keys {
         to[last] += 1;
         to.into()
     });
-    Keys { from, to }
+    Keys::new(from, to)
 }
 
 /// The first key behind this one.
@@ -59,10 +61,32 @@ fn between<K: AsRef<[u8]>>(from: Bound<K>, to: Bound<K>) -> Keys {
         Bound::Excluded(key) => Some(Bytes::copy_from_slice(key.as_ref())),
         Bound::Unbounded => None,
     };
-    Keys { from, to }
+    Keys::new(from, to)
 }
 
 impl Keys {
+    pub(crate) fn new(from: Bytes, to: Option<Bytes>) -> Self {
+        Self {
+            from,
+            to,
+            reaches_maps: false,
+        }
+    }
+
+    pub(crate) fn one(key: &[u8]) -> Self {
+        (key..=key).keys()
+    }
+
+    /// The same range with the keys of maps.
+    pub(crate) fn with_maps(self) -> Self {
+        self.with_maps_if(true)
+    }
+
+    pub(crate) fn with_maps_if(mut self, is_raw: bool) -> Self {
+        self.reaches_maps |= is_raw;
+        self
+    }
+
     /// True when no key can be among them. Before a zero byte there is none, since keys are not empty.
     pub(crate) fn is_empty(&self) -> bool {
         let to = self.to.as_deref();
@@ -74,7 +98,7 @@ impl Keys {
     }
 
     pub(crate) fn into_span(self) -> Span {
-        let Self { from, to } = self;
+        let Self { from, to, .. } = self;
         Span {
             from,
             to,

@@ -49,6 +49,14 @@ impl fmt::Debug for Lease {
     }
 }
 
+#[expect(
+    clippy::disallowed_methods,
+    reason = "deadlines follow the clock, and an entry carries its time"
+)]
+fn since_1970() -> Duration {
+    (SystemTime::now().duration_since(SystemTime::UNIX_EPOCH)).unwrap_or_default()
+}
+
 /// A deadline as the log has it, rounded up.
 pub(crate) fn until(end: SystemTime) -> Life {
     let since_1970 = end
@@ -136,9 +144,8 @@ impl Db {
 
     /// Writes a key that expires at a time of the system's clock, also if the database is closed meanwhile. Returns the revision.
     ///
-    /// The key is deleted within a second after `end`, or by the next [`Db::open`], and never before it. Watches see that deletion. Until
-    /// then reads return the key, and so does a read-only database. A later write of the key replaces the deadline. In a cluster, the
-    /// leader's clock counts.
+    /// From `end` on, reads do not return the key. It is deleted within a second, or by the next [`Db::open`], and watches see that
+    /// deletion. A later write of the key replaces the deadline. In a cluster, reads follow this member's clock, and the deletion the leader's.
     ///
     /// ```
     /// use std::time::{Duration, SystemTime};
@@ -160,15 +167,19 @@ impl Db {
         self.write(batch)
     }
 
-    /// Deletes the keys that have expired while the database was closed, before the program can read them. After a failure, and in a
-    /// cluster, the leader's maintenance does it.
-    #[expect(clippy::disallowed_methods, reason = "the entry carries the time")]
+    /// The time with which a read that starts now compares deadlines, in milliseconds since 1970.
+    pub(crate) fn read_time(&self) -> u64 {
+        self.store().read_time(Expire::at(since_1970()).now_ms)
+    }
+
+    /// Whether a stored key may be past its deadline. The state machine still sees such a key, so its results would count it.
+    pub(crate) fn has_overdue_keys(&self) -> bool {
+        (self.store().next_deadline_ms()).is_some_and(|ms| ms <= self.read_time())
+    }
+
+    /// Deletes the keys that have expired while the database was closed. After a failure, and in a cluster, the leader's maintenance does it.
     pub(crate) fn expire_overdue_keys(&self) {
-        let (keyspace, now) = (self.keyspace_parts(), SystemTime::now());
-        let expire = Expire::at(
-            now.duration_since(SystemTime::UNIX_EPOCH)
-                .unwrap_or_default(),
-        );
+        let (keyspace, expire) = (self.keyspace_parts(), Expire::at(since_1970()));
         while !keyspace.has_expired.load(Relaxed)
             && (keyspace.store.next_deadline_ms()).is_some_and(|ms| ms <= expire.now_ms)
             && keyspace.is_alone()

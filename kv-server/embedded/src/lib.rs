@@ -91,6 +91,7 @@ mod load;
 mod map;
 mod options;
 mod pending;
+mod plain;
 mod proposal;
 #[cfg(any(feature = "sharding", not(feature = "lean")))]
 mod ranged;
@@ -104,6 +105,7 @@ mod snapshot;
 #[cfg(feature = "sql")]
 pub mod sql;
 mod stats;
+mod stored;
 mod stuck;
 mod sync;
 mod turns;
@@ -116,12 +118,14 @@ pub use batch::Batch;
 pub use bytes::Bytes;
 pub use catalog::{KeyspaceInfo, KeyspaceKind};
 #[doc(hidden)]
-pub use cli::Datacenter;
+pub use cli::{Datacenter, is_descriptor, may_replace_descriptor};
 #[cfg(feature = "cluster")]
 pub use cluster::{Certificates, Cluster, Member};
 pub use db::Db;
 pub use entry::{Change, Changes, Entry};
 pub use error::{Error, ErrorKind, Result};
+#[doc(hidden)]
+pub use flotilla_keyspace::txn::descriptor_key_of;
 #[doc(inline)]
 pub use flotilla_node::salvage::Loss;
 pub use flotilla_proto::txn::traits;

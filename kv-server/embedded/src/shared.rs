@@ -32,6 +32,8 @@ pub(crate) struct Shared {
     pub(crate) is_in_memory: bool,
     /// All members have the protocol level `LIBRARY`.
     pub(crate) has_level: AtomicBool,
+    /// They also have the level `SAFE_DEFAULTS`.
+    pub(crate) knows_layouts: AtomicBool,
     pub(crate) batch_bytes_max: usize,
     pub(crate) failing: Failing,
     pub(crate) syncs: Arc<Syncs>,
@@ -119,6 +121,7 @@ impl Shared {
             #[cfg(any(feature = "cluster", feature = "sql"))]
             is_in_memory: options.in_memory,
             has_level: AtomicBool::new(false),
+            knows_layouts: AtomicBool::new(false),
             batch_bytes_max: options.batch_bytes_max,
             failing,
             syncs,

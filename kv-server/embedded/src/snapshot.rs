@@ -8,9 +8,10 @@ use bytes::Bytes;
 use flotilla_keyspace::mvcc::{Entries as StoreEntries, StoreSnapshot};
 
 use crate::entry::Entry;
-use crate::keys::KeyRange;
+use crate::keys::{KeyRange, Keys};
+use crate::plain::{is_reserved, map_around};
 use crate::shared::Shared;
-use crate::{Error, Result};
+use crate::{Db, Error, Result};
 
 /// All keys as of one moment, whatever is written meanwhile: see [`Db::snapshot`](crate::Db::snapshot) and [`Db::at`](crate::Db::at).
 ///
@@ -18,6 +19,8 @@ use crate::{Error, Result};
 #[derive(Clone)]
 pub struct Snapshot {
     view: StoreSnapshot,
+    /// It comes from [`Db::raw`].
+    is_raw: bool,
     /// The last to go.
     hold: Arc<Hold>,
 }
@@ -41,10 +44,11 @@ impl fmt::Debug for Snapshot {
 }
 
 impl Snapshot {
-    pub(crate) fn new(shared: Arc<Shared>, view: StoreSnapshot) -> Self {
+    pub(crate) fn new(db: &Db, view: StoreSnapshot) -> Self {
+        let (shared, is_raw) = (Arc::clone(db.shared()), db.is_raw());
         let number = shared.snapshots.begin();
         let hold = Arc::new(Hold { shared, number });
-        Self { view, hold }
+        Self { view, is_raw, hold }
     }
 
     pub(crate) fn view(&self) -> &StoreSnapshot {
@@ -75,8 +79,18 @@ impl Snapshot {
     /// # Errors
     /// As for [`Snapshot::get`].
     pub fn entry(&self, key: impl AsRef<[u8]>) -> Result<Option<Entry>> {
-        self.hold.shared.check()?;
-        Ok(self.view.get(key.as_ref())?.map(Entry::from))
+        let key = key.as_ref();
+        self.check()?;
+        if !self.is_raw && map_around(key, |key| self.view.get(key))?.is_some() {
+            return Ok(None);
+        }
+        self.stored_entry(key)
+    }
+
+    /// The same for any key, also of a map.
+    pub(crate) fn stored_entry(&self, key: &[u8]) -> Result<Option<Entry>> {
+        self.check()?;
+        Ok(self.view.get(key)?.map(Entry::from))
     }
 
     /// The keys of a range in their order, or backwards with [`Iterator::rev`].
@@ -84,9 +98,10 @@ impl Snapshot {
         if let Err(error) = self.hold.shared.check() {
             return Entries::failed(error);
         }
-        let keys = keys.keys();
+        let keys = keys.keys().with_maps_if(self.is_raw);
         Entries {
             refused: None,
+            skips_maps: keys.skips_maps(),
             found: (!keys.is_empty()).then(|| self.view.range(&keys.from, keys.to.as_deref())),
             hold: Some(Arc::clone(&self.hold)),
         }
@@ -99,14 +114,27 @@ impl Snapshot {
     pub fn scan(
         &self,
         keys: impl KeyRange,
-        see: impl FnMut(&[u8], &[u8]) -> ControlFlow<()>,
+        mut see: impl FnMut(&[u8], &[u8]) -> ControlFlow<()>,
     ) -> Result<()> {
         self.hold.shared.check()?;
-        let keys = keys.keys();
-        if keys.is_empty() {
-            return Ok(());
+        let mut keys = keys.keys().with_maps_if(self.is_raw);
+        while !keys.is_empty() {
+            let (skips_maps, mut map) = (keys.skips_maps(), Ok(None));
+            (self.view).scan(&keys.from, keys.to.as_deref(), |key, value| {
+                if skips_maps && is_reserved(key) {
+                    map = map_around(key, |key| self.view.get(key));
+                    if !matches!(map, Ok(None)) {
+                        return ControlFlow::Break(());
+                    }
+                }
+                see(key, value)
+            })?;
+            let Some(Keys { to: Some(end), .. }) = map? else {
+                break;
+            };
+            keys.from = end;
         }
-        Ok(self.view.scan(&keys.from, keys.to.as_deref(), see)?)
+        Ok(())
     }
 
     /// How many keys a range has.
@@ -115,11 +143,8 @@ impl Snapshot {
     /// As for [`Snapshot::get`].
     pub fn count(&self, keys: impl KeyRange) -> Result<u64> {
         self.hold.shared.check()?;
-        let keys = keys.keys();
-        if keys.is_empty() {
-            return Ok(0);
-        }
-        Ok(self.view.count(&keys.from, keys.to.as_deref())?)
+        let count = |keys: Keys| Ok(self.view.count(&keys.from, keys.to.as_deref())?);
+        (keys.keys().with_maps_if(self.is_raw)).count(&count, |keys| self.range(keys))
     }
 }
 
@@ -128,6 +153,7 @@ impl Snapshot {
 pub struct Entries {
     refused: Option<Error>,
     found: Option<StoreEntries>,
+    skips_maps: bool,
     /// The last to go.
     hold: Option<Arc<Hold>>,
 }
@@ -143,6 +169,7 @@ impl Entries {
         Self {
             refused: Some(error),
             found: None,
+            skips_maps: false,
             hold: None,
         }
     }
@@ -158,9 +185,37 @@ impl Entries {
             && hold.shared.is_open()
             && let Some(kv) = found.next_copied(is_back)
         {
-            return Some(Ok(kv.into()));
+            return match self.skips_maps && is_reserved(&kv.key) {
+                true => self.pass_maps(kv.into(), is_back).transpose(),
+                false => Some(Ok(kv.into())),
+            };
         }
-        self.read(is_back)
+        match self.read(is_back) {
+            Some(Ok(entry)) if self.skips_maps && is_reserved(&entry.key) => {
+                self.pass_maps(entry, is_back).transpose()
+            }
+            next => next,
+        }
+    }
+
+    /// The first plain key from `entry` on.
+    #[cold]
+    fn pass_maps(&mut self, mut entry: Entry, is_back: bool) -> Result<Option<Entry>> {
+        while let Some(found) = &mut self.found {
+            match map_around(&entry.key, |key| found.snapshot().get(key)) {
+                Ok(Some(map)) => found.pass(&map.into_span(), is_back),
+                Ok(None) => break,
+                Err(error) => {
+                    self.found = None;
+                    return Err(error);
+                }
+            }
+            match self.read(is_back) {
+                Some(next) => entry = next?,
+                None => return Ok(None),
+            }
+        }
+        Ok(Some(entry))
     }
 
     fn read(&mut self, is_back: bool) -> Option<Result<Entry>> {

@@ -12,7 +12,7 @@ pub struct Stats {
     pub revision: i64,
     /// Revisions before this one cannot be read any more.
     pub compacted: i64,
-    /// How many keys there are.
+    /// How many keys there are, including those of maps.
     pub keys: u64,
     /// Bytes of keys and values with their history.
     pub bytes: u64,
@@ -56,7 +56,7 @@ impl Db {
         Ok(Stats {
             revision: self.store().revision(),
             compacted: self.store().compact_revision().max(0),
-            keys: self.count(..)?,
+            keys: self.raw().count(..)?,
             bytes: size.in_use,
             history_bytes: self.store().history_size(u64::MAX),
             disk_bytes,

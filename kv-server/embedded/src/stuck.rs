@@ -3,13 +3,13 @@
 //! The writes that wait may have been acknowledged, so the read barrier fails. Keys that none of them changes are current all the same.
 
 use std::error::Error as _;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Mutex, PoisonError};
 
 use flotilla_keyspace::mvcc::Footprint;
 use multiraft::HostError;
 use raft_log::Index;
 
-use crate::keys::{KeyRange, Keys};
+use crate::keys::Keys;
 use crate::{Db, Error, ErrorKind, Result, Snapshot};
 
 const READ_BYTES: usize = 1 << 20;
@@ -22,14 +22,13 @@ impl Db {
     /// As [`Db::fresh`], for a read of one key.
     #[inline]
     pub(crate) fn fresh_key(&self, key: &[u8]) -> Result<()> {
-        (self.fresh()).or_else(|error| self.check_unchanged(error, &(key..=key).keys()))
+        (self.fresh()).or_else(|error| self.check_unchanged(error, &Keys::one(key)))
     }
 
     /// A snapshot that is current for these keys.
     pub(crate) fn snapshot_of(&self, keys: &Keys) -> Result<Snapshot> {
         (self.fresh()).or_else(|error| self.check_unchanged(error, keys))?;
-        let view = self.store().snapshot(None)?;
-        Ok(Snapshot::new(Arc::clone(self.shared()), view))
+        self.local_snapshot()
     }
 
     /// Returns the barrier's error, unless the keyspace is stuck before writes that change only other keys.

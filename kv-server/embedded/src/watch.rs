@@ -6,12 +6,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flotilla_keyspace::mvcc::Store;
+use flotilla_keyspace::Error as Refusal;
+use flotilla_keyspace::mvcc::{Event, EventKind, Store};
+use flotilla_keyspace::txn::descriptor_key_of;
 use flotilla_keyspace::watch::{Signal, Subscription, Tail, WatchHub};
 use flotilla_node::testing::{Bug, is_on};
 
 use crate::entry::{Change, Changes};
 use crate::keys::{KeyRange, Keys};
+use crate::plain::map_around;
 use crate::shared::Shared;
 use crate::sync::SyncBarrier;
 use crate::wait::{block_on, block_within};
@@ -32,7 +35,7 @@ const MAPPED_BYTES: usize = 33 << 20;
 ///
 /// One that is slow holds nobody up: what has left memory meanwhile is read from the history on disk. After an error it ends.
 /// Nothing is kept of a watch: store the last revision that you handled, and go on with [`Db::watch_from`] and the one after it.
-/// A very large write arrives in several [`Changes`].
+/// That needs [`Options::history`](crate::Options::history). A very large write arrives in several [`Changes`].
 ///
 /// ```
 /// # let dir = tempfile::tempdir().unwrap();
@@ -49,7 +52,7 @@ pub struct Watch {
     member: u64,
     hub: Arc<WatchHub>,
     signal: Subscription<Signal>,
-    keys: Keys,
+    filter: Filter,
     next: i64,
     /// The changes of that revision that were read already.
     skip: u32,
@@ -61,7 +64,7 @@ pub struct Watch {
 impl fmt::Debug for Watch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Watch")
-            .field("keys", &self.keys)
+            .field("keys", &self.filter.keys)
             .field("next", &self.next)
             .finish_non_exhaustive()
     }
@@ -82,14 +85,13 @@ impl Db {
     /// # Errors
     /// When the database is closed.
     pub fn watch(&self, keys: impl KeyRange) -> Result<Watch> {
-        self.watch_from(keys, self.store().revision() + 1)
+        self.start_watch(keys.keys(), None)
     }
 
-    /// Changes from a revision on, those that have happened first.
+    /// Changes from a revision on, those that have happened first. These need [`Options::history`](crate::Options::history).
     ///
     /// ```
-    /// # let dir = tempfile::tempdir().unwrap();
-    /// # let db = flotilla::Db::open(dir.path())?;
+    /// let db = flotilla::Db::options().history(flotilla::Keep::Bytes(1 << 20)).open_temporary()?;
     /// let handled = db.put("a", "1")?;
     /// db.put("b", "2")?;
     /// let next = db.watch_from(.., handled + 1)?.next().expect("the database is open")?;
@@ -100,14 +102,21 @@ impl Db {
     /// # Errors
     /// When the database is closed. That the history of the revision was removed is the first item of the watch.
     pub fn watch_from(&self, keys: impl KeyRange, revision: i64) -> Result<Watch> {
-        self.fresh()?;
+        self.start_watch(keys.keys(), Some(revision))
+    }
+
+    fn start_watch(&self, keys: Keys, revision: Option<i64>) -> Result<Watch> {
         let hub = Arc::clone(self.hub());
+        // From here on, compactions leave history for the watch. So the revision is read afterwards.
+        let signal = hub.subscribe();
+        self.fresh()?;
+        let revision = revision.unwrap_or_else(|| self.store().revision() + 1);
         Ok(Watch {
             member: self.keyspace_parts().source.member,
             store: Arc::clone(self.store()),
-            signal: hub.subscribe(),
+            signal,
             hub,
-            keys: keys.keys(),
+            filter: Filter::new(self, keys),
             next: revision.max(1),
             skip: 0,
             pending: VecDeque::new(),
@@ -116,11 +125,10 @@ impl Db {
         })
     }
 
-    /// All changes since a revision, until now.
+    /// All changes since a revision, until now. It needs [`Options::history`](crate::Options::history).
     ///
     /// ```
-    /// # let dir = tempfile::tempdir().unwrap();
-    /// let db = flotilla::Db::open(dir.path())?;
+    /// let db = flotilla::Db::options().history(flotilla::Keep::All).open_temporary()?;
     /// let first = db.put("a", "1")?;
     /// db.delete("a")?;
     /// assert_eq!(db.history(.., first).count(), 2);
@@ -134,7 +142,7 @@ impl Db {
         };
         History {
             store: Arc::clone(self.store()),
-            keys: keys.keys(),
+            filter: Filter::new(self, keys.keys()),
             next: from.max(1),
             skip: 0,
             last,
@@ -142,6 +150,59 @@ impl Db {
             refused,
             shared: Arc::clone(self.shared()),
         }
+    }
+}
+
+/// Selects the changes of a range.
+struct Filter {
+    keys: Keys,
+    /// The last descriptor key and revision that it has looked up, and whether they were those of a map.
+    last: (Vec<u8>, i64, bool),
+}
+
+impl Filter {
+    fn new(db: &Db, keys: Keys) -> Self {
+        Self {
+            keys: keys.with_maps_if(db.is_raw()),
+            last: Default::default(),
+        }
+    }
+
+    fn wants(&mut self, store: &Store, key: &[u8], revision: i64) -> Result<bool> {
+        let descriptor = descriptor_key_of(key).filter(|_| !self.keys.reaches_maps);
+        let Some(descriptor) = descriptor.filter(|_| self.keys.contains(key)) else {
+            return Ok(self.keys.contains(key));
+        };
+        if (descriptor, revision) != (&self.last.0[..], self.last.1) {
+            // Without the history, the key counts as a map's, since the library writes no others there.
+            let was_map = |revision| match store.get_at(descriptor, revision) {
+                Err(Refusal::Compacted) => Ok(true),
+                found => map_around(key, |_| found).map(|map| map.is_some()),
+            };
+            // The write may have created or dropped the map.
+            let is_map = was_map(revision)? || was_map(revision - 1)?;
+            self.last = (descriptor.to_vec(), revision, is_map);
+        }
+        Ok(!self.last.2)
+    }
+
+    /// The wanted changes of a revision, if there are any.
+    fn select(
+        &mut self,
+        store: &Store,
+        revision: i64,
+        events: &[Event],
+    ) -> Result<Option<Changes>> {
+        let mut changes = Vec::new();
+        for event in events {
+            if self.wants(store, &event.kv.key, revision)? {
+                changes.push(match event.kind {
+                    EventKind::Put => Change::Put(event.kv.clone().into()),
+                    EventKind::Delete => Change::Delete(event.kv.key.clone()),
+                });
+            }
+        }
+        Ok((!changes.is_empty()).then_some(Changes { revision, changes }))
     }
 }
 
@@ -174,8 +235,9 @@ impl Watch {
                     for logged in revisions {
                         self.next = logged.revision() + 1;
                         let changes =
-                            Changes::among(&self.keys, logged.revision(), logged.events());
-                        self.pending.extend(changes);
+                            (self.filter).select(&self.store, logged.revision(), logged.events());
+                        self.pending
+                            .extend(changes.inspect_err(|_| self.is_over = true)?);
                     }
                 }
                 Tail::History => self.read_history()?,
@@ -187,7 +249,7 @@ impl Watch {
     fn read_history(&mut self) -> Result<()> {
         // Revisions that the hub has not published yet come from there.
         let newest = self.hub.newest();
-        let read = read(&self.store, &self.keys, (self.next, self.skip));
+        let read = read(&self.store, &mut self.filter, (self.next, self.skip));
         let (found, (next, skip)) = read.inspect_err(|_| self.is_over = true)?;
         self.skip = skip;
         let found = found.into_iter();
@@ -219,15 +281,14 @@ impl Watch {
         }
     }
 
-    /// Whether the write of the last [`Changes`] continues in the next one. Record a revision as handled only once it does not.
+    /// Whether the write of the last [`Changes`] continues in the next one.
     ///
     /// ```
     /// let db = flotilla::Db::in_memory()?;
     /// let mut watch = db.watch(..)?;
     /// db.put("a", "1")?;
-    /// let changes = watch.next().expect("the database is open")?;
-    /// let handled = changes.revision - i64::from(watch.is_partial());
-    /// assert_eq!(handled, changes.revision);
+    /// watch.next().expect("the database is open")?;
+    /// assert!(!watch.is_partial());
     /// # Ok::<(), flotilla::Error>(())
     /// ```
     #[must_use]
@@ -252,7 +313,7 @@ impl Iterator for Watch {
 /// Changes of the past, revision by revision.
 pub struct History {
     store: Arc<Store>,
-    keys: Keys,
+    filter: Filter,
     next: i64,
     /// The changes of that revision that were read already.
     skip: u32,
@@ -289,7 +350,7 @@ impl Iterator for History {
             return Some(Err(error));
         }
         while self.pending.is_empty() && self.next <= self.last {
-            let read = || read(&self.store, &self.keys, (self.next, self.skip));
+            let mut read = || read(&self.store, &mut self.filter, (self.next, self.skip));
             match self.shared.check().and_then(|()| read()) {
                 Ok((found, next)) => {
                     (self.next, self.skip) = next;
@@ -311,8 +372,8 @@ impl Iterator for History {
 type Position = (i64, u32);
 
 /// Reads some revisions, or a part of a large write. Returns their changes, and the position behind them.
-fn read(store: &Store, keys: &Keys, from: Position) -> Result<(Vec<Changes>, Position)> {
-    let (mut found, mut next) = read_step(store, keys, from)?;
+fn read(store: &Store, filter: &mut Filter, from: Position) -> Result<(Vec<Changes>, Position)> {
+    let (mut found, mut next) = read_step(store, filter, from)?;
     if next.1 == 0 {
         return Ok((found, next));
     }
@@ -332,10 +393,11 @@ fn read(store: &Store, keys: &Keys, from: Position) -> Result<(Vec<Changes>, Pos
         if next.1 == 0 || (steps >= PART_STEPS && (!ends_in_put || splits_puts == Some(true))) {
             break;
         }
-        (found, next) = read_step(store, keys, next)?;
+        (found, next) = read_step(store, filter, next)?;
     }
     changes.shrink_to_fit();
-    let revision = from.0;
+    // A program that resumes after the revision of an unfinished part must get the rest.
+    let revision = from.0 - i64::from(next.1 > 0);
     Ok((vec![Changes { revision, changes }], next))
 }
 
@@ -361,12 +423,22 @@ fn share_buffer(changes: &mut [Change]) {
     }
 }
 
-fn read_step(store: &Store, keys: &Keys, from: Position) -> Result<(Vec<Changes>, Position)> {
+fn read_step(
+    store: &Store,
+    filter: &mut Filter,
+    from: Position,
+) -> Result<(Vec<Changes>, Position)> {
     let limits = (CHUNK_BYTES, PART_BYTES / PART_STEPS);
-    let read = store.excerpt(from, limits, &mut |key| keys.contains(key))?;
+    // `select` reports an error of the filter.
+    let wanted = &mut |key: &Bytes| filter.wants(store, key, from.0).unwrap_or(true);
+    let read = store.excerpt(from, limits, wanted)?;
     let revisions = read.history.revisions.iter();
-    let found = revisions.filter_map(|one| Changes::among(keys, one.revision, &one.events));
-    Ok((found.collect(), (read.history.next, read.rest)))
+    let found =
+        revisions.filter_map(|one| filter.select(store, one.revision, &one.events).transpose());
+    Ok((
+        found.collect::<Result<_>>()?,
+        (read.history.next, read.rest),
+    ))
 }
 
 #[cfg(feature = "stream")]

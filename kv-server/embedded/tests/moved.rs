@@ -25,7 +25,7 @@ fn show(dir: &str) -> Outcome {
             &keyspace.name,
             match keyspace.kind {
                 KeyspaceKind::Etcd => {
-                    let entries = db.keyspace(&keyspace.name)?.range(..);
+                    let entries = db.raw().keyspace(&keyspace.name)?.range(..);
                     let entries = entries.collect::<Result<Vec<_>, _>>()?.into_iter();
                     // A lease may end while the directory is open for writing.
                     let lasting = entries.filter(|entry| entry.lease == 0);

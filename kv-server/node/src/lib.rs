@@ -288,10 +288,13 @@ impl Node {
         &self.running.sharding.ranges
     }
 
-    /// Makes all members record [`Level::LIBRARY`], unless this one has. The error says what prevents it.
+    /// Makes all members record a level, unless this one has. The error says what prevents it.
     #[doc(hidden)]
-    pub fn require_library(&self) -> impl Future<Output = Result<(), String>> + Send + use<> {
-        self.running.sharding.clone().require_library()
+    pub fn require_level(
+        &self,
+        level: Level,
+    ) -> impl Future<Output = Result<(), String>> + Send + use<> {
+        self.running.sharding.clone().require_level(level)
     }
 
     /// The applied state of the default keyspace.

@@ -66,7 +66,7 @@ pub(super) fn judge(dir: &Path, returned: &Returned) -> Result<i64, String> {
                 .map_err(flotilla::Error::other)?;
         }
         let is_whole = match revision {
-            1 => db.count(..)? == 0,
+            1 => db.raw().count(..)? == 0,
             _ => {
                 rows.into_iter()
                     .eq(keys(revision).map(|key| (key, revision as u8)))

@@ -53,7 +53,7 @@ pub(crate) fn calls(options: &Options) -> Result<Table, Failure> {
         (0..keys).try_for_each(|number| rows.put(number, [7; 100]))
     })?;
     for call in ["get", "scan of 1,000 rows", "put", "put without a sync"] {
-        let db = &reopen(Duration::from_secs(call.contains("without").into()))?;
+        let db = &reopen(Duration::from_secs(call.contains("without").into()))?.raw();
         let rows = &db.map(ROWS)?;
         wait_until_idle();
         let (plain, map) = match call {

@@ -60,7 +60,7 @@ impl<K> fmt::Debug for BlobMap<'_, K> {
 /// A watch sees the rows of [`Blobs::sizes`], of which each write of a blob changes one.
 impl<K> KeyRange for BlobMap<'_, K> {
     fn keys(self) -> Keys {
-        prefix(descriptor_key(self.name) + SIZES)
+        prefix(descriptor_key(self.name) + SIZES).with_maps()
     }
 }
 
@@ -92,14 +92,13 @@ impl<'a, K: Ordered> BlobMap<'a, K> {
         super::decode_change::<K, u64>(&self.keys(), change)
     }
 
+    fn declare(self, source: Source<'_>) -> Raw<'_> {
+        let types = format!("key={} value=blob", K::name());
+        Raw::new(source, self.name, (types, String::new()), SIZES)
+    }
+
     fn open(self, source: Source<'_>) -> Result<Blobs<'_, K>> {
-        let raw = Raw::open(
-            source,
-            self.name,
-            &format!("key={} value=blob", K::name()),
-            SIZES,
-        );
-        Ok(Blobs(Rows::new(raw?)))
+        Ok(Blobs(Rows::new(self.declare(source).open()?)))
     }
 }
 
@@ -110,6 +109,19 @@ impl Db {
     /// As for [`Db::map`].
     pub fn blobs<K: Ordered>(&self, map: BlobMap<'_, K>) -> Result<BlobsMut<'static, K>> {
         map.open(Source::Db(self.clone())).map(BlobsMut)
+    }
+
+    /// As [`Db::adopt_map`], for a map of blobs.
+    ///
+    /// ```
+    /// flotilla::Db::in_memory()?.adopt_blobs(flotilla::BlobMap::<String>::new("files"))?;
+    /// # Ok::<(), flotilla::Error>(())
+    /// ```
+    ///
+    /// # Errors
+    /// As for [`Db::adopt_map`].
+    pub fn adopt_blobs<K: Ordered>(&self, map: BlobMap<'_, K>) -> Result<()> {
+        self.update(|txn| super::adopt::<K, u64>(txn, map.declare(Source::Txn(txn))))
     }
 }
 
@@ -389,7 +401,7 @@ impl Blob {
                 .snapshot
                 .check()
                 .and(Ok(view.get(&key)?.map(|kv| kv.value)))?,
-            None => self.snapshot.get(&key)?,
+            None => self.snapshot.stored_entry(&key)?.map(|entry| entry.value),
         };
         let len = CHUNK_BYTES.min(self.size - number * CHUNK_BYTES);
         chunk

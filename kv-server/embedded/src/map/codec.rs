@@ -47,6 +47,13 @@ pub trait Codec {
     /// The name that a map stores, and compares when it is opened. Change it when the encoding changes.
     fn name() -> String;
 
+    /// A fingerprint, without spaces, of the structure that the name does not show. A map compares it too. A codec that wraps
+    /// `Postcard<T>` should return the layout of that.
+    #[must_use]
+    fn layout() -> String {
+        String::new()
+    }
+
     /// Appends the bytes of an item. They need not show where they end.
     ///
     /// # Errors
@@ -235,6 +242,10 @@ impl<C: Codec> Codec for Option<C> {
         format!("option<{}>", C::name())
     }
 
+    fn layout() -> String {
+        C::layout()
+    }
+
     fn encode(item: &Self::Item, out: &mut Vec<u8>) -> Result<()> {
         Encode::<Self>::encode_into(&item.as_ref(), out)
     }
@@ -317,6 +328,10 @@ macro_rules! tuples {
                 format!("({})", [$($part::name(),)* $last::name()].join(","))
             }
 
+            fn layout() -> String {
+                [$($part::layout(),)* $last::layout()].concat()
+            }
+
             fn encode(item: &Self::Item, out: &mut Vec<u8>) -> Result<()> {
                 $(put_part::<$part>(&&item.$at, out)?;)*
                 $last::encode(&item.$last_at, out)
@@ -352,8 +367,13 @@ tuples! {
 
 /// Stores a type that serde knows in the compact binary format of the crate `postcard`. It needs the feature `postcard`.
 ///
-/// The format has no field names, so a changed struct cannot read old rows. Give the map a [schema](crate::Map::schema), and change that with
-/// the struct. A put fails if its bytes would not decode, as with `skip_serializing_if`, `flatten` or an untagged enum.
+/// The format has no field names. So a map stores a fingerprint of the names, order and types of all fields and variants, at any depth, and
+/// refuses to open with a changed type. Copy the rows to a new map then, or see [`Db::adopt_map`](crate::Db::adopt_map).
+///
+/// The fingerprint cannot see a new meaning of the same layout, such as another unit, or another format inside a string. Nor does it see the
+/// parts of a tuple behind one that refuses all sample values. Change the map's [schema](crate::Map::schema) for those.
+///
+/// A put fails if its bytes would not decode, as with `skip_serializing_if`, `flatten` or an untagged enum.
 ///
 /// ```
 /// use flotilla::{Db, Map, Postcard};
@@ -362,7 +382,7 @@ tuples! {
 /// struct Boat {
 ///     length: f64,
 /// }
-/// const BOATS: Map<u64, Postcard<Boat>> = Map::new("boats").schema("Boat 1");
+/// const BOATS: Map<u64, Postcard<Boat>> = Map::new("boats");
 ///
 /// let boats = Db::in_memory()?.map(BOATS)?;
 /// boats.put(7, &Boat { length: 8.25 })?;
@@ -379,6 +399,10 @@ impl<T: serde::Serialize + serde::de::DeserializeOwned> Codec for Postcard<T> {
 
     fn name() -> String {
         "postcard".to_owned()
+    }
+
+    fn layout() -> String {
+        super::layout::of::<T>()
     }
 
     fn encode(item: &T, out: &mut Vec<u8>) -> Result<()> {
@@ -415,7 +439,7 @@ fn from_postcard<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Result<T> {
 ///
 /// let db = Db::in_memory()?;
 /// db.map(CREWS)?.put("Anna", &vec!["Bert".to_owned()])?;
-/// assert_eq!(db.get(".m/crews/Anna")?, Some(r#"["Bert"]"#.into()));
+/// assert_eq!(db.raw().get(".m/crews/Anna")?, Some(r#"["Bert"]"#.into()));
 /// # Ok::<(), flotilla::Error>(())
 /// ```
 #[cfg(feature = "json")]

@@ -84,6 +84,7 @@ fn within(rows: &Keys, (from, to): Bounds) -> Keys {
             Bound::Excluded(key) => Some(key.into()),
             Bound::Unbounded => rows.to.clone(),
         },
+        reaches_maps: true,
     }
 }
 

@@ -3,6 +3,8 @@
 mod blobs;
 mod codec;
 mod iter;
+#[cfg(feature = "postcard")]
+mod layout;
 mod raw;
 mod rows;
 #[cfg(any(feature = "json", feature = "postcard"))]
@@ -22,7 +24,7 @@ pub use self::codec::{Codec, Encode, Ordered, Tuple};
 pub use self::iter::{Iter, KeyIter, MapRange};
 use self::raw::{Raw, Source};
 pub use self::rows::{Rows, RowsMut};
-use crate::handle::{MAGIC, ROOT, descriptor_key, name_of, rows_of};
+use crate::handle::{Descriptor, ROOT, descriptor_key, name_of, rows_of};
 use crate::{Change, Db, KeyRange, Keys, Result, Snapshot, Txn, prefix};
 
 /// Declares a named table with keys of the type `K` and values of the type `V`; both are bytes by default. Its rows are in the order of
@@ -99,8 +101,8 @@ impl<'a, K: Ordered, V: Codec> Map<'a, K, V> {
         self.name
     }
 
-    /// Adds a text to the map's types, such as the name and version of a struct. Opening the map with another text fails, so a changed
-    /// struct cannot misread old rows.
+    /// Adds a text to the map's types, such as the version of a struct. Opening the map with another text fails. Change it when the meaning
+    /// of the rows changes and their layout does not.
     ///
     /// ```
     /// let (db, boats) = (flotilla::Db::in_memory()?, <flotilla::Map>::new("boats"));
@@ -133,6 +135,10 @@ impl<'a, K: Ordered, V: Codec> Map<'a, K, V> {
     }
 
     fn open(self, source: Source<'_>) -> Result<Rows<'_, K, V>> {
+        self.declare(source).open().map(Rows::new)
+    }
+
+    fn declare(self, source: Source<'_>) -> Raw<'_> {
         let schema = if self.schema.is_empty() {
             ""
         } else {
@@ -147,8 +153,18 @@ impl<'a, K: Ordered, V: Codec> Map<'a, K, V> {
             self.schema,
         ]
         .concat();
-        Raw::open(source, self.name, &types, "/").map(Rows::new)
+        Raw::new(source, self.name, (types, V::layout()), "/")
     }
+}
+
+/// Writes the descriptor of a map, whatever it was, and checks that the rows decode.
+fn adopt<K: Ordered, V: Codec>(txn: &Txn, raw: Raw<'_>) -> Result<()> {
+    let stored = txn.stored_entry(&raw.handle.key)?;
+    if stored.is_some_and(|stored| Descriptor::parse(&stored.value).is_none()) {
+        return Err(raw.handle.is_occupied());
+    }
+    txn.write_descriptor(&raw.handle)?;
+    (Rows::<K, V>::new(raw).iter()).try_for_each(|row| row.map(drop))
 }
 
 #[expect(clippy::type_complexity, reason = "an alias would hide the two parts")]
@@ -193,7 +209,7 @@ fn list(source: &Source<'_>) -> Result<Vec<MapInfo>> {
                 },
                 true,
             );
-        } else if let Some(types) = entry.value.strip_prefix(MAGIC.as_bytes()) {
+        } else if let Some(Descriptor { types, .. }) = Descriptor::parse(&entry.value) {
             let (name, types) = (name_of(&entry.key), String::from_utf8_lossy(types).into());
             maps.push(MapInfo { name, types });
         }
@@ -216,10 +232,28 @@ impl Db {
     /// ```
     ///
     /// # Errors
-    /// [`ErrorKind::Invalid`](crate::ErrorKind::Invalid) if the map exists with other types, and as for [`Db::get`].
+    /// [`ErrorKind::Invalid`](crate::ErrorKind::Invalid) if the map exists with other types or has lost them, and as for [`Db::get`].
     #[doc(alias = "open_table", alias = "open_tree")]
     pub fn map<K: Ordered, V: Codec>(&self, map: Map<'_, K, V>) -> Result<RowsMut<'static, K, V>> {
         map.open(Source::Db(self.clone())).map(RowsMut)
+    }
+
+    /// Declares that the stored rows of a map have these types, and changes no row. Call it once after a change that leaves the meaning of
+    /// the old rows alone, such as a renamed field or a variant added at the end, or if the map has lost the key with its types. It reads all
+    /// rows.
+    ///
+    /// ```
+    /// let (db, boats) = (flotilla::Db::in_memory()?, flotilla::Map::<u64, String>::new("boats"));
+    /// db.map(boats)?.put(7, "Anna")?;
+    /// db.adopt_map(boats.schema("name"))?;
+    /// assert_eq!(db.map(boats.schema("name"))?.len()?, 1);
+    /// # Ok::<(), flotilla::Error>(())
+    /// ```
+    ///
+    /// # Errors
+    /// [`ErrorKind::Invalid`](crate::ErrorKind::Invalid) if a row cannot be decoded with these types, and as for [`Db::update`].
+    pub fn adopt_map<K: Ordered, V: Codec>(&self, map: Map<'_, K, V>) -> Result<()> {
+        self.update(|txn| adopt::<K, V>(txn, map.declare(Source::Txn(txn))))
     }
 
     /// All maps and maps of blobs, in the order of their names.

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use flotilla_keyspace::txn::Put;
 
 use crate::db::revision;
-use crate::handle::{Handle, commit};
+use crate::handle::{Handle, commit, rows_of};
 use crate::keys::{Keys, prefix};
 use crate::proposal::Write;
 use crate::{Db, Entries, Entry, Error, ErrorKind, Result, Snapshot, Txn, TxnEntries};
@@ -47,13 +47,14 @@ pub(super) enum Source<'t> {
 impl Source<'_> {
     pub(super) fn entry(&self, key: &[u8]) -> Result<Option<Entry>> {
         match self {
-            Self::Db(db) => db.entry(key),
-            Self::Snapshot(snapshot) => snapshot.entry(key),
-            Self::Txn(txn) => txn.entry(key),
+            Self::Db(db) => db.stored_entry(key),
+            Self::Snapshot(snapshot) => snapshot.stored_entry(key),
+            Self::Txn(txn) => txn.stored_entry(key),
         }
     }
 
     pub(super) fn walk(&self, keys: Keys) -> Result<Walker> {
+        let keys = keys.with_maps();
         let snapshot = match self {
             Self::Db(db) => db.snapshot_of(&keys)?,
             Self::Snapshot(snapshot) => snapshot.clone(),
@@ -95,7 +96,7 @@ impl Walker {
 
     pub(super) fn restart(&mut self, keys: Keys, wants_values: bool) {
         match self {
-            Self::Plain(entries, snapshot) => *entries = snapshot.range(keys),
+            Self::Plain(entries, snapshot) => *entries = snapshot.range(keys.with_maps()),
             Self::Txn(entries) => entries.restart(keys),
             Self::Over(_) => {}
         }
@@ -134,20 +135,29 @@ impl Clone for Raw<'_> {
 
 impl<'t> Raw<'t> {
     /// The rows are at `suffix` below the descriptor's key.
-    pub(super) fn open(source: Source<'t>, name: &str, types: &str, suffix: &str) -> Result<Self> {
+    pub(super) fn new(
+        source: Source<'t>,
+        name: &str,
+        (types, layout): (String, String),
+        suffix: &str,
+    ) -> Self {
         let keyspace = match &source {
             Source::Db(db) => db.keyspace_parts().id,
             Source::Txn(txn) => txn.db().keyspace_parts().id,
             Source::Snapshot(_) => 0,
         };
-        let handle = Handle::new(keyspace, name, types);
-        let raw = Self {
+        let handle = Handle::new(keyspace, name, types, layout);
+        Self {
             source,
-            rows: prefix([&handle.key, suffix.as_bytes()].concat()),
+            rows: prefix([&handle.key, suffix.as_bytes()].concat()).with_maps(),
             handle,
             checked: NEVER.into(),
-        };
-        raw.exists().map(|_| raw)
+        }
+    }
+
+    /// Fails if the stored map contradicts the declaration.
+    pub(super) fn open(self) -> Result<Self> {
+        self.exists().map(|_| self)
     }
 
     /// The same map in another source.
@@ -169,7 +179,7 @@ impl<'t> Raw<'t> {
         Scratch(buffer)
     }
 
-    /// Whether the map exists. It fails if the map has other types.
+    /// Whether the map exists. It fails if the map has other types, or rows without a descriptor.
     #[inline]
     pub(super) fn exists(&self) -> Result<bool> {
         Ok(self.checked.load(Relaxed) >= self.source.epoch() || self.check()?)
@@ -183,7 +193,25 @@ impl<'t> Raw<'t> {
             source => (source.epoch(), self.handle.is_stored_as(read()?.as_ref())?),
         };
         (self.checked).store(if exists { epoch } else { NEVER }, Relaxed);
+        if !exists {
+            self.check_has_no_rows()?;
+        }
         Ok(exists)
+    }
+
+    /// Follows a read that found no descriptor. Another thread may have created the map since.
+    fn check_has_no_rows(&self) -> Result<()> {
+        let (key, rows) = (&self.handle.key, rows_of(&self.handle.key));
+        let source = match &self.source {
+            Source::Db(db) => Source::Snapshot(db.snapshot_of(&rows)?),
+            source => source.clone(),
+        };
+        let mut rows = source.walk(rows)?;
+        rows.skip_values();
+        match rows.step(false).transpose()?.is_some() && source.entry(key)?.is_none() {
+            true => Err(self.handle.lacks_descriptor()),
+            false => Ok(()),
+        }
     }
 
     /// Reads rows that have the declared types. `None` if the map does not exist.
@@ -213,7 +241,7 @@ impl<'t> Raw<'t> {
     #[inline]
     pub(super) fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
         let value = self.read(|source| match source {
-            Source::Db(db) => db.get(key),
+            Source::Db(db) => db.stored_value(key),
             source => Ok(source.entry(key)?.map(|entry| entry.value)),
         });
         value.map(Option::flatten)
@@ -241,7 +269,7 @@ impl<'t> Raw<'t> {
         let start = self.rows.from.len();
         let mut walker = self.walk(&keys)?;
         if let Walker::Plain(_, snapshot) = &walker {
-            return snapshot.scan(keys, |key, value| see(&key[start..], value));
+            return snapshot.scan(keys.with_maps(), |key, value| see(&key[start..], value));
         }
         while let Some(entry) = walker.step(false).transpose()?
             && see(&entry.key[start..], &entry.value).is_continue()
@@ -272,7 +300,7 @@ impl<'t> Raw<'t> {
     #[inline]
     fn prepare(&self, txn: &Txn, key: &[u8], put: Put<&[u8]>) -> Result<bool> {
         Write::of(key, put).check()?;
-        if self.exists()? {
+        if self.exists()? && !(put.is_some() && self.handle.can_complete(txn.db())) {
             return Ok(true);
         }
         put.map_or(Ok(false), |_| txn.create_map(&self.handle).map(|()| true))

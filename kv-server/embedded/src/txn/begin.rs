@@ -8,7 +8,6 @@ use std::time::Duration;
 use super::Txn;
 use super::exclusive::{Exclusive, Scope, locked, now};
 use crate::room::{PAUSE, PAUSES_MAX, sleep};
-use crate::snapshot::Snapshot;
 use crate::turns::Turns;
 use crate::{Db, Error, ErrorKind, Result};
 
@@ -288,9 +287,7 @@ impl Db {
             self.read_barrier(keyspace.group).await?;
         }
         keyspace.check_sound()?;
-        let view = self.store().snapshot(None)?;
-        let snapshot = Snapshot::new(Arc::clone(self.shared()), view);
-        Ok(Txn::new(self, snapshot, None, false))
+        Ok(Txn::new(self, self.local_snapshot()?, None, false))
     }
 }
 

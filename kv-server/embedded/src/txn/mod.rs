@@ -24,6 +24,7 @@ use crate::handle::{Handle, MAGIC, descriptor_key, rows_of};
 use crate::keys::{KeyRange, Keys};
 use crate::lease::{Lease, until};
 use crate::options::BATCH_BYTES_MAX;
+use crate::plain::{is_reserved, map_around};
 use crate::proposal::{Proposal, Totals, Write};
 use crate::snapshot::Snapshot;
 use crate::{Db, Error, ErrorKind, Result};
@@ -77,16 +78,33 @@ impl Txn {
     /// # Errors
     /// As for [`Db::get`].
     pub fn entry(&self, key: impl AsRef<[u8]>) -> Result<Option<Entry>> {
-        Ok(self.state()?.get(key.as_ref())?.map(Entry::from))
+        match self.is_of_map(key.as_ref())? {
+            true => Ok(None),
+            false => self.stored_entry(key.as_ref()),
+        }
+    }
+
+    /// The same for any key, also of a map.
+    pub(crate) fn stored_entry(&self, key: &[u8]) -> Result<Option<Entry>> {
+        Ok(self.state()?.get(key)?.map(Entry::from))
+    }
+
+    /// Whether calls on plain keys must skip this one.
+    #[inline]
+    fn is_of_map(&self, key: &[u8]) -> Result<bool> {
+        let get = |key: &[u8]| Ok::<_, Error>(self.state()?.get(key)?);
+        Ok(self.db.guards(key) && map_around(key, get)?.is_some())
     }
 
     /// The keys of a range in their order, or backwards. The iterator does not see later writes. The transaction depends on the range as
     /// far as it is read.
     pub fn range(&self, keys: impl KeyRange) -> TxnEntries {
+        let keys = keys.keys().with_maps_if(self.db.is_raw());
         let (state, settled) = self.settled();
         TxnEntries {
             refused: settled.err(),
-            cursor: Some(Cursor::new(&self.state, &state, keys.keys().into_span())),
+            skips_maps: keys.skips_maps(),
+            cursor: Some(Cursor::new(&self.state, &state, keys.into_span())),
             snapshot: self.snapshot.clone(),
         }
     }
@@ -96,7 +114,9 @@ impl Txn {
     /// # Errors
     /// As for [`Db::get`].
     pub fn count(&self, keys: impl KeyRange) -> Result<u64> {
-        Ok(self.state()?.count(keys.keys().into_span(), false)?)
+        drop(self.state()?);
+        let count = |keys: Keys| Ok(self.state()?.count(keys.into_span(), false)?);
+        (keys.keys().with_maps_if(self.db.is_raw())).count(&count, |keys| self.range(keys))
     }
 
     /// Writes a key. If that fails, the next read or the commit returns the error.
@@ -141,7 +161,7 @@ impl Txn {
         self.set(key.as_ref(), None)
     }
 
-    /// Deletes all keys of a range, also those that the transaction has written so far.
+    /// Deletes all keys of a range, also those that the transaction has written so far. It deletes no map.
     ///
     /// ```
     /// let db = flotilla::Db::in_memory()?;
@@ -154,11 +174,20 @@ impl Txn {
     /// # Ok::<(), flotilla::Error>(())
     /// ```
     pub fn delete_range(&mut self, keys: impl KeyRange) -> &mut Self {
-        drop(self.delete_keys(keys.keys()));
+        let keys = keys.keys().with_maps_if(self.db.is_raw());
+        let deleted = if keys.skips_maps() {
+            let (mut outside, inside) = keys.split_at_maps();
+            (outside.try_for_each(|part| self.delete_keys(part)))
+                .and_then(|()| self.delete_each(inside))
+        } else {
+            self.delete_keys(keys)
+        };
+        drop(deleted.map_err(|error| self.fail(error)));
         self
     }
 
-    /// Deletes a map or a [`BlobMap`](crate::BlobMap) with all its rows, whatever its types are. Returns whether it existed.
+    /// Deletes a map or a [`BlobMap`](crate::BlobMap) with all its rows, whatever its types are, or if it has lost them. Returns
+    /// whether it existed.
     ///
     /// ```
     /// let db = flotilla::Db::in_memory()?;
@@ -172,10 +201,15 @@ impl Txn {
     #[doc(alias = "delete_table", alias = "drop_tree")]
     pub fn drop_map(&mut self, name: &str) -> Result<bool> {
         let key = descriptor_key(name);
-        if !(self.get(&key)?).is_some_and(|descriptor| descriptor.starts_with(MAGIC.as_bytes())) {
+        let rows = rows_of(key.as_bytes());
+        let exists = match self.stored_entry(key.as_bytes())? {
+            Some(descriptor) => descriptor.value.starts_with(MAGIC.as_bytes()),
+            None => self.range(rows.clone()).next().transpose()?.is_some(),
+        };
+        if !exists {
             return Ok(false);
         }
-        self.delete_keys(rows_of(key.as_bytes()))?;
+        self.delete_keys(rows)?;
         self.write(key.as_bytes(), None).map(|()| true)
     }
 
@@ -417,7 +451,12 @@ impl Txn {
     }
 
     fn set(&mut self, key: &[u8], put: Put<&[u8]>) -> &mut Self {
-        if let Err(error) = self.write(key, put) {
+        let write = || match put {
+            Some(_) => self.db.check_put(key).and_then(|()| self.write(key, put)),
+            None if self.is_of_map(key)? => Ok(()),
+            None => self.write(key, None),
+        };
+        if let Err(error) = write() {
             self.fail(error);
         }
         self
@@ -456,6 +495,7 @@ impl Txn {
         }
     }
 
+    /// Deletes the stored keys of a range, also those of maps.
     pub(crate) fn delete_keys(&self, keys: Keys) -> Result<()> {
         let mut state = self.checked_state()?;
         if !self.may_spill || state.deleted_ranges() < DELETED_RANGES_MAX {
@@ -463,6 +503,10 @@ impl Txn {
             return Ok(());
         }
         drop(state);
+        self.delete_each(keys.with_maps())
+    }
+
+    fn delete_each(&self, keys: Keys) -> Result<()> {
         let mut entries = self.range(keys);
         entries.skip_values();
         (entries.try_for_each(|entry| self.write(&entry?.key, None)))
@@ -484,16 +528,22 @@ impl Txn {
         Ok(row)
     }
 
-    /// Writes a map's descriptor, unless it exists.
+    /// Writes a map's descriptor, unless it exists and is complete.
     pub(crate) fn create_map(&self, map: &Handle) -> Result<()> {
-        if map.is_stored_as(self.entry(&map.key)?.as_ref())? {
-            return Ok(());
+        if map.is_stored_as(self.stored_entry(&map.key)?.as_ref())? {
+            if !map.can_complete(&self.db) {
+                return Ok(());
+            }
+        } else if self.range(rows_of(&map.key)).next().transpose()?.is_some() {
+            return Err(map.lacks_descriptor());
         }
-        if self.range(rows_of(&map.key)).next().transpose()?.is_some() {
-            return Err(map.is_occupied());
-        }
+        self.write_descriptor(map)
+    }
+
+    pub(crate) fn write_descriptor(&self, map: &Handle) -> Result<()> {
         Write::new(&map.key, Some((&[], 0))).check()?;
-        self.write(&map.key, Some((map.descriptor.as_bytes(), Life::Unlimited)))
+        let descriptor = map.take_descriptor(&self.db);
+        self.write(&map.key, Some((descriptor.as_bytes(), Life::Unlimited)))
     }
 }
 
@@ -502,6 +552,7 @@ pub struct TxnEntries {
     refused: Option<Error>,
     /// `None` after an error.
     cursor: Option<Cursor>,
+    skips_maps: bool,
     /// The last to go.
     snapshot: Snapshot,
 }
@@ -525,16 +576,23 @@ impl TxnEntries {
 
     fn step(&mut self, is_back: bool) -> Option<Result<Entry>> {
         let cursor = self.cursor.as_mut()?;
-        let next = match self
-            .refused
-            .take()
-            .map_or_else(|| self.snapshot.check(), Err)
-        {
-            Ok(()) => cursor.step(is_back)?.map(Entry::from).map_err(Error::from),
-            Err(error) => Err(error),
+        let mut next = || {
+            (self.refused.take()).map_or_else(|| self.snapshot.check(), Err)?;
+            while let Some(kv) = cursor.step(is_back).transpose()? {
+                if self.skips_maps
+                    && is_reserved(&kv.key)
+                    && let Some(map) = map_around(&kv.key, |key| cursor.view().get(key))?
+                {
+                    cursor.pass(&map.into_span(), is_back);
+                } else {
+                    return Ok(Some(kv.into()));
+                }
+            }
+            Ok(None)
         };
+        let next: Result<Option<Entry>> = next();
         self.cursor.take_if(|_| next.is_err());
-        Some(next)
+        next.transpose()
     }
 }
 

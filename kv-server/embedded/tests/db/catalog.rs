@@ -18,6 +18,8 @@ fn dropped_keyspaces_stay_dropped_after_a_restart() {
     let mut batch = Batch::new();
     batch.put_leased("a", "1", &staging.lease(Duration::from_secs(600)).unwrap());
     let revision = staging.write(batch).unwrap();
+    let map = staging.map(<flotilla::Map<'_>>::new("map")).unwrap();
+    map.put("a", "1").unwrap();
     db.keyspace("empty").unwrap();
     db.ranged("bank", Spread::Hashed(1)).unwrap();
     let all = ["bank Ranged", "default Etcd", "empty Etcd", "staging Etcd"];
@@ -37,7 +39,7 @@ fn dropped_keyspaces_stay_dropped_after_a_restart() {
     let db = Db::open(dir.path()).unwrap();
     assert_eq!(listed(&db), ["default Etcd"]);
     let staging = db.keyspace("staging").unwrap();
-    assert_eq!(staging.count(..).unwrap(), 0);
+    assert_eq!(staging.raw().count(..).unwrap(), 0);
     let error = staging.at(revision).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Compacted);
     staging.put("b", "2").unwrap();

@@ -1,8 +1,9 @@
 //! Keys with a deadline, and leases across restarts.
 
+use std::ops::ControlFlow;
 use std::time::{Duration, Instant, SystemTime};
 
-use flotilla::{Batch, Change, Db};
+use flotilla::{Batch, Change, Db, Map};
 
 use super::all;
 
@@ -90,16 +91,117 @@ fn lease_counts_short_runs_and_can_be_found_again() {
 
 #[test]
 fn one_turn_between_two_updates_expires_all_keys_that_are_due() {
-    let db = Db::temporary().unwrap();
-    db.update(|txn| {
-        (0..7_000_u32)
-            .for_each(|key| _ = txn.put_until(key.to_be_bytes(), "", SystemTime::UNIX_EPOCH));
-        Ok(())
-    })
-    .unwrap();
+    let (db, mut batch) = (Db::temporary().unwrap(), Batch::new());
+    (0..7_000_u32)
+        .for_each(|key| _ = batch.put_until(key.to_be_bytes(), "", SystemTime::UNIX_EPOCH));
+    db.write(batch).unwrap();
     super::until("the keys expire", || {
-        let left = db.update(|txn| txn.count(..)).unwrap();
+        let stored = |_: &mut _| db.at(db.snapshot()?.revision())?.count(..);
+        let left = db.update(stored).unwrap();
         assert!([0, 7_000].contains(&left), "{left} keys are left");
         left == 0
     });
+}
+
+const ROWS: Map<'_, String, u8> = Map::new("rows");
+
+/// Only the keys and rows `b` and `d` may be visible.
+fn check_reads(db: &Db) {
+    let (snapshot, txn) = (db.snapshot().unwrap(), db.begin().unwrap());
+    macro_rules! check {
+        ($($source:expr),*) => {$(
+            let rows = $source.map(ROWS).unwrap();
+            for (key, is_visible) in [("a", false), ("b", true), ("c", false), ("e", false)] {
+                assert_eq!($source.get(key).unwrap().is_some(), is_visible);
+                assert_eq!($source.entry(key).unwrap().is_some(), is_visible);
+                assert_eq!(rows.contains(key).unwrap(), is_visible);
+                assert_eq!(rows.entry(key).unwrap().is_some(), is_visible);
+            }
+            assert_eq!(Vec::from_iter($source.range(..).map(|it| it.unwrap().key)), ["b", "d"]);
+            assert_eq!(Vec::from_iter(rows.iter().keys().rev().map(Result::unwrap)), ["d", "b"]);
+            assert_eq!($source.count(..).unwrap(), 2);
+            assert_eq!($source.count("c".."e").unwrap(), 1);
+            assert_eq!(rows.len().unwrap(), 2);
+            let mut scanned = Vec::new();
+            let see = |key: &[u8], _: &[u8]| {
+                scanned.extend_from_slice(key);
+                ControlFlow::Continue(())
+            };
+            rows.scan_bytes(.., see).unwrap();
+            assert_eq!(scanned, b"bd");
+        )*};
+    }
+    check!(db, snapshot, txn);
+}
+
+#[test]
+fn no_read_returns_an_overdue_key_that_is_still_stored() {
+    let dir = tempfile::tempdir().unwrap();
+    let (db, mut backup) = (Db::open(dir.path().join("data")).unwrap(), Vec::new());
+    let mut txn = db.begin_exclusive().unwrap();
+    let end = SystemTime::now() + Duration::from_millis(50);
+    for (key, end) in ["a", "b", "c", "d", "e"]
+        .into_iter()
+        .zip([end, end + HOUR].repeat(3))
+    {
+        let rows = txn.put_until(key, "", end).map(ROWS).unwrap();
+        rows.put_until(key, 0, end).unwrap();
+    }
+    // The leader's deletion waits for the lock. If it is faster than this thread, the keys are written again.
+    txn.commit().unwrap();
+    let stored = || db.at(db.snapshot()?.revision())?.get("a");
+    let lock = loop {
+        let lock = db.begin_exclusive().unwrap();
+        if stored().unwrap().is_some() {
+            break lock;
+        }
+        drop(lock);
+        db.put_until("a", "", end).unwrap();
+    };
+    super::until("the deadline passes", || {
+        SystemTime::now() > end + Duration::from_millis(1)
+    });
+    check_reads(&db);
+    db.backup(&mut backup).unwrap();
+    drop(lock);
+    Db::restore(&backup[..], dir.path().join("copy")).unwrap();
+    let copy = Db::options().read_only(true).open(dir.path().join("copy"));
+    check_reads(&copy.unwrap());
+}
+
+#[test]
+fn writes_treat_an_overdue_key_as_absent() {
+    let db = super::with_history().open_in_memory().unwrap();
+    let rows = db.map(ROWS).unwrap();
+    let calls: [&dyn Fn() -> flotilla::Result<bool>; 8] = [
+        &|| db.compare_and_swap("a", None, Some(b"new")),
+        &|| Ok(!db.compare_and_swap("a", Some(b"old"), None)?),
+        &|| Ok(!db.delete("a")?),
+        &|| Ok(db.delete_range(..)? == 0),
+        &|| Ok(rows.pop_first()?.is_none()),
+        &|| Ok(rows.replace("a", 1)?.is_none()),
+        &|| {
+            db.transact(|txn| {
+                let is_empty = txn.get("a")?.is_none() && txn.count(..)? == 0;
+                let own = txn.put_until("b", "", SystemTime::UNIX_EPOCH);
+                Ok(is_empty && own.get("b")?.is_none() && own.count(..)? == 0)
+            })
+        },
+        // Only the leader's deletion may make this one conflict.
+        &|| {
+            let mut txn = db.begin()?;
+            let is_empty = txn.get("a")?.is_none() && txn.map(ROWS)?.is_empty()?;
+            txn.delete("c");
+            let is_committed = txn.commit().is_ok();
+            let stored = db.raw().at(db.snapshot()?.revision())?.count(..)?;
+            Ok(is_empty && (is_committed || stored < 3))
+        },
+    ];
+    for (number, call) in calls.iter().enumerate().cycle().take(40) {
+        // The leader deletes keys four times a second, so this one is nearly always still stored.
+        let end = SystemTime::now() - Duration::from_millis(1);
+        rows.put_until("a", 0, end).unwrap();
+        db.put_until("a", "old", end).unwrap();
+        assert!(call().unwrap(), "call {number}");
+    }
 }

@@ -21,11 +21,14 @@ mod expiry;
 mod history;
 #[cfg(target_os = "linux")]
 mod large;
+#[cfg(feature = "postcard")]
+mod layouts;
 mod limits;
 mod loading;
 #[cfg(feature = "json")]
 mod maps;
 mod opening;
+mod plain;
 mod read_only;
 mod runtimes;
 mod size;

@@ -8,14 +8,11 @@ use flotilla::{Batch, BlobMap, Codec, Db, ErrorKind, Map, Ordered, Result};
 use flotilla_effort::pick;
 use raft_log::vfs::sim::Rng;
 
+use super::kind;
 use super::values::Random;
 
 const BOATS: Map<'_, u64, String> = Map::new("boats");
 const FILES: BlobMap<'_, String> = BlobMap::new("files");
-
-fn kind<T: Debug>(result: Result<T>) -> ErrorKind {
-    result.unwrap_err().kind()
-}
 
 fn check_keys<K: Ordered<Item = K> + Random + Ord + Debug>(db: &Db) {
     let mut rng = Rng::new(1);
@@ -83,7 +80,7 @@ fn stored_keys_and_descriptors_keep_their_format() {
         .unwrap()
         .put_from("f", &b"ahoy"[..])
         .unwrap();
-    let all = db.range(..).map(Result::unwrap);
+    let all = db.raw().range(..).map(Result::unwrap);
     let all = all.map(|row| format!("{} {}", row.key.escape_ascii(), row.value.escape_ascii()));
     let wanted = [
         r".m/a%2Fb%25 flotilla-map key=(string,i16,option<bool>) value=f32 schema=v 1",
@@ -110,7 +107,7 @@ fn maps_with_similar_names_share_no_rows() {
         assert_eq!(rows.unwrap(), [("".into(), name.into())]);
         assert!(db.drop_map(name).unwrap());
     }
-    assert_eq!(db.count(..).unwrap(), 0);
+    assert_eq!(db.raw().count(..).unwrap(), 0);
 }
 
 #[test]
@@ -134,15 +131,81 @@ fn other_types_and_plain_keys_in_its_place_are_refused() {
     );
 
     for (name, key) in [("x", ".m/x"), ("y", ".m/y/1")] {
-        db.put(key, "mine").unwrap();
+        db.raw().put(key, "mine").unwrap();
         let put = db
             .map(<Map<'_>>::new(name))
             .and_then(|map| map.put("1", ""));
         assert_eq!(kind(put), ErrorKind::Invalid);
-        assert!(!db.drop_map(name).unwrap());
         assert_eq!(db.get(key).unwrap().unwrap(), "mine");
     }
+    assert!(!db.drop_map("x").unwrap());
+    assert_eq!(kind(db.adopt_map(<Map<'_>>::new("x"))), ErrorKind::Invalid);
     assert_eq!(db.maps().unwrap().len(), 1);
+}
+
+#[test]
+fn rows_without_a_descriptor_never_read_as_empty_and_both_remedies_work() {
+    let db = Db::in_memory().unwrap();
+    let (boats, files) = (db.map(BOATS).unwrap(), db.blobs(FILES).unwrap());
+    boats.put(1, "Anna").unwrap();
+    files.put_from("a", &b"ahoy"[..]).unwrap();
+    for key in [".m/boats", ".m/files"] {
+        assert!(db.raw().delete(key).unwrap());
+    }
+    for result in [
+        db.map(BOATS).map(drop),
+        db.snapshot().unwrap().map(BOATS).map(drop),
+        db.begin().unwrap().map(BOATS).map(drop),
+        db.blobs(FILES).map(drop),
+        boats.get(1).map(drop),
+        boats.len().map(drop),
+        boats.first().map(drop),
+        boats.pop_first().map(drop),
+        files.reader("a").map(drop),
+    ] {
+        let error = result.unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::Invalid);
+        assert!(error.to_string().contains("adopt_map"), "{error}");
+    }
+    let other_types = Map::<u64, u64>::new("boats");
+    assert_eq!(kind(db.adopt_map(other_types)), ErrorKind::Invalid);
+    db.adopt_map(BOATS).unwrap();
+    db.adopt_blobs(FILES).unwrap();
+    boats.put(2, "Berta").unwrap();
+    assert_eq!(boats.len().unwrap(), 2);
+    assert_eq!(files.reader("a").unwrap().unwrap().size(), 4);
+
+    db.raw().delete(".m/boats").unwrap();
+    assert!(db.drop_map("boats").unwrap());
+    assert!(db.map(other_types).unwrap().is_empty().unwrap());
+}
+
+#[test]
+fn map_whose_descriptor_a_salvage_has_lost_returns_its_intact_rows() {
+    const ROWS: Map<'_, u64, Vec<u8>> = Map::new("rows");
+    let dir = tempfile::tempdir().unwrap();
+    let [data, copy] = ["data", "copy"].map(|name| dir.path().join(name));
+    let db = Db::open(&data).unwrap();
+    db.update(|txn| (0..3_000).try_for_each(|n| txn.map(ROWS)?.put(n, [1; 100])))
+        .unwrap();
+    db.shrink().unwrap();
+    db.close().unwrap();
+    for (path, mut bytes) in super::files(&data) {
+        let at = bytes.windows(13).position(|text| text == b"flotilla-map ");
+        if let Some(at) = at.filter(|_| path.extension().is_some_and(|it| it == "tab")) {
+            bytes[at / 4_096 * 4_096..][..64 << 10].fill(0);
+            std::fs::write(path, bytes).unwrap();
+        }
+    }
+    let lost = Db::salvage(&data, &copy).unwrap();
+    assert!(lost.iter().any(|it| it.what.contains("types")), "{lost:?}");
+    let db = Db::open(&copy).unwrap();
+    let rows = db.map(ROWS).unwrap();
+    let read = rows.iter().map(Result::unwrap).count() as u64;
+    assert!(read > 1_000 && read == db.count(ROWS).unwrap(), "{read}");
+    rows.put(1, "").unwrap();
+    assert_eq!(db.maps().unwrap()[0].types, "key=u64 value=bytes");
+    db.backup(Vec::new()).unwrap();
 }
 
 #[test]
@@ -168,7 +231,7 @@ fn reads_create_no_map_and_writes_revive_no_dropped_one() {
     assert_eq!(kind(db.write(batch.clone())), ErrorKind::Missing);
     assert_eq!(kind(boats.put(3, "")), ErrorKind::Missing);
     assert_eq!(kind(boats.replace(3, "")), ErrorKind::Missing);
-    assert_eq!(db.count(..).unwrap(), 0);
+    assert_eq!(db.raw().count(..).unwrap(), 0);
 
     db.map(Map::<u64, u8>::new("boats"))
         .unwrap()
@@ -202,7 +265,7 @@ fn row_that_cannot_be_decoded_is_reported_and_not_lost() {
     let db = Db::in_memory().unwrap();
     let words = db.map(Map::<String, String>::new("words")).unwrap();
     words.put("b", "fine").unwrap();
-    db.put(".m/words/a", [0xff]).unwrap();
+    db.raw().put(".m/words/a", [0xff]).unwrap();
     let rows: Vec<_> = words.iter().map(|row| row.is_ok()).collect();
     assert_eq!(rows, [false, true]);
     db.update(|txn| {
@@ -213,7 +276,7 @@ fn row_that_cannot_be_decoded_is_reported_and_not_lost() {
         Ok(())
     })
     .unwrap();
-    assert_eq!(db.get(".m/words/a").unwrap().unwrap(), [0xff][..]);
+    assert_eq!(db.raw().get(".m/words/a").unwrap().unwrap(), [0xff][..]);
 }
 
 #[cfg(feature = "postcard")]
@@ -271,7 +334,7 @@ fn blob_of_any_length_replaces_the_former_one_and_leaves_no_chunk() {
         // A reader may return few bytes at a time.
         let (head, tail) = bytes.split_at(len / 3);
         assert_eq!(files.put_from("a", head.chain(tail)).unwrap(), len as u64);
-        assert_eq!(db.count(..).unwrap(), 4 + len.div_ceil(CHUNK) as u64);
+        assert_eq!(db.raw().count(..).unwrap(), 4 + len.div_ceil(CHUNK) as u64);
         let mut reader = files.reader("a").unwrap().unwrap();
         reader.seek(SeekFrom::End(-(head.len() as i64))).unwrap();
         reader.read_to_end(&mut found).unwrap();
@@ -284,9 +347,9 @@ fn blob_of_any_length_replaces_the_former_one_and_leaves_no_chunk() {
         }
     }
     assert!(files.delete("a").unwrap());
-    assert_eq!(db.count(..).unwrap(), 3);
+    assert_eq!(db.raw().count(..).unwrap(), 3);
     files.clear().unwrap();
-    assert_eq!(db.count(..).unwrap(), 1);
+    assert_eq!(db.raw().count(..).unwrap(), 1);
 }
 
 #[test]
@@ -332,7 +395,7 @@ fn failed_stream_keeps_the_former_blob_and_the_transaction() {
     );
     reader.read_to_end(&mut found).unwrap();
     assert!(found == pattern(5 << 20));
-    assert_eq!(db.count(..).unwrap(), 22);
+    assert_eq!(db.raw().count(..).unwrap(), 22);
 }
 
 #[test]
@@ -362,7 +425,7 @@ fn databases_in_memory_are_separate_and_have_backups_and_keyspaces() {
 
 #[test]
 fn handle_never_reads_rows_of_other_types_however_its_map_is_replaced() {
-    let db = Db::in_memory().unwrap();
+    let db = Db::in_memory().unwrap().raw();
     let old = db.map(Map::<u8, u64>::new("numbers")).unwrap();
     std::thread::scope(|scope| {
         let writer = scope.spawn(|| {

@@ -10,7 +10,8 @@ fn keys<K, V>(rows: impl Iterator<Item = Result<(K, V)>>) -> Vec<K> {
 
 #[test]
 fn range_has_only_rows_of_its_table_in_key_order() {
-    let db = Db::temporary().unwrap();
+    // Earlier releases accepted tables inside others.
+    let db = Db::temporary().unwrap().raw();
     let jobs = db.table::<i64, bool>("jobs");
     db.transact(|txn| {
         for name in ["job", "jobs/failed", "jobs/0", "jobs0"] {
@@ -38,6 +39,24 @@ fn range_has_only_rows_of_its_table_in_key_order() {
     db.put("jobs/stray", "true").unwrap();
     let error = jobs.range(..).next_back().unwrap().unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Invalid);
+}
+
+#[test]
+fn table_inside_another_one_is_refused_unless_it_has_rows() {
+    let db = Db::in_memory().unwrap();
+    let failed = db.table::<u64, u8>("jobs/failed");
+    assert_eq!(super::kind(failed.put(&1, &1)), ErrorKind::Invalid);
+    let put = || db.transact(|txn| txn.table(&failed).put(&2, &2));
+    assert_eq!(super::kind(put()), ErrorKind::Invalid);
+    assert_eq!(
+        super::kind(db.table(".m").put(&1_u64, &1)),
+        ErrorKind::Invalid
+    );
+    assert_eq!(db.count(..).unwrap(), 0);
+    db.put(failed.key(&1), "1").unwrap();
+    put().unwrap();
+    failed.put(&3, &3).unwrap();
+    assert_eq!(keys(failed.iter()), [1, 2, 3]);
 }
 
 #[test]

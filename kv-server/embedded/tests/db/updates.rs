@@ -97,7 +97,7 @@ fn lock_of_a_member_that_has_stopped_is_discarded() {
         members[stopped].0.clone().close().unwrap();
         assert!(txn.commit().is_err());
         until("the others write", || members[1].0.put("after", "").is_ok());
-        assert_eq!(members[1].0.count(..).unwrap(), 2);
+        assert_eq!(members[1].0.raw().count(..).unwrap(), 2);
     }
 }
 
@@ -236,7 +236,7 @@ fn failed_large_transaction_changes_nothing_and_frees_its_space() {
     for _ in 0..8 {
         assert!(std::panic::catch_unwind(std::panic::AssertUnwindSafe(panics)).is_err());
     }
-    assert_eq!((bytes(&db), db.count(..).unwrap()), (vec![1, 1], 3));
+    assert_eq!((bytes(&db), db.raw().count(..).unwrap()), (vec![1, 1], 3));
     db.update(|txn| fill(txn, 70, 4)).unwrap();
     db.map(ROWS).unwrap().clear().unwrap();
     until("the space is free", || {
@@ -406,5 +406,5 @@ fn deleted_ranges_with_long_keys_have_no_limit() {
         Ok(())
     })
     .unwrap();
-    assert_eq!(db.count(..).unwrap(), 0);
+    assert_eq!(db.raw().count(..).unwrap(), 0);
 }

@@ -261,7 +261,7 @@ fn binary_key_after_a_string_is_listed_or_reported_and_never_skipped() {
     check_binary_keys::<((u64, String), (Id, i64))>(&db);
 
     // Such keys in a table within another one still do not disturb the outer one.
-    let inner = db.table::<(String, Id), ()>("jobs/files");
+    let inner = db.raw().table::<(String, Id), ()>("jobs/files");
     inner
         .put(&("a long name of a tenant".to_owned(), Id([0xff; 4])), &())
         .unwrap();

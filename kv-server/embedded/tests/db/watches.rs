@@ -143,6 +143,33 @@ fn deletion_of_20_000_keys_arrives_whole_and_in_order() {
     }
 }
 
+/// Long keys make a few thousand deletions exceed one part.
+#[test]
+fn watch_that_resumes_after_any_part_of_a_large_write_misses_nothing() {
+    const KEYS: usize = 2_500;
+    let db = super::with_history().open_in_memory().unwrap();
+    db.load((0..KEYS).map(|n| (format!("{n:08000}"), "")))
+        .unwrap();
+    let watch = db.watch(..).unwrap();
+    db.delete_range(..).unwrap();
+    let last = db.put("last", "").unwrap();
+    let until_last = |items: &mut dyn Iterator<Item = flotilla::Result<flotilla::Changes>>| {
+        let items = items.map(Result::unwrap);
+        let items = items.take_while(|item| item.revision < last);
+        Vec::from_iter(items.map(|item| (item.revision, item.changes.len())))
+    };
+    let parts = until_last(&mut { watch });
+    assert!(parts.len() > 2, "{parts:?}");
+    assert_eq!(parts, until_last(&mut db.history(.., last - 1)));
+    let mut left = KEYS;
+    for (handled, changes) in parts {
+        left -= changes;
+        let resumed = until_last(&mut db.watch_from(.., handled + 1).unwrap());
+        let resumed: usize = resumed.iter().map(|part| part.1).sum();
+        assert_eq!(resumed, if left > 0 { KEYS } else { 0 });
+    }
+}
+
 #[test]
 fn puts_of_a_batch_or_transaction_arrive_before_its_deletions() {
     let db = Db::in_memory().unwrap();

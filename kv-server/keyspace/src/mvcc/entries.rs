@@ -1,5 +1,7 @@
 //! Reads without requests, for programs that hold a store in their own process: the newest version of a key, and a snapshot of
 //! all keys as of one revision.
+//!
+//! The leader deletes a key some time after its deadline. Until then the key is *overdue*, and a snapshot that has a time hides it.
 
 use std::fmt;
 use std::ops::ControlFlow;
@@ -9,13 +11,15 @@ use bytes::Bytes;
 
 use super::copies::Copies;
 use super::long_values::LongValues;
-use super::read::{Fail, View, check_revision, live_bounds, with_value};
+use super::read::{Fail, View, behind, check_revision, live_bounds, with_value};
 use super::walk::{Owned, Walk};
 use crate::Error;
 use crate::state::codec::{PREFIX, version_value};
 use crate::state::live::{self, Live};
 use crate::state::opened::Opened;
 use crate::state::store::Store;
+use crate::state::tables::deadlines::{self, deadline_of_id};
+use crate::state::txn_entry::Span;
 use flotilla_engine::EngineError;
 use flotilla_proto::etcdserverpb::RangeRequest;
 use flotilla_proto::mvccpb::KeyValue;
@@ -101,8 +105,43 @@ impl Store {
         Ok(StoreSnapshot {
             opened: Arc::new(opened),
             revision,
+            now_ms: None,
+            may_hide: false,
         })
     }
+
+    /// The newest keys, without those that are overdue at this time in milliseconds since 1970.
+    #[doc(hidden)]
+    pub fn snapshot_at_time(&self, now_ms: u64) -> Result<StoreSnapshot, Error> {
+        let mut snapshot = self.snapshot(None)?;
+        let Opened {
+            snapshot: read,
+            keys,
+            ..
+        } = &*snapshot.opened;
+        // If this row is damaged, each key still has its own deadline.
+        snapshot.may_hide = self.has_had_deadlines()
+            && deadlines::read_first(read, *keys).map_or(true, |first| {
+                first.is_some_and(|(id, _)| is_due(id, now_ms))
+            });
+        snapshot.now_ms = Some(now_ms);
+        Ok(snapshot)
+    }
+
+    /// As [`Store::get`], unless the key is overdue at this time.
+    #[doc(hidden)]
+    pub fn get_at_time(&self, key: &[u8], now_ms: u64) -> Result<Option<KeyValue>, Error> {
+        match self.get(key)? {
+            // Only a snapshot can tell whether the id is that of a lease.
+            Some(kv) if is_due(kv.lease, now_ms) => self.snapshot_at_time(now_ms)?.get(key),
+            found => Ok(found),
+        }
+    }
+}
+
+/// Whether an id stands for a deadline that has passed, provided that no lease has it.
+fn is_due(id: i64, now_ms: u64) -> bool {
+    deadline_of_id(id).is_some_and(|ms| ms <= now_ms)
 }
 
 /// The keys of a store as of one revision. A clone reads the same.
@@ -110,6 +149,10 @@ impl Store {
 pub struct StoreSnapshot {
     opened: Arc<Opened>,
     revision: i64,
+    /// Its time, in milliseconds since 1970.
+    now_ms: Option<u64>,
+    /// Some key may be overdue.
+    may_hide: bool,
 }
 
 impl fmt::Debug for StoreSnapshot {
@@ -132,6 +175,64 @@ impl StoreSnapshot {
     /// # Errors
     /// An internal error when the engine fails.
     pub fn get(&self, key: &[u8]) -> Result<Option<KeyValue>, Error> {
+        self.unless_overdue(self.get_stored(key)?)
+    }
+
+    /// The same keys with the overdue ones, as the conditions of a commit see them.
+    pub(crate) fn with_overdue(&self) -> Self {
+        Self {
+            now_ms: None,
+            may_hide: false,
+            ..self.clone()
+        }
+    }
+
+    /// Whether this deadline has passed at the snapshot's time.
+    pub(crate) fn is_past(&self, deadline_ms: u64) -> bool {
+        self.now_ms.is_some_and(|now| deadline_ms <= now)
+    }
+
+    /// Whether it hides the keys that have this lease id.
+    fn hides(&self, id: i64) -> Result<bool, Error> {
+        if !self.may_hide || !deadline_of_id(id).is_some_and(|ms| self.is_past(ms)) {
+            return Ok(false);
+        }
+        let lease = self.opened.snapshot.get(&self.opened.keys.lease(id));
+        Ok(lease.map_err(Fail::Engine)?.is_none())
+    }
+
+    pub(crate) fn unless_overdue(
+        &self,
+        found: Option<KeyValue>,
+    ) -> Result<Option<KeyValue>, Error> {
+        match &found {
+            Some(kv) if self.hides(kv.lease)? => Ok(None),
+            _ => Ok(found),
+        }
+    }
+
+    /// Counts the hidden keys of a range in the index of deadlines.
+    fn count_overdue(&self, from: &[u8], to: Option<&[u8]>) -> Result<u64, Error> {
+        let Opened { snapshot, keys, .. } = &*self.opened;
+        let first = self
+            .may_hide
+            .then(|| deadlines::read_first(snapshot, *keys));
+        let Some(first) = first.transpose().map_err(Fail::Engine)?.flatten() else {
+            return Ok(0);
+        };
+        let mut count = 0;
+        for row in deadlines::from(snapshot, *keys, &first) {
+            let (id, key) = row.map_err(Fail::Engine)?;
+            if !deadline_of_id(id).is_some_and(|ms| self.is_past(ms)) {
+                break;
+            }
+            count += u64::from(*from <= *key && to.is_none_or(|to| *key < *to) && self.hides(id)?);
+        }
+        Ok(count)
+    }
+
+    /// As [`Self::get`], also if the key is overdue.
+    pub(crate) fn get_stored(&self, key: &[u8]) -> Result<Option<KeyValue>, Error> {
         let view = self.opened.view();
         let found = match self.revision == self.opened.meta.revision {
             true => view.get(key),
@@ -143,7 +244,7 @@ impl StoreSnapshot {
     /// Whether there is such a key. It does not read a long value.
     #[doc(hidden)]
     pub fn contains(&self, key: &[u8]) -> Result<bool, Error> {
-        if self.old_revision().is_some() {
+        if self.old_revision().is_some() || self.may_hide {
             return Ok(self.get(key)?.is_some());
         }
         let Opened { snapshot, keys, .. } = &*self.opened;
@@ -170,7 +271,7 @@ impl StoreSnapshot {
         let newest = self.opened.meta.revision;
         let found = self.opened.view().range(&request, newest);
         let count = found.map_err(Fail::Engine)?.count;
-        Ok(u64::try_from(count).unwrap_or(0))
+        Ok((u64::try_from(count).unwrap_or(0)).saturating_sub(self.count_overdue(from, to)?))
     }
 
     /// The keys from `from` on, and before `to` if it is given, in order. They can be taken from both ends, and when this snapshot
@@ -195,7 +296,7 @@ impl StoreSnapshot {
         to: Option<&[u8]>,
         mut see: impl FnMut(&[u8], &[u8]) -> ControlFlow<()>,
     ) -> Result<(), Error> {
-        if self.old_revision().is_some() {
+        if self.old_revision().is_some() || self.may_hide {
             for kv in self.range(from, to) {
                 let kv = kv?;
                 if see(&kv.key, &kv.value).is_break() {
@@ -298,14 +399,49 @@ impl Entries {
     #[doc(hidden)]
     #[inline(always)]
     pub fn next_copied(&mut self, is_backward: bool) -> Option<KeyValue> {
-        match (&mut self.ends, is_backward, self.is_over) {
+        let is_slow = self.is_over | self.snapshot.may_hide;
+        match (&mut self.ends, is_backward, is_slow) {
             ([Some(End::Newest(own)), None], false, false)
             | ([None, Some(End::Newest(own))], true, false) => own.next_copied(),
             _ => None,
         }
     }
 
+    /// The snapshot that it reads.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn snapshot(&self) -> &StoreSnapshot {
+        &self.snapshot
+    }
+
+    /// Moves one end past the rest of a span, which contains the key that this end has just returned.
+    #[doc(hidden)]
+    pub fn pass(&mut self, span: &Span, is_backward: bool) {
+        let [front, back] = std::mem::take(&mut self.ends);
+        if is_backward {
+            self.to = Some(span.from.to_vec());
+            (front.iter()).for_each(|front| self.from = behind(front.last()).into());
+        } else {
+            self.is_over |= span.to.is_none();
+            self.from = span.to.as_deref().unwrap_or_default().to_vec();
+            (back.iter()).for_each(|back| self.to = Some(back.last().to_vec()));
+        }
+        self.is_over |= self.to.as_ref().is_some_and(|to| *to <= self.from);
+    }
+
     fn step(&mut self, is_backward: bool) -> Option<Result<KeyValue, Error>> {
+        loop {
+            let next = self.step_stored(is_backward)?;
+            let next = next.and_then(|kv| self.snapshot.unless_overdue(Some(kv)));
+            self.is_over |= next.is_err();
+            if let Some(next) = next.transpose() {
+                return Some(next);
+            }
+        }
+    }
+
+    #[inline]
+    fn step_stored(&mut self, is_backward: bool) -> Option<Result<KeyValue, Error>> {
         if self.is_over {
             return None;
         }

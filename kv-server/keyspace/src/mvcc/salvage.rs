@@ -2,18 +2,20 @@
 
 use std::collections::BTreeSet;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 
-use super::read::Read;
+use super::read::{Read, behind};
 use crate::state::canonical;
 use crate::state::codec::{
-    self, DEADLINE, DRAFT, Keys, LEASE, LEASE_KEY, LIVE, LOCK, Meta, PREFIX, REVISION, VERSION,
+    self, DEADLINE, DRAFT, Keys, LEASE, LEASE_KEY, LIVE, LOCK, Latest, Meta, PREFIX, REVISION,
+    VERSION,
 };
 use crate::state::draft::Lock;
-use crate::state::live::Live;
+use crate::state::live::{self, Live};
 use crate::state::repair::{Loss, Repair};
 use crate::state::tables::deadlines::{self, deadline_of_id, id_of_deadline};
 use crate::state::types::EventKind;
+use crate::txn::{LOST_DESCRIPTOR, descriptor_key_of};
 use flotilla_engine::{Change, EngineError};
 
 pub(crate) fn repair(
@@ -64,6 +66,43 @@ pub(crate) fn repair(
             "the history up to revision {} is compacted",
             meta.revision
         )));
+        replace_lost_descriptors(repair, &snapshot, keys, meta.revision)?;
+    }
+    Ok(())
+}
+
+/// The library cannot open a map whose rows have no descriptor.
+fn replace_lost_descriptors(
+    repair: &mut Repair<'_>,
+    read: &dyn Read,
+    keys: Keys,
+    revision: i64,
+) -> Result<(), EngineError> {
+    let (mut from, end) = (keys.live(b".m/"), keys.live(b".m0"));
+    while let Some((row, _)) = read.scan(&from, &end).next().transpose()? {
+        let key = &row[PREFIX..];
+        let descriptor = descriptor_key_of(key).expect("it is in the range of maps");
+        if descriptor == key {
+            from = behind(&row);
+            continue;
+        }
+        from = keys.live(&[descriptor, b"0"].concat());
+        let row = keys.live(descriptor);
+        if repair.is_in_hole(&row) && read.get(&row)?.is_none() {
+            let value = LOST_DESCRIPTOR.as_bytes();
+            let latest = Latest {
+                created: revision,
+                modified: revision,
+                version: 1,
+                lease: 0,
+                bytes: codec::version_bytes(value),
+            };
+            let record = live::encode(&mut BytesMut::new(), latest, Some((0, value)));
+            repair.set(&row, Change::Put(record))?;
+            let what =
+                "the map's types are lost; it opens with any types, and its next put records them";
+            repair.lost.push(Loss::of_key(descriptor, what));
+        }
     }
     Ok(())
 }

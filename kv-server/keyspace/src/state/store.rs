@@ -87,6 +87,10 @@ pub struct Store {
     write_lock: Arc<WriteLock>,
     /// No key has an earlier deadline; `u64::MAX` if none has any.
     deadline_ms: AtomicU64,
+    /// See [`Self::has_had_deadlines`].
+    has_had_deadlines: AtomicBool,
+    /// The latest time at which a read may have hidden a key that is still stored.
+    hidden_until_ms: AtomicU64,
     /// See [`Self::descriptors_changed`].
     descriptors_changed: AtomicI64,
     pub(super) history_sums: std::sync::Mutex<super::retention::HistorySums>,
@@ -155,6 +159,8 @@ impl Store {
             counters: Counters::default(),
             write_lock: Arc::default(),
             deadline_ms: u64::MAX.into(),
+            has_had_deadlines: AtomicBool::new(false),
+            hidden_until_ms: AtomicU64::new(0),
             descriptors_changed: AtomicI64::new(0),
             history_sums: Default::default(),
             sweeps: Arc::default(),
@@ -239,8 +245,38 @@ impl Store {
         Some(self.deadline_ms.load(Ordering::Acquire)).filter(|ms| *ms != u64::MAX)
     }
 
+    /// Whether a key has had a deadline in this run. It becomes true before readers see that key.
+    #[doc(hidden)]
+    #[inline]
+    #[must_use]
+    pub fn has_had_deadlines(&self) -> bool {
+        self.has_had_deadlines.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn note_deadline(&self) {
+        self.has_had_deadlines.store(true, Ordering::Release);
+    }
+
+    /// The time with which a read compares deadlines. If the clock steps back, it does not reveal a key that a read has hidden.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn read_time(&self, clock_ms: u64) -> u64 {
+        clock_ms.max(match self.deadline_ms.load(Ordering::Acquire) <= clock_ms {
+            true => self.hidden_until_ms.fetch_max(clock_ms, Ordering::AcqRel),
+            false => self.hidden_until_ms.load(Ordering::Acquire),
+        })
+    }
+
     pub(crate) fn publish_deadline(&self, ms: Option<u64>) {
-        (self.deadline_ms).store(ms.unwrap_or(u64::MAX), Ordering::Release);
+        if ms.is_some() {
+            self.note_deadline();
+        }
+        let ms = ms.unwrap_or(u64::MAX);
+        self.deadline_ms.store(ms, Ordering::Release);
+        // Once the hidden keys are deleted, a clock that was ahead must not hide new ones.
+        if ms > self.hidden_until_ms.load(Ordering::Acquire) {
+            self.hidden_until_ms.store(0, Ordering::Release);
+        }
         self.request_upkeep();
     }
 

@@ -87,6 +87,32 @@ impl Cursor {
         }
     }
 
+    /// The state that it reads.
+    #[must_use]
+    pub fn view(&self) -> &View {
+        &self.view
+    }
+
+    /// Moves one end past the rest of a span, which contains the key that this end has just returned. The transaction does not depend on
+    /// that key.
+    pub fn pass(&mut self, span: &Span, is_back: bool) {
+        let (own, mut rest) = (usize::from(is_back), self.range.clone());
+        let end = span.to.clone().expect("the span has an end");
+        let reached = if is_back { &end } else { &span.from };
+        if let Some(reads) = &mut lock(&self.txn).reads {
+            let last = Some(reached.clone());
+            reads.extend(&mut self.ends[own].read, (&self.range, is_back), last);
+        }
+        if let Some(other) = &self.ends[1 - own].last {
+            rest = beyond(&rest, other, !is_back);
+        }
+        match is_back {
+            true => rest.to = Some(span.from.clone()),
+            false => rest.from = end,
+        }
+        *self = self.over(rest);
+    }
+
     /// From now on it may return empty values.
     pub fn skip_values(&mut self) {
         self.wants_values = false;

@@ -31,3 +31,13 @@ pub use view::View;
 
 /// The keys of the library's maps start with this. A map's descriptor has no further `/`.
 pub const MAP_ROOT: &str = ".m/";
+/// The descriptor that a salvage gives a map in place of a lost one. The map opens with any types, and its next put records them.
+pub const LOST_DESCRIPTOR: &str = "flotilla-map unknown";
+
+/// The key of the descriptor, if `key` is that of a map's descriptor or row.
+#[must_use]
+pub fn descriptor_key_of(key: &[u8]) -> Option<&[u8]> {
+    let rest = key.strip_prefix(MAP_ROOT.as_bytes())?;
+    let name = rest.iter().take_while(|byte| **byte != b'/').count();
+    Some(&key[..MAP_ROOT.len() + name])
+}

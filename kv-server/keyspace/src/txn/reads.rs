@@ -77,6 +77,7 @@ impl Reads {
         snapshot: &StoreSnapshot,
         mut keys_max: usize,
     ) -> Result<Option<Vec<Compare>>, Error> {
+        let snapshot = snapshot.with_overdue();
         let compare = |(key, range_end), result: CompareResult, revision| Compare {
             result: result.into(),
             target: CompareTarget::Mod.into(),
@@ -106,8 +107,9 @@ impl Reads {
         Ok(Some(all))
     }
 
-    /// Sets the conditions of a commit. A range counts the snapshot's keys, also those that the transaction's writes hide.
+    /// Sets the conditions of a commit. A range counts the snapshot's keys, also those that are overdue or that the transaction's writes hide.
     pub(super) fn set(&self, commit: &mut Commit, snapshot: &StoreSnapshot) -> Result<(), Error> {
+        let snapshot = snapshot.with_overdue();
         let (mut keys, mut ranges, all) = (Vec::new(), Vec::new(), self.all_ranges());
         keys.reserve(self.keys.keys().map(|key| key.len() + 8).sum());
         for (key, changed) in self.keys.iter().filter(|(key, _)| all.find(key).is_none()) {

@@ -16,7 +16,7 @@ use crate::mvcc::entries::StoreSnapshot;
 use crate::mvcc::read::{Fail, behind};
 use crate::state::draft::{DraftKeys, Lock};
 use crate::state::store::Store;
-use crate::state::txn_entry::{Commit, Piece, Put, Span};
+use crate::state::txn_entry::{Commit, Life, Piece, Put, Span};
 use flotilla_proto::etcdserverpb::Compare;
 use flotilla_proto::mvccpb::KeyValue;
 
@@ -119,13 +119,14 @@ impl Transaction {
         if let Some(own) = self.view.own(key)? {
             return Ok(own);
         }
-        let found = self.view.snapshot.get(key)?;
+        // The commit compares the stored key, also if it is overdue.
+        let found = self.view.snapshot.get_stored(key)?;
         // Nobody can write the empty key.
         if let Some(reads) = self.reads.as_mut().filter(|_| !key.is_empty()) {
             let changed = found.as_ref().map_or(0, |kv| kv.mod_revision);
             reads.keys.insert(Bytes::copy_from_slice(key), changed);
         }
-        Ok(found)
+        self.view.snapshot.unless_overdue(found)
     }
 
     /// The number of keys in a range. With `maintains`, each later write to the range updates it with one lookup.
@@ -153,7 +154,11 @@ impl Transaction {
 /// Writes.
 impl Transaction {
     /// Puts or deletes a key, which must be shorter than 4 GiB. It cannot fail: a count that it cannot update is computed again.
+    ///
+    /// A put whose deadline has passed is a deletion.
     pub fn write(&mut self, key: &[u8], put: Put<&[u8]>) {
+        let is_overdue = |life| matches!(life, Life::Until(ms) if self.view.snapshot.is_past(ms));
+        let put = put.filter(|(_, life)| !is_overdue(*life));
         let contains = |range: &Span| range.from <= key && range.reaches(key);
         (self.parked).take_if(|it| contains(&it.range) && !is_made(Mistake::PopMissesWrite));
         if let Some(mut length) = self.lengths.find(key).cloned() {

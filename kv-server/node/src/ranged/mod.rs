@@ -146,13 +146,11 @@ impl Ranges {
         self.shared.oracle_series()
     }
 
-    pub(crate) async fn require_library(&self) -> Result<(), String> {
-        if self.shared.disk.member.has_level(Level::LIBRARY) {
+    pub(crate) async fn ensure_level(&self, level: Level) -> Result<(), String> {
+        if self.shared.disk.member.has_level(level) {
             return Ok(());
         }
-        let settled = self
-            .shared
-            .settle_level(Level::LIBRARY, Confirmers::Reachable);
+        let settled = self.shared.settle_level(level, Confirmers::Reachable);
         settled.await.map(drop)
     }
 

@@ -176,8 +176,8 @@ impl Sharding {
         Ok(self.ranges.verify(range)?)
     }
 
-    pub(crate) async fn require_library(self) -> Result<(), String> {
-        self.ranges.require_library().await
+    pub(crate) async fn require_level(self, level: crate::Level) -> Result<(), String> {
+        self.ranges.ensure_level(level).await
     }
 
     pub(crate) fn close_feeds(&self) {

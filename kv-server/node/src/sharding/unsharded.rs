@@ -116,9 +116,9 @@ impl Sharding {
         Err(refusal())
     }
 
-    pub(crate) async fn require_library(self) -> Result<(), String> {
+    pub(crate) async fn require_level(self, level: Level) -> Result<(), String> {
         let roster = Roster::of(&self.registry, &self.peers);
-        self.peers.settle_level(Level::LIBRARY, &roster, self.me)
+        self.peers.settle_level(level, &roster, self.me)
     }
 
     pub(crate) fn close_feeds(&self) {}

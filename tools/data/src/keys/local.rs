@@ -59,6 +59,8 @@ pub(super) fn open(
         }
         opened => opened.map_err(failed)?,
     };
+    // As through a server, the commands see the stored keys of maps.
+    let db = db.raw();
     let keyspace = match name {
         Some(name) => find(&db, name, kind, may_create)?,
         None => Keyspace::Etcd(db.clone()),

@@ -345,6 +345,7 @@ impl Writer<'_> {
                     };
                     let free = (id_of_deadline(ms)..).find(|id| !is_taken(id));
                     let id = free.expect("leases are fewer than ids");
+                    self.store.note_deadline();
                     self.tables.deadlines.cover(id, &mut self.batch);
                     id
                 }

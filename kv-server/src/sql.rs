@@ -7,18 +7,16 @@ use std::time::Duration;
 use axum::Router;
 use bytes::Bytes;
 use flotilla_http::Protocol;
-use flotilla_keyspace::{Cluster as _, Keyspace as _, LocalKeyspace};
+use flotilla_keyspace::{Keyspace as _, LocalKeyspace};
 use flotilla_postgres::{Options, Server, Users};
-use flotilla_proto::command::KeyspaceKind;
 use flotilla_sql::store::Pending;
 use flotilla_sql::{Engine, Limits};
-use multiraft::store_members::is_store;
 use raft_log::NodeId;
 use tokio::time::timeout;
 
 use crate::api::ScanPool;
 use crate::auth::{AuthState, Authenticator};
-use crate::node::{Front, GroupReplica, NodeView, Ranges};
+use crate::node::{Front, GroupReplica, Ranges};
 use crate::server::Metrics;
 use crate::sql_page::{self, Api};
 
@@ -30,7 +28,6 @@ pub(crate) struct KeyspaceUsers {
     keyspace: LocalKeyspace<GroupReplica>,
     authenticator: Arc<Authenticator>,
     barrier_max: Duration,
-    view: NodeView,
 }
 
 impl KeyspaceUsers {
@@ -44,7 +41,6 @@ impl KeyspaceUsers {
         Self {
             keyspace: LocalKeyspace::new(replica, NodeId(front.member), state, scans),
             authenticator,
-            view: front.view.clone(),
             barrier_max: BARRIER_WAIT + 2 * Duration::from_millis(election_ms),
         }
     }
@@ -66,15 +62,6 @@ impl Users for KeyspaceUsers {
 
     fn state(&self) -> Arc<AuthState> {
         self.keyspace.users()
-    }
-
-    fn has_access_control(&self) -> bool {
-        // A store does not hold the other keyspaces, so it assumes that they have users or ACLs.
-        let has_others = || {
-            let keyspaces = self.view.as_ref().members.keyspaces();
-            (keyspaces.values()).any(|keyspace| keyspace.kind() != KeyspaceKind::Map)
-        };
-        self.view.protections().any() || (is_store(NodeId(self.view.member_id())) && has_others())
     }
 
     fn changes(&self) -> u64 {

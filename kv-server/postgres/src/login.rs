@@ -1,7 +1,7 @@
 //! Authentication: by certificate, by SCRAM, or by a password in clear text for users without a verifier.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Mutex;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -15,7 +15,7 @@ use crate::encode::Output;
 use crate::registry::{lock, random};
 use crate::scram::{Exchange, MECHANISM, Verifier, are_equal};
 use crate::socket::Socket;
-use crate::users::Users;
+use crate::users::{Login, Users};
 
 /// Users whose password is remembered.
 const REMEMBERED_MAX: usize = 10_000;
@@ -30,6 +30,8 @@ const SASL_FINAL: u32 = 12;
 pub(crate) struct Transport {
     /// TLS, loopback or a Unix socket.
     pub(crate) is_private: bool,
+    /// Loopback, a Unix socket or a verified certificate.
+    pub(crate) is_trusted: bool,
     /// The user that the client's certificate names, if certificates log users in.
     pub(crate) certified: Option<String>,
 }
@@ -95,7 +97,7 @@ impl Logins {
         Self { users, remembered }
     }
 
-    /// Returns the user, or `None` while authentication is disabled.
+    /// While authentication is disabled, only a user with a password must prove its name. The engine refuses names that are no roles.
     pub(crate) async fn authenticate(
         &self,
         socket: &Socket,
@@ -103,22 +105,28 @@ impl Logins {
         transport: &Transport,
         user: &str,
         now_us: i64,
-    ) -> Result<Option<Arc<str>>> {
+    ) -> Result<Login> {
         // A member that lags must not take a client for root after `auth enable`, or accept an old password.
         self.users.read_barrier().await.map_err(unavailable)?;
         let state = self.users.state();
-        if !state.is_enabled() {
-            return Ok(None);
-        }
-        if let Some(certified) = &transport.certified {
-            if certified == user && state.user(user).is_some() {
-                return Ok(Some(user.into()));
-            }
+        let (hash, certified) = (hash_of(&state, user), transport.certified.as_deref());
+        let login = Login {
+            user: state.is_enabled().then(|| user.into()),
+            is_trusted: transport.is_trusted,
+        };
+        if !state.is_enabled() && !transport.is_trusted {
+            let text = "authentication is disabled, so only local clients can use SQL";
+            let hint = "Run `flotilla user add root` and `flotilla auth enable`, or connect through a loopback address.";
+            return Err(Error::new(code::INVALID_AUTHORIZATION_SPECIFICATION, text).hint(hint));
+        } else if (!state.is_enabled() && hash.is_none())
+            || (certified == Some(user) && state.user(user).is_some())
+        {
+            return Ok(login);
+        } else if let Some(certified) = certified.filter(|_| state.is_enabled()) {
             let text = format!("certificate authentication failed for user \"{user}\"");
             let detail = format!("The certificate names \"{certified}\".");
             return Err(Error::new(code::INVALID_AUTHORIZATION_SPECIFICATION, text).detail(detail));
         }
-        let hash = hash_of(&state, user);
         let is_right = match verifier_of(&state, user) {
             Some(verifier) => scram(socket, output, verifier).await?,
             None if transport.is_private => {
@@ -136,7 +144,7 @@ impl Logins {
         };
         let is_right = is_right && !state.has_expired(user, || now_us);
         if is_right && hash.is_some() && hash == hash_of(&self.users.state(), user) {
-            return Ok(Some(user.into()));
+            return Ok(login);
         }
         tracing::info!(user, "refused an SQL login");
         let text = format!("password authentication failed for user \"{user}\"");

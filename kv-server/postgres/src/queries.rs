@@ -30,8 +30,7 @@ const SYNC: &[u8] = b"S\0\0\0\x04";
 /// The owner of a session.
 pub(crate) struct Owner<'a> {
     pub(crate) users: &'a dyn Users,
-    /// `None` if authentication was disabled at the login.
-    pub(crate) user: Option<Arc<str>>,
+    pub(crate) login: users::Login,
     pub(crate) database: String,
 }
 
@@ -152,15 +151,15 @@ impl<'a> Queries<'a> {
     fn refresh_access(&mut self) -> Result<()> {
         let Owner {
             users,
-            user,
+            login,
             database,
         } = &self.owner;
         let changes = Some(users.changes());
         if changes != self.changes {
             let state = users.state();
-            users::check_session(&state, user.as_ref())?;
+            users::check_session(&state, login)?;
             self.session
-                .set_access(users::access(&state, user.as_ref(), database));
+                .set_access(users::access(&state, login.user.as_ref(), database));
             self.changes = changes;
         }
         Ok(())

@@ -10,6 +10,7 @@ use flotilla_sql::Cancel;
 use flotilla_sql::types::{Error, Result, code};
 
 use crate::slow::SlowStatements;
+use crate::users::Login;
 
 /// The error codes whose counters exist from the start, so that an alert sees their first increase.
 const WATCHED_CODES: [&str; 5] = ["28P01", "40001", "40P01", "53300", "XX000"];
@@ -77,8 +78,7 @@ impl Handle {
 
 struct Entry {
     key: u64,
-    /// `None` if authentication was disabled at the login.
-    user: Option<Arc<str>>,
+    login: Login,
     handle: Arc<Handle>,
 }
 
@@ -121,11 +121,7 @@ impl Registry {
         }
     }
 
-    pub(crate) fn register(
-        &self,
-        user: Option<Arc<str>>,
-        handle: Arc<Handle>,
-    ) -> Result<Registration<'_>> {
+    pub(crate) fn register(&self, login: Login, handle: Arc<Handle>) -> Result<Registration<'_>> {
         // The process id is positive, with room above it for the search below.
         let mut key = (u64::from_be_bytes(random()?) >> 2) + (1 << 32);
         let mut sessions = lock(&self.sessions);
@@ -143,7 +139,7 @@ impl Registry {
         while sessions.contains_key(&process_id(key)) {
             key += 1 << 32;
         }
-        sessions.insert(process_id(key), Entry { key, user, handle });
+        sessions.insert(process_id(key), Entry { key, login, handle });
         Ok(Registration {
             registry: self,
             key,
@@ -160,10 +156,10 @@ impl Registry {
         cancel.inspect(|cancel| cancel.cancel()).is_some()
     }
 
-    /// Ends the sessions whose user `check` refuses.
-    pub(crate) fn end_refused(&self, check: impl Fn(Option<&Arc<str>>) -> Result<()>) {
+    /// Ends the sessions whose login `check` refuses.
+    pub(crate) fn end_refused(&self, check: impl Fn(&Login) -> Result<()>) {
         for entry in lock(&self.sessions).values() {
-            if let Err(reason) = check(entry.user.as_ref()) {
+            if let Err(reason) = check(&entry.login) {
                 entry.handle.end(reason);
             }
         }

@@ -26,7 +26,7 @@ use crate::queries::{Owner, Queries};
 use crate::registry::{Handle, Registry, process_id};
 use crate::slow::SlowStatement;
 use crate::socket::{Socket, Stream};
-use crate::users::{self, Users};
+use crate::users::{self, Login, Users};
 
 /// The time from the first byte to the end of the login, as PostgreSQL's `authentication_timeout`.
 const LOGIN_MAX: Duration = Duration::from_secs(60);
@@ -290,12 +290,15 @@ impl Shared {
             }
         };
         let is_encrypted = matches!(encryption, Encryption::On(_));
+        let is_local = from.ip().to_canonical().is_loopback();
         let mut transport = Transport {
-            is_private: from.ip().to_canonical().is_loopback(),
+            is_private: is_local,
+            is_trusted: is_local,
             certified: None,
         };
         match (encryption, &first) {
             (Encryption::On(shown), _) => {
+                transport.is_trusted |= shown.is_some();
                 let name = shown.map(|shown| shown.common_name);
                 transport.certified = name.filter(|name| self.client_cert_auth && !name.is_empty());
                 transport.is_private = true;
@@ -325,12 +328,8 @@ impl Shared {
                         &request.user,
                         self.engine.store().clock_us(),
                     );
-                    let user = before(deadline, login).await?;
-                    let is_anonymous = user.is_none()
-                        && transport.certified.is_none()
-                        && !from.ip().to_canonical().is_loopback();
-                    self.session(&socket, &mut output, request, user, is_anonymous)
-                        .await?;
+                    let login = before(deadline, login).await?;
+                    self.session(&socket, &mut output, request, login).await?;
                 }
                 // Clients wait for this connection's end before their next statement, which a late request would cancel.
                 First::Cancel(key) if !self.registry.cancel(key) => {
@@ -359,15 +358,14 @@ impl Shared {
         socket: &Arc<Socket>,
         output: &mut Output,
         request: Request,
-        user: Option<Arc<str>>,
-        is_anonymous: bool,
+        login: Login,
     ) -> Result<()> {
         output.authentication(0, "");
         let (users, database) = (&*self.logins.users, request.database);
-        let access = users::access(&users.state(), user.as_ref(), &database);
+        let access = users::access(&users.state(), login.user.as_ref(), &database);
         let registration = self
             .registry
-            .register(user.clone(), Arc::clone(&socket.handle))?;
+            .register(login.clone(), Arc::clone(&socket.handle))?;
         self.follower
             .call_once(|| drop(tokio::spawn(follow_users(Arc::downgrade(self)))));
         let startup = Startup {
@@ -380,10 +378,6 @@ impl Shared {
         let mut session = self.engine.log_in(startup).await?;
         session.set_addresses(socket.addresses());
         session.set_encrypted(request.is_encrypted);
-        if is_anonymous {
-            let shared = Arc::clone(self);
-            session.protect_users(Box::new(move || shared.logins.users.has_access_control()));
-        }
         socket.handle.attach(session.cancel());
         output.raw(b'K', &registration.key.to_be_bytes());
         let cancel = session.cancel();
@@ -396,7 +390,7 @@ impl Shared {
             Box::pin(async move {
                 let owner = Owner {
                     users: &*shared.logins.users,
-                    user,
+                    login,
                     database,
                 };
                 let result = Queries::new(
@@ -437,7 +431,7 @@ async fn follow_users(shared: Weak<Shared>) {
             let state = shared.logins.users.state();
             shared
                 .registry
-                .end_refused(|user| users::check_session(&state, user));
+                .end_refused(|login| users::check_session(&state, login));
         }
     }
 }

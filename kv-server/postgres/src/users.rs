@@ -19,20 +19,24 @@ pub trait Users: Send + Sync {
     /// A number that changes after each change of the state. It is read for every message.
     fn changes(&self) -> u64;
 
-    /// Whether any front end has access control. Then a remote client needs credentials to change users.
-    #[doc(hidden)]
-    fn has_access_control(&self) -> bool {
-        false
-    }
-
     /// Checks a password against a bcrypt hash, on another thread. Without a hash it takes as long, and is false.
     fn verify(&self, password: String, hash: Option<Bytes>) -> Pending<'_, Result<bool, String>>;
 }
 
-/// Fails if a session of `user` has to end. `None` logged in while authentication was disabled.
-pub(crate) fn check_session(state: &AuthState, user: Option<&Arc<str>>) -> Result<()> {
-    let reason = match user {
-        _ if !state.is_enabled() => return Ok(()),
+/// How the client of a session was admitted.
+#[derive(Clone)]
+pub(crate) struct Login {
+    /// `None` if authentication was disabled at the login.
+    pub(crate) user: Option<Arc<str>>,
+    /// Whether the client is served while authentication is disabled: it is local, or has a verified certificate.
+    pub(crate) is_trusted: bool,
+}
+
+/// Fails if a session has to end.
+pub(crate) fn check_session(state: &AuthState, login: &Login) -> Result<()> {
+    let reason = match &login.user {
+        _ if !state.is_enabled() && login.is_trusted => return Ok(()),
+        _ if !state.is_enabled() => "authentication was disabled",
         Some(user) if state.user(user).is_some() => return Ok(()),
         Some(_) => "its user was deleted",
         None => "authentication was enabled",
@@ -59,5 +63,19 @@ pub(crate) fn access(state: &AuthState, user: Option<&Arc<str>>, database: &str)
         Access::Read
     } else {
         Access::Write
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn disabling_authentication_ends_only_the_sessions_of_other_hosts() {
+        for is_trusted in [false, true] {
+            let user = Some("app".into());
+            let checked = check_session(&AuthState::default(), &Login { user, is_trusted });
+            assert_eq!(checked.is_ok(), is_trusted);
+        }
     }
 }

@@ -318,7 +318,7 @@ fn stranger_cannot_create_a_superuser_at_a_store_beside_the_users_of_another_key
         until(line, || command.output().unwrap().status.success());
     }
     for (host, expected) in [
-        ("192.0.2.1", "needs credentials"),
+        ("192.0.2.1", "only local clients"),
         ("127.0.0.1", "CREATE ROLE"),
     ] {
         let mut command = beside(&format!("sql --endpoints {host}:5432 -c"));

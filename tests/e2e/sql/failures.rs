@@ -17,7 +17,7 @@ fn disconnect_at_any_byte_leaves_no_lock_and_no_half_transaction() {
     let mut observer = Client::connect(port);
     observer.run(ACCOUNTS);
     let conversation = [
-        startup("a", "postgres"),
+        startup("root", "postgres"),
         query("BEGIN; UPDATE a SET n=n+1 WHERE id=1"),
         parse("UPDATE a SET n=n-1 WHERE id=$1"),
         bind(false, &[b"2"]),

@@ -1,9 +1,11 @@
 //! Logins with passwords and certificates, and permissions.
 
+use std::process::Command;
+
 use flotilla_postgres::ScramClient;
 use flotilla_tests::cluster;
 use flotilla_tests::pki::Authority;
-use flotilla_tests::process::{PATIENCE, block_on, free_port};
+use flotilla_tests::process::{PATIENCE, READY, Server, block_on, free_port};
 use kv_server::pb::authpb::{Permission, permission::Type};
 use kv_server::pb::etcdserverpb as pb;
 use multiraft::tls::{ClientTls, ClientTlsOptions};
@@ -178,6 +180,40 @@ fn passwords_set_after_the_first_database_use_scram_and_older_ones_clear_text() 
 }
 
 #[test]
+fn without_authentication_only_roles_log_in_and_stored_passwords_are_checked() {
+    let running = alone(&["--bcrypt-cost=4"]);
+    let (url, port) = (&running.setup.url(), running.setup.port);
+    let refusal = |user: &str| {
+        let response = Client::open(port).ask(&startup(user, "postgres"));
+        response.code().map(str::to_owned)
+    };
+    let mut admin = Client::connect(port);
+    admin.run("CREATE TABLE t (id int); CREATE USER app PASSWORD 'pw'; CREATE USER trusted");
+    admin.run("CREATE USER late PASSWORD 'pw' VALID UNTIL '2001-01-01'");
+    add_user(url, "outsider", "pw");
+    expect_login(port, "app", "pw", "scram ok");
+    expect_login(port, "app", "wrong", "scram 28P01");
+    expect_login(port, "late", "pw", "scram 28P01");
+    expect_login(port, "outsider", "wrong", "scram 28P01");
+    expect_login(port, "outsider", "pw", "scram 42501");
+    grant(url, "outsider", Type::Read);
+    let mut outsider = log_in(port, "outsider", "pw").1.unwrap();
+    assert_eq!(outsider.ask(&query("DELETE FROM t")).code(), Some("42501"));
+
+    admin.run("DROP USER app");
+    for user in ["app", "ap", "Postgres", "pg_monitor", "pg_bootstrap"] {
+        assert_eq!(refusal(user).as_deref(), Some("28000"), "{user}");
+    }
+    for user in ["postgres", "root", "trusted"] {
+        assert_eq!(refusal(user), None, "{user}");
+    }
+    admin.run("ALTER USER postgres PASSWORD 'top'");
+    expect_login(port, "postgres", "wrong", "scram 28P01");
+    expect_login(port, "postgres", "top", "scram ok");
+    assert_eq!(refusal("root").as_deref(), Some("28000"));
+}
+
+#[test]
 fn only_root_lists_the_boundaries_of_the_ranges_of_a_database() {
     let running = alone(&["--bcrypt-cost=4"]);
     let url = &running.setup.url();
@@ -187,7 +223,7 @@ fn only_root_lists_the_boundaries_of_the_ranges_of_a_database() {
     root.run("ALTER TABLE t SPLIT AT VALUES ('Silver')");
     require_root(url);
     let list = |user: &str, keyspace: &[&str]| {
-        let mut command = std::process::Command::new(crate::binary());
+        let mut command = Command::new(crate::binary());
         command.args(["ranges", "list", "--user", user, "--endpoint", url]);
         let output = command.args(keyspace).output().unwrap();
         let shows_value = String::from_utf8_lossy(&output.stdout).contains("Silver");
@@ -369,4 +405,51 @@ fn roles_of_sql_are_the_users_of_all_front_ends() {
         root.value("SELECT has_table_privilege('app', 't', 'SELECT')"),
         "f"
     );
+}
+
+#[test]
+fn without_authentication_another_host_gets_neither_sql_nor_its_page() {
+    // A network namespace of its own gives the server an address that is not loopback.
+    let isolated = |rest: &str| {
+        let script = format!("ip link set lo up && ip address add 192.0.2.1 dev lo && exec {rest}");
+        let mut command = Command::new("unshare");
+        command.args(["--net", "sh", "-c", &script, crate::binary()]);
+        command
+    };
+    if !(isolated("true").status()).is_ok_and(|status| status.success()) {
+        return flotilla_effort::skip("cannot create a network namespace");
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let mut command = isolated(
+        "\"$0\" server --bcrypt-cost 4 --listen-client-urls http://0.0.0.0:2379 --advertise-client-urls http://192.0.2.1:2379",
+    );
+    let server = Server::spawn(command.current_dir(dir.path()), String::new());
+    server.wait_for_line(READY);
+    let (local, remote) = ("127.0.0.1", "192.0.2.1");
+    let create = "CREATE TABLE boats (id int PRIMARY KEY); ALTER TABLE boats SPLIT AT VALUES (7); CREATE USER app PASSWORD 'pw'";
+    let (select, refusal) = ("SELECT 6 * 7", "only local clients");
+    #[rustfmt::skip]
+    let steps: [(&str, &[&str], &str, bool); 9] = [
+        (local, &["sql", "-c", create], "CREATE ROLE", true),
+        (remote, &["sql", "-c", select], refusal, true),
+        (remote, &["sql", "-c", select, "--user=app:pw"], refusal, true),
+        (local, &["ranges", "list"], "public.boats", true),
+        (remote, &["ranges", "list"], "public.boats", false),
+        (local, &["user", "add", "root:top"], "added", true),
+        (local, &["auth", "enable", "--json"], "true", true),
+        (remote, &["sql", "-c", select, "--user=app:pw"], "42", true),
+        (remote, &["ranges", "list", "--user=root:top"], "public.boats", true),
+    ];
+    for (host, words, text, is_expected) in steps {
+        let mut command = Command::new("nsenter");
+        command.args(["--net", "--target", &server.pid().to_string()]);
+        command.arg(crate::binary()).args(words);
+        let output = (command.arg(format!("--endpoint={host}:2379")).output()).unwrap();
+        let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert_eq!(
+            printed.contains(text),
+            is_expected,
+            "{host} {words:?}: {printed}"
+        );
+    }
 }

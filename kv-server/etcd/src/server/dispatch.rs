@@ -305,7 +305,7 @@ impl Dispatch {
 impl Service for Dispatch {
     type Body = Body;
 
-    /// Backups, and changes of members and of users do.
+    /// Backups, SQL's lists, and changes of members and of users do.
     fn needs_transport(&self, path: &str) -> bool {
         match path.strip_prefix("/etcdserverpb.") {
             Some(method) => {
@@ -316,7 +316,7 @@ impl Service for Dispatch {
             None if path.starts_with("/v3") => ["/cluster/", "/auth/", "/snapshot"]
                 .iter()
                 .any(|part| path.contains(part)),
-            None => path.starts_with("/flotilla.cli.Backup/"),
+            None => path.starts_with("/flotilla.cli.Backup/") || path.starts_with("/v1/sql/"),
         }
     }
 

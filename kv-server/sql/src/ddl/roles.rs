@@ -324,7 +324,7 @@ fn apply(cx: &mut Context, mut role: Role, options: &[RoleOption]) -> Result<()>
             .iter()
             .any(|it| matches!(it, RoleOption::Login(true) | RoleOption::Password(Some(_))));
     if is_about_login && cx.catalog().roles.is_open {
-        let text = "authentication is off, so anybody can connect as any user without a password; to turn it on, run `flotilla user add root` and `flotilla auth enable`";
+        let text = "authentication is off, so only local clients can connect, and they need no password for a role that has none; to turn it on, run `flotilla user add root` and `flotilla auth enable`";
         cx.notice(
             Severity::Notice,
             code::SUCCESSFUL_COMPLETION,

@@ -16,7 +16,7 @@ use super::codec::Field;
 use super::derived_oid;
 
 pub(crate) const PUBLIC: u32 = 0;
-/// The superuser that owns every object without another owner: `root`, or whoever logs in without being a user.
+/// The superuser that owns every object without another owner: `root`, or `postgres` while neither is a user.
 pub(crate) const BOOTSTRAP: u32 = 10;
 /// A client that is no user, while a user is [`BOOTSTRAP`]. Nothing stores this oid.
 pub(crate) const GUEST: u32 = 9;

@@ -471,12 +471,6 @@ impl Session {
         self.cx.is_encrypted = is_encrypted;
     }
 
-    /// Forbids the session to change users while a test holds.
-    #[doc(hidden)]
-    pub fn protect_users(&mut self, test: Box<dyn Fn() -> bool + Send + Sync>) {
-        self.cx.protect_users(test);
-    }
-
     /// The settings that `ParameterStatus` reports and that have changed since the last call; all of them at the first.
     pub fn changed_settings(&mut self) -> Vec<(&'static str, String)> {
         let (settings, access) = (self.cx.settings(), self.cx.access);

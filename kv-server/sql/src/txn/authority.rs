@@ -41,7 +41,6 @@ pub(super) struct Authority {
     recent: Vec<Arc<Catalog>>,
     /// The objects of the transaction's snapshot, and those of a newer schema stamp.
     present: Option<(Arc<Objects>, Timestamp, Present)>,
-    pub(super) protection: Option<Box<dyn Fn() -> bool + Send + Sync>>,
 }
 
 /// The state that [`Context::ascend`] restores.
@@ -67,10 +66,6 @@ impl Context {
             tracing::error!(%error, "an SQL session loses its rights");
             self.access = Access::None;
         }
-    }
-
-    pub(crate) fn protect_users(&mut self, test: Box<dyn Fn() -> bool + Send + Sync>) {
-        self.authority.protection = Some(test);
     }
 
     fn load_roles(&mut self) -> Result<()> {
@@ -276,7 +271,8 @@ impl Context {
         }
     }
 
-    /// The standing of a role in a database. The session's own user has the access with which it was opened, unless SQL has defined it.
+    /// The standing of a role in a database. The session's own user has the access with which it was opened, unless SQL has defined it,
+    /// or authentication is disabled, which gives every session root's access.
     pub(crate) fn actor(&self, oid: u32, database: &str) -> Actor {
         let roles = self
             .authority
@@ -284,9 +280,9 @@ impl Context {
             .as_ref()
             .unwrap_or(&self.catalog.roles);
         let is_given = oid == self.authority.login
-            && roles
-                .get(oid)
-                .is_some_and(|it| !it.is_native || it.account.is_root || it.name() == "root");
+            && roles.get(oid).is_some_and(|it| {
+                !(it.is_native || roles.is_open) || it.account.is_root || it.name() == "root"
+            });
         match self.authority.given {
             None => Actor {
                 oid,
@@ -432,7 +428,16 @@ impl Context {
         let (Catalog { roles, actor, .. }, user, database) =
             (&*self.catalog, &self.user, &self.database_name);
         let role = roles.find(user)?;
-        if role.account.is_locked {
+        // `root` must not be a way around the password of `postgres`.
+        let is_built_in = user == "postgres"
+            || (user == "root"
+                && !(roles.find("postgres")).is_ok_and(|it| it.account.verifier.is_some()));
+        if !role.is_stored && !role.is_predefined() && !is_built_in {
+            return Err(Error::new(
+                code::INVALID_AUTHORIZATION_SPECIFICATION,
+                format!("role \"{user}\" does not exist"),
+            ));
+        } else if role.account.is_locked {
             return Err(Error::new(
                 code::INVALID_AUTHORIZATION_SPECIFICATION,
                 format!("role \"{user}\" is not permitted to log in"),

@@ -110,15 +110,6 @@ impl Context {
 
     /// Creates, changes or deletes a role as of the commit.
     pub(crate) fn stage_role(&mut self, oid: u32, new: Option<Role>) -> Result<()> {
-        if self
-            .authority
-            .protection
-            .as_ref()
-            .is_some_and(|is_protected| is_protected())
-        {
-            return Err(Error::new(code::INSUFFICIENT_PRIVILEGE, "other access control is on, so changing roles needs credentials")
-                .hint("Enable authentication, present a client certificate, or connect through a loopback address."));
-        }
         let changes = Arc::make_mut(self.txn.state.role_changes.get_or_insert_default());
         if changes.roles.len() == ROLES_MAX && !changes.roles.contains_key(&oid) {
             return Err(Error::new(

@@ -75,6 +75,7 @@ pub(super) fn check_types(child: &Table, parent: &Table, key: &ForeignKey) -> Re
         let is_wider = matches!(
             (ours.ty, theirs.ty),
             (Type::FLOAT8, Type::FLOAT4)
+                | (Type::TEXT, Type::NAME)
                 | (Type::TIMESTAMP | Type::TIMESTAMPTZ, Type::DATE)
                 | (Type::TIMESTAMPTZ, Type::TIMESTAMP)
         );

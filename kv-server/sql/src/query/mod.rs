@@ -22,6 +22,6 @@ pub(crate) use bind::{Binder, Point, Scope, TargetRows, Typed, load_samples, spl
 pub(crate) use describe::bind_body;
 pub(crate) use estimate::Premises;
 pub(crate) use exec::{Cursor, check_parts, provide_rows, replace_part};
-pub(crate) use plan::{Expr, Op, PathStep, Plan, StateUse, TypeOp};
+pub(crate) use plan::{Expr, Op, PathStep, Plan, StateUse, TypeOp, key_family};
 
 pub(crate) use exec::decode_filter;

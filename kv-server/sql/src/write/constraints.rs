@@ -20,7 +20,7 @@ use super::events::Batch;
 use super::{EarlyRows, Row, Write, triggers};
 use crate::ddl::Pages;
 use crate::query::stored::{TableRules, shown};
-use crate::query::{Binder, Plan, StateUse};
+use crate::query::{Binder, Plan, StateUse, key_family};
 use crate::schema::{BY_OID, Catalog, ForeignKey, Index, Table, Timing};
 use crate::txn::{Cause, Context, Event, LockName};
 
@@ -58,9 +58,7 @@ fn keeps_parent(
         let cast = |row: &[Value]| Cast { from, to }.apply(row[at].clone(), &cx.types).ok();
         let are_cast_alike =
             || (cast(old).zip(cast(new))).is_some_and(|(old, new)| compare(to, &old, &new).is_eq());
-        !old[at].is_null()
-            && !new[at].is_null()
-            && (compare(from, &old[at], &new[at]).is_eq() || (from != to && are_cast_alike()))
+        !old[at].is_null() && !new[at].is_null() && are_cast_alike()
     })
 }
 
@@ -684,11 +682,13 @@ impl Children {
     fn condition(&self, is_array: bool) -> (String, Vec<Option<Type>>) {
         let (mut equations, mut types) = (Vec::new(), Vec::new());
         for (at, (&own, &ty)) in self.types[0].iter().zip(&self.types[1]).enumerate() {
-            // A child finds its parent by the parent's type. For these two, `=` would choose the other side's, or a wider one.
-            let cast = match ty {
-                Type::BPCHAR if own != ty => "::pg_catalog.bpchar",
-                Type::FLOAT4 if own != ty => "::pg_catalog.float4",
-                _ => "",
+            // A child finds its parent by the parent's type, but `=` might choose the child's, or a wider one.
+            let cast = match ty.element() {
+                _ if key_family(own) == key_family(ty) && (own == ty || ty != Type::FLOAT4) => {
+                    String::new()
+                }
+                None => format!("::pg_catalog.\"{}\"", ty.name()),
+                Some(_) => format!("::pg_catalog.\"{}\"[]", ty.name()),
             };
             equations.push(match is_array {
                 true => format!("{}{cast} = ANY ($1)", self.column(at)),

@@ -506,8 +506,29 @@ impl Context {
 
     /// For each key of one storage that another transaction has written between the statement's view and the newest grant, its new value.
     pub(crate) async fn changes(&self, keys: &[Bytes]) -> Result<Vec<Option<Option<Bytes>>>> {
+        self.changes_since(self.view.at, keys).await
+    }
+
+    /// Fails with 40001 if another transaction has written one of some locked rows since the snapshot.
+    pub(crate) async fn check_unchanged_since_snapshot(&self, keys: Vec<Bytes>) -> Result<()> {
+        let Some(snapshot) = self.txn.snapshot else {
+            return Ok(());
+        };
+        let mut stored = Vec::with_capacity(keys.len());
+        for key in keys {
+            if !self.is_private(&key) && !self.is_written(&key)? {
+                stored.push(key);
+            }
+        }
+        let changes = self.changes_since(snapshot.timestamp, &stored).await?;
+        match changes.iter().any(Option::is_some) {
+            true => Err(concurrent_update()),
+            false => Ok(()),
+        }
+    }
+
+    async fn changes_since(&self, at: u64, keys: &[Bytes]) -> Result<Vec<Option<Option<Bytes>>>> {
         let latest = self.txn.latest.timestamp;
-        let at = self.view.at;
         if at == latest || keys.is_empty() {
             return Ok(vec![None; keys.len()]);
         }

@@ -9,7 +9,7 @@ use super::{Assignments, Output, Row};
 use crate::query::stored::TableRules;
 use crate::query::{Binder, Expr, Plan, Point, TargetRows};
 use crate::schema::{Table, arena};
-use crate::txn::{Context, LockName, Locked};
+use crate::txn::{Context, Isolation, LockName, Locked};
 
 pub(super) struct Modify {
     /// Returns the rows, locked.
@@ -124,6 +124,11 @@ impl Modify {
             if rules.table.view.is_some() || !cx.is_written_since_view(key_of(row))? {
                 rows.push(row);
             }
+        }
+        // An action reads the newest rows, so that it leaves no orphan. It must not change one that the transaction cannot see.
+        if rules.is_action && cx.isolation() != Isolation::ReadCommitted {
+            let keys = rows.iter().map(|row| arena::copy(key_of(row))).collect();
+            Box::pin(cx.check_unchanged_since_snapshot(keys)).await?;
         }
         for expr in self
             .assignments

@@ -373,3 +373,41 @@ fn random_writers_lose_no_update_and_keep_the_indexes_whole() {
         );
     }
 }
+
+#[test]
+fn action_of_a_foreign_key_fails_at_a_child_that_is_newer_than_the_snapshot() {
+    let statements = [
+        "delete from p where id = 1",
+        "update p set id = 3 where id = 1",
+    ];
+    for action in ["cascade", "set null", "set default"] {
+        for level in ["read committed", "repeatable read", "serializable"] {
+            for (change, is_conflict) in [
+                ("insert into c values (3, 1, 0)", true),
+                ("update c set n = 1 where id = 1", true),
+                ("update c set p = 1 where id = 2", true),
+                ("update c set n = 1 where id = 2", false),
+                ("delete from c where id = 1", false),
+            ] {
+                for statement in statements {
+                    let member = Member::new();
+                    let (mut a, mut b) = (member.connect(), member.connect());
+                    member.run(&mut a, &format!("create table p (id int primary key); insert into p values (1), (2);
+                        create table c (id int primary key, p int references p on delete {action} on update {action}, n int);
+                        insert into c values (1, 1, 0), (2, 2, 0)"));
+                    member.run(
+                        &mut a,
+                        &format!("begin isolation level {level}; insert into c values (9, 1, 0)"),
+                    );
+                    member.run(&mut b, change);
+                    let result = member.query(&mut a, statement);
+                    let expected = match is_conflict && level != "read committed" {
+                        true => "40001".to_owned(),
+                        false => format!("{} 1", statement[..6].to_uppercase()),
+                    };
+                    assert_eq!(result, expected, "{action}, {level}: {change}; {statement}");
+                }
+            }
+        }
+    }
+}

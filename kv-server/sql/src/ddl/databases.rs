@@ -15,8 +15,8 @@ use crate::txn::{
     Access, Context, EMPTY_TEMPLATE, IMPLICIT_DATABASES, UNFINISHED_PREFIX, store_error,
 };
 
-/// A rename waits this long for sessions that are closing, as in PostgreSQL.
-const SESSION_POLLS: usize = 50;
+/// A rename or a drop waits this long for sessions that are closing, as in PostgreSQL.
+const SESSION_WAIT_US: i64 = 5_000_000;
 const SESSION_POLL: Duration = Duration::from_millis(100);
 
 /// Fails unless an option asks for what every database has.
@@ -146,7 +146,26 @@ pub(super) async fn create(cx: &mut Context, name: &str, options: &[NamedOption]
     Box::pin(templates::create(cx, name, template, locale)).await
 }
 
-/// Only the sessions of this member prevent it. Those of other members continue in the renamed database.
+/// Fails unless the sessions of all members leave a database in time. With `is_forced` it ends them.
+async fn wait_until_unused(cx: &mut Context, name: &str, is_forced: bool) -> Result<()> {
+    let deadline_us = cx.store().clock_us() + SESSION_WAIT_US;
+    loop {
+        // A member that does not respond delays a count, so the last one must start after the deadline.
+        let is_last = cx.store().clock_us() >= deadline_us;
+        let detail = match cx.sessions_in(name, is_forced).await? {
+            0 => return Ok(()),
+            1 => "There is 1 other session using the database.".to_owned(),
+            count => format!("There are {count} other sessions using the database."),
+        };
+        if is_last {
+            let text = format!("database \"{name}\" is being accessed by other users");
+            return Err(Error::new(code::OBJECT_IN_USE, text).detail(detail));
+        }
+        let pause = cx.store().sleep(SESSION_POLL);
+        cx.cancel.interruptible(pause, 0).await?;
+    }
+}
+
 pub(super) async fn rename(cx: &mut Context, name: &str, to: &str) -> Result<()> {
     cx.refresh_roles().await?;
     owners::check_creates_databases(cx)?;
@@ -163,30 +182,20 @@ pub(super) async fn rename(cx: &mut Context, name: &str, to: &str) -> Result<()>
         return Err(Error::unsupported("renaming a built-in database")
             .hint("Copy it with CREATE DATABASE ... TEMPLATE."));
     };
-    for _ in 0..SESSION_POLLS {
-        if cx.sessions_in(name) == 0 {
-            // The database has its privileges under either name, whenever this fails.
-            cx.stage_database(to, cx.catalog().roles.database(name).clone());
-            cx.commit_roles_now().await?;
-            let renamed = cx.store().rename_database(database, name, to).await;
-            match &renamed {
-                Ok(()) => cx.stage_database(name, Database::default()),
-                Err(error) if error.kind == StoreErrorKind::Exists => {
-                    cx.stage_database(to, Database::default())
-                }
-                Err(_) => {}
-            }
-            cx.commit_roles_now().await?;
-            return renamed.map_err(store_error);
+    wait_until_unused(cx, name, false).await?;
+    // The database has its privileges under either name, whenever this fails.
+    cx.stage_database(to, cx.catalog().roles.database(name).clone());
+    cx.commit_roles_now().await?;
+    let renamed = cx.store().rename_database(database, name, to).await;
+    match &renamed {
+        Ok(()) => cx.stage_database(name, Database::default()),
+        Err(error) if error.kind == StoreErrorKind::Exists => {
+            cx.stage_database(to, Database::default())
         }
-        cx.cancel
-            .interruptible(cx.store().sleep(SESSION_POLL), 0)
-            .await?;
+        Err(_) => {}
     }
-    Err(Error::new(
-        code::OBJECT_IN_USE,
-        format!("database \"{name}\" is being accessed by other users"),
-    ))
+    cx.commit_roles_now().await?;
+    renamed.map_err(store_error)
 }
 
 /// Sets how long old versions stay readable. A number without a unit is in seconds.
@@ -219,15 +228,19 @@ pub(super) async fn set_history(cx: &mut Context, name: &str, value: Option<&str
     })
 }
 
-/// Other sessions of the database do not prevent this. Their next statement fails.
-pub(super) async fn drop(cx: &mut Context, name: &str, if_exists: bool) -> Result<()> {
+/// A session that connects while this runs fails at its next statement.
+pub(super) async fn drop(
+    cx: &mut Context,
+    name: &str,
+    if_exists: bool,
+    is_forced: bool,
+) -> Result<()> {
     cx.refresh_roles().await?;
     if !cx.catalog().roles.is_native(cx.catalog().actor.oid)
         || cx.databases().await?.iter().any(|it| it.0 == name)
     {
         owners::check_of_database(cx, name)?;
     }
-    cx.stage_database(name, Database::default());
     if name == cx.database_name {
         let text = "cannot drop the currently open database";
         return Err(Error::new(code::OBJECT_IN_USE, text));
@@ -236,11 +249,12 @@ pub(super) async fn drop(cx: &mut Context, name: &str, if_exists: bool) -> Resul
     match all.into_iter().find(|(found, _)| found == name) {
         Some((_, database)) => {
             owners::check_of_database(cx, name)?;
+            wait_until_unused(cx, name, is_forced).await?;
             let dropped = cx.store().drop_database(database).await;
             cx.shared.forget_database(database);
             dropped.map_err(store_error)
         }
-        None if IMPLICIT_DATABASES.contains(&name) => Ok(()),
+        None if IMPLICIT_DATABASES.contains(&name) => wait_until_unused(cx, name, is_forced).await,
         None if name == EMPTY_TEMPLATE => Err(Error::new(
             code::WRONG_OBJECT_TYPE,
             "cannot drop a template database",
@@ -249,5 +263,8 @@ pub(super) async fn drop(cx: &mut Context, name: &str, if_exists: bool) -> Resul
             let text = format!("database \"{name}\" does not exist");
             names::skip_missing(cx, if_exists, Error::new(code::INVALID_CATALOG_NAME, text))
         }
-    }
+    }?;
+    // This resets the owner, so it must follow the checks.
+    cx.stage_database(name, Database::default());
+    Ok(())
 }

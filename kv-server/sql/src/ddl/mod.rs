@@ -157,8 +157,10 @@ fn start<'a>(cx: &'a mut Context, kind: &'a StatementKind) -> Result<Pending<'a,
             Box::pin(databases::create(cx, &name.text, options))
         }
         Kind::DropDatabase {
-            name, if_exists, ..
-        } => Box::pin(databases::drop(cx, &name.text, *if_exists)),
+            name,
+            if_exists,
+            is_forced,
+        } => Box::pin(databases::drop(cx, &name.text, *if_exists, *is_forced)),
         _ => return Err(Error::internal("the statement does not change the schema")),
     })
 }

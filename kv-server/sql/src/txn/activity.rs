@@ -136,13 +136,27 @@ impl Context {
         }
     }
 
-    /// The number of this member's sessions in a database.
-    pub(crate) fn sessions_in(&self, database: &str) -> usize {
-        self.shared
-            .sessions()
-            .iter()
-            .filter(|session| session.database == database)
-            .count()
+    /// The number of sessions that all members have in a database now. With `ends` it also tells them to end.
+    pub(crate) async fn sessions_in(&mut self, database: &str, ends: bool) -> Result<usize> {
+        let mut sessions = self.current_sessions().await?;
+        sessions.retain(|session| session.database == database);
+        if ends {
+            (sessions.iter()).try_for_each(|session| self.check_may_signal(session))?;
+            for session in &sessions {
+                self.send_signal(session, true).await?;
+            }
+        }
+        Ok(sessions.len())
+    }
+
+    fn check_may_signal(&self, session: &Listed) -> Result<()> {
+        match self.may_signal(&session.user) {
+            true => Ok(()),
+            false => Err(Error::new(
+                code::INSUFFICIENT_PRIVILEGE,
+                "must be a member of the session's role, or of pg_signal_backend",
+            )),
+        }
     }
 
     /// The number of this member's sessions of a user.
@@ -215,12 +229,7 @@ impl Context {
             );
             return Ok(false);
         };
-        if !self.may_signal(&session.user) {
-            return Err(Error::new(
-                code::INSUFFICIENT_PRIVILEGE,
-                "must be a member of the session's role, or of pg_signal_backend",
-            ));
-        }
+        self.check_may_signal(&session)?;
         self.send_signal(&session, terminates).await
     }
 }

@@ -167,6 +167,13 @@ impl Context {
         {
             return Ok(known.clone());
         }
+        let sessions = self.current_sessions().await?;
+        self.listed_sessions = Some((statement, sessions.clone()));
+        Ok(sessions)
+    }
+
+    /// Asks all members for their sessions, and warns about those that do not respond.
+    pub(super) async fn current_sessions(&mut self) -> Result<Sessions> {
         let responses = self
             .cancel
             .interruptible(self.store().ask_members(Bytes::new()), 0)
@@ -185,10 +192,11 @@ impl Context {
                 let text = format!(
                     "the sessions of member {member:x} are missing: it does not respond, or the cluster is being upgraded"
                 );
-                self.notice(Severity::Warning, code::WARNING, text);
+                if !self.notices.iter().any(|it| it.fields.message == text) {
+                    self.notice(Severity::Warning, code::WARNING, text);
+                }
             }
         }
-        self.listed_sessions = Some((statement, sessions.clone()));
         Ok(sessions)
     }
 

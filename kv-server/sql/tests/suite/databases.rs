@@ -1,9 +1,12 @@
 //! Templates, renames, and the permissions of administrative statements.
 
+use std::pin::pin;
+
 use flotilla_sql::store::{Store, StoreErrorKind};
 use flotilla_sql::{Access, Limits};
+use futures_lite::future::{block_on, poll_once};
 
-use crate::harness::Member;
+use crate::harness::{Member, query};
 
 fn stored(member: &Member) -> Vec<String> {
     let all = member.finish(member.store.databases()).unwrap();
@@ -86,6 +89,26 @@ fn new_database_copies_template1_and_is_renamed_once_unused() {
     member.run(admin, "alter database a rename to c");
     assert_eq!(stored(&member), ["b", "c", "template1"]);
     assert_eq!(member.query(&mut member.connect_to("c"), "table t"), "7");
+}
+
+#[test]
+fn database_in_use_is_dropped_only_once_its_sessions_have_closed() {
+    let member = Member::new();
+    let admin = &mut member.connect();
+    member.run(admin, "create user owner createdb");
+    member.run(admin, "create database a owner owner");
+    let mut user = member.connect_to("a");
+    member.run(&mut user, "create table t as select 7");
+    assert_eq!(member.query(admin, "drop database a"), "55006");
+    assert_eq!(member.query(admin, "drop database if exists a"), "55006");
+    member.run(admin, "set role owner");
+    assert_eq!(member.query(admin, "drop database a (force)"), "42501");
+    assert_eq!(member.query(&mut user, "table t"), "7");
+
+    let mut waiting = pin!(query(admin, "drop database a"));
+    assert_eq!(block_on(poll_once(waiting.as_mut())), None);
+    drop(user);
+    assert_eq!(member.finish(waiting), "DROP DATABASE");
 }
 
 #[test]

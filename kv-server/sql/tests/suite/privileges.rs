@@ -223,6 +223,7 @@ fn login_obeys_the_attributes_and_settings_of_role_and_database() {
         &mut app,
         "select current_user, count(*) from t -> seller | 0",
     );
+    drop(app);
     expect(
         &member,
         &mut root,

@@ -18,7 +18,7 @@ impl Run<'_> {
     /// Replaces the database that an earlier run of the lesson has left.
     pub(super) async fn create_database(&mut self, who: Who) -> Result<(), String> {
         self.connect_to(who, "postgres").await?;
-        self.query(&format!("DROP DATABASE IF EXISTS {DATABASE}"))
+        self.query(&format!("DROP DATABASE IF EXISTS {DATABASE} WITH (FORCE)"))
             .await?;
         self.query(&format!("CREATE DATABASE {DATABASE}")).await?;
         self.connect(who).await

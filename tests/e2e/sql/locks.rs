@@ -3,7 +3,7 @@
 use flotilla_tests::cluster::Cluster;
 use flotilla_tests::process::READY;
 
-use super::client::{Client, query};
+use super::client::{Client, query, startup};
 use crate::binary;
 
 /// A cluster with three rows.
@@ -121,4 +121,31 @@ fn member_without_a_majority_ends_holders_of_advisory_locks_whatever_they_wait_f
     }
     cluster.server(1).pause(false);
     cluster.server(2).pause(false);
+}
+
+#[test]
+fn session_on_another_member_keeps_its_database_and_its_snapshot() {
+    let cluster = start();
+    let mut admin = connect(&cluster, 0);
+    admin.run("CREATE USER app");
+    admin.run("CREATE DATABASE shop OWNER app");
+    let [mut exporter, mut importer] = [1, 2].map(|member| {
+        let mut client = Client::open(cluster.setups[member].port);
+        assert_eq!(client.ask(&startup("app", "shop")).code(), None);
+        client
+    });
+    let snapshot = exporter.value("BEGIN; SELECT pg_export_snapshot()");
+    let import = format!(
+        "BEGIN ISOLATION LEVEL REPEATABLE READ; SET TRANSACTION SNAPSHOT '{snapshot}'; COMMIT"
+    );
+    importer.run(&import);
+    exporter.run("COMMIT");
+    assert_eq!(importer.ask(&query(&import)).code(), Some("22023"));
+
+    assert_eq!(
+        admin.ask(&query("DROP DATABASE shop")).code(),
+        Some("55006")
+    );
+    admin.run("DROP DATABASE shop WITH (FORCE)");
+    assert_eq!(exporter.response().code(), Some("57P01"));
 }

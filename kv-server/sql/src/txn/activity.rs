@@ -34,6 +34,7 @@ struct Current {
 impl Activity {
     pub(super) fn list(&self) -> Listed {
         let current = self.current().clone();
+        let exported = self.locks.lists().exported.iter().copied().collect();
         Listed {
             connection: self.connection,
             process_id: self.process_id,
@@ -50,6 +51,7 @@ impl Activity {
             state: current.state.to_owned(),
             query: current.query.as_deref().unwrap_or("").to_owned(),
             locks: self.locks.list(),
+            exported,
         }
     }
 

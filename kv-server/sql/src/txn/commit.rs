@@ -14,6 +14,9 @@ use super::shared::store_error;
 use super::spill::Snapshot;
 use super::writes::PERMANENT;
 
+/// Each list of sessions carries the snapshots that their transactions have exported.
+const EXPORTED_MAX: usize = 1000;
+
 const CHANNEL_BYTES_MAX: usize = 63;
 const CHANNELS_MAX: usize = 10_000;
 const PAYLOAD_BYTES_MAX: usize = 7999;
@@ -112,11 +115,19 @@ impl Context {
     }
 
     /// The timestamp of the statement's view, which [`Self::import_snapshot`] accepts.
-    pub(super) fn export_snapshot(&self) -> String {
-        format!("{:016X}", self.view.at)
+    pub(super) fn export_snapshot(&mut self) -> Result<String> {
+        let mut lists = self.listed_locks.lists();
+        if lists.exported.len() == EXPORTED_MAX && !lists.exported.contains(&self.view.at) {
+            let text = format!("a transaction can export at most {EXPORTED_MAX} snapshots");
+            return Err(Error::new(code::PROGRAM_LIMIT_EXCEEDED, text));
+        }
+        lists.exported.insert(self.view.at);
+        self.txn.has_exported = true;
+        Ok(format!("{:016X}", self.view.at))
     }
 
-    /// Makes the transaction read the past, and read-only.
+    /// Makes the transaction read the past, and read-only. That past may have values which were erased before the role got its
+    /// privileges, so only a superuser may import a snapshot whose transaction has ended.
     pub(crate) async fn import_snapshot(&mut self, name: &str) -> Result<()> {
         if self.txn.snapshot.is_some() || self.txn.mark > 0 {
             let text = "SET TRANSACTION SNAPSHOT must be called before any query";
@@ -131,7 +142,10 @@ impl Context {
             Some(_) => self.now().await?,
             None => self.txn.latest,
         };
-        let timestamp = u64::from_str_radix(name, 16).ok();
+        let mut timestamp = u64::from_str_radix(name, 16).ok();
+        if let Some(at) = timestamp.filter(|_| !self.catalog.actor.is_superuser()) {
+            timestamp = self.is_exported(at).await?.then_some(at);
+        }
         let Some(timestamp) = timestamp.filter(|t| (1..=moment.timestamp).contains(t)) else {
             let text = format!("invalid snapshot identifier: \"{name}\"");
             return Err(Error::new(code::INVALID_PARAMETER_VALUE, text));
@@ -308,6 +322,9 @@ impl Context {
             txn.checks = Checks::default();
         }
         (txn.is_size_limited, txn.is_imported) = (false, false);
+        if std::mem::take(&mut txn.has_exported) {
+            self.listed_locks.lists().exported.clear();
+        }
         (txn.savepoint_memory, self.pins.last) = (None, None);
         txn.held.clear();
         (txn.id, txn.outdated) = (None, None);

@@ -151,6 +151,7 @@ pub(super) struct Transaction {
     /// The versions of the tables that were current when the statement had locked them for writing.
     pub(super) checked_versions: Vec<u128>,
     pub(super) is_imported: bool,
+    pub(super) has_exported: bool,
     /// Whether the oracle may know of the transaction.
     pub(super) needs_finish: bool,
     pub(super) notifications: Vec<Notification>,
@@ -320,6 +321,7 @@ impl Context {
                 before_statement: 0,
                 checked_versions: Vec::new(),
                 is_imported: false,
+                has_exported: false,
                 state: state.clone(),
                 snapshot: None,
                 latest: Moment::default(),

@@ -293,7 +293,7 @@ impl Context {
                 Box::pin(self.notify(text(0), text(1))).await?;
                 Value::void()
             }
-            F::ExportSnapshot => Value::text(&self.export_snapshot()),
+            F::ExportSnapshot => Value::text(&self.export_snapshot()?),
         })
     }
 

@@ -31,6 +31,8 @@ pub(super) struct Lists {
     pub(super) session: BTreeSet<(Target, Mode)>,
     /// The first lock of the request in flight.
     pub(super) awaited: Option<(Target, Mode)>,
+    /// The timestamps of the snapshots that the open transaction has exported.
+    pub(super) exported: BTreeSet<u64>,
 }
 
 #[derive(Default)]
@@ -47,6 +49,7 @@ impl ListedLocks {
             transaction,
             session: mut held,
             awaited,
+            ..
         } = self.lists().clone();
         held.extend(transaction.iter().map(|lock| lock.0));
         let all = held.iter().chain(&awaited).enumerate();

@@ -29,6 +29,8 @@ pub(super) struct Listed {
     pub(super) query: String,
     /// Each with whether it is granted. The awaited one is last.
     pub(super) locks: Vec<(Target, Mode, bool)>,
+    /// The snapshots that its transaction has exported.
+    pub(super) exported: Vec<u64>,
 }
 
 fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
@@ -79,6 +81,8 @@ impl Listed {
             locks.put_i64(number);
         }
         put_bytes(&mut out, &locks);
+        let exported = self.exported.iter().flat_map(|at| at.to_be_bytes());
+        put_bytes(&mut out, &Vec::from_iter(exported));
         out
     }
 
@@ -112,6 +116,14 @@ impl Listed {
                 .iter()
                 .map(lock)
                 .collect::<Option<_>>()?,
+            // Older members do not send them.
+            exported: (get_bytes(&mut input)
+                .unwrap_or_default()
+                .as_chunks()
+                .0
+                .iter())
+            .map(|bytes| u64::from_be_bytes(*bytes))
+            .collect(),
         })
     }
 }
@@ -198,6 +210,14 @@ impl Context {
             }
         }
         Ok(sessions)
+    }
+
+    /// Whether an open transaction in this database has exported a snapshot. It asks other members only if it must.
+    pub(super) async fn is_exported(&mut self, at: u64) -> Result<bool> {
+        let database = self.database_name.clone();
+        let has = |session: &Listed| session.database == database && session.exported.contains(&at);
+        Ok(self.shared.sessions().iter().any(|it| has(&it.list()))
+            || self.current_sessions().await?.iter().any(|it| has(it)))
     }
 
     /// False if the session has ended, or its member does not respond.

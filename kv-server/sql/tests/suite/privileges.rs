@@ -405,3 +405,39 @@ fn definer_of_a_transaction_with_an_old_snapshot_runs_in_that_transaction() {
     );
     assert_eq!(member.query(&mut root, "select a + f() from v"), "2");
 }
+
+#[test]
+fn only_a_superuser_imports_a_snapshot_whose_transaction_has_ended() {
+    let member = Member::new();
+    let mut root = member.connect();
+    member.run(
+        &mut root,
+        "create user app; create table t as select 1 a; grant select on t to app",
+    );
+    member.run(&mut root, "create database other");
+    let [mut exporter, mut app] =
+        [(); 2].map(|()| log_in(&member, "app", "postgres", Access::None).unwrap());
+    let import = |session: &mut Session, snapshot: &str| {
+        let begin = "begin isolation level repeatable read";
+        let text = format!("{begin}; set transaction snapshot '{snapshot}'; table t");
+        let result = member.query(session, &text);
+        member.run(session, "rollback");
+        result
+    };
+    let export = "begin; select pg_export_snapshot()";
+    for end in ["commit", "rollback"] {
+        let snapshot = member.query(&mut exporter, export);
+        assert_eq!(import(&mut app, &snapshot), "1");
+        let earlier = u64::from_str_radix(&snapshot, 16).unwrap() - 1;
+        assert_eq!(import(&mut app, &format!("{earlier:X}")), "22023");
+        member.run(&mut exporter, end);
+        assert_eq!(import(&mut app, &snapshot), "22023");
+        assert_eq!(import(&mut root, &snapshot), "1");
+    }
+    let snapshot = member.query(&mut exporter, export);
+    drop(exporter);
+    assert_eq!(import(&mut app, &snapshot), "22023");
+    let mut elsewhere = member.connect_to("other");
+    let snapshot = member.query(&mut elsewhere, export);
+    assert_eq!(import(&mut app, &snapshot), "22023");
+}

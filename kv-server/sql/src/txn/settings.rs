@@ -177,13 +177,15 @@ const KNOWN: &[(&str, &str, Kind)] = &[
     ("xmloption", "content", Choice(&["content", "document"])),
 ];
 
-/// Further settings, grouped by their default and kind. They tune or log what PostgreSQL does and Flotilla does not, and change no result.
+/// Further settings, grouped by their default and kind. They tune what PostgreSQL does and Flotilla does not, and change no result.
+/// The server logs no statements, so a value that asks for that is refused: an audit may rely on it.
 #[rustfmt::skip]
 const GROUPS: &[(&str, &str, Kind)] = &[
     ("enable_async_append enable_gathermerge enable_incremental_sort enable_material enable_memoize enable_parallel_append enable_parallel_hash \
       enable_partition_pruning enable_tidscan geqo jit_expressions jit_tuple_deforming parallel_leader_participation debug_pretty_print", "on", Flag),
-    ("enable_partitionwise_aggregate enable_partitionwise_join debug_print_parse debug_print_plan debug_print_rewritten log_duration \
-      log_executor_stats log_lock_waits log_parser_stats log_planner_stats log_statement_stats trace_notify trace_sort", "off", Flag),
+    ("enable_partitionwise_aggregate enable_partitionwise_join", "off", Flag),
+    ("debug_print_parse debug_print_plan debug_print_rewritten log_duration log_executor_stats log_lock_waits log_parser_stats \
+      log_planner_stats log_statement_stats trace_notify trace_sort", "off", Only(OFF)),
     ("seq_page_cost", "1", Cost), ("cpu_tuple_cost", "0.01", Cost), ("cpu_index_tuple_cost", "0.005", Cost), ("cpu_operator_cost", "0.0025", Cost),
     ("parallel_setup_cost", "1000", Cost), ("parallel_tuple_cost cursor_tuple_fraction", "0.1", Cost), ("geqo_selection_bias hash_mem_multiplier", "2", Cost),
     ("geqo_seed", "0", Cost), ("recursive_worktable_factor", "10", Cost), ("jit_above_cost jit_inline_above_cost jit_optimize_above_cost", "-1", Cost),
@@ -197,8 +199,8 @@ const GROUPS: &[(&str, &str, Kind)] = &[
     ("log_min_duration_sample log_min_duration_statement", "-1", Milliseconds),
     ("min_parallel_index_scan_size min_parallel_table_scan_size temp_buffers", "8MB", Memory("8kB", 8192)),
     ("gin_pending_list_limit logical_decoding_work_mem", "4MB", Memory("kB", 1024)),
-    ("log_min_error_statement log_min_messages", "warning", Choice(LOG_LEVELS)),
-    ("log_statement", "none", Choice(&["none", "ddl", "mod", "all"])),
+    ("log_min_messages", "warning", Choice(LOG_LEVELS)), ("log_min_error_statement", "panic", Only(&["log", "fatal", "panic"])),
+    ("log_statement", "none", Only(&["none"])),
     ("log_error_verbosity", "default", Choice(&["terse", "default", "verbose"])),
     ("constraint_exclusion", "partition", Choice(&["partition", "on", "off"])),
     ("force_parallel_mode", "off", Choice(&["on", "off", "regress"])),
@@ -521,6 +523,10 @@ fn normalize(name: &str, default: &str, kind: Kind, value: &str) -> Result<Strin
             return Err(Error::new(code::PROGRAM_LIMIT_EXCEEDED, text));
         }
         Milliseconds | Cost if default == "-1" && value == default => Some(lower),
+        Milliseconds if name.starts_with("log_min_duration") => {
+            let error = Error::unsupported(format!("{name} = '{value}'"));
+            return Err(error.hint("The web page lists the slowest statements."));
+        }
         Memory(..) if name.starts_with("min_") && value == "0" => Some(lower),
         Text | Kind::Custom => Some(value.to_owned()),
         Flag if ON.contains(&&*lower) || lower == "t" => Some(on_off(true)),

@@ -51,7 +51,7 @@ LISTEN a;
 SELECT pg_listening_channels(), (SELECT count(*) FROM pg_prepared_statements), (SELECT ssl FROM pg_stat_ssl WHERE pid = pg_backend_pid());
 SELECT pg_current_xact_id()::text = txid_current()::text FROM pg_sleep_for('1 ms'), pg_stat_clear_snapshot();
 SET join_collapse_limit = 1;
-SET log_min_duration_statement = '2s';
+SET log_min_duration_statement = -1;
 SET jit_above_cost = -1;
 SELECT current_setting('join_collapse_limit'), current_setting('log_min_duration_statement'), current_setting('block_size');
 SELECT view_name, table_name FROM information_schema.view_table_usage WHERE view_schema = 'public' ORDER BY 1;

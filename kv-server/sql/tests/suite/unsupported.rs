@@ -1,6 +1,7 @@
 //! What only PostgreSQL has fails with 0A000. `scripts/query_values.sql` has what both lack.
 
 use flotilla_sql::types::{Type, reference};
+use flotilla_sql::{Access, Startup};
 
 use crate::harness::Member;
 
@@ -65,4 +66,44 @@ fn every_signature_of_a_system_function_has_its_result_type_or_is_unsupported() 
         }
     }
     assert!(resolved > 100);
+}
+
+#[test]
+fn setting_that_asks_for_a_log_of_statements_is_refused_everywhere() {
+    let member = Member::new();
+    let mut session = member.connect();
+    member.run(&mut session, "create user app");
+    for (name, on, off) in [
+        ("log_statement", "all", "none"),
+        ("log_statement", "ddl", "NONE"),
+        ("log_min_error_statement", "error", "log"),
+        ("log_duration", "on", "off"),
+        ("log_lock_waits", "true", "false"),
+        ("log_min_duration_statement", "0", "-1"),
+        ("log_min_duration_sample", "1", "-1"),
+    ] {
+        for (value, is_refused) in [(on, true), (off, false)] {
+            for text in [
+                format!("set {name} = '{value}'"),
+                format!("select set_config('{name}', '{value}', true)"),
+                format!("alter role app set {name} = '{value}'"),
+                format!("alter database postgres set {name} = '{value}'"),
+                format!(
+                    "create or replace function f() returns int set {name} = '{value}' return 1"
+                ),
+            ] {
+                let result = member.query(&mut session, &text);
+                assert_eq!(result == "0A000", is_refused, "{text}: {result}");
+            }
+            let startup = Startup {
+                user: "app",
+                database: "postgres",
+                process_id: 2,
+                access: Access::None,
+                settings: &[(name.to_owned(), value.to_owned())],
+            };
+            let refusal = member.finish(member.engine.log_in(startup)).err();
+            assert_eq!(refusal.map(|it| it.code), is_refused.then_some("0A000"));
+        }
+    }
 }

@@ -213,8 +213,6 @@ impl Cast {
                 bits::to_int(text, to)?
             }
             (Value::Int(value), Type::BIT) => bits::from_int(*value, 1)?,
-            // Only the binder has this cast, from a row's key.
-            (Value::Bytes(_), Type::TID) => value.clone(),
             (Value::Bytes(bytes), Type::TIME) => Value::Time(TimeTz::of(bytes).micros),
             (Value::Time(micros), Type::TIMETZ) => {
                 TimeTz::in_zone(*micros, None, &cx.time_zone, cx)?.value()

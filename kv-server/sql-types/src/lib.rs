@@ -56,7 +56,8 @@ pub mod search;
 pub mod shape;
 mod size;
 mod text;
-mod tid;
+#[doc(hidden)]
+pub mod tid;
 mod timetz;
 mod trigram;
 mod types;

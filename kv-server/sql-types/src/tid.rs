@@ -1,14 +1,39 @@
-//! `tid`, the address of a row. A value is the row's key, so addresses are exact and sort as the rows do.
+//! `tid`, the address of a version of a row. This module is internal: any release may change it.
 //!
-//! The text and binary forms have only 48 bits. They hold a *handle*: a hash of the key, which this process remembers once it has sent it.
-//! Any other input is refused, so that it cannot name a wrong row.
+//! A value is the row's key followed by a hash of its columns. So addresses sort as the rows do, and an update that changes a row
+//! changes its address.
+//!
+//! The text and binary forms have only 48 bits. They hold a *handle*: a hash of the value, which this process remembers once it has sent
+//! it. Any other input is refused, so that it cannot name a wrong row.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::hash::{BuildHasher, RandomState};
+use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 
 use md5::{Digest, Md5};
+use xxhash_rust::xxh3::xxh3_128;
 
-use crate::{Error, Result, Value};
+use crate::{Error, Result, Type, Value, budget, row};
+
+/// Keeps a client that sees only a handle from guessing the row's columns.
+static SALT: LazyLock<u64> = LazyLock::new(|| RandomState::new().hash_one(0));
+
+/// The address of the row with a key and these columns.
+pub fn of_row(key: &[u8], types: &[Type], columns: &[Value]) -> Result<Value> {
+    let mut bytes = Vec::new();
+    row::write(types, columns, &mut bytes);
+    budget::spend(bytes.len())?;
+    let version = xxh3_128(&bytes).to_be_bytes();
+    Ok(Value::bytes(&[key, &version].concat()))
+}
+
+/// The key in an address.
+pub fn key_of(address: &Value) -> Option<&[u8]> {
+    let parts = address
+        .as_bytes()?
+        .split_last_chunk::<{ size_of::<u128>() }>();
+    parts.map(|(key, _)| key)
+}
 
 /// The size of each of the two generations of handles.
 const GENERATION_BYTES_MAX: usize = 8 << 20;
@@ -35,7 +60,7 @@ impl Handles {
 
 /// The binary form: the number of a block, and an offset in it.
 pub(crate) fn handle(key: &Arc<[u8]>) -> Handle {
-    let mut hash = Md5::digest(key);
+    let mut hash = (Md5::new_with_prefix(SALT.to_be_bytes()).chain_update(key)).finalize();
     let mut all = HANDLES.lock().unwrap_or_else(PoisonError::into_inner);
     let handle = loop {
         // PostgreSQL takes an offset of 0, and the highest numbers, for invalid.

@@ -21,3 +21,10 @@ with recursive a as (with a as (table c) delete from k using a where id = x retu
 -- only code
 with a as (with b as (delete from k returning id) delete from t) select;
 select (x).id from (select a as x from k a union all select b from k b) s order by 1;
+create table o (id int primary key, gone int, n numeric, a int[], c char(3)); insert into o values (1, 0, 1.0, '{1}', 'a'), (2, 0, 1.0, '{1}', 'a'); alter table o drop gone;
+create temp table seen as select ctid t, ctid::text as text from o; alter table o add later int default 3; truncate seen; insert into seen select ctid, ctid::text from o;
+update o set n = 1.00 where id = 1; select id from o, seen where o.ctid = t; select id from o where ctid in (select text::tid from seen);
+update o set a = '[0:0]={1}' where id = 2; update o set n = 9 where ctid = any (array(select t from seen)); delete from o using seen where o.ctid = t;
+with changed as (update o set c = 'b', later = null returning ctid) insert into seen table changed; select id from o where ctid in (select t from seen) order by id;
+insert into o values (3, 1.50, '{{1}}', 'c');
+do $$ declare r record; begin for r in select ctid from o for update loop update o set n = n + 1 where ctid = r.ctid; update o set n = n + 1 where ctid = r.ctid; end loop; end $$; select n from o order by id;

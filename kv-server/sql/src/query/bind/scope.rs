@@ -4,7 +4,6 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use flotilla_sql_syntax::ast;
-use flotilla_sql_types::cast::Cast;
 use flotilla_sql_types::{Error, Result, Type, Value, budget, code, functions};
 
 use super::query::computed_column;
@@ -269,18 +268,15 @@ impl Binder<'_> {
             _ => self.relation(qualifier, offset).ok(),
         };
         if let ("ctid", Some((depth, relation))) = (&**name, relation)
-            && matches!(relation.kind, Kind::Table(_))
+            && let Kind::Table(table) = &relation.kind
         {
-            let key = Expr::Column(relation.slots.end - 1, Position(offset));
-            let cast = Op::Cast(Cast {
-                from: Type::BYTEA,
-                to: Type::TID,
-            });
-            return Ok(Typed::new(
-                self.capture(depth, Expr::Apply(cast, vec![key])),
-                Type::TID,
-                offset,
-            ));
+            let columns = table.live_columns().map(|it| relation.slots.start + it.0);
+            let operands = ([relation.slots.end - 1].into_iter().chain(columns))
+                .map(|slot| Expr::Column(slot, Position(offset)));
+            let types = table.live_columns().map(|it| it.1.ty).collect();
+            let address = Expr::Apply(Op::Address(types), operands.collect());
+            count_copy(&address)?;
+            return Ok(Typed::new(self.capture(depth, address), Type::TID, offset));
         }
         if let ("xmax", Some((depth, relation))) = (&**name, relation)
             && self.levels[depth].scope.has_xmax

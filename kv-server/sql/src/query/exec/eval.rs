@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use flotilla_sql_syntax::MAX_DEPTH;
 use flotilla_sql_types::functions::Volatility;
-use flotilla_sql_types::shape;
 use flotilla_sql_types::{self as types, Error, Record, Result, Value, budget, code, compare, fit};
+use flotilla_sql_types::{shape, tid};
 
 use super::columns::Column;
 use super::lists::{self, HASHED_ELEMENTS_MIN, List};
@@ -450,6 +450,7 @@ pub(super) fn compute(op: &Op, values: &[Value], types: &types::Context) -> Resu
             let best = present.reduce(|a, b| if compare(*ty, b, a) == *wanted { b } else { a });
             best.cloned().unwrap_or_default()
         }
+        (Op::Address(columns), [Value::Bytes(key), row @ ..]) => tid::of_row(key, columns, row)?,
         (Op::UserType(op), _) => op.apply(values, types)?,
         (Op::Array, _) => Value::Array(values.into()),
         (Op::Record(shape), _) => Value::Record(Arc::new(Record {

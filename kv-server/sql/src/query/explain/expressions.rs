@@ -234,6 +234,7 @@ impl Builder<'_> {
                 format!("{text}[{}:{}]", operand(at), operand(at + 1))
             }),
             Op::Record(_) => format!("ROW({all})"),
+            Op::Address(_) => cast(Type::TID, NO_MODIFIER),
             Op::Field(at) => format!("({a}).f{}", at + 1),
             Op::Quantified(test, false) => format!("({a} {} ANY ({b}))", operator(test)),
             Op::Quantified(test, true) => format!("({a} {} ALL ({b}))", operator(test)),

@@ -112,6 +112,7 @@ impl Expr {
             Self::Constant(Value::Null) => true,
             Self::Column(slot, _) => nulls(*slot),
             Self::Apply(Op::Compare(..) | Op::Cast(_) | Op::Fit(..) | Op::Not, _) => has_null(),
+            Self::Apply(Op::Address(_), operands) => operands[0].is_strict(nulls),
             Self::Apply(Op::Call(callee) | Op::AsciiCall(callee), _) => {
                 callee.0.is_strict && has_null()
             }

@@ -85,6 +85,8 @@ pub(crate) enum Op {
     Record(Shape),
     /// A field of a record, by its position.
     Field(usize),
+    /// `ctid`, from a row's key and then its columns, which have these types.
+    Address(Arc<[Type]>),
     UserType(Arc<super::TypeOp>),
     /// `value operator ANY (array)`, or `ALL` if the flag is set.
     Quantified(Arc<Op>, bool),

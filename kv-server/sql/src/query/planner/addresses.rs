@@ -1,9 +1,8 @@
-//! Reads the rows that a condition names by their `ctid`, which is their key.
+//! Reads the rows that a condition names by their `ctid`, which starts with their key. The scan's filter compares the rest.
 
 use std::sync::Arc;
 
 use flotilla_sql_store::Direction;
-use flotilla_sql_types::Type;
 
 use super::access::Reader;
 use super::cost;
@@ -40,7 +39,7 @@ impl Reader<'_> {
     /// An array with the address of each row that can satisfy a condition.
     fn addresses(&self, condition: &Expr) -> Option<Expr> {
         let slots = self.item.slots();
-        let is_address = |expr: &Expr| matches!(expr, Expr::Apply(Op::Cast(cast), key) if cast.to == Type::TID && key[0].as_column() == Some(slots.end - 1));
+        let is_address = |expr: &Expr| matches!(expr, Expr::Apply(Op::Address(_), key) if key[0].as_column() == Some(slots.end - 1));
         let is_equal = |op: &Op| matches!(op, Op::Compare(Comparison::Equal, _));
         let Expr::Apply(op, operands) = condition else {
             return None;

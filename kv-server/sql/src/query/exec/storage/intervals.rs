@@ -1,7 +1,7 @@
 //! The keys and intervals that an access to an index stands for.
 
 use flotilla_sql_store::{Direction, KEY_BYTES_MAX};
-use flotilla_sql_types::{Result, Value, budget, key};
+use flotilla_sql_types::{Result, Value, budget, key, tid};
 
 use crate::query::exec::columns::{Batch, KeyColumn, Strings, sorted};
 use crate::query::plan::{Access, Probe};
@@ -117,7 +117,7 @@ impl Intervals {
             budget::reserve(2 * size_of_val(elements))?;
             let keys: Vec<&[u8]> = elements
                 .iter()
-                .filter_map(Value::as_bytes)
+                .filter_map(tid::key_of)
                 .filter(|key| key.starts_with(&prefix))
                 .collect();
             let mut order = sorted(keys.len(), &|at| keys[at])?;

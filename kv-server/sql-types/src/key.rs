@@ -1,5 +1,8 @@
 //! Values in keys. The bytes sort as [`compare`](crate::compare) does, equal values have equal
 //! bytes, and no encoding is a prefix of another. `docs/internals/format.md` describes them.
+//!
+//! Arrays are the exception: in a stored key, those with several dimensions or another lower bound follow all others.
+//! [`write_sorted`] has the right order, for keys that are not stored.
 
 use crate::calendar::DAY_US;
 use crate::case::folded;
@@ -55,6 +58,26 @@ impl Order {
 
 /// Appends a value. Null needs an order that is nullable.
 pub fn write(ty: Type, value: &Value, order: Order, out: &mut Vec<u8>) {
+    write_as(Form::Stored, ty, value, order, out);
+}
+
+/// Like [`write()`], but the bytes of every type sort as its values do. [`read`] cannot read them.
+pub fn write_sorted(ty: Type, value: &Value, order: Order, out: &mut Vec<u8>) {
+    write_as(Form::Sorted, ty, value, order, out);
+}
+
+/// Whether the bytes from [`write()`] sort as all values of a type do. A record may hold an array.
+pub fn keeps_order(ty: Type) -> bool {
+    ty.is_vector() || !(ty.element().is_some() || ty.is_record())
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Form {
+    Stored,
+    Sorted,
+}
+
+fn write_as(form: Form, ty: Type, value: &Value, order: Order, out: &mut Vec<u8>) {
     if value.is_null() {
         debug_assert!(
             order.is_nullable,
@@ -70,7 +93,7 @@ pub fn write(ty: Type, value: &Value, order: Order, out: &mut Vec<u8>) {
         out.push(PRESENT);
     }
     let start = out.len();
-    write_value(ty, value, out);
+    write_value(form, ty, value, out);
     if order.is_descending {
         invert(&mut out[start..]);
     }
@@ -145,7 +168,7 @@ fn invert(bytes: &mut [u8]) {
     bytes.iter_mut().for_each(|byte| *byte = !*byte);
 }
 
-fn write_value(ty: Type, value: &Value, out: &mut Vec<u8>) {
+fn write_value(form: Form, ty: Type, value: &Value, out: &mut Vec<u8>) {
     match value {
         Value::Null => {}
         Value::Bool(value) => out.push((*value).into()),
@@ -166,7 +189,7 @@ fn write_value(ty: Type, value: &Value, out: &mut Vec<u8>) {
         Value::Text(text) if ty == Type::CITEXT => write_string(&folded(text), out),
         Value::Text(text) => write_string(text, out),
         Value::Bytes(query) if ty == Type::TSQUERY => {
-            write_value(Type::BYTEA, &Value::bytes(&sort_key(query)), out)
+            write_value(form, Type::BYTEA, &Value::bytes(&sort_key(query)), out)
         }
         Value::Bytes(bytes) => {
             for &byte in bytes.iter() {
@@ -181,16 +204,17 @@ fn write_value(ty: Type, value: &Value, out: &mut Vec<u8>) {
         Value::Jsonb(json) => write_json(json, out),
         Value::Record(record) => {
             for (ty, value) in record.fields() {
-                write(ty, value, Order::ASCENDING, out);
+                write_as(form, ty, value, Order::ASCENDING, out);
             }
         }
         Value::Array(values) => {
             let element = ty.element().unwrap_or(ty);
             let (elements, lengths) = shape::split(values);
-            out.extend(lengths.first().map(|_| NESTED));
-            (elements.iter()).for_each(|value| write(element, value, Order::ASCENDING, out));
+            out.extend((form == Form::Stored && !lengths.is_empty()).then_some(NESTED));
+            (elements.iter())
+                .for_each(|value| write_as(form, element, value, Order::ASCENDING, out));
             out.push(ARRAY_END);
-            if !lengths.is_empty() {
+            if form == Form::Sorted || !lengths.is_empty() {
                 shape::write_dimensions(value, out);
             }
         }

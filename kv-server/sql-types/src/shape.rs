@@ -238,6 +238,12 @@ pub fn slice(array: &Value, bounds: &[[i64; 2]]) -> Value {
     shaped(parts.concat(), &lengths)
 }
 
+/// Orders arrays by their number of dimensions, then by the lengths, and then by the lower bounds.
+pub(crate) fn compare_dimensions(a: &Value, b: &Value) -> std::cmp::Ordering {
+    let [a, b] = [a, b].map(numbers);
+    a.len().cmp(&b.len()).then_with(|| a.cmp(&b))
+}
+
 /// Appends the number of dimensions, their lengths and their lower bounds, in a form that sorts as they do.
 pub(crate) fn write_dimensions(array: &Value, out: &mut Vec<u8>) {
     let numbers = numbers(array);

@@ -165,21 +165,17 @@ pub fn compare(ty: Type, a: &Value, b: &Value) -> Ordering {
         (Value::Date(a), Value::Date(b)) => a.cmp(b),
         (Value::Interval(a), Value::Interval(b)) => a.span().cmp(&b.span()),
         (Value::Jsonb(a), Value::Jsonb(b)) => a.cmp(b),
-        (Value::Array(a), Value::Array(b)) => {
+        (Value::Array(x), Value::Array(y)) => {
             let element = ty.element().unwrap_or(ty);
-            let [(a, of_a), (b, of_b)] = [&**a, &**b].map(shape::split);
-            // The form of keys has no room between arrays of one dimension, so all others follow them.
-            let orders = a.iter().zip(b).map(|(a, b)| compare(element, a, b));
-            let lengths = |of: &[Value]| {
-                let all = of.first().and_then(Value::as_array).unwrap_or_default();
-                (all.len(), Vec::from_iter(all.iter().map(Value::as_int)))
-            };
-            let first = [of_a.len().cmp(&of_b.len())].into_iter();
-            (first.chain(orders).find(|order| order.is_ne())).unwrap_or_else(|| {
-                a.len()
-                    .cmp(&b.len())
-                    .then_with(|| lengths(of_a).cmp(&lengths(of_b)))
-            })
+            let [ours, theirs] = [x, y].map(|all| shape::split(all));
+            let mut orders = (ours.0.iter().zip(theirs.0)).map(|(a, b)| compare(element, a, b));
+            let order = orders.find(|order| order.is_ne());
+            match order.unwrap_or_else(|| ours.0.len().cmp(&theirs.0.len())) {
+                Ordering::Equal if !(ours.1.is_empty() && theirs.1.is_empty()) => {
+                    shape::compare_dimensions(a, b)
+                }
+                order => order,
+            }
         }
         (Value::Record(a), Value::Record(b)) => {
             let order =

@@ -4,7 +4,7 @@ use flotilla_sql_types::cast::{self, Coercion};
 use flotilla_sql_types::key::{self, Order};
 use flotilla_sql_types::row::{self, Row};
 use flotilla_sql_types::{
-    Numeric, Type, Value, calendar, compare, from_binary, from_text, to_text, write_binary,
+    Numeric, Type, Value, calendar, compare, from_binary, from_text, shape, to_text, write_binary,
 };
 
 use super::{context, hex};
@@ -104,8 +104,17 @@ fn keys_sort_as_values_and_read_back() {
             };
             for (a, b) in values.iter().zip(&values[1..]) {
                 let (x, y) = (key_of(ty, a, order), key_of(ty, b, order));
-                let found = if is_descending { y.cmp(&x) } else { x.cmp(&y) };
+                let [p, q] = [a, b].map(|value| {
+                    let mut bytes = Vec::new();
+                    key::write_sorted(ty, value, order, &mut bytes);
+                    bytes
+                });
+                let found = if is_descending { q.cmp(&p) } else { p.cmp(&q) };
                 assert_eq!(found, compare(ty, a, b), "{ty} {a:?} {b:?}");
+                assert_eq!(x == y, p == q, "{ty} {a:?} {b:?}");
+                if key::keeps_order(ty) || !(shape::is_nested(a) || shape::is_nested(b)) {
+                    assert_eq!(x.cmp(&y), p.cmp(&q), "{ty} {a:?} {b:?}");
+                }
                 let both = [&x[..], &y].concat();
                 let mut rest = &both[..];
                 assert!(

@@ -9,7 +9,7 @@ use std::cmp::Ordering;
 use bytes::Bytes;
 use flotilla_sql_store::Filter;
 use flotilla_sql_types::row::{self, Row};
-use flotilla_sql_types::{Type, Value, compare};
+use flotilla_sql_types::{Type, Value, compare, key};
 
 use super::is_measured;
 use super::project::conjuncts;
@@ -92,7 +92,10 @@ impl Test {
             .sum();
         values.retain(|value| !value.is_null());
         let is_short = values.iter().all(|value| value.memory_size() <= 1024);
-        (*compared == ty && is_short).then_some(Self {
+        // An older leader has another order of arrays.
+        let is_agreed =
+            key::keeps_order(ty) || matches!(comparison, Comparison::Equal | Comparison::NotEqual);
+        (*compared == ty && is_short && is_agreed).then_some(Self {
             position,
             ty,
             accepted,

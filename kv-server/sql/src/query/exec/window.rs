@@ -404,7 +404,7 @@ impl Rows {
         cx: &mut Context,
     ) -> Result<usize> {
         let (mut wanted, mut found) = (Vec::new(), Vec::new());
-        key::write(
+        key::write_sorted(
             key.ty,
             &self.eval(limit, self.at, cx).await?,
             key.order,
@@ -412,7 +412,7 @@ impl Rows {
         );
         for row in rows.clone() {
             found.clear();
-            key::write(
+            key::write_sorted(
                 key.ty,
                 &self.eval(&key.expr, row, cx).await?,
                 key.order,

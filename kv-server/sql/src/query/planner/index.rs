@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use flotilla_sql_store::Direction;
+use flotilla_sql_types::key::keeps_order;
 use flotilla_sql_types::{Type, Value, compare};
 
 use crate::query::estimate::{Facts, Restriction, Test};
@@ -123,7 +124,7 @@ impl<'r> Intervals<'r> {
                 found.equal += 1;
                 continue;
             }
-            for side in 0..2 {
+            for side in (0..2).filter(|_| keeps_order(part.ty)) {
                 let value = |it: &Restriction<'_>| facts.peek(it.test.operand()?);
                 let tighter =
                     |a: &'r Restriction<'r>, b: &'r Restriction<'r>| match (value(a), value(b)) {
@@ -276,6 +277,7 @@ impl<'r> Intervals<'r> {
             let nulls_fit = (part.order.nulls_first != is_reversed) == key.order.nulls_first;
             next += 1;
             is_key(next - 1)
+                && keeps_order(part.ty)
                 && (has_no_nulls || nulls_fit)
                 && *is_backward.get_or_insert(is_reversed) == is_reversed
         };
@@ -303,6 +305,7 @@ impl<'r> Intervals<'r> {
         let mut rest = self.access(direction);
         let bound = rest.range.as_mut()?[side].as_mut()?;
         let fits = (key_family(part.ty), key_family(next.ty)) == (ty, next_ty)
+            && keeps_order(next.ty)
             && *self.subject(self.equal, part) == first[0]
             && *self.subject(self.equal + 1, next) == second[0]
             && bound.0 == first[1]

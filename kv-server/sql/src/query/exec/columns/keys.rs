@@ -4,7 +4,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::sync::{Arc, LazyLock};
 
 use flotilla_sql_types::key::{self, Order};
-use flotilla_sql_types::{Result, Type, budget};
+use flotilla_sql_types::{Result, Type, Value, budget};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::batch::all_rows;
@@ -38,9 +38,19 @@ impl KeyColumn {
         }
     }
 
-    /// Appends what [`key::write`] would.
+    /// Appends what [`key::write`] would, for a key of an index.
     #[inline]
-    pub(crate) fn write(&self, row: usize, out: &mut Vec<u8>) -> Result<()> {
+    pub(crate) fn write_stored(&self, row: usize, out: &mut Vec<u8>) -> Result<()> {
+        self.write(row, key::write, out)
+    }
+
+    #[inline]
+    fn write(
+        &self,
+        row: usize,
+        write: fn(Type, &Value, Order, &mut Vec<u8>),
+        out: &mut Vec<u8>,
+    ) -> Result<()> {
         match (self.column.data(), self.column.is_null(row)) {
             (Data::Ints(Unit::Int | Unit::Timestamp, numbers), false) => {
                 key::write_int(numbers[row], self.order, out)
@@ -49,7 +59,7 @@ impl KeyColumn {
                 key::write_text(unpadded(self.ty, strings.get(row)), self.order, out)
             }
             _ => {
-                key::write(self.ty, &self.column.value(row), self.order, out);
+                write(self.ty, &self.column.value(row), self.order, out);
                 budget::reserve(2 * out.len())?;
             }
         }
@@ -62,7 +72,7 @@ pub(crate) fn encode(parts: &[KeyColumn], len: usize) -> Result<Strings> {
     let mut keys = Strings::with_capacity(len, len * parts.len().min(8) * 9);
     for row in 0..len {
         for part in parts {
-            part.write(row, &mut keys.buffer)?;
+            part.write(row, key::write_sorted, &mut keys.buffer)?;
         }
         if keys.buffer.len() > budget::FREE_BYTES {
             budget::reserve(2 * keys.buffer.len())?;

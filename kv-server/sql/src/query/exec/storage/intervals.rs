@@ -173,7 +173,7 @@ impl Builder<'_> {
         {
             return Ok(());
         } else if !matches!(probe, Probe::AnyOf(_)) {
-            part.write(self.row, key)?;
+            part.write_stored(self.row, key)?;
             return self.extend(at + 1, key);
         }
         let (array, mut elements, length) =
@@ -228,7 +228,7 @@ impl Builder<'_> {
                     if part.column.is_null(self.row) {
                         return Ok(false);
                     }
-                    part.write(self.row, key)?;
+                    part.write_stored(self.row, key)?;
                     is_after = is_end == is_inclusive;
                 } else if part.order.is_nullable && part.order.nulls_first != is_end {
                     key::write(part.ty, &Value::Null, part.order, key);

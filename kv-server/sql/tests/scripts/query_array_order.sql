@@ -1,0 +1,21 @@
+-- Arrays sort by their elements and then by their dimensions, which is not the order of stored keys.
+create type sheet as (cells int[], label text); create table a (k int[] primary key, d int[], b int[], s sheet, g int, n int); create index on a (d desc); create index on a (g, b); create index on a (s); create index on a (n);
+insert into a select k, k, k, (k, 'x')::sheet, 1, 1 from (values ('{}'::int[]), ('{2}'::int[]), ('{3}'::int[]), ('{1,2,3,4}'::int[]), ('[0:3]={1,2,3,4}'::int[]), ('[2:5]={1,2,3,4}'::int[]), ('{{1,2},{3,4}}'::int[]), ('{{1,2,3,4}}'::int[]), ('{{1},{2},{3},{4}}'::int[]), ('[1:2][0:1]={{1,2},{3,4}}'::int[]), ('{{{1,2},{3,4}}}'::int[]), ('{{0},{9}}'::int[]), ('[0:0]={1}'::int[]), ('{{NULL,1}}'::int[]), ('{NULL}'::int[]), ('{{1},{2}}'::int[]), ('{1,2}'::int[])) v (k);
+select '{{1},{2}}'::int[] < '{3}', '[0:0]={1}'::int[] < '{1}', '{{1}}'::int[] > '[2:2]={1}', least('{{1}}'::int[], '{2}'), row('{{1}}'::int[]) < row('{2}'::int[]);
+set enable_seqscan = off;
+select k from a order by k;
+select k from a order by d desc limit 6;
+select k from a where g = 1 order by b limit 6;
+select k from a order by s limit 6;
+select k from a where n = 1 order by n, k limit 6;
+select k from a where k in ('{3}', '{{0},{9}}', '[0:0]={1}') order by k;
+select min(k), max(k), min(d), max(d) from a;
+select min(k) from a;
+select max(b) from a where g = 1;
+select (select count(*) from a where k < '{3}'), (select count(*) from a where d >= '{{1,2},{3,4}}'), (select count(*) from a where g = 1 and b between '{1}' and '{2}'), (select count(*) from a where (g, b) > (1, '{2}')), (select count(*) from a where s < ('{2}', 'x')::sheet);
+select count(*) from a x join a y on x.k < y.d;
+select count(*) from a x where exists (select from a y where y.k < x.d) and x.k < any (select b from a);
+select array_agg(k::text order by k desc), percentile_disc(0.5) within group (order by k), count(distinct k) from a;
+select k, rank() over (order by k), count(*) over (order by d range between current row and unbounded following) from a order by 2;
+select distinct b from a order by b limit 6;
+select k from a union select d from a order by 1 limit 6;

@@ -364,8 +364,10 @@ async fn alter_column(
             collation,
             using,
         } => {
+            let (base, modifier) = cx.catalog().named_type(ty)?;
+            let inherited = cx.catalog().domain_collation(modifier).map(str::to_owned);
             table.columns[position].collation =
-                options::collation(collation.as_ref(), cx.catalog().named_type(ty)?.0)?;
+                options::collation(collation.as_ref(), base)?.or(inherited);
             for name in ["storage", "compression"] {
                 properties::set(
                     &mut table.options,

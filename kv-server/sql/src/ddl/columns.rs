@@ -86,10 +86,7 @@ pub(super) fn declare(
 
     let mut column = Column::new(&definition.name.text, ty, modifier);
     column.is_not_null = definition.is_not_null;
-    let inherited = cx
-        .catalog()
-        .domain(ty, modifier)
-        .and_then(|domain| domain.columns[0].collation.clone());
+    let inherited = cx.catalog().domain_collation(modifier).map(str::to_owned);
     column.collation = options::collation(definition.collation.as_ref(), ty)?.or(inherited);
     push(table, column)
 }

@@ -140,6 +140,15 @@ pub(super) fn bind(
     check_nodes(expr, clause.trim_end_matches('s'), !is_default)?;
     let mut binder = Binder::new(catalog, types, Vec::new()).with_notes();
     let typed = binder.expression(expr, &Scope::table(table, None), clause)?;
+    if binder.has_domain_collations {
+        let mut as_stored = Binder::new(catalog, types, Vec::new()).with_notes();
+        as_stored.ignores_domain_collations = true;
+        let stored = as_stored.expression(expr, &Scope::table(table, None), clause);
+        if !stored.is_ok_and(|it| it.expr == typed.expr) {
+            let feature = format!("relying on the collation of a domain in {clause}");
+            return Err(Error::unsupported(feature).hint("Name the collation with COLLATE."));
+        }
+    }
     let mutable = match usage {
         Usage::Generated(_) => Some("generation expression is not immutable"),
         Usage::Index => Some("functions in index expression must be marked IMMUTABLE"),

@@ -39,3 +39,16 @@ select lo('É'), lo('É' collate "C"), lo('É'), outer_lo('É' collate "C"), low
 select * from lowered order by c;
 select c from words where outer_lo(c) = 'É';
 select x, lower(x) from each_lo('É' collate "C") x;
+create domain plain as text collate "C"; create domain derived as plain; create domain wide as plain collate "C.utf8";
+select lower('É'::plain), lower('É'::derived), lower('É'::plain::wide), lower('É'::wide::plain), lower('É'::plain::text), lower('É'::plain collate "C.utf8"), lower(('É' collate "C.utf8")::plain);
+select lower(('{É}'::plain[])[1]), lower((array['É']::plain[])[1]), lower((array['É'::plain])[1]), 'É'::plain ilike 'é', pg_collation_for('a'::plain);
+create table of_domains (a plain[], b text); insert into of_domains values ('{É}', 'É'); alter table of_domains alter b type plain; select lower(a[1]), lower(b) from of_domains;
+create view cast_in_view as select 'É'::plain v, lower('É'::plain) l; select lower(v), l from cast_in_view;
+create table from_cast as select 'É'::plain v; select lower(v) from from_cast;
+create function gives() returns plain language sql as $$ select 'É'::plain $$; create function passes(x text) returns plain language sql as 'select x::plain';
+create function takes(x plain) returns text language sql as 'select lower(x)'; create function stored(x plain) returns text return lower(x);
+create function declares() returns text language plpgsql as $$ declare v plain = 'É'; begin return lower(v); end $$;
+create function declares(x text) returns text language plpgsql as $$ declare v plain = x; begin return lower(v); end $$;
+create function lists(out a plain, out b text) language sql as $$ select 'É'::plain, 'É' $$;
+select lower(gives()), lower(passes('É')), takes('É'), takes('É'::text), stored('É'), declares(), declares('É'), (select lower(g) from gives() g), (select lower(a) || lower(b) from lists());
+select lower(a) from json_to_record('{"a": "É"}') t (a plain);

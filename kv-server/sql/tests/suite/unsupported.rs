@@ -27,6 +27,28 @@ fn missing_built_in_is_unsupported() {
     }
 }
 
+#[test]
+fn stored_expression_cannot_rely_on_the_collation_of_a_domain() {
+    let member = Member::new();
+    let mut session = member.connect();
+    member.run(
+        &mut session,
+        "create domain d as text collate \"C\"; create table t (v text, w d)",
+    );
+    for (text, result) in [
+        ("create index on t (lower(v::d))", "0A000"),
+        ("alter table t add check (v::d ilike 'é')", "0A000"),
+        ("alter table t alter v set default lower('É'::d)", "0A000"),
+        ("alter table t alter w set default 'É'::d", "ALTER TABLE"),
+        (
+            "create index on t (lower(v::d collate \"C\"), lower(w))",
+            "CREATE INDEX",
+        ),
+    ] {
+        assert_eq!(member.query(&mut session, text), result, "{text}");
+    }
+}
+
 /// `flotilla-sql-types` tests the other functions.
 #[test]
 fn every_signature_of_a_system_function_has_its_result_type_or_is_unsupported() {

@@ -198,7 +198,7 @@ impl Binder<'_> {
     /// `CAST`, whose keyword or operator is at `offset`.
     pub(super) fn explicit(
         &mut self,
-        value: Typed,
+        mut value: Typed,
         (ty, modifier): (Type, Modifier),
         offset: usize,
     ) -> Result<Typed> {
@@ -206,6 +206,7 @@ impl Binder<'_> {
         if ty == Type::UNKNOWN && from != Type::UNKNOWN {
             return super::unsupported("a cast to type unknown", offset);
         }
+        self.collate_as(&mut value, (ty, modifier));
         let collation = self.common_collation([&value])?;
         match self.convert_and_fit(value, (ty, modifier), Coercion::Explicit)? {
             Some(expr) => Ok(Typed {

@@ -5,11 +5,12 @@
 use std::sync::Arc;
 
 use flotilla_sql_types::functions::{self, Function};
-use flotilla_sql_types::{Category, Error, Result, Type, code};
+use flotilla_sql_types::{Category, Error, Modifier, Result, Type, code};
 
 use super::{Binder, Typed, fail, unsupported};
 use crate::query::plan::{Callee, Expr, Op, ascii};
 use crate::schema::routine::{Language, Routine};
+use crate::txn::RoutineCall;
 
 const NAMES: [&str; 6] = ["default", "C", "POSIX", "ucs_basic", "C.utf8", "C.UTF-8"];
 const C: u8 = 1;
@@ -84,6 +85,24 @@ impl Binder<'_> {
         match number(name) {
             Some(number) => Ok(value.collated(Collation::Explicit(number))),
             None => unsupported(&format!("collation \"{name}\""), offset),
+        }
+    }
+
+    /// The collation that a type has because it is a domain, or an array of one.
+    pub(super) fn type_collation(&mut self, modifier: Modifier) -> Collation {
+        let name = self.catalog.domain_collation(modifier);
+        let collation = Collation::declared(name.filter(|_| !self.ignores_domain_collations));
+        self.has_domain_collations |= collation != Collation::DEFAULT;
+        collation
+    }
+
+    /// Gives a value the collation that it has after a conversion: that of a new domain, unless `COLLATE` has named one.
+    pub(super) fn collate_as(&mut self, value: &mut Typed, (ty, modifier): (Type, Modifier)) {
+        if (value.ty, value.modifier) != (ty, modifier)
+            && !matches!(value.collation, Collation::Explicit(_))
+            && let own @ Collation::Implicit(C..) = self.type_collation(modifier)
+        {
+            value.collation = own;
         }
     }
 
@@ -188,5 +207,13 @@ impl Binder<'_> {
             function = functions::operator(function.name.trim_end_matches('*'), Some(left), right)?;
         }
         Ok(Op::AsciiCall(Callee(Arc::new(function))))
+    }
+}
+
+impl RoutineCall {
+    /// Whether the arguments give the call a collation, which then replaces those of domains in its variables and its result.
+    pub(crate) fn has_collatable_input(&self) -> bool {
+        let mut parameters = self.routine.parameters.iter().zip(&self.types);
+        parameters.any(|(parameter, ty)| parameter.mode.is_input() && is_collatable(ty.0))
     }
 }

@@ -200,6 +200,10 @@ pub(crate) struct Binder<'a> {
     rights: rights::Rights,
     /// See [`rules`].
     has_legacy_rules: bool,
+    /// See [`rules`].
+    pub(crate) ignores_domain_collations: bool,
+    /// Whether an expression has taken its collation from a domain.
+    pub(crate) has_domain_collations: bool,
     /// Whether the names that are being bound come from a descriptor.
     is_in_definition: bool,
     /// Those of the routine whose statement this is.
@@ -257,6 +261,8 @@ impl<'a> Binder<'a> {
             outer_aggregates: Vec::new(),
             rights: rights::Rights::default(),
             has_legacy_rules: false,
+            ignores_domain_collations: false,
+            has_domain_collations: false,
             is_in_definition: false,
             variables: None,
             sees_writes: false,

@@ -234,7 +234,10 @@ impl<'a> Binder<'a> {
                 "trigger functions can only be called as triggers",
             ));
         }
-        let collation = match call.name.database.as_deref() {
+        for (value, ty) in values.iter_mut().zip(&chosen.types) {
+            self.collate_as(value, *ty);
+        }
+        let mut collation = match call.name.database.as_deref() {
             Some(BY_OID) => Collation::DEFAULT,
             _ => self.common_collation(&values)?,
         };
@@ -306,6 +309,9 @@ impl<'a> Binder<'a> {
         call.collation = collation
             .name()
             .filter(|_| self.may_depend_on_collation(routine));
+        if !call.has_collatable_input() {
+            collation = self.type_collation(call.result.1);
+        }
         Ok(Some(Box::new(BoundCall {
             call,
             collation,
@@ -315,15 +321,14 @@ impl<'a> Binder<'a> {
     }
 
     fn with_fields(&mut self, (shape, modifiers): &Fields, offset: usize) -> Typed {
-        let fields = shape
-            .iter()
-            .zip(modifiers)
-            .map(|(field, modifier)| (field.0.clone(), *modifier, Collation::DEFAULT));
+        let fields = (shape.iter().zip(modifiers))
+            .map(|(field, modifier)| (field.0.clone(), *modifier, self.type_collation(*modifier)))
+            .collect();
         self.shaped(
             Expr::Held,
             RowType {
                 shape: shape.clone(),
-                fields: fields.collect(),
+                fields,
             },
             offset,
         )

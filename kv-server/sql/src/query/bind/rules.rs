@@ -7,6 +7,9 @@
 //! - A table's expression must keep its meaning, because index entries and rows were computed from it. So it has the legacy rules
 //!   unless its text asks for the current ones.
 //! - A view has the current rules, unless they refuse it or change the types of its columns.
+//!
+//! Under either rules, a cast or a call in a table's expression takes no collation from a domain, because stored index entries rely on
+//! that. A new expression to which this would give another meaning is refused.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -99,9 +102,12 @@ impl Binder<'_> {
 
     /// Binds an expression of a table.
     pub(crate) fn stored(&mut self, stored: &Expression, scope: &Scope) -> Result<Typed> {
-        self.with_rules(!stored.has_current_rules, |binder| {
+        let outer = std::mem::replace(&mut self.ignores_domain_collations, true);
+        let typed = self.with_rules(!stored.has_current_rules, |binder| {
             binder.expression(&stored.ast, scope, "stored expressions")
-        })
+        });
+        self.ignores_domain_collations = outer;
+        typed
     }
 
     pub(crate) fn stored_condition(&mut self, stored: &Expression, scope: &Scope) -> Result<Expr> {

@@ -60,6 +60,12 @@ impl Catalog {
             .filter(|it| it.kind == Kind::Domain && it.columns[0].ty == ty)
     }
 
+    /// The collation that a domain declares, for the modifier of the domain or of an array of it.
+    pub(crate) fn domain_collation(&self, modifier: Modifier) -> Option<&str> {
+        let domain = self.table_by_oid(domain_of(modifier)?)?;
+        domain.columns.first()?.collation.as_deref()
+    }
+
     /// The modifier of a value outside of its domains. The elements of an array keep theirs.
     pub(crate) fn without_domain(&self, ty: Type, mut modifier: Modifier) -> Modifier {
         while let Some(domain) = self.domain(ty, modifier) {

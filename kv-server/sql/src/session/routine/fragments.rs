@@ -141,6 +141,7 @@ impl Frame {
 
     fn variables(&self, scope: usize, cx: &Context) -> Variables {
         let program = &self.compiled.program;
+        let has_input = self.call.has_collatable_input() && !self.call.routine.has_stored_body();
         let slots = self.values.iter().enumerate().map(|(slot, value)| {
             let mut it = VariableType::new((self.actual[slot], self.declared[slot].1), value);
             it.shape = it.shape.or_else(|| {
@@ -151,8 +152,12 @@ impl Frame {
                         .clone(),
                 )
             });
-            let inherited = || self.call.collation.map(str::to_owned);
-            it.collation = program.variables[slot].collation.clone().or_else(inherited);
+            let inherited = match has_input {
+                true => self.call.collation,
+                false => self.catalog.domain_collation(it.ty.1),
+            };
+            let declared = program.variables[slot].collation.as_deref();
+            it.collation = declared.or(inherited).map(str::to_owned);
             it
         });
         let mut variables = Variables::new(program.names.clone(), slots.collect());

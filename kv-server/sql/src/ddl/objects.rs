@@ -11,6 +11,7 @@ use flotilla_sql_types::{Error, Result, Type, code};
 use super::names::{self, Found};
 use super::{composites, indexes, owners, rename, storages};
 use crate::schema::acl::Class;
+use crate::schema::extensions::CITEXT;
 use crate::schema::system::{EXTENSIONS, PG_CATALOG};
 use crate::schema::{
     CONSTRAINT, Definition, Named, Object, Relation, Space, extensions, is_temporary, wrong_kind,
@@ -89,6 +90,11 @@ pub(super) async fn create_extension(
     let Some((.., comment)) = EXTENSIONS.iter().find(|known| known.0 == name) else {
         return Err(Error::unsupported(format_args!("extension \"{name}\"")));
     };
+    if name == "citext" && cx.catalog().has_ascii_locale && cx.catalog().object(CITEXT).is_none() {
+        return Err(Error::unsupported("citext in a database with the locale C")
+            .detail("It would ignore the case of letters outside of ASCII too.")
+            .hint("Create the database with the default locale."));
+    }
     let schema = match name {
         "plpgsql" => PG_CATALOG,
         _ => cx

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use flotilla_sql_syntax::ast::{self, Discard, StatementKind};
-use flotilla_sql_types::{Error, Result, Value, code};
+use flotilla_sql_types::{Error, NO_MODIFIER, Result, Value, code};
 
 use super::block::{expect_block, set_modes};
 use super::portal::{Rows, Tag, state};
@@ -88,7 +88,14 @@ impl Session {
                 let catalog = self.cx.catalog_for_parse().await?;
                 let types = types
                     .iter()
-                    .map(|name| Ok(Some(catalog.named_type(name)?.0)))
+                    .map(|name| match catalog.named_type(name)? {
+                        // A parameter has only a base type, which would skip the domain's constraints and collation.
+                        (_, ..NO_MODIFIER) => Err(Error::unsupported(
+                            "a parameter whose type is a domain",
+                        )
+                        .hint("Declare the base type, and cast the parameter to the domain.")),
+                        (ty, _) => Ok(Some(ty)),
+                    })
                     .collect::<Result<_>>()?;
                 let memory = prepared.charge_for_copy(&self.cx)?;
                 let prepared = Prepared::new(

@@ -129,3 +129,25 @@ fn setting_that_asks_for_a_log_of_statements_is_refused_everywhere() {
         }
     }
 }
+
+#[test]
+fn what_would_ignore_a_domain_or_the_locale_is_refused() {
+    let member = Member::new();
+    member.run(
+        &mut member.connect(),
+        "create database c template template0 locale 'C'",
+    );
+    let mut session = member.connect_to("c");
+    member.run(
+        &mut session,
+        "create domain d as int check (value > 0); prepare p (int) as select $1::d",
+    );
+    for (text, result) in [
+        ("prepare q (d) as select $1", "0A000"),
+        ("prepare q (d[]) as select $1", "0A000"),
+        ("execute p (0)", "23514"),
+        ("create extension citext", "0A000"),
+    ] {
+        assert_eq!(member.query(&mut session, text), result, "{text}");
+    }
+}

@@ -20,6 +20,8 @@ pub struct Column {
     pub table: u32,
     /// Its number in that table, from 1; otherwise 0.
     pub number: i16,
+    /// The name of its collation, unless that is the default.
+    pub collation: Option<&'static str>,
 }
 
 impl Column {

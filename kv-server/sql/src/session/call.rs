@@ -49,6 +49,7 @@ pub(super) fn output_columns(call: &RoutineCall) -> Option<Arc<[Column]>> {
         modifier: NO_MODIFIER,
         table: 0,
         number: 0,
+        collation: None,
     };
     call.fields
         .as_ref()

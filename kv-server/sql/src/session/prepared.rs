@@ -176,6 +176,7 @@ pub(super) fn text_columns(names: &[&str]) -> Arc<[Column]> {
         modifier: NO_MODIFIER,
         table: 0,
         number: 0,
+        collation: None,
     };
     names.iter().map(column).collect()
 }

@@ -31,6 +31,8 @@ pub(crate) struct RoutineCall {
     pub(crate) fields: Option<(Shape, Vec<Modifier>)>,
     /// The collation that the arguments give the routine's variables, unless it is the default or makes no difference.
     pub(crate) collation: Option<&'static str>,
+    /// Whether the caller passes a value with a collation, if only the default. That replaces the collations of domains.
+    pub(crate) has_collation: bool,
 }
 
 impl PartialEq for RoutineCall {
@@ -39,6 +41,7 @@ impl PartialEq for RoutineCall {
             && self.types == other.types
             && self.fields == other.fields
             && self.collation == other.collation
+            && self.has_collation == other.has_collation
     }
 }
 
@@ -71,6 +74,7 @@ impl RoutineCall {
             types,
             result: resolve(routine.result)?,
             collation: None,
+            has_collation: false,
             fields,
         })
     }
@@ -115,6 +119,8 @@ pub(crate) struct VariableType {
     /// The fields of a record, if they are known.
     pub(crate) shape: Option<Shape>,
     pub(crate) collation: Option<String>,
+    /// Those of the fields in `shape`. It is empty if all have the default.
+    pub(crate) field_collations: Vec<Option<&'static str>>,
     /// Whether the binder has looked at it.
     pub(crate) is_used: AtomicBool,
 }
@@ -130,6 +136,7 @@ impl VariableType {
             ty,
             shape,
             collation: None,
+            field_collations: Vec::new(),
             is_used: AtomicBool::new(false),
         }
     }

@@ -52,3 +52,10 @@ create function declares(x text) returns text language plpgsql as $$ declare v p
 create function lists(out a plain, out b text) language sql as $$ select 'É'::plain, 'É' $$;
 select lower(gives()), lower(passes('É')), takes('É'), takes('É'::text), stored('É'), declares(), declares('É'), (select lower(g) from gives() g), (select lower(a) || lower(b) from lists());
 select lower(a) from json_to_record('{"a": "É"}') t (a plain);
+create function by_default(x plain default 'É') returns text language sql as 'select lower(x)'; create function of_any(anyelement) returns text language sql as 'select lower($1)';
+select by_default(), by_default('É'), of_any('É'::plain), of_any('É'::text);
+create table mixed (a plain, b text collate "C", c text); insert into mixed values ('É', 'É', 'É');
+create function typed(x text) returns text language plpgsql as $$ declare a mixed.a%type = x; b mixed.b%type = x; c mixed.c%type = x; d b%type = x; begin return concat(lower(a), lower(b), lower(c), lower(d)); end $$;
+select typed('É'), typed('É' collate "C");
+do $$ declare r record; s record; k cursor for table mixed; begin select * into r from mixed; s = r; raise notice '% % %', lower(r.a), lower(s.b), lower(r.c); for r in select c collate "C" x, c from mixed loop raise notice '% %', lower(r.x), (select lower(r.c)); end loop; for t in k loop raise notice '%', lower(t.b); end loop; open k; fetch k into s; raise notice '%', lower(s.a); end $$;
+do $$ declare v plain = 'É'; o text; begin execute 'select lower($1) || lower($2) || lower($3)' into o using v, 'É'::plain, 'É' collate "C"; raise notice '%', o; end $$;

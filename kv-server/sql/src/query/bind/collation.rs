@@ -10,7 +10,6 @@ use flotilla_sql_types::{Category, Error, Modifier, Result, Type, code};
 use super::{Binder, Typed, fail, unsupported};
 use crate::query::plan::{Callee, Expr, Op, ascii};
 use crate::schema::routine::{Language, Routine};
-use crate::txn::RoutineCall;
 
 const NAMES: [&str; 6] = ["default", "C", "POSIX", "ucs_basic", "C.utf8", "C.UTF-8"];
 const C: u8 = 1;
@@ -33,7 +32,7 @@ fn number(name: &str) -> Option<u8> {
         .map(|at| at as u8)
 }
 
-fn is_collatable(ty: Type) -> bool {
+pub(super) fn is_collatable(ty: Type) -> bool {
     matches!(
         ty.element().unwrap_or(ty).category(),
         Category::String | Category::Unknown
@@ -207,13 +206,5 @@ impl Binder<'_> {
             function = functions::operator(function.name.trim_end_matches('*'), Some(left), right)?;
         }
         Ok(Op::AsciiCall(Callee(Arc::new(function))))
-    }
-}
-
-impl RoutineCall {
-    /// Whether the arguments give the call a collation, which then replaces those of domains in its variables and its result.
-    pub(crate) fn has_collatable_input(&self) -> bool {
-        let mut parameters = self.routine.parameters.iter().zip(&self.types);
-        parameters.any(|(parameter, ty)| parameter.mode.is_input() && is_collatable(ty.0))
     }
 }

@@ -395,6 +395,7 @@ impl<'a> Binder<'a> {
                 modifier: column.modifier,
                 table: column.table,
                 number: column.number,
+                collation: column.collation.name(),
             }
         };
         columns.into_iter().enumerate().map(convert).collect()

@@ -15,6 +15,7 @@ use flotilla_sql_types::{
 };
 
 use super::call::{ARGUMENTS_MAX, check_plain, returns_set, types_of};
+use super::collation::is_collatable;
 use super::overloads::{Candidate, Elements, keep_best};
 use super::query::{check_column_count, computed_column};
 use super::{Binder, Collation, OutputColumn, RowType, Scope, Typed, fail, unsupported};
@@ -237,6 +238,8 @@ impl<'a> Binder<'a> {
         for (value, ty) in values.iter_mut().zip(&chosen.types) {
             self.collate_as(value, *ty);
         }
+        let has_collation = (values.iter().zip(&chosen.types))
+            .any(|(value, ty)| is_collatable(polymorphism(ty.0).map_or(ty.0, |_| value.ty)));
         let mut collation = match call.name.database.as_deref() {
             Some(BY_OID) => Collation::DEFAULT,
             _ => self.common_collation(&values)?,
@@ -309,7 +312,8 @@ impl<'a> Binder<'a> {
         call.collation = collation
             .name()
             .filter(|_| self.may_depend_on_collation(routine));
-        if !call.has_collatable_input() {
+        call.has_collation = has_collation;
+        if !has_collation {
             collation = self.type_collation(call.result.1);
         }
         Ok(Some(Box::new(BoundCall {

@@ -78,6 +78,7 @@ impl Binder<'_> {
             ty: (ty, modifier),
             shape,
             collation,
+            field_collations,
             is_used,
         } = &variables.slots[slot];
         is_used.store(true, Relaxed);
@@ -89,7 +90,11 @@ impl Binder<'_> {
                 Expr::Held,
                 RowType {
                     shape: shape.clone(),
-                    ..RowType::default()
+                    fields: (shape.iter().zip(field_collations))
+                        .map(|(field, name)| {
+                            (field.0.clone(), NO_MODIFIER, Collation::declared(*name))
+                        })
+                        .collect(),
                 },
                 offset,
             ),
@@ -262,15 +267,17 @@ impl Binder<'_> {
         &mut self,
         expr: &ast::Expr,
         to: Option<Declared>,
-    ) -> Result<Option<(Expr, Type)>> {
+    ) -> Result<Option<(Expr, Declared)>> {
         let value = match self.expression(expr, &Scope::empty(), "a simple expression") {
             Ok(value) if !self.has_subqueries => value,
             Err(error) if error.code.starts_with('5') => return Err(error),
             _ => return Ok(None),
         };
         let (mut expr, ty) = match to {
-            Some(to) => (self.assign_variable(value, to)?, to.0),
-            None => self.resolved(value).map(|it| (it.expr, it.ty))?,
+            Some(to) => (self.assign_variable(value, to)?, to),
+            None => self
+                .resolved(value)
+                .map(|it| (it.expr, (it.ty, it.modifier)))?,
         };
         let references = self
             .variables

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use flotilla_sql_syntax::ast::QualifiedName;
 use flotilla_sql_syntax::plpgsql::{Summary, summarize};
 use flotilla_sql_syntax::quote_identifier;
 use flotilla_sql_syntax::routine::{RoutineName, TypeReference};
@@ -12,7 +13,7 @@ use flotilla_sql_types::{Error, NO_MODIFIER, Result, code, reference};
 use super::{Catalog, Relation, dotted, wrong_kind};
 use crate::schema::keys::TEMPORARY;
 use crate::schema::routine::{Declared, Routine, TRIGGER, polymorphism};
-use crate::schema::{Named, Table};
+use crate::schema::{Column, Named, Table};
 
 pub(crate) type Found<'a> = (&'a Arc<Named>, &'a Arc<Routine>);
 
@@ -68,20 +69,24 @@ impl Catalog {
                     })
             }
             TypeReference::Column(name) => {
-                let improper = || {
-                    Error::new(
-                        code::SYNTAX_ERROR,
-                        format!("improper %TYPE reference: {}", name.name),
-                    )
-                };
-                let table = self.row_source(
-                    name.database.as_deref(),
-                    name.schema.as_ref().ok_or_else(improper)?,
-                )?;
-                let column = &table.columns[table.find_column(&name.name)?];
-                Ok((column.ty, column.modifier))
+                (self.referenced_column(name)).map(|column| (column.ty, column.modifier))
             }
         }
+    }
+
+    /// The column before `%TYPE`.
+    pub(crate) fn referenced_column(&self, name: &QualifiedName) -> Result<&Column> {
+        let improper = || {
+            Error::new(
+                code::SYNTAX_ERROR,
+                format!("improper %TYPE reference: {}", name.name),
+            )
+        };
+        let table = self.row_source(
+            name.database.as_deref(),
+            name.schema.as_ref().ok_or_else(improper)?,
+        )?;
+        Ok(&table.columns[table.find_column(&name.name)?])
     }
 
     /// The type of a parameter or a result, which keeps a domain but no length.

@@ -12,7 +12,6 @@ use flotilla_sql_types::shape;
 use flotilla_sql_types::{Error, NO_MODIFIER, Result, Shape, Type, Value, budget, code};
 
 use super::frame::{Frame, position};
-use super::values::shape_of;
 use crate::session::cursors;
 use crate::session::portal::{Rows, state};
 use crate::txn::{Context, Savepoint};
@@ -309,7 +308,7 @@ impl Frame {
             }
             Iteration::Query(query) => {
                 let rows = self.rows_of(query, cx).await?;
-                let shape = shape_of(&rows.columns);
+                let shape = self.shapes.of(&rows.columns);
                 State::Rows(rows, shape)
             }
             Iteration::Cursor(cursor) => State::Cursor(self.cursor_name(*cursor)?),
@@ -378,7 +377,7 @@ impl Frame {
             State::Cursor(name) => {
                 let mut fetched =
                     Box::pin(cursors::fetch(cx, name, FetchDirection::Forward(1), false)).await?;
-                (fetched.rows.pop()?, shape_of(&fetched.columns))
+                (fetched.rows.pop()?, self.shapes.of(&fetched.columns))
             }
             State::Array { elements, next, ty } if *next < elements.len() => {
                 let (element, ty) = (elements[*next].clone(), *ty);

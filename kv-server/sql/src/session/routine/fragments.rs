@@ -4,9 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use flotilla_sql_syntax::ast::{self, QueryBody, SelectItem, StatementKind};
-use flotilla_sql_syntax::plpgsql::{FragmentId, Instruction, Slot};
+use flotilla_sql_syntax::plpgsql::{self, FragmentId, Instruction, Slot};
+use flotilla_sql_syntax::routine::TypeReference;
 use flotilla_sql_types::functions::Volatility;
-use flotilla_sql_types::{Error, NO_MODIFIER, Result, Type, Value, budget, code};
+use flotilla_sql_types::{Error, Modifier, NO_MODIFIER, Result, Type, Value, budget, code};
 
 use super::exceptions::codes_of;
 use super::frame::Frame;
@@ -31,6 +32,7 @@ pub(super) struct Bound {
     pub(super) statement: Nested,
     /// The fragment as an expression over all variables, if it needs no query.
     pub(super) expression: Option<(Expr, Type)>,
+    pub(super) modifier: Modifier,
     /// That expression neither waits nor has effects, so it can be evaluated again after a failure.
     is_pure: bool,
     /// The variables whose types can change, and on which it may depend.
@@ -139,9 +141,27 @@ impl Frame {
         cx.ledger.count(&value).ok().map(|()| value)
     }
 
+    /// The collation of each variable.
+    fn collations(&self) -> Vec<Option<&str>> {
+        let is_inherited = self.call.has_collation && !self.call.routine.has_stored_body();
+        let mut all: Vec<Option<&str>> = Vec::new();
+        for (variable, ty) in self.compiled.program.variables.iter().zip(&self.declared) {
+            let implied = match &variable.ty {
+                plpgsql::VariableType::Like(other) => all[*other],
+                plpgsql::VariableType::Declared(TypeReference::Column(name)) => {
+                    let column = self.catalog.referenced_column(name).ok();
+                    column.and_then(|it| it.collation.as_deref())
+                }
+                _ if is_inherited => self.call.collation,
+                _ => self.catalog.domain_collation(ty.1),
+            };
+            all.push(variable.collation.as_deref().or(implied));
+        }
+        all
+    }
+
     fn variables(&self, scope: usize, cx: &Context) -> Variables {
-        let program = &self.compiled.program;
-        let has_input = self.call.has_collatable_input() && !self.call.routine.has_stored_body();
+        let (program, collations) = (&self.compiled.program, self.collations());
         let slots = self.values.iter().enumerate().map(|(slot, value)| {
             let mut it = VariableType::new((self.actual[slot], self.declared[slot].1), value);
             it.shape = it.shape.or_else(|| {
@@ -152,12 +172,10 @@ impl Frame {
                         .clone(),
                 )
             });
-            let inherited = match has_input {
-                true => self.call.collation,
-                false => self.catalog.domain_collation(it.ty.1),
-            };
-            let declared = program.variables[slot].collation.as_deref();
-            it.collation = declared.or(inherited).map(str::to_owned);
+            it.collation = collations[slot].map(str::to_owned);
+            if let Some(shape) = &it.shape {
+                it.field_collations = self.shapes.collations(shape);
+            }
             it
         });
         let mut variables = Variables::new(program.names.clone(), slots.collect());
@@ -216,8 +234,11 @@ impl Frame {
             .await?
             .pop()
             .ok_or_else(|| Error::internal("a fragment has no statement"))?;
-        let (variables, mut expression, mut bytes) =
-            (Arc::new(self.variables(fragment.scope, cx)), None, 0);
+        let (variables, mut expression, mut bytes) = (
+            Arc::new(self.variables(fragment.scope, cx)),
+            None::<(Expr, Declared)>,
+            0,
+        );
         if let (Usage::Value(to), Some(expr)) = (usage, prepared.kind().and_then(only_expression)) {
             let bind = || {
                 let frame = budget::frame();
@@ -228,6 +249,8 @@ impl Frame {
             };
             (expression, bytes) = cx.cancel.compute(bind).await?;
         }
+        let modifier = expression.as_ref().map_or(NO_MODIFIER, |it| it.1.1);
+        let expression = expression.map(|(expr, (ty, _))| (expr, ty));
         let is_unsteady = |slot: &Slot| {
             self.takes_type_of_value(self.declared[*slot].0)
                 && (expression.is_none() || variables.slots[*slot].is_used.load(Relaxed))
@@ -238,6 +261,7 @@ impl Frame {
             is_pure: (expression.as_ref())
                 .is_some_and(|(it, _): &(Expr, _)| !it.may_wait() && !it.is_volatile()),
             expression,
+            modifier,
             _memory: cx.cancel.charge(bytes + size_of_val(&*variables.slots))?,
             statement: Nested {
                 prepared,

@@ -9,6 +9,7 @@ use flotilla_sql_types::{Error, NO_MODIFIER, Result, Type, Value, budget, code, 
 use super::calls;
 use super::control::Region;
 use super::fragments::Bound;
+use super::values::RowShapes;
 use crate::query::Expr;
 use crate::schema::Catalog;
 use crate::schema::routine::{Declared, Language, TRIGGER, polymorphism};
@@ -80,6 +81,7 @@ pub(super) struct Frame {
     pub(super) declared: Vec<Declared>,
     pub(super) actual: Vec<Type>,
     pub(super) values: Vec<Value>,
+    pub(super) shapes: RowShapes,
     /// The bytes of each value that the call has assigned, and their sum. `memory` has the greatest sum so far.
     pub(super) sizes: Vec<usize>,
     pub(super) bytes: usize,
@@ -207,6 +209,7 @@ impl Frame {
             conversions: Vec::new(),
             actual: Vec::new(),
             values: Vec::new(),
+            shapes: RowShapes::default(),
             sizes: Vec::new(),
             bytes: 0,
             memory: cx.reservation(),

@@ -12,7 +12,6 @@ use flotilla_sql_types::{Error, NO_MODIFIER, Result, Type, Value, code, to_text}
 use super::control::State;
 use super::fragments::{Usage, prepare};
 use super::frame::{Frame, position};
-use super::values::shape_of;
 use crate::query::Binder;
 use crate::session::nested::{Nested, Rules};
 use crate::session::portal::{PortalState, Rows, state};
@@ -145,7 +144,13 @@ impl Frame {
         let (mut values, mut slots) = (Vec::new(), Vec::new());
         for id in using {
             let (value, ty) = self.evaluate(*id, None, cx).await?;
-            slots.push(VariableType::new((ty, NO_MODIFIER), &value));
+            let modifier = self.fragments[*id]
+                .as_ref()
+                .map_or(NO_MODIFIER, |it| it.modifier);
+            slots.push(VariableType {
+                collation: self.catalog.domain_collation(modifier).map(str::to_owned),
+                ..VariableType::new((ty, NO_MODIFIER), &value)
+            });
             values.push(value);
         }
         let mut variables = Variables::new(
@@ -269,8 +274,8 @@ impl Frame {
                     return Err(error);
                 }
                 let count = u64::from(row.is_some());
-                self.store_row(targets, row, &shape_of(&rows.columns), cx)
-                    .await?;
+                let shape = self.shapes.of(&rows.columns);
+                self.store_row(targets, row, &shape, cx).await?;
                 if is_static {
                     count
                 } else {
@@ -519,12 +524,8 @@ impl Frame {
         }
         let mut fetched = cursors::fetch(cx, &name, direction, fetch.targets.is_empty()).await?;
         self.set_row_count(fetched.count);
-        self.store_row(
-            &fetch.targets,
-            fetched.rows.pop()?,
-            &shape_of(&fetched.columns),
-            cx,
-        )
-        .await
+        let shape = self.shapes.of(&fetched.columns);
+        self.store_row(&fetch.targets, fetched.rows.pop()?, &shape, cx)
+            .await
     }
 }

@@ -22,6 +22,31 @@ pub(super) fn shape_of(columns: &[Column]) -> Shape {
     columns.iter().map(|it| (it.name.clone(), it.ty)).collect()
 }
 
+/// The collations of the fields of the rows that queries have given to variables. A shape has only names and types.
+#[derive(Default)]
+pub(super) struct RowShapes(Vec<(Shape, Vec<Option<&'static str>>)>);
+
+impl RowShapes {
+    /// Like [`shape_of`], and remembers the collations for as long as a value has the shape.
+    pub(super) fn of(&mut self, columns: &[Column]) -> Shape {
+        let shape = shape_of(columns);
+        if columns.iter().all(|it| it.collation.is_none()) {
+            return shape;
+        }
+        let new = (shape, Vec::from_iter(columns.iter().map(|it| it.collation)));
+        self.0.retain(|it| Arc::strong_count(&it.0) > 1);
+        let known = self.0.iter().position(|it| *it == new);
+        let at = known.unwrap_or(self.0.len());
+        self.0.extend(known.is_none().then_some(new));
+        self.0[at].0.clone()
+    }
+
+    pub(super) fn collations(&self, shape: &Shape) -> Vec<Option<&'static str>> {
+        let known = self.0.iter().find(|it| Arc::ptr_eq(&it.0, shape));
+        known.map(|it| it.1.clone()).unwrap_or_default()
+    }
+}
+
 /// A record of values that a routine could nest without end.
 pub(super) fn checked_record(shape: &Shape, values: Vec<Value>) -> Result<Value> {
     check_parts(&values).map(|()| record(shape.clone(), values))

@@ -38,7 +38,8 @@ impl Db {
     /// Serves this database to clients of etcd, in any language: they read and write the same keys, while the program goes on. Port
     /// 0 stands for one that is free. An address that other machines reach is refused while the database has no users; see
     /// [`Db::serve_to_all`]. The default database also serves the ranged keyspaces of the directory. With the feature `sql`
-    /// it serves its SQL databases to PostgreSQL's clients.
+    /// it serves its SQL databases to PostgreSQL's clients. While it has authentication enabled, a database without users of its own
+    /// admits only its root.
     ///
     /// ```
     /// # let dir = tempfile::tempdir().unwrap();
@@ -80,6 +81,7 @@ impl Db {
         let syncs = shared.log.sync_eagerly().map_err(NodeError::Log)?;
         let served = serve_front(
             front,
+            &shared.with_node(|node| Ok(node.front()))?,
             ranges(&shared)?,
             vec![socket.into()],
             FrontSetup::default(),

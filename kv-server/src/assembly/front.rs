@@ -35,21 +35,27 @@ type Sql = (
 );
 
 /// Serves a keyspace of a node that runs in this process already, with `election_ms` as the node has it. The default keyspace also
-/// serves `ranges` and SQL, whose users are its own. Close the keyspace's watches before [`ServerHandle::shutdown`], so that they end
+/// serves `ranges` and SQL, whose users are its own; those of `default` protect any other that has none. Close the keyspace's watches before [`ServerHandle::shutdown`], so that they end
 /// with a status.
 ///
 /// # Errors
 /// Nothing is served then.
 pub fn serve_front(
     front: Front,
+    default: &Front,
     ranges: Ranges,
     listeners: Vec<Listener>,
     setup: FrontSetup,
     election_ms: u64,
 ) -> Result<ServerHandle, StartError> {
-    let serving = Serving::start(&front, setup, election_ms, 0)?;
+    let mut serving = Serving::start(&front, setup, election_ms, 0)?;
     let authenticator = Arc::clone(&serving.authenticator);
     let is_default = front.is_default;
+    if !is_default {
+        let tokens = Tokens::Simple(Arc::clone(&default.keyspace.tokens));
+        let api = serving.api(default, Arc::new(authenticator.beside(tokens)));
+        serving.default = Some(Arc::new(api));
+    }
     let metrics = Arc::new(Metrics::new());
     let sql = SqlSetup {
         is_enabled: is_default,
@@ -177,6 +183,28 @@ impl Serving {
         None
     }
 
+    fn api(
+        &self,
+        front: &Front,
+        authenticator: Arc<Authenticator>,
+    ) -> EtcdApi<GroupReplica, NodeView> {
+        let options = ApiOptions {
+            max_request_bytes: self.setup.options.max_request_bytes,
+            max_txn_ops: self.setup.txn_ops_max,
+            election_ms: self.election_ms,
+            changes_members: front.is_default,
+            ..ApiOptions::new(front.cluster, front.member)
+        };
+        let (view, scans) = (Arc::new(front.view.clone()), Arc::clone(&self.scans));
+        let api = EtcdApi::new(front.replica.clone(), view, scans, options);
+        let api = api.with_key_readers(Arc::clone(&front.keyspace.readers));
+        let api = api.with_authenticator(authenticator);
+        match &self.default {
+            Some(default) => api.guarded_by(Arc::clone(default)),
+            None => api,
+        }
+    }
+
     /// The services of a keyspace.
     pub(super) fn parts(
         &self,
@@ -184,31 +212,16 @@ impl Serving {
         metrics: Arc<Metrics>,
         authenticator: Arc<Authenticator>,
     ) -> ServerParts<EtcdApi<GroupReplica, NodeView>> {
+        let api = self.api(&front, authenticator);
         let Front {
-            is_default,
             cluster,
             member,
             keyspace,
-            replica,
-            view,
+            ..
         } = front;
         let setup = &self.setup;
         metrics.show_page(setup.page.clone());
         let election_ms = self.election_ms;
-        let options = ApiOptions {
-            max_request_bytes: setup.options.max_request_bytes,
-            max_txn_ops: setup.txn_ops_max,
-            election_ms,
-            changes_members: is_default,
-            ..ApiOptions::new(cluster, member)
-        };
-        let scans = Arc::clone(&self.scans);
-        let api = EtcdApi::new(replica, Arc::new(view), scans, options);
-        let api = api.with_key_readers(keyspace.readers);
-        let mut api = api.with_authenticator(authenticator);
-        if let Some(default) = &self.default {
-            api = api.guarded_by(Arc::clone(default));
-        }
         let watches = WatchOptions {
             election: Duration::from_millis(election_ms),
             progress_interval: setup.progress_interval,

@@ -524,3 +524,17 @@ fn local_token_is_valid_only_in_its_datacenter() {
         }
     }
 }
+
+#[test]
+fn users_of_the_default_database_protect_another_that_the_library_serves() {
+    let dir = tempfile::tempdir().unwrap();
+    let db = flotilla::Db::open(dir.path()).unwrap();
+    let other = db.keyspace("other").unwrap();
+    other.put("k", KEYSPACE).unwrap();
+    let servers = [&db, &other].map(|db| db.serve("127.0.0.1:0").unwrap());
+    let [default, other] = [0, 1].map(|at| Cli(url(servers[at].address().port())));
+    assert!(other.ok("get k").contains(KEYSPACE));
+    default.enable();
+    assert!(other.run("get k").1.contains("user name is empty"));
+    assert!(other.ok("get k --user root:top").contains(KEYSPACE));
+}

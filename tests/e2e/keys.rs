@@ -232,6 +232,41 @@ fn refused_input_writes_nothing_and_accepted_input_fits_low_limits() {
 }
 
 #[test]
+fn no_command_separates_a_map_from_its_types() {
+    let dir = tempfile::tempdir().unwrap();
+    let local = |name| {
+        Target(vec![
+            "--data-dir".to_owned(),
+            dir.path().join(name).display().to_string(),
+        ])
+    };
+    let running = Running::start(&[]);
+    let line = |key: &str, value: &str| format!("{{\"key\":\"{key}\",\"value\":\"{value}\"}}\n");
+    let types = |layout| format!("flotilla-map layout={layout} key=string value=postcard");
+    let (descriptor, row) = (line(".m/stock", &types(1)), line(".m/stock/ropes", "5"));
+    let map = descriptor.clone() + &row;
+    for target in [&local("data"), &running.target] {
+        let twice = map.clone() + &line(".m/stock", &types(2));
+        target.fails(&["import"], &twice, 1, "nothing was imported");
+        for _ in 0..2 {
+            target.feed(&["import"], map.as_bytes());
+        }
+        for other in [&*types(2), "flotilla-map key=string value=u64", "plain"] {
+            let input = line("first", "") + &line(".m/stock", other);
+            target.fails(&["import"], &input, 1, "misread");
+            target.fails(&["put", ".m/stock", other], "", 1, "misread");
+        }
+        target.fails(&["del", ".m/stock"], "", 1, "del --prefix .m/stock/");
+        for prefix in ["", ".m/stock", ".m/stock/", ".m/stock/ro"] {
+            assert_eq!(target.text(&["export", prefix]), export_of(&map));
+        }
+        target.text(&["del", "--prefix", ".m/stock/"]);
+        target.text(&["del", ".m/stock"]);
+        assert_eq!(target.text(&["export"]), export_of(""));
+    }
+}
+
+#[test]
 fn watch_prints_changes_and_named_keyspace_needs_a_known_user() {
     let running = Running::with_keyspaces();
     running.target.text(&["ranges", "create", "ordered"]);

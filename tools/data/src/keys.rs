@@ -10,6 +10,7 @@ mod json;
 mod keyspaces;
 mod list;
 mod local;
+mod maps;
 mod out;
 mod ranged;
 mod record;
@@ -180,6 +181,7 @@ pub fn run(matches: &ArgMatches) -> Result<(), Failure> {
             let record = Record::new(key_of(&name)?, value_of(value.as_deref())?);
             let store = target.open(flags, Access::Create)?;
             store.kind().check(&record).map_err(Failure::Usage)?;
+            maps::check_put(&*store, &record, None)?;
             match ttl.map(Expiry::Seconds).or(lease.map(Expiry::Lease)) {
                 Some(expiry) => store.write_expiring(&record, expiry)?,
                 None => store.write(&[record])?,
@@ -242,6 +244,9 @@ pub fn run(matches: &ArgMatches) -> Result<(), Failure> {
             }
             let key = key_or_prefix(name, prefix)?;
             let store = target.open(flags, Access::Write)?;
+            if !prefix {
+                maps::check_delete(&*store, &key)?;
+            }
             let deleted = store.delete(&key, prefix)?;
             store.close()?;
             print(&match json {
@@ -281,8 +286,11 @@ pub fn run(matches: &ArgMatches) -> Result<(), Failure> {
             target,
         } => {
             let prefix = prefix_of(prefix);
-            let scan =
-                |visit: Visit<'_>| target.open(flags, Access::Read)?.scan_all(&prefix, visit);
+            let scan = |visit: Visit<'_>| {
+                let store = target.open(flags, Access::Read)?;
+                maps::export_descriptor(&*store, &prefix, visit)?;
+                store.scan_all(&prefix, visit)
+            };
             match output.filter(|path| path.as_os_str() != "-") {
                 Some(path) => export_to_file(&scan, &path),
                 None => export(&scan, &mut Out::stdout()).map(drop),

@@ -2,7 +2,7 @@
 //!
 //! The input is read once, into a temporary file. So standard input works like a file, and memory does not grow with the input.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, IsTerminal, Read, Seek, Write};
 use std::path::PathBuf;
@@ -11,10 +11,10 @@ use bytes::Bytes;
 use clap::{Args, ValueEnum};
 use prost::Message;
 
-use super::input;
 use super::out::{Progress, count_of_keys};
 use super::record::Record;
 use super::store::{Kind, Store, Visit, WriteError};
+use super::{input, maps};
 use crate::failure::{Failure, print};
 
 /// A batch fits the default limits of all kinds of keyspaces. It shrinks if a server has lower ones.
@@ -75,7 +75,7 @@ pub(super) fn run(
     let spool = Spool::fill(&mut input, args).map_err(refused)?;
     // Not earlier: an `export` at the other end of the pipe may hold the same directory.
     let store = open()?;
-    let largest = check(&spool, store.kind()).map_err(refused)?;
+    let largest = check(&spool, &*store).map_err(refused)?;
     // The server does not tell its size limit. If it refuses the largest key, the keyspace is still unchanged.
     if let Some(record) = &largest {
         match store.write(std::slice::from_ref(record)) {
@@ -179,9 +179,9 @@ fn size(record: &Record) -> usize {
     record.key.len() + record.value.len()
 }
 
-/// Refuses what this kind of keyspace cannot store. Returns the largest key, if it is large.
-fn check(spool: &Spool, kind: Kind) -> Result<Option<Record>, Failure> {
-    let mut largest = None;
+/// Refuses what this kind of keyspace cannot store, and other types for a map. Returns the largest key, if it is large.
+fn check(spool: &Spool, store: &dyn Store) -> Result<Option<Record>, Failure> {
+    let (kind, mut largest, mut descriptors) = (store.kind(), None, BTreeMap::new());
     spool.each(&mut |record| {
         let place = &record.place;
         let checked = kind.check(&record);
@@ -190,6 +190,11 @@ fn check(spool: &Spool, kind: Kind) -> Result<Option<Record>, Failure> {
             return Err(Failure::Usage(format!(
                 "{place}: the key has Consul's flags, which this keyspace cannot store; pass --drop-flags"
             )));
+        }
+        if maps::is_descriptor_key(store, &record.key) {
+            let earlier = descriptors.insert(record.key.clone(), record.value.clone());
+            let checked = maps::check_put(store, &record, earlier);
+            checked.map_err(|failure| failure.map(|text| format!("{place}: {text}")))?;
         }
         if size(&record) > largest.as_ref().map_or(LARGE_BYTES, size) {
             largest = Some(record);

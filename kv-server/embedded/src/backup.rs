@@ -32,6 +32,7 @@ impl Db {
     /// # Errors
     /// [`ErrorKind::Other`] when `to` gives one, and as for [`Db::get`].
     pub fn backup(&self, mut to: impl Write) -> Result<i64> {
+        self.forget_deleted_values();
         self.fresh()?;
         let backup = self.store().backup()?;
         if !is_on(Bug::BackupBeforeSync) {

@@ -226,10 +226,7 @@ impl Db {
                 keyspaces.wait(name, || self.shared.check())?
             }
         };
-        let db = Self {
-            keyspace,
-            ..self.clone()
-        };
+        let db = self.with_keyspace(keyspace);
         db.expire_overdue_keys();
         Ok(db)
     }
@@ -603,10 +600,9 @@ impl Db {
             revision: before,
             physical: false,
         };
-        let keeps_none = self.store().retention() == retention(Keep::None);
         match self.run(Op::Compact(request)) {
             // The database compacts each revision by itself, perhaps before the caller can.
-            Err(error) if error.kind() == ErrorKind::Compacted && keeps_none => Ok(()),
+            Err(error) if error.kind() == ErrorKind::Compacted && self.keeps_no_history() => Ok(()),
             result => result.map(drop),
         }
     }
@@ -636,10 +632,18 @@ impl Db {
 
     /// The same database with its first keyspace, which knows the members.
     pub(crate) fn first(&self) -> Self {
+        self.with_keyspace(self.shared.keyspaces().first())
+    }
+
+    pub(crate) fn with_keyspace(&self, keyspace: Arc<Keyspace>) -> Self {
         Self {
-            keyspace: self.shared.keyspaces().first(),
+            keyspace,
             ..self.clone()
         }
+    }
+
+    pub(crate) fn keeps_no_history(&self) -> bool {
+        self.store().retention() == retention(Keep::None)
     }
 
     /// Asks the keyspace as a front end does, also where another member leads.

@@ -226,6 +226,10 @@ impl Keyspaces {
         Arc::clone(&self.lock().open[DEFAULT])
     }
 
+    pub(crate) fn all(&self) -> Vec<Arc<Keyspace>> {
+        self.lock().open.values().cloned().collect()
+    }
+
     pub(crate) fn get(&self, name: &str) -> Option<Arc<Keyspace>> {
         self.lock().open.get(name).cloned()
     }

@@ -38,38 +38,13 @@ impl Db {
     /// process has no file descriptor left. [`ErrorKind::Busy`] if the compaction makes no progress for a minute.
     #[doc(alias = "vacuum", alias = "defragment")]
     pub fn shrink(&self) -> Result<()> {
-        let (shared, keyspace, store) = (self.shared(), self.keyspace_parts(), self.store());
-        shared.check_writable()?;
-        self.fresh()?;
-        let engine = shared.with_node(|node| Ok(Arc::clone(&node.engine)))?;
-        let pause = || {
-            crate::room::sleep(PAUSE);
-            shared.check()
-        };
-        if let Some(floor) = keyspace.compaction_floor(Cause::Space)?
-            && let Err(error) = self.compact(floor)
-            && error.kind() != ErrorKind::Compacted
-        {
-            return Err(error);
-        }
-        let floor = store.compact_revision();
-        let is_compacted = || store.finished_compact_revision().max(0) >= floor;
-        let (mut bytes, mut stalled) = (store.bytes(), 0);
-        while !is_compacted() && stalled < PAUSES_MAX {
-            // The rewrite may free the space that the compaction lacks, or report the damage.
-            if stalled >= STALLED_PAUSES_MAX && (engine.out_of_space() || engine.damage().is_some())
-            {
-                break;
-            }
-            pause()?;
-            let before = std::mem::replace(&mut bytes, store.bytes());
-            stalled = if bytes < before { 0 } else { stalled + 1 };
-        }
-        let is_complete = is_compacted();
+        let keyspace = self.keyspace_parts();
+        self.shared().check_writable()?;
+        let is_complete = self.compact_surplus()?;
         let rewrite_tables = || -> Result<()> {
             keyspace.view.request_reclaim()?;
             while keyspace.view.is_reclaiming()? {
-                pause()?;
+                self.pause()?;
             }
             Ok(())
         };
@@ -88,6 +63,51 @@ impl Db {
             return Err(Error::new(ErrorKind::Busy, text));
         }
         Ok(())
+    }
+
+    fn pause(&self) -> Result<()> {
+        crate::room::sleep(PAUSE);
+        self.shared().check()
+    }
+
+    /// Compacts the history beyond the retention, and waits for that. Returns whether it has finished.
+    fn compact_surplus(&self) -> Result<bool> {
+        let (keyspace, store) = (self.keyspace_parts(), self.store());
+        self.fresh()?;
+        let engine = (self.shared()).with_node(|node| Ok(Arc::clone(&node.engine)))?;
+        if let Some(floor) = keyspace.compaction_floor(Cause::Space)?
+            && let Err(error) = self.compact(floor)
+            && error.kind() != ErrorKind::Compacted
+        {
+            return Err(error);
+        }
+        let floor = store.compact_revision();
+        let is_compacted = || store.finished_compact_revision().max(0) >= floor;
+        let (mut bytes, mut stalled) = (store.bytes(), 0);
+        while !is_compacted() && stalled < PAUSES_MAX {
+            // The rewrite may free the space that the compaction lacks, or report the damage.
+            if stalled >= STALLED_PAUSES_MAX && (engine.out_of_space() || engine.damage().is_some())
+            {
+                break;
+            }
+            self.pause()?;
+            let before = std::mem::replace(&mut bytes, store.bytes());
+            stalled = if bytes < before { 0 } else { stalled + 1 };
+        }
+        Ok(is_compacted())
+    }
+
+    /// Precedes a backup. Under [`Keep::None`](crate::Keep::None) the background compaction is up to a second late, so the backup would have
+    /// deleted values. A backup with them is better than none, so a failure is only logged.
+    pub(crate) fn forget_deleted_values(&self) {
+        for keyspace in self.shared().keyspaces().all() {
+            let db = self.with_keyspace(keyspace);
+            if db.keeps_no_history()
+                && let Err(error) = db.compact_surplus()
+            {
+                tracing::warn!(%error, "cannot compact the history, so the backup may contain deleted values");
+            }
+        }
     }
 
     /// Frees the disk space of the log entries that the engine has.

@@ -53,6 +53,24 @@ fn new_database_keeps_no_history_and_accepts_any_compaction() {
 }
 
 #[test]
+fn backup_of_a_new_database_has_no_value_that_was_just_deleted_or_replaced() {
+    for name in ["default", "other"] {
+        let db = Db::in_memory().unwrap().keyspace(name).unwrap();
+        for secret in ["secret".to_owned(), "secret".repeat(1_000)] {
+            db.load([("a", &secret), ("b", &secret)]).unwrap();
+            db.delete("a").unwrap();
+            db.put("b", "public").unwrap();
+            let (dir, mut backup) = (tempfile::tempdir().unwrap(), Vec::new());
+            let revision = db.backup(&mut backup).unwrap();
+            assert!(!backup.windows(6).any(|bytes| bytes == b"secret"));
+            Db::restore(&backup[..], dir.path()).unwrap();
+            let copy = Db::open(dir.path()).unwrap();
+            assert_eq!(super::kind(copy.at(revision - 1)), ErrorKind::Compacted);
+        }
+    }
+}
+
+#[test]
 fn directory_without_a_setting_keeps_all_history() {
     let dir = tempfile::tempdir().unwrap();
     drop(Db::open(dir.path()).unwrap());

@@ -21,6 +21,12 @@ pub struct Keys {
 pub trait KeyRange {
     /// The keys.
     fn keys(self) -> Keys;
+
+    /// For a map, its types and its layout.
+    #[doc(hidden)]
+    fn declared(&self) -> Option<(String, String)> {
+        None
+    }
 }
 
 /// All keys that begin with these bytes.

@@ -13,6 +13,7 @@ use flotilla_keyspace::watch::{Signal, Subscription, Tail, WatchHub};
 use flotilla_node::testing::{Bug, is_on};
 
 use crate::entry::{Change, Changes};
+use crate::handle::{Handle, name_of};
 use crate::keys::{KeyRange, Keys};
 use crate::plain::map_around;
 use crate::shared::Shared;
@@ -85,7 +86,7 @@ impl Db {
     /// # Errors
     /// When the database is closed.
     pub fn watch(&self, keys: impl KeyRange) -> Result<Watch> {
-        self.start_watch(keys.keys(), None)
+        self.start_watch(Filter::new(self, keys), None)
     }
 
     /// Changes from a revision on, those that have happened first. These need [`Options::history`](crate::Options::history).
@@ -102,10 +103,10 @@ impl Db {
     /// # Errors
     /// When the database is closed. That the history of the revision was removed is the first item of the watch.
     pub fn watch_from(&self, keys: impl KeyRange, revision: i64) -> Result<Watch> {
-        self.start_watch(keys.keys(), Some(revision))
+        self.start_watch(Filter::new(self, keys), Some(revision))
     }
 
-    fn start_watch(&self, keys: Keys, revision: Option<i64>) -> Result<Watch> {
+    fn start_watch(&self, filter: Filter, revision: Option<i64>) -> Result<Watch> {
         let hub = Arc::clone(self.hub());
         // From here on, compactions leave history for the watch. So the revision is read afterwards.
         let signal = hub.subscribe();
@@ -116,7 +117,7 @@ impl Db {
             store: Arc::clone(self.store()),
             signal,
             hub,
-            filter: Filter::new(self, keys),
+            filter,
             next: revision.max(1),
             skip: 0,
             pending: VecDeque::new(),
@@ -142,7 +143,7 @@ impl Db {
         };
         History {
             store: Arc::clone(self.store()),
-            filter: Filter::new(self, keys.keys()),
+            filter: Filter::new(self, keys),
             next: from.max(1),
             skip: 0,
             last,
@@ -156,13 +157,19 @@ impl Db {
 /// Selects the changes of a range.
 struct Filter {
     keys: Keys,
+    /// The map whose rows these are, as the program will decode them.
+    map: Option<Arc<Handle>>,
     /// The last descriptor key and revision that it has looked up, and whether they were those of a map.
     last: (Vec<u8>, i64, bool),
 }
 
 impl Filter {
-    fn new(db: &Db, keys: Keys) -> Self {
+    fn new(db: &Db, keys: impl KeyRange) -> Self {
+        let (declared, keys) = (keys.declared().filter(|_| !db.is_raw()), keys.keys());
+        let map = declared.zip(descriptor_key_of(&keys.from));
+        let map = map.map(|((types, layout), key)| Handle::new(0, &name_of(key), types, layout));
         Self {
+            map,
             keys: keys.with_maps_if(db.is_raw()),
             last: Default::default(),
         }
@@ -202,7 +209,29 @@ impl Filter {
                 });
             }
         }
-        Ok((!changes.is_empty()).then_some(Changes { revision, changes }))
+        if changes.is_empty() {
+            return Ok(None);
+        }
+        self.check_types(store, revision)?;
+        Ok(Some(Changes { revision, changes }))
+    }
+
+    /// Fails if the map had other types at this revision.
+    fn check_types(&self, store: &Store, revision: i64) -> Result<()> {
+        let Some(map) = &self.map else {
+            return Ok(());
+        };
+        let stored = match store.get_at(&map.key, revision) {
+            Err(Refusal::Compacted) => store.get(&map.key),
+            stored => stored,
+        };
+        let checked = map.is_stored_as(stored?.map(Into::into).as_ref());
+        checked.map(drop).map_err(|error| {
+            let text = format!(
+                "at revision {revision}, {error}; a watch through `Db::raw` checks no types"
+            );
+            error.saying(&text)
+        })
     }
 }
 
@@ -233,11 +262,18 @@ impl Watch {
                 Tail::Nothing => return Ok(Look::Nothing),
                 Tail::Ring(revisions) => {
                     for logged in revisions {
-                        self.next = logged.revision() + 1;
                         let changes =
                             (self.filter).select(&self.store, logged.revision(), logged.events());
-                        self.pending
-                            .extend(changes.inspect_err(|_| self.is_over = true)?);
+                        match changes {
+                            Ok(changes) => self.pending.extend(changes),
+                            // The earlier changes come first. The next read meets the error again.
+                            Err(_) if !self.pending.is_empty() => break,
+                            Err(error) => {
+                                self.is_over = true;
+                                return Err(error);
+                            }
+                        }
+                        self.next = logged.revision() + 1;
                     }
                 }
                 Tail::History => self.read_history()?,
@@ -432,13 +468,14 @@ fn read_step(
     // `select` reports an error of the filter.
     let wanted = &mut |key: &Bytes| filter.wants(store, key, from.0).unwrap_or(true);
     let read = store.excerpt(from, limits, wanted)?;
-    let revisions = read.history.revisions.iter();
-    let found =
-        revisions.filter_map(|one| filter.select(store, one.revision, &one.events).transpose());
-    Ok((
-        found.collect::<Result<_>>()?,
-        (read.history.next, read.rest),
-    ))
+    let mut found = Vec::new();
+    for one in &read.history.revisions {
+        match filter.select(store, one.revision, &one.events) {
+            Err(_) if !found.is_empty() => return Ok((found, (one.revision, 0))),
+            changes => found.extend(changes?),
+        }
+    }
+    Ok((found, (read.history.next, read.rest)))
 }
 
 #[cfg(feature = "stream")]

@@ -58,9 +58,13 @@ impl<K> fmt::Debug for BlobMap<'_, K> {
 }
 
 /// A watch sees the rows of [`Blobs::sizes`], of which each write of a blob changes one.
-impl<K> KeyRange for BlobMap<'_, K> {
+impl<K: Ordered> KeyRange for BlobMap<'_, K> {
     fn keys(self) -> Keys {
         prefix(descriptor_key(self.name) + SIZES).with_maps()
+    }
+
+    fn declared(&self) -> Option<(String, String)> {
+        Some(Self::types())
     }
 }
 
@@ -93,8 +97,11 @@ impl<'a, K: Ordered> BlobMap<'a, K> {
     }
 
     fn declare(self, source: Source<'_>) -> Raw<'_> {
-        let types = format!("key={} value=blob", K::name());
-        Raw::new(source, self.name, (types, String::new()), SIZES)
+        Raw::new(source, self.name, Self::types(), SIZES)
+    }
+
+    fn types() -> (String, String) {
+        (format!("key={} value=blob", K::name()), String::new())
     }
 
     fn open(self, source: Source<'_>) -> Result<Blobs<'_, K>> {

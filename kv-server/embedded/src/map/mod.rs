@@ -67,10 +67,14 @@ impl<K, V> fmt::Debug for Map<'_, K, V> {
     }
 }
 
-/// A map selects its rows for [`Db::watch`] and [`Db::history`].
-impl<K, V> KeyRange for Map<'_, K, V> {
+/// A map selects its rows for [`Db::watch`] and [`Db::history`]. These fail at a change that was written with other types.
+impl<K: Ordered, V: Codec> KeyRange for Map<'_, K, V> {
     fn keys(self) -> Keys {
         rows_of(descriptor_key(self.name).as_bytes())
+    }
+
+    fn declared(&self) -> Option<(String, String)> {
+        Some(self.types())
     }
 }
 
@@ -139,6 +143,10 @@ impl<'a, K: Ordered, V: Codec> Map<'a, K, V> {
     }
 
     fn declare(self, source: Source<'_>) -> Raw<'_> {
+        Raw::new(source, self.name, self.types(), "/")
+    }
+
+    fn types(self) -> (String, String) {
         let schema = if self.schema.is_empty() {
             ""
         } else {
@@ -153,7 +161,7 @@ impl<'a, K: Ordered, V: Codec> Map<'a, K, V> {
             self.schema,
         ]
         .concat();
-        Raw::new(source, self.name, (types, V::layout()), "/")
+        (types, V::layout())
     }
 }
 

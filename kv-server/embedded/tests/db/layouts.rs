@@ -121,6 +121,25 @@ fn changed_struct_is_refused_until_it_is_adopted() {
 }
 
 #[test]
+fn watch_and_history_refuse_the_changes_that_another_struct_has_written() {
+    let db = super::with_history().open_in_memory().unwrap();
+    let mut watch = db.watch(OLD).unwrap();
+    db.map(OLD).unwrap().put(1, &ROW).unwrap();
+    db.update(|txn| {
+        txn.drop_map("accounts")?;
+        let (limit, balance) = (1, 2);
+        txn.map(NEW)?.put(1, &New { limit, balance })
+    })
+    .unwrap();
+    let first = watch.next().unwrap().unwrap().revision;
+    assert_eq!(kind(watch.next().unwrap()), ErrorKind::Invalid);
+    assert!(watch.next().is_none());
+    assert_eq!(kind(db.history(NEW, 1).next().unwrap()), ErrorKind::Invalid);
+    assert_eq!(db.history(NEW, first + 1).flatten().count(), 1);
+    assert_eq!(db.raw().history(NEW, 1).flatten().count(), 2);
+}
+
+#[test]
 fn map_of_an_earlier_release_opens_and_any_put_records_its_layout() {
     let db = Db::in_memory().unwrap();
     let puts: [&dyn Fn() -> Result<()>; 4] = [

@@ -31,15 +31,23 @@ fn backup() -> Vec<u8> {
 }
 
 #[test]
-fn directory_of_etcd_or_consul_is_refused_by_start_and_restore_and_stays_unchanged() {
+fn directory_of_another_store_is_refused_by_start_and_restore_and_stays_unchanged() {
     let backup = backup();
-    let cases: [(&[&str], &str); 6] = [
+    let cases: [(&[&str], &str); 14] = [
         (&["member/wal/0.wal", "member/snap/db"], "Moving from etcd"),
         (&["member/snap/db"], "Moving from etcd"),
         (&["wal/0.wal", "snap/db"], "Moving from etcd"),
         (&["node-id", "raft/raft.db"], "consul kv export"),
         (&["node-id", "raft/wal/0.wal"], "consul kv export"),
         (&["node-id", "services/0a"], "consul kv export"),
+        (&["PG_VERSION", "base/1"], "pg_dump"),
+        (&["0.jnl", "lock", "version", "keyspaces/0"], "of fjall"),
+        (&["version", "journals/0", "partitions/a"], "of fjall"),
+        (&["conf", "db", "blobs/1"], "of sled"),
+        (&["data.mdb"], "of LMDB"),
+        (&["CURRENT", "MANIFEST-000002"], "LevelDB"),
+        (&["CURRENT", "IDENTITY", "LOCK", "MANIFEST-05"], "RocksDB"),
+        (&["KEYREGISTRY", "MANIFEST", "01.vlog"], "switch.md"),
     ];
     for (files, advice) in cases {
         let dir = tempfile::tempdir().unwrap();
@@ -128,4 +136,14 @@ fn interrupted_restore_into_an_existing_directory_is_refused_until_it_is_removed
     fs::remove_file(dir.path().join("RESTORING")).unwrap();
     Db::restore(&backup[..], dir.path()).unwrap();
     assert!(Db::open(dir.path()).unwrap().get("a").unwrap().is_some());
+}
+
+#[test]
+fn file_of_another_store_is_refused_and_stays_unchanged() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, "redb").unwrap();
+    let error = Db::open(file.path()).unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Invalid, "{error}");
+    assert!(error.to_string().contains("switch.md"), "{error}");
+    assert_eq!(fs::read(&file).unwrap(), b"redb");
 }

@@ -13,7 +13,7 @@ use std::sync::Mutex;
 use raft_log::vfs::Vfs;
 use raft_log::{NodeId, StoreId};
 
-use crate::files::text;
+use crate::files::{text, vacancy};
 
 /// The newest layout of a data directory that this version reads and writes.
 pub const FORMAT_VERSION: u32 = 12;
@@ -111,10 +111,12 @@ impl Identity {
     /// Reads the identity of a data directory; none when it has none.
     pub fn read(vfs: &dyn Vfs, dir: &Path) -> Result<Option<Self>, IdentityError> {
         let path = dir.join(FILE_NAME);
-        let content = text::read(vfs, &path, FILE_BYTES_MAX)?;
-        content
-            .map(|content| Self::decode(&content, &path))
-            .transpose()
+        let content = text::read(vfs, &path, FILE_BYTES_MAX);
+        let decode = |content: Vec<u8>| Self::decode(&content, &path);
+        match content.and_then(|content| content.map(decode).transpose()) {
+            Err(_) if vacancy::is_foreign(vfs, dir) => Ok(None),
+            read => read,
+        }
     }
 
     /// Writes the identity, durably. A crash leaves the old file or the new one. The directory keeps its format.

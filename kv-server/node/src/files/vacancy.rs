@@ -1,12 +1,12 @@
 //! Decides whether a directory is free for a new member. A first start and a restore use the same rule.
 //!
-//! A directory is free unless it holds the data of Flotilla, etcd or Consul, or an interrupted restore. Any other file only causes a
-//! warning. Clients of a server that started beside etcd's or Consul's data would see an empty store without access control.
+//! A directory is free unless it holds the data of Flotilla or another store, or an interrupted restore. Any other file only causes a
+//! warning. Clients of a server that started beside another store's data would see an empty store without access control.
 
 use std::io::ErrorKind;
 use std::path::Path;
 
-use raft_log::vfs::SharedVfs;
+use raft_log::vfs::{OpenMode, SharedVfs, Vfs};
 use tracing::warn;
 
 use crate::error::NodeError;
@@ -37,32 +37,39 @@ const EXPECTED: [&str; 12] = [
 /// The most names that a warning lists.
 const LISTED_MAX: usize = 8;
 
-/// A program that Flotilla replaces, and on whose directory it cannot run.
+/// A store on whose directory Flotilla cannot run.
 #[derive(Clone, Copy, Debug)]
-enum Program {
-    Etcd,
-    Consul,
+struct Program {
+    name: &'static str,
+    advice: &'static str,
 }
 
-impl Program {
-    fn name(self) -> &'static str {
-        match self {
-            Self::Etcd => "etcd",
-            Self::Consul => "Consul",
-        }
-    }
+const ETCD: Program = Program {
+    name: "etcd",
+    advice: "import etcd's snapshot or its file `member/snap/db` with `flotilla snapshot restore`; see \"Moving from etcd\" in docs/manual/migrate.md",
+};
+const CONSUL: Program = Program {
+    name: "Consul",
+    advice: "copy the keys with `consul kv export` and `consul kv import`, and register the services again; see docs/manual/migrate.md",
+};
+const POSTGRESQL: Program = Program {
+    name: "PostgreSQL",
+    advice: "copy the databases with `pg_dump`; see docs/manual/migrate.md",
+};
 
-    fn advice(self) -> &'static str {
-        match self {
-            Self::Etcd => {
-                "import etcd's snapshot or its file `member/snap/db` with `flotilla snapshot restore`; see \"Moving from etcd\" in docs/manual/migrate.md"
-            }
-            Self::Consul => {
-                "copy the keys with `consul kv export` and `consul kv import`, and register the services again; see docs/manual/migrate.md"
-            }
-        }
-    }
-}
+/// Embedded stores, each with names that its directory has all of. A final `*` matches any text.
+const LIBRARIES: [(&str, &[&str]); 9] = [
+    ("fjall", &["version", "keyspaces"]),
+    ("fjall", &["version", "partitions"]),
+    ("sled", &["conf", "db"]),
+    ("sled", &["DO_NOT_PUT_YOUR_FILES_HERE"]),
+    ("LMDB", &["data.mdb"]),
+    ("libmdbx", &["mdbx.dat"]),
+    ("RocksDB or LevelDB", &["CURRENT", "MANIFEST-*"]),
+    ("Pebble", &["marker.manifest.*"]),
+    ("Badger", &["KEYREGISTRY", "MANIFEST"]),
+];
+const COPY_ROWS: &str = "copy the rows; see docs/manual/switch.md";
 
 /// The names in a directory. A path that is missing or is a file has none.
 fn names(vfs: &SharedVfs, dir: &Path) -> Result<Vec<String>, NodeError> {
@@ -75,11 +82,35 @@ fn names(vfs: &SharedVfs, dir: &Path) -> Result<Vec<String>, NodeError> {
 }
 
 fn has(names: &[String], wanted: &str) -> bool {
-    names.iter().any(|name| name == wanted)
+    match wanted.strip_suffix('*') {
+        Some(start) => names.iter().any(|name| name.starts_with(start)),
+        None => names.iter().any(|name| name == wanted),
+    }
+}
+
+fn library(top: &[String]) -> Option<&'static str> {
+    let has_all = |files: &[&str]| files.iter().all(|file| has(top, file));
+    let found = LIBRARIES.into_iter().find(|(_, files)| has_all(files));
+    found.map(|(name, _)| name)
+}
+
+/// Whether a path is a file, or the directory of a store that may have an `IDENTITY` of its own, as RocksDB has.
+pub(crate) fn is_foreign(vfs: &dyn Vfs, dir: &Path) -> bool {
+    match vfs.list(dir) {
+        Ok(top) => library(&top).is_some() && !has(&top, "log"),
+        Err(error) => error.kind() == ErrorKind::NotADirectory,
+    }
 }
 
 /// The program whose data a directory holds. `top` has the names in the directory.
 fn program(vfs: &SharedVfs, dir: &Path, top: &[String]) -> Result<Option<Program>, NodeError> {
+    if let Some(name) = library(top) {
+        let advice = COPY_ROWS;
+        return Ok(Some(Program { name, advice }));
+    }
+    if has(top, "PG_VERSION") {
+        return Ok(Some(POSTGRESQL));
+    }
     let inside = |folder: &str| match has(top, folder) {
         true => names(vfs, &dir.join(folder)),
         false => Ok(Vec::new()),
@@ -87,28 +118,28 @@ fn program(vfs: &SharedVfs, dir: &Path, top: &[String]) -> Result<Option<Program
     // `--wal-dir` moves `wal` elsewhere. The second case is etcd's folder `member` itself.
     let member = inside("member")?;
     if has(&member, "wal") || has(&member, "snap") || has(&inside("snap")?, "db") {
-        return Ok(Some(Program::Etcd));
+        return Ok(Some(ETCD));
     }
     let raft = inside("raft")?;
     let is_server = has(&raft, "raft.db") || has(&raft, "wal");
     // A client agent has no Raft log, but it stores its registrations.
     let is_agent =
         has(top, "node-id") && !(inside("services")?.is_empty() && inside("checks")?.is_empty());
-    Ok((is_server || is_agent).then_some(Program::Consul))
+    Ok((is_server || is_agent).then_some(CONSUL))
 }
 
-/// Refuses the data directory of etcd or Consul, unless it also belongs to a member. It writes nothing, so call it before taking the lock.
+/// Refuses the data directory of another store, unless it also belongs to a member. It writes nothing, so call it before taking the lock.
 pub(crate) fn refuse_other_programs(vfs: &SharedVfs, dir: &Path) -> Result<(), NodeError> {
     let top = names(vfs, dir)?;
     let found = program(vfs, dir, &top);
-    if has(&top, IDENTITY) {
+    if has(&top, IDENTITY) && (library(&top).is_none() || has(&top, "log")) {
         // The member must start even if it cannot read the other program's folders.
         if let Ok(Some(program)) = found {
             warn!(
                 "{} also holds data of {}, which this member does not serve: {}",
                 dir.display(),
-                program.name(),
-                program.advice()
+                program.name,
+                program.advice
             );
         }
         return Ok(());
@@ -119,9 +150,20 @@ pub(crate) fn refuse_other_programs(vfs: &SharedVfs, dir: &Path) -> Result<(), N
     Err(NodeError::Initial(format!(
         "{} is a data directory of {}, on which Flotilla cannot run: use another directory, and {}",
         dir.display(),
-        program.name(),
-        program.advice()
+        program.name,
+        program.advice
     )))
+}
+
+/// Creates a data directory unless it exists.
+pub(crate) fn create(vfs: &SharedVfs, dir: &Path) -> Result<(), NodeError> {
+    vfs.create_dir_all(dir).map_err(|error| match error.kind() {
+        ErrorKind::NotADirectory if vfs.open(dir, OpenMode::Read).is_ok() => NodeError::Initial(format!(
+            "{} is a file, but Flotilla needs a directory: use another path; if it is the file of a store such as redb, {COPY_ROWS}",
+            dir.display()
+        )),
+        _ => NodeError::io("cannot create", dir, error),
+    })
 }
 
 /// Checks that a directory without an identity is free, and warns of unrelated files in it.

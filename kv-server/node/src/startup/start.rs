@@ -123,8 +123,7 @@ impl<'a> Start<'a> {
         let given = &config.data_dir;
         let not_found = |error| NodeError::io("cannot find", given, error);
         let dir = vfs.absolute(given).map_err(not_found)?;
-        vfs.create_dir_all(&dir)
-            .map_err(|error| NodeError::io("cannot create", &dir, error))?;
+        vacancy::create(&vfs, &dir)?;
         let dir = &match vfs.canonical(&dir) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => dir,
             resolved => resolved.map_err(not_found)?,

@@ -98,8 +98,7 @@ impl Directory {
         should_stop: &mut dyn FnMut() -> bool,
     ) -> Result<Self, NodeError> {
         let (vfs, dir): (SharedVfs, _) = (Arc::new(RealFs::default()), &config.data_dir);
-        let created = vfs.create_dir_all(dir);
-        created.map_err(|error| NodeError::io("cannot create", dir, error))?;
+        vacancy::create(&vfs, dir)?;
         if Identity::read(vfs.as_ref(), dir)?.is_none() {
             vacancy::refuse_other_programs(&vfs, dir)?;
         }

@@ -140,6 +140,104 @@ fn dump_is_loaded_described_and_printed_as_csv_through_a_url() {
     }
 }
 
+/// Runs the shell with these variables and no other way to name a server.
+fn with_variables(variables: &[(&str, &str)], flags: &[&str]) -> Output {
+    let mut command = Command::new(binary());
+    command.env_clear().envs(variables.iter().copied());
+    let query = "SELECT current_user || '@' || current_database() AS who";
+    command.args(["sql", "--csv", "-c", query]).args(flags);
+    command.output().unwrap()
+}
+
+#[test]
+fn flags_variables_and_urls_select_what_they_select_in_psql() {
+    let running = alone(&["--bcrypt-cost=4"]);
+    let (url, port) = (running.server.url(), &*running.setup.port.to_string());
+    let script = b"CREATE USER ann PASSWORD 'a?b'; CREATE DATABASE ann; CREATE DATABASE shop;";
+    succeeded(run(url, &[], script));
+    let who = |variables: &[(&str, &str)], flags: &[&str]| {
+        succeeded(with_variables(variables, flags))[4..]
+            .trim()
+            .to_owned()
+    };
+    let (host, password) = (("PGHOST", "127.0.0.1"), ("PGPASSWORD", "a?b"));
+    let all = [host, ("PGPORT", port), ("PGUSER", "ann"), password];
+    let flags = ["-h", "127.0.0.1", "-p", port, "-U", "ann"];
+    assert_eq!(who(&[password], &flags), "ann@ann");
+    assert_eq!(who(&[], &flags[..4]), "postgres@postgres");
+    assert_eq!(who(&all, &["-d", "shop"]), "ann@shop");
+    assert_eq!(who(&all, &["-U", "postgres"]), "postgres@postgres");
+    let named = format!("postgresql://ann:a?b@127.0.0.1:{port}");
+    assert_eq!(who(&[], &[&named]), "ann@ann");
+    assert_eq!(who(&[("PGDATABASE", "shop")], &[&named]), "ann@shop");
+    let endpoints = ["--endpoints", url];
+    assert_eq!(who(&[("PGDATABASE", "shop")], &endpoints), "postgres@shop");
+
+    // These describe the source of a dump.
+    let source = [host, ("PGPORT", "1"), ("PGDATABASE", "shop")];
+    assert_eq!(who(&source, &endpoints), "postgres@postgres");
+    let warning = with_variables(&source, &endpoints).stderr;
+    assert!(String::from_utf8_lossy(&warning).contains("PGHOST"));
+    let protected = with_variables(&[("PGSSLMODE", "require")], &endpoints);
+    assert_eq!(protected.status.code(), Some(2), "{protected:?}");
+}
+
+#[test]
+fn variables_never_select_a_server_of_postgresql() {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = listener.local_addr().unwrap().port().to_string();
+    let server = std::thread::spawn(move || {
+        let (mut socket, mut received) = (listener.accept().unwrap().0, Vec::new());
+        let welcome = b"R\0\0\0\x08\0\0\0\0S\0\0\0\x18server_version\x0015.4\0Z\0\0\0\x05I";
+        socket.write_all(welcome).unwrap();
+        // The shell may reset the connection.
+        let _ = socket.read_to_end(&mut received);
+        String::from_utf8_lossy(&received).into_owned()
+    });
+    failed(with_variables(&[("PGPORT", &port)], &[]), "not Flotilla");
+    assert!(!server.join().unwrap().contains("SELECT"));
+}
+
+#[test]
+fn errors_about_a_url_show_no_part_of_its_password() {
+    for password in ["s3c?r3t", "s3c/r3t", "s3c/x?r3t", "s3c@r3t", "s3c#r3t"] {
+        for named in [
+            format!("postgres://ann:{password}@127.0.0.1:1/db"),
+            format!("postgres://ann:{password}@127.0.0.1:1?nothing=1"),
+            format!("postgres://ann:{}", password.replace('@', "")),
+            format!("host=127.0.0.1 password={password}"),
+        ] {
+            let output = with_variables(&[], &[&named]);
+            let text = String::from_utf8_lossy(&output.stderr);
+            let is_shown = text.contains("s3c") || text.contains("r3t");
+            assert!(!output.status.success() && !is_shown, "{named}: {text}");
+        }
+    }
+}
+
+#[test]
+fn only_verify_full_checks_the_host_name_and_each_mode_checks_the_ca() {
+    let dir = tempfile::tempdir().unwrap();
+    let [ours, other] = ["ours", "other"].map(|name| Authority::new(dir.path(), name));
+    let (server, port) = (ours.issue("server", 1, &["db.example"]), free_port());
+    let _running = alone(&[
+        &format!("--listen-sql-urls=https://127.0.0.1:{port}"),
+        &format!("--cert-file={}", server.cert.display()),
+        &format!("--key-file={}", server.key.display()),
+    ]);
+    let connects = |query: String| {
+        let url = format!("postgres://postgres@127.0.0.1:{port}?{query}");
+        with_variables(&[], &[&url]).status.success()
+    };
+    for mode in ["require", "verify-ca", "verify-full"] {
+        let with = |ca: &Authority| format!("sslmode={mode}&sslrootcert={}", ca.file().display());
+        assert_eq!(connects(with(&ours)), mode != "verify-full", "{mode}");
+        assert!(!connects(with(&other)), "{mode}");
+        assert_eq!(connects(format!("sslmode={mode}")), mode == "require");
+        assert!(!connects(format!("sslmode={mode}&sslrootcert=system")));
+    }
+}
+
 #[test]
 fn script_stops_at_its_first_error_and_points_to_it() {
     let running = alone(&[]);

@@ -30,6 +30,9 @@ pub struct TlsArgs {
     /// Do not verify the server's certificate. An attacker on the network can then read and change all traffic
     #[arg(long, conflicts_with = "cacert")]
     pub insecure_skip_tls_verify: bool,
+    /// Accepts a certificate of the CA for any host. Only the SQL shell's `sslmode` sets it.
+    #[arg(skip)]
+    pub skip_host_name: bool,
 }
 
 impl TlsArgs {
@@ -57,6 +60,7 @@ impl TlsArgs {
             system_authorities: true,
             identity: identity.map(|(cert, key)| KeyPairFiles { cert, key }),
             skip_verification: self.insecure_skip_tls_verify,
+            skip_host_name: self.skip_host_name,
             ..ClientTlsOptions::default()
         })
         .map(Some)

@@ -4,17 +4,15 @@ pub mod connection;
 mod input;
 mod meta;
 mod output;
-mod url;
+mod settings;
 
 use std::fs::File;
 use std::io::{self, IsTerminal, Write};
 use std::path::PathBuf;
-use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
 use flotilla_cli_common::connect::{ConnectArgs, runtime};
-use flotilla_cli_common::user::User;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use self::connection::{Connection, Report, Target, take_text};
@@ -31,6 +29,8 @@ A script stops at its first error, with exit code 1. Ctrl-C cancels the running 
 
 COPY FROM STDIN reads standard input with -c. Otherwise it reads the lines after the statement, up to a line with only \\.
 
+As in psql, PGHOST, PGPORT, PGUSER, PGPASSWORD, PGDATABASE and PGSSL* fill in what the flags and the URL leave open.
+
 Examples:
   flotilla sql
   flotilla sql -d shop -f schema.sql
@@ -40,7 +40,7 @@ Examples:
 
 /// The flags of `flotilla sql`.
 #[derive(Args, Debug)]
-#[command(after_help = AFTER_HELP)]
+#[command(after_help = AFTER_HELP, disable_help_flag = true)]
 pub struct SqlArgs {
     /// A database, or a connection URL: postgresql://USER:PASSWORD@HOST:PORT/DATABASE?sslmode=MODE
     #[arg(value_name = "URL", conflicts_with = "database")]
@@ -57,9 +57,18 @@ pub struct SqlArgs {
     /// Run the statements of this file and exit; - is standard input
     #[arg(long, short, value_name = "FILE")]
     file: Option<PathBuf>,
-    /// The database to connect to, or a connection URL
-    #[arg(long, short, value_name = "NAME", default_value = "postgres")]
-    database: String,
+    /// The database to connect to, or a connection URL [default: postgres, or the user that -U or a URL names]
+    #[arg(long, short, value_name = "NAME", visible_alias = "dbname")]
+    database: Option<String>,
+    /// Comma-separated hosts or socket directories, as in psql
+    #[arg(long, short, conflicts_with = "endpoints")]
+    host: Option<String>,
+    /// The port of those hosts [default: 5432]
+    #[arg(long, short, conflicts_with = "endpoints")]
+    port: Option<String>,
+    /// The role to connect as
+    #[arg(long, short = 'U', value_name = "NAME")]
+    username: Option<String>,
     /// Print one line of JSON for each statement
     #[arg(long)]
     json: bool,
@@ -74,6 +83,9 @@ pub struct SqlArgs {
     /// Seconds to wait for each endpoint to connect. Statements have no time limit
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=600))]
     timeout: u64,
+    /// Print help
+    #[arg(long, action = clap::ArgAction::Help)]
+    help: Option<bool>,
 }
 
 /// Runs `flotilla sql`.
@@ -89,7 +101,7 @@ pub fn run(args: &SqlArgs) -> Result<(), Failure> {
         }
         _ => Input::script("stdin".to_owned(), Box::new(io::stdin())),
     };
-    let target = target(args)?;
+    let target = settings::target(args)?;
     let runtime = runtime()?;
     let outcome = runtime.block_on(async {
         let connection = Some(target.connect().await?);
@@ -112,42 +124,6 @@ pub fn run(args: &SqlArgs) -> Result<(), Failure> {
     // A lookup of a host name may still be running.
     runtime.shutdown_background();
     outcome
-}
-
-/// Combines the flags with the connection URL, if there is one.
-fn target(args: &SqlArgs) -> Result<Target, Failure> {
-    let (named, mut connect) = (
-        args.url.as_ref().unwrap_or(&args.database),
-        args.connect.clone(),
-    );
-    let login = match url::body_of(named) {
-        Some(body) => url::apply(body, &mut connect)?,
-        None => url::Login {
-            database: Some(named.clone()),
-            ..url::Login::default()
-        },
-    };
-    let mut connector = connect.open(Duration::from_secs(args.timeout))?;
-    let user = match (login.user, &connector.user) {
-        (Some(name), Some(user)) if name != user.name() && login.password.is_none() => {
-            return Err(Failure::Usage(format!(
-                "the URL names the user {name:?}, and --user names {:?}",
-                user.name()
-            )));
-        }
-        (Some(name), _) => name,
-        (None, Some(user)) => user.name().to_owned(),
-        (None, None) => (connect.tls.common_name()?).unwrap_or_else(|| "postgres".to_owned()),
-    };
-    if let Some(password) = login.password {
-        connector.user = Some(User::new(user.clone(), password));
-    }
-    let database = login.database.unwrap_or_else(|| "postgres".to_owned());
-    Ok(Target {
-        connector,
-        user,
-        database,
-    })
 }
 
 struct Shell<'a> {

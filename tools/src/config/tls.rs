@@ -235,6 +235,7 @@ impl Reader<'_> {
             identity: own,
             system_authorities: true,
             skip_verification,
+            skip_host_name: false,
             names: NameRules::default(),
             protocol,
         };
@@ -254,6 +255,7 @@ impl Reader<'_> {
         let ca = self.path(CLIENT.ca).or_else(|| self.path(PEER.ca));
         Ok(Some(ClientTlsOptions {
             skip_verification: ca.is_none() && self.flag(CLIENT.auto)?,
+            skip_host_name: false,
             ca,
             system_authorities: true,
             identity: self.key_pair(CLIENT.cert, CLIENT.key)?,

@@ -39,6 +39,8 @@ pub struct ClientTlsOptions {
     pub identity: Option<KeyPairFiles>,
     /// Takes any certificate. Danger: whoever is in between reads and changes everything.
     pub skip_verification: bool,
+    /// Accepts a certificate of the authority for any host, as libpq's `verify-ca` does.
+    pub skip_host_name: bool,
     /// Which of the servers' certificates are trusted.
     pub names: NameRules,
     /// What is spoken.
@@ -264,7 +266,8 @@ fn config(options: &ClientTlsOptions) -> Result<ClientConfig, String> {
             return Err("no CA is configured to verify server certificates".to_owned());
         }
     };
-    let verifier = Verifier::new(authorities, provider.signature_verification_algorithms);
+    let mut verifier = Verifier::new(authorities, provider.signature_verification_algorithms);
+    verifier.checks_host_name &= !options.skip_host_name;
     // The library calls each verifier dangerous that is not its own.
     let builder = builder
         .dangerous()

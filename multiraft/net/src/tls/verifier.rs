@@ -16,6 +16,7 @@ use super::parts::Parts;
 pub(super) struct Verifier {
     /// None to take anyone.
     authorities: Option<Authorities>,
+    pub(super) checks_host_name: bool,
     names: Vec<DistinguishedName>,
     algorithms: WebPkiSupportedAlgorithms,
 }
@@ -29,6 +30,7 @@ impl Verifier {
             names: authorities
                 .as_ref()
                 .map_or_else(Vec::new, Authorities::names),
+            checks_host_name: authorities.is_some(),
             authorities,
             algorithms,
         }
@@ -117,7 +119,7 @@ impl ServerCertVerifier for Verifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         self.judge(end_entity, intermediates, Purpose::Server, now)?;
-        if self.authorities.is_some() {
+        if self.checks_host_name {
             let certificate = readable(end_entity)?;
             verify_server_name(&ParsedCertificate::try_from(&certificate)?, server_name)?;
         }

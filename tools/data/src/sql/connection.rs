@@ -23,6 +23,7 @@ const SSL_REQUEST: u32 = 80_877_103;
 pub(super) const MESSAGE_BYTES_MAX: usize = 1 << 30;
 const READ_BYTES: usize = 64 << 10;
 const NOT_SQL: &str = "this address does not serve SQL; specify a client URL of the default keyspace, or one of --listen-sql-urls";
+const NOT_FLOTILLA: &str = "PGHOST or PGPORT names this server, which is not Flotilla; name the server with --endpoints or -h";
 
 type Stream = Box<dyn tls::Connection>;
 
@@ -34,6 +35,8 @@ pub struct Target {
     pub user: String,
     /// The name of the database.
     pub database: String,
+    /// Refuses PostgreSQL itself. Set if only libpq's variables name the server: in `pg_dump | flotilla sql` they name the source.
+    pub must_be_flotilla: bool,
 }
 
 /// A session on one member.
@@ -230,6 +233,13 @@ impl Target {
         loop {
             match connection.next_of_login().await? {
                 (b'K', key) => connection.cancel_key = key,
+                (b'S', mut body) if self.must_be_flotilla => {
+                    if take_text(&mut body)? == "server_version"
+                        && !take_text(&mut body)?.contains("Flotilla")
+                    {
+                        return Err(Refusal::Final(NOT_FLOTILLA.to_owned()));
+                    }
+                }
                 (b'Z', _) => return Ok(connection),
                 _ => {}
             }

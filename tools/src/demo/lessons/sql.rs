@@ -30,6 +30,7 @@ impl Run<'_> {
 
     async fn connect_to(&mut self, who: Who, database: &str) -> Result<(), String> {
         let target = Target {
+            must_be_flotilla: false,
             connector: Connector {
                 urls: vec![format!("http://127.0.0.1:{}", self.port(who)?)],
                 tls: None,

@@ -10,6 +10,7 @@
 //!
 //! # Limits
 //!
+//! - An entry may take 64 MiB.
 //! - Entries that have left the log's cache are read on the calling task.
 //! - `save_committed` does not wait for its sync. After a crash, call `Raft::wait_for_recovery` before serving reads.
 //! - A full disk is an error, which stops the Raft node.
@@ -37,6 +38,11 @@ use serde::{Deserialize, Serialize};
 
 /// The size of the entries that one replication request carries, unless a single entry is larger.
 const REPLICATION_BYTES_MAX: usize = 4 << 20;
+
+/// An append starts a new batch after this many bytes. With one more entry, that stays below the log's limit of 256 MiB.
+const BATCH_BYTES: usize = 32 << 20;
+/// More than the log adds to each entry.
+const ENTRY_OVERHEAD_BYTES: usize = 64;
 
 /// The log store of one Raft node. Many of them can share a [`Log`], each with a group of its own.
 ///
@@ -98,16 +104,20 @@ impl<C: RaftTypeConfig> LogStore<C> {
     }
 
     /// Queues the records as one batch. The callback runs after its sync.
+    fn enqueue(&self, records: impl IntoIterator<Item = Record>) -> io::Result<Ticket> {
+        let mut batch = WriteBatch::new();
+        for record in records {
+            batch.push(self.reader.group, record);
+        }
+        self.reader.log.enqueue(batch).map_err(io::Error::other)
+    }
+
     fn submit(
         &self,
         records: impl IntoIterator<Item = Record>,
         callback: IOFlushed<C>,
     ) -> io::Result<()> {
-        let mut batch = WriteBatch::new();
-        for record in records {
-            batch.push(self.reader.group, record);
-        }
-        let ticket = self.reader.log.enqueue(batch).map_err(io::Error::other)?;
+        let ticket = self.enqueue(records)?;
         self.pending
             .send((ticket, callback))
             .map_err(|_| thread_is_gone())
@@ -177,10 +187,20 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for LogStore<C> {
         let start = is_new
             .then(|| base_record(first.prev(), &state, info.base))
             .transpose()?;
-        self.submit(
-            start.into_iter().chain([Record::Entries(entries)]),
-            callback,
-        )
+        let mut records = Vec::from_iter(start);
+        let (mut part, mut bytes) = (Vec::new(), 0);
+        for entry in entries {
+            if bytes > BATCH_BYTES {
+                records.push(Record::Entries(std::mem::take(&mut part)));
+                // Batches become durable in order, so the last one's ticket covers this one.
+                let _ticket = self.enqueue(records.drain(..))?;
+                bytes = 0;
+            }
+            bytes += entry.payload.len() + ENTRY_OVERHEAD_BYTES;
+            part.push(entry);
+        }
+        records.push(Record::Entries(part));
+        self.submit(records, callback)
     }
 
     async fn truncate_after(&mut self, last_log_id: Option<LogIdOf<C>>) -> io::Result<()> {

@@ -11,7 +11,8 @@
 //! | conf state and the index of its change | `Base::membership` |
 //! | newest snapshot | the only entry of a second group, so that one batch replaces both snapshot and entries |
 //!
-//! A snapshot may therefore take 64 MiB. For a larger state, put the name of a file into its data.
+//! A snapshot may therefore take 64 MiB. For a larger state, put the name of a file into its data. So may an entry, and all of a
+//! `Ready` may take 256 MiB. Keep `max_uncommitted_size`, and `max_size_per_msg` times `max_inflight_msgs`, below that.
 
 use protobuf::Message;
 use raft::eraftpb::{ConfState, Entry, EntryType, HardState, Snapshot};

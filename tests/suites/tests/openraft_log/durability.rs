@@ -270,3 +270,20 @@ fn stores_that_share_a_log_keep_their_own_contents() {
         }
     });
 }
+
+#[test]
+fn append_beyond_the_limit_of_a_batch_is_durable_at_its_callback() {
+    Types::run(async {
+        let fs = SimFs::new(1);
+        let entry = |index| -> EntryOf<Types> {
+            RaftEntry::new_normal(log_id::<Types>(1, 1, index), "x".repeat(1 << 20))
+        };
+        let mut store = open(&fs);
+        let synced = append(&mut store, (5..265).map(entry).collect()).await;
+        synced.unwrap().await.unwrap().unwrap();
+        let crashed = fs.fork(1);
+        crashed.crash(CrashKind::Power);
+        let found = Contents::read(&mut open(&crashed)).await.entries;
+        assert!(found.into_iter().eq((5..265).map(entry)));
+    });
+}

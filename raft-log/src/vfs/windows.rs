@@ -154,6 +154,11 @@ fn on_file<T>(path: &Path, call: impl Fn() -> io::Result<T>) -> io::Result<T> {
     })
 }
 
+/// `canonicalize` fails on some RAM disks and user-mode file systems (rust-lang/rust#48249).
+fn resolved(path: &Path) -> io::Result<PathBuf> {
+    fs::canonicalize(path).or_else(|_| fs::metadata(path).and_then(|_| std::path::absolute(path)))
+}
+
 #[derive(Debug)]
 struct Native;
 
@@ -238,11 +243,11 @@ impl Vfs for Native {
     }
 
     fn available(&self, path: &Path) -> io::Result<u64> {
-        fs4::available_space(fs::canonicalize(path)?)
+        fs4::available_space(resolved(path)?)
     }
 
     fn capacity(&self, path: &Path) -> io::Result<u64> {
-        fs4::total_space(fs::canonicalize(path)?)
+        fs4::total_space(resolved(path)?)
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn VfsLock>> {

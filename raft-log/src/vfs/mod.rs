@@ -120,7 +120,7 @@ pub trait Vfs: fmt::Debug + Send + Sync + 'static {
 
     /// Creates the file if needed and locks it against every other holder, in this process or another.
     /// `WouldBlock` when somebody else holds it. The lock ends with the returned value, or with the process. While it is held,
-    /// a sync of its directory needs no file descriptor.
+    /// a sync of its directory needs no file descriptor. `Unsupported` on a file system that does not enforce locks.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn VfsLock>>;
 }
 

@@ -20,6 +20,7 @@ use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
@@ -311,10 +312,13 @@ impl Vfs for RealFs {
         if mode == OpenMode::Read && file.metadata()?.is_dir() {
             return Err(io::ErrorKind::IsADirectory.into());
         }
+        let seen = (mode != OpenMode::Read).then(|| self.track(path)).flatten();
+        let is_empty = (seen.as_deref()).is_some_and(|seen| tracked::lock(seen).len == 0);
         Ok(Box::new(RealFile {
             file,
             observer: self.observer.clone(),
-            seen: (mode != OpenMode::Read).then(|| self.track(path)).flatten(),
+            seen,
+            may_be_empty: AtomicBool::new(is_empty),
         }))
     }
 
@@ -430,23 +434,34 @@ impl Vfs for RealFs {
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn VfsLock>> {
-        let file = self.open_with(path, OFlags::RDWR | OFlags::CREATE)?;
-        match os::try_lock(&file, false) {
-            Ok(()) => {
-                let dir = self.hold(parent_of(path))?;
-                // systemd-tmpfiles removes old files unless their directory is locked. Another holder's lock protects them too.
-                let _ = os::try_lock(&dir, true);
-                Ok(Box::new(RealLock {
-                    file,
-                    _dir: dir,
-                    _seen: self.track(path),
-                }))
+        // In Docker Desktop's shared folders, a lock on the descriptor that created the file excludes nobody (docker/for-mac#7004).
+        let open = || self.open_with(path, OFlags::RDWR);
+        let file = match open() {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                drop(self.open_with(path, OFlags::RDWR | OFlags::CREATE)?);
+                open()?
             }
-            Err(TryLockError::WouldBlock) => Err(io::ErrorKind::WouldBlock.into()),
-            Err(TryLockError::Error(error)) => Err(error),
+            opened => opened?,
+        };
+        os::try_lock(&file, false)?;
+        let lock = RealLock {
+            file,
+            dir: self.hold(parent_of(path))?,
+            _seen: self.track(path),
+        };
+        match os::try_lock(&open()?, false) {
+            Err(TryLockError::WouldBlock) => {}
+            Err(TryLockError::Error(error)) => return Err(error),
+            Ok(()) => return Err(io::Error::new(io::ErrorKind::Unsupported, LOCKS_IGNORED)),
         }
+        // systemd-tmpfiles removes old files unless their directory is locked. Another holder's lock protects them too.
+        let _ = os::try_lock(&lock.dir, true);
+        Ok(Box::new(lock))
     }
 }
+
+const LOCKS_IGNORED: &str = "the file system does not enforce locks, so a second writer could destroy data; use a directory on a local \
+                             disk, or in Docker a named volume";
 
 /// Syncs an open directory. Some file systems have no such call, VirtualBox's shared folders for example.
 fn sync_names(dir: &File) -> io::Result<()> {
@@ -466,7 +481,7 @@ fn sync_names(dir: &File) -> io::Result<()> {
 #[derive(Debug)]
 struct RealLock {
     file: File,
-    _dir: Arc<File>,
+    dir: Arc<File>,
     _seen: Option<Seen>,
 }
 
@@ -482,6 +497,35 @@ struct RealFile {
     file: File,
     observer: Option<SyncObserver>,
     seen: Option<Seen>,
+    /// False for a file that is not tracked.
+    may_be_empty: AtomicBool,
+}
+
+impl RealFile {
+    /// Runs a call that changes the length, and records the file's id afterwards. On FAT and exFAT, macOS gives an empty file a
+    /// placeholder as its inode number, and its own with the first byte.
+    #[cold]
+    fn resize(&self, len_max: u64, call: &dyn Fn() -> io::Result<()>) -> io::Result<()> {
+        let Some(mut seen) = self.seen.as_deref().map(tracked::lock) else {
+            return call();
+        };
+        seen.len = seen.len.min(len_max);
+        let result = call();
+        // WSL fails this for a file that was renamed while open. Its ids are stable.
+        if let Ok(found) = self.file.metadata() {
+            seen.id = (found.dev(), found.ino());
+            (self.may_be_empty).store(found.len() == 0, Ordering::Relaxed);
+        }
+        result
+    }
+
+    /// Runs a call that may add the first byte.
+    fn extend(&self, call: impl Fn() -> io::Result<()>) -> io::Result<()> {
+        match self.may_be_empty.load(Ordering::Relaxed) {
+            true => self.resize(u64::MAX, &call),
+            false => call(),
+        }
+    }
 }
 
 impl fmt::Debug for RealFile {
@@ -498,7 +542,7 @@ impl VfsFile for RealFile {
     }
 
     fn write_all_at(&self, buf: &[u8], offset: u64) -> io::Result<()> {
-        os::write_all_at(&self.file, buf, offset)
+        self.extend(|| os::write_all_at(&self.file, buf, offset))
     }
 
     fn len(&self) -> io::Result<u64> {
@@ -506,11 +550,7 @@ impl VfsFile for RealFile {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        let mut seen = self.seen.as_deref().map(tracked::lock);
-        if let Some(seen) = &mut seen {
-            seen.len = seen.len.min(len);
-        }
-        self.file.set_len(len)
+        self.resize(len, &|| self.file.set_len(len))
     }
 
     fn allocated_bytes(&self) -> io::Result<u64> {
@@ -554,7 +594,7 @@ impl VfsFile for RealFile {
                 |at: u64| self.write_all_at(&zeros[..zeros.len().min((len - at) as usize)], at);
             return (end..len).step_by(zeros.len()).try_for_each(step);
         }
-        Ok(fallocate(&self.file, FallocateFlags::empty(), 0, len)?)
+        self.extend(|| Ok(fallocate(&self.file, FallocateFlags::empty(), 0, len)?))
     }
 
     // A write with `O_DIRECT | O_DSYNC` in place of this and the write before it saves no more than 3 to 7 % of the time.
@@ -572,7 +612,7 @@ impl VfsFile for RealFile {
 #[cfg(test)]
 mod tests {
     use std::os::unix::fs::PermissionsExt;
-    use std::sync::atomic::{AtomicU64, Ordering};
+    use std::sync::atomic::AtomicU64;
 
     use super::*;
 

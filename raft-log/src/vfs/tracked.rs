@@ -20,7 +20,8 @@ pub(super) struct Attributes {
     pub(super) len: u64,
 }
 
-/// The last attributes of a file. Each handle that may write it holds a clone, and locks it while it shortens the file.
+/// The last attributes of a file. Each handle that may write it holds a clone, and locks it while it shortens the file or adds its
+/// first byte.
 pub(super) type Seen = Arc<Mutex<Attributes>>;
 
 /// `None` if the name is gone.

@@ -8,6 +8,7 @@
 mod backup;
 pub(crate) mod corrupt;
 mod directories;
+mod file_systems;
 mod keyspaces;
 mod metrics;
 mod quarantine;

@@ -1,5 +1,8 @@
 //! The RPC of `flotilla backup`. It needs the right to all keyspaces, and runs each call on a thread of its own, as fast as the client reads.
+//!
+//! It also lets etcd's Snapshot call save all keyspaces.
 
+use std::io::{self, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +17,7 @@ use tonic::server::{Grpc, ServerStreamingService};
 use tonic::{Request, Response, Status};
 use tonic_prost::ProstCodec;
 
-use crate::api::EtcdApi;
+use crate::api::{AllKeyspaces, EtcdApi};
 use crate::node::backup::{Backups, CallError};
 use crate::node::{GroupReplica, NodeView};
 use crate::server::on_behalf_of;
@@ -41,7 +44,8 @@ struct Service {
 
 fn status(error: CallError) -> Status {
     let mut status = match error {
-        CallError::Unavailable(text) => Status::unavailable(text),
+        // The client then tries another member.
+        CallError::Unavailable(text) | CallError::Damaged(text) => Status::unavailable(text),
         CallError::Refused(text) => Status::failed_precondition(text),
     };
     status.metadata_mut().insert(FAILED, 1.into());
@@ -118,4 +122,27 @@ pub(crate) fn routes(backups: Backups, api: Arc<EtcdApi<GroupReplica, NodeView>>
         grpc.server_streaming(service, request).await.map(Body::new)
     };
     axum::Router::new().route(PATH, axum::routing::post(serve))
+}
+
+/// The source of a snapshot with all keyspaces.
+pub(crate) struct WholeCluster(pub(crate) Backups);
+
+impl AllKeyspaces for WholeCluster {
+    fn has_others(&self) -> bool {
+        self.0.has_other_keyspaces()
+    }
+
+    fn write(&self, out: &mut dyn Write) -> io::Result<Box<dyn FnOnce()>> {
+        let backups = self.0.clone();
+        let moment = flotilla_backup::write_file(&backups, out, &|| false).map_err(|error| {
+            io::Error::other(format!(
+                "{error}; `flotilla snapshot save --keyspace-only` saves the default keyspace alone"
+            ))
+        })?;
+        Ok(Box::new(move || {
+            if let Err(error) = flotilla_backup::report_file(&backups, &moment) {
+                tracing::warn!(%error, "the alert backup-old does not count this backup");
+            }
+        }))
+    }
 }

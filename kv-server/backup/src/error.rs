@@ -10,6 +10,8 @@ use flotilla_node::backup::CallError;
 pub enum Error {
     /// An object of the archive is damaged, missing or foreign. The text names it.
     Damaged(String),
+    /// The member cannot read its own data, because that is damaged.
+    DamagedSource(String),
     /// The cluster cannot serve the request now.
     Unavailable(String),
     /// The request cannot succeed as it is. The text says what to change.
@@ -51,9 +53,10 @@ impl Error {
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Damaged(text) | Self::Unavailable(text) | Self::Refused(text) => {
-                f.write_str(text)
-            }
+            Self::Damaged(text)
+            | Self::DamagedSource(text)
+            | Self::Unavailable(text)
+            | Self::Refused(text) => f.write_str(text),
             Self::Io(doing, error) => write!(f, "cannot {doing}: {error}"),
             Self::Node(error) => error.fmt(f),
         }
@@ -66,6 +69,7 @@ impl From<CallError> for Error {
     fn from(error: CallError) -> Self {
         match error {
             CallError::Unavailable(text) => Self::Unavailable(text),
+            CallError::Damaged(text) => Self::DamagedSource(text),
             CallError::Refused(text) => Self::Refused(text),
         }
     }

@@ -11,6 +11,7 @@ mod bases;
 mod dates;
 mod directory;
 mod error;
+mod file;
 #[cfg(any(test, feature = "fuzzing"))]
 #[doc(hidden)]
 pub mod fuzzing;
@@ -32,6 +33,7 @@ pub use archive::Sizes;
 pub use archive::{Archive, Storage, Stored, When};
 pub use directory::Directory;
 pub use error::{Error, Result};
+pub use file::{ArchiveFile, FileIndex, is_archive_file, report_file, write_file};
 pub use flotilla_node::backup::{CallError, Sink};
 pub use flotilla_proto::backup as pb;
 #[doc(hidden)]

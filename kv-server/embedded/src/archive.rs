@@ -1,9 +1,11 @@
 //! Backups of all keyspaces as an archive.
 
+use std::fs::File;
+use std::io::Write;
 use std::path::Path;
 use std::sync::Arc;
 
-use flotilla_backup::{Archive, Directory, News, Plan, When, WriteOptions};
+use flotilla_backup::{Archive, ArchiveFile, Directory, News, Plan, When, WriteOptions};
 
 use crate::backup::{failed, restore_options};
 use crate::{Db, Error, ErrorKind, Result};
@@ -26,7 +28,7 @@ impl Db {
     ///
     /// # Errors
     /// [`ErrorKind::Invalid`] if the archive belongs to another database; [`ErrorKind::NoSpace`] or [`ErrorKind::Other`] if it cannot be
-    /// written; [`ErrorKind::NoLeader`] if a keyspace is unavailable for 10 seconds.
+    /// written; [`ErrorKind::Damaged`] for damaged data; [`ErrorKind::NoLeader`] if a keyspace is unavailable for 10 seconds.
     pub fn backup_all(&self, archive: impl AsRef<Path>) -> Result<()> {
         let member = self.shared().with_node(|node| Ok(node.backups()))?;
         let is_closed = || self.shared().check().is_err();
@@ -49,16 +51,39 @@ impl Db {
     /// database.
     pub fn restore_all(archive: impl AsRef<Path>, dir: impl AsRef<Path>) -> Result<()> {
         let archive = open(archive.as_ref());
-        let restore = || {
-            let plan = Plan::of_all(&archive, archive.select(When::Latest, false)?)?;
-            flotilla_backup::restore_directory(
-                &plan,
-                (&restore_options(dir.as_ref().to_owned()), 0),
-                &log,
-            )
-        };
-        restore().map(drop).map_err(of_archive)
+        let moment = archive.select(When::Latest, false);
+        restore(
+            moment.and_then(|moment| Plan::of_all(&archive, moment)),
+            dir.as_ref(),
+        )
     }
+
+    /// Writes all keyspaces as one file. Returns false, and writes nothing, if the default keyspace is the only one.
+    pub(crate) fn backup_with_others(&self, to: &mut dyn Write) -> Result<bool> {
+        let member = self.shared().with_node(|node| Ok(node.backups()))?;
+        if !member.has_other_keyspaces() {
+            return Ok(false);
+        }
+        let shared = self.with_ranges()?;
+        self.forget_deleted_values();
+        let saved = flotilla_backup::write_file(&member, to, &|| shared.check().is_err());
+        shared.check()?;
+        let reported = saved.and_then(|moment| flotilla_backup::report_file(&member, &moment));
+        reported.map(|()| true).map_err(of_archive)
+    }
+}
+
+/// Restores a file of several keyspaces.
+pub(crate) fn restore_file(file: File, dir: &Path) -> Result<()> {
+    let file = ArchiveFile::open(file, "the backup".to_owned());
+    restore(file.and_then(|file| file.plan()), dir)
+}
+
+fn restore(plan: flotilla_backup::Result<Plan>, dir: &Path) -> Result<()> {
+    let options = restore_options(dir.to_owned());
+    let restored =
+        plan.and_then(|plan| flotilla_backup::restore_directory(&plan, (&options, 0), &log));
+    restored.map(drop).map_err(of_archive)
 }
 
 fn open(archive: &Path) -> Archive {
@@ -72,9 +97,9 @@ fn log(news: News<'_>) {
 }
 
 fn of_archive(error: flotilla_backup::Error) -> Error {
-    use flotilla_backup::Error::{Damaged, Io, Node, Refused, Unavailable};
+    use flotilla_backup::Error::{Damaged, DamagedSource, Io, Node, Refused, Unavailable};
     match error {
-        Damaged(text) => Error::new(ErrorKind::Damaged, text),
+        Damaged(text) | DamagedSource(text) => Error::new(ErrorKind::Damaged, text),
         Unavailable(text) => Error::new(ErrorKind::NoLeader, text),
         Refused(text) => Error::new(ErrorKind::Invalid, text),
         Io(doing, error) => failed(&doing, &error),

@@ -1,22 +1,23 @@
-//! Backups that are made while the database is used, of one keyspace as a file. `archive` saves all keyspaces.
+//! Backups as one file, made while the database is in use. `archive` writes and reads the files that have several keyspaces.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use flotilla_engine::{EngineError, Trouble};
 use flotilla_keyspace::Cluster as _;
 use flotilla_node::testing::{Bug, is_on};
-use flotilla_node::{NodeConfig, RestoreOptions, restore_backup};
+use flotilla_node::{DATA_GROUP, NodeConfig, RestoreOptions, restore_backup};
 use raft_log::vfs::{RealFs, SharedVfs};
 
 use crate::{Db, Error, ErrorKind, Result};
 
 impl Db {
-    /// Writes all keys with their history and leases, as of this moment. Reads and writes go on. `flotilla snapshot restore` reads it
-    /// as well. Gives the revision of the moment.
+    /// Writes the whole database as of one moment: all keyspaces and SQL databases, with their history and leases. Reads and writes
+    /// continue. `flotilla snapshot restore` reads the file as well. On a handle of [`Db::keyspace`] it saves only that keyspace.
     ///
-    /// The file holds one keyspace, which is the default one of the directory that is restored from it. [`Db::backup_all`] saves all.
+    /// Returns the revision of the moment. A file of several keyspaces may also have later revisions that were written during the call.
     ///
     /// A file that is cut short is refused by [`Db::restore`]. Sync it before you rely on it.
     ///
@@ -30,8 +31,41 @@ impl Db {
     /// ```
     ///
     /// # Errors
-    /// [`ErrorKind::Other`] when `to` gives one, and as for [`Db::get`].
+    /// [`ErrorKind::NoSpace`] or [`ErrorKind::Other`] if `to` fails; [`ErrorKind::Invalid`] in a `lean` build if there are other
+    /// keyspaces; and as for [`Db::get`].
     pub fn backup(&self, mut to: impl Write) -> Result<i64> {
+        if self.keyspace_parts().group == DATA_GROUP {
+            self.fresh()?;
+            let revision = self.store().revision();
+            if self.backup_with_others(&mut to)? {
+                return Ok(revision);
+            }
+        }
+        self.backup_keyspace(to)
+    }
+
+    /// A lean build cannot save other keyspaces.
+    #[cfg(all(feature = "lean", not(feature = "sharding")))]
+    fn backup_with_others(&self, _: &mut dyn Write) -> Result<bool> {
+        let text = "a lean build saves one keyspace in a file, and the directory has several; call `backup_keyspace` for each";
+        match self.keyspaces()?.len() {
+            1 => Ok(false),
+            _ => Err(Error::new(ErrorKind::Invalid, text)),
+        }
+    }
+
+    /// As [`Db::backup`], for the keyspace of this handle alone. It becomes the default keyspace of the restored directory.
+    ///
+    /// ```
+    /// let db = flotilla::Db::temporary()?;
+    /// db.keyspace("cache")?.put("a", "not in the backup")?;
+    /// db.backup_keyspace(Vec::new())?;
+    /// # Ok::<(), flotilla::Error>(())
+    /// ```
+    ///
+    /// # Errors
+    /// [`ErrorKind::NoSpace`] or [`ErrorKind::Other`] if `to` fails, and as for [`Db::get`].
+    pub fn backup_keyspace(&self, mut to: impl Write) -> Result<i64> {
         self.forget_deleted_values();
         self.fresh()?;
         let backup = self.store().backup()?;
@@ -44,12 +78,12 @@ impl Db {
             backup.write(source, content, &mut to)?;
             to.flush()
         };
-        // The program's own writer: the database is as it was.
-        write().map_err(|error| {
-            Error::new(
-                ErrorKind::Other,
-                format!("cannot write the backup: {error}"),
-            )
+        write().map_err(|error| match error.downcast::<EngineError>() {
+            Ok(error) if error.trouble() == Trouble::Damage => {
+                Error::caused(ErrorKind::Damaged, error)
+            }
+            Ok(error) => Error::caused(ErrorKind::Failed, error),
+            Err(error) => failed("write the backup", &error),
         })?;
         self.shared().check()?;
         self.keyspace_parts().view.backup_read();
@@ -98,6 +132,15 @@ impl Db {
             file.rewind()?;
             Ok(Box::new(io::BufReader::new(file)))
         };
+        #[cfg(any(feature = "sharding", not(feature = "lean")))]
+        {
+            let mut start = Vec::new();
+            let read = open().and_then(|file| file.take(8).read_to_end(&mut start));
+            read.map_err(|error| failed("read the backup", &error))?;
+            if flotilla_backup::is_archive_file(&start) {
+                return crate::archive::restore_file(kept, &dir);
+            }
+        }
         restore_backup(&vfs, &open, &restore_options(dir))?;
         Ok(())
     }

@@ -82,7 +82,10 @@ impl Db {
         let served = serve_front(
             front,
             &shared.with_node(|node| Ok(node.front()))?,
-            ranges(&shared)?,
+            (
+                ranges(&shared)?,
+                shared.with_node(|node| Ok(node.backups()))?,
+            ),
             vec![socket.into()],
             FrontSetup::default(),
             ELECTION_MS,

@@ -13,10 +13,12 @@ use raft_node::core::Membership;
 use raft_node::{StateMachine, TickContext};
 
 use crate::consul::{Document, Item, Kind};
-use crate::state::backup::RestoreChange;
 pub use crate::state::backup::copy_restored;
+use crate::state::backup::{BackupInfo, BackupSource, RestoreChange};
 use crate::state::canonical;
-use crate::state::codec::{CATALOG, DEADLINE, KEYSPACE, PREFIX, REVISION, TABLES};
+use crate::state::codec::{
+    CATALOG, DEADLINE, KEYSPACE, LATEST, LEASE, PREFIX, REVISION, TABLES, VERSION,
+};
 use crate::state::linear::LinearMachine;
 pub use crate::state::log_entry::without_token;
 use crate::state::options::KvOptions;
@@ -136,6 +138,30 @@ impl Replay {
     #[must_use]
     pub fn revision(&self) -> i64 {
         self.store.revision()
+    }
+
+    /// Summarizes the state as the reader of a backup file does, without the file's length and hash.
+    ///
+    /// # Errors
+    /// Of the engine.
+    pub fn inspect(&self, source: BackupSource) -> io::Result<BackupInfo> {
+        let state = self.store.open().map_err(io::Error::other)?;
+        let count = |table| {
+            let mut rows =
+                canonical::rows(&state.snapshot, state.keys, state.meta.expired(), table);
+            let count = rows.try_fold(0, |count: u64, row| row.map(|_| count + 1));
+            count.map_err(io::Error::other)
+        };
+        Ok(BackupInfo {
+            index: state.meta.index,
+            term: state.meta.term,
+            revision: state.meta.revision,
+            compact_revision: state.meta.compact,
+            keys: count(LATEST)?,
+            versions: count(VERSION)?,
+            leases: count(LEASE)?,
+            ..BackupInfo::empty(source, 0)
+        })
     }
 
     /// Applies the entries that follow [`Self::applied`], and removes the history that they compact.

@@ -11,9 +11,11 @@ use tonic::service::Routes;
 
 use super::error::{StartError, UNSERVED};
 use super::setup::{FrontSetup, SqlSetup};
-use crate::api::{ApiOptions, EtcdApi, ScanPool};
+use crate::api::{AllKeyspaces, ApiOptions, EtcdApi, ScanPool};
 use crate::auth::{Authenticator, Tokens};
+use crate::backup::WholeCluster;
 use crate::health::{AllMetrics, Live};
+use crate::node::backup::Backups;
 use crate::node::{Front, GroupReplica, NodeView, Ranges};
 use crate::pb::etcdserverpb::watch_server::WatchServer;
 use crate::server::{
@@ -43,12 +45,12 @@ type Sql = (
 pub fn serve_front(
     front: Front,
     default: &Front,
-    ranges: Ranges,
+    (ranges, backups): (Ranges, Backups),
     listeners: Vec<Listener>,
     setup: FrontSetup,
     election_ms: u64,
 ) -> Result<ServerHandle, StartError> {
-    let mut serving = Serving::start(&front, setup, election_ms, 0)?;
+    let mut serving = Serving::start(&front, backups, setup, election_ms, 0)?;
     let authenticator = Arc::clone(&serving.authenticator);
     let is_default = front.is_default;
     if !is_default {
@@ -107,6 +109,7 @@ pub(super) fn ranged(
 pub(super) struct Serving {
     pub(super) setup: FrontSetup,
     election_ms: u64,
+    whole_cluster: Arc<dyn AllKeyspaces>,
     pub(super) scans: Arc<ScanPool>,
     pub(super) authenticator: Arc<Authenticator>,
     pub(super) metrics: AllMetrics,
@@ -120,6 +123,7 @@ impl Serving {
     /// Starts the threads that read and hash, for a keyspace and so many others.
     pub(super) fn start(
         front: &Front,
+        backups: Backups,
         setup: FrontSetup,
         election_ms: u64,
         others: usize,
@@ -135,6 +139,7 @@ impl Serving {
         Ok(Self {
             setup,
             election_ms,
+            whole_cluster: Arc::new(WholeCluster(backups)),
             scans: Arc::new(scans),
             authenticator: Arc::new(authenticator),
             metrics: AllMetrics::default(),
@@ -199,6 +204,7 @@ impl Serving {
         let api = EtcdApi::new(front.replica.clone(), view, scans, options);
         let api = api.with_key_readers(Arc::clone(&front.keyspace.readers));
         let api = api.with_authenticator(authenticator);
+        let api = api.with_all_keyspaces(front.is_default.then(|| Arc::clone(&self.whole_cluster)));
         match &self.default {
             Some(default) => api.guarded_by(Arc::clone(default)),
             None => api,

@@ -92,7 +92,7 @@ pub(super) fn serve(
         ..node.front()
     };
     let (election_ms, others) = (setup.node.election_ms, setup.keyspaces.len());
-    let mut serving = Serving::start(&front, setup.front, election_ms, others)?;
+    let mut serving = Serving::start(&front, node.backups(), setup.front, election_ms, others)?;
     let browsers = serving.setup.browsers.clone();
     let authenticator = Arc::clone(&serving.authenticator);
     let (cluster, member) = (front.cluster, front.member);

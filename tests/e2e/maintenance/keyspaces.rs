@@ -83,7 +83,14 @@ fn wait_for_overdue(server: &Server, names: &str) {
 fn backup_of_one_keyspace_names_the_others_and_the_alert_resolves_with_the_last_one() {
     let mixed = Mixed::start();
     let url = mixed.server.url();
-    let warning = mixed.fine(&["snapshot", "save", "a", "--endpoint", url]);
+    let warning = mixed.fine(&[
+        "snapshot",
+        "save",
+        "a",
+        "--keyspace-only",
+        "--endpoint",
+        url,
+    ]);
     let omitted = "not in this backup: dc1 (Consul), staging, bank (ranged)\n";
     assert!(warning.contains(omitted), "{warning}");
     wait_for_overdue(&mixed.server, "dc1 (Consul), staging and bank (ranged)");
@@ -122,6 +129,39 @@ fn backup_of_all_keyspaces_resolves_the_alert_at_once() {
         mixed.server.url(),
     ]);
     wait_for_overdue(&mixed.server, "");
+}
+
+#[test]
+fn snapshot_holds_all_keyspaces_and_resolves_the_alert() {
+    let mixed = Mixed::start();
+    let url = mixed.server.url();
+    mixed.fine(&["put", "a", "default", "--endpoint", url]);
+    mixed.fine(&["put", "a", "staging", "--endpoint", &mixed.staging]);
+    mixed.fine(&["txn", "-k", "bank", "put a bank", "--endpoint", url]);
+    assert_eq!(mixed.ask("PUT /v1/kv/a", "dc1").status, 200);
+    assert_eq!(
+        mixed.fine(&["snapshot", "save", "all", "--endpoint", url]),
+        ""
+    );
+    wait_for_overdue(&mixed.server, "");
+    let status = mixed.run(&["snapshot", "status", "all", "--json"]).stdout;
+    let status: serde_json::Value = serde_json::from_slice(&status).unwrap();
+    assert_eq!(status["totalKey"], 1, "{status}");
+    assert_eq!(status["keyspaces"].as_array().unwrap().len(), 4, "{status}");
+    mixed.fine(&["backup", "verify", "all"]);
+
+    mixed.fine(&["snapshot", "restore", "all", "--data-dir", "copy"]);
+    let copy = flotilla::Db::open(mixed.dir.path().join("copy")).unwrap();
+    for name in ["default", "staging"] {
+        assert_eq!(
+            copy.keyspace(name).unwrap().get("a").unwrap().unwrap(),
+            name
+        );
+    }
+    let bank = copy.ranged("bank", flotilla::Spread::Hashed(1)).unwrap();
+    assert_eq!(bank.begin().unwrap().get("a").unwrap().unwrap(), "bank");
+    let entry = copy.datacenter("dc1").unwrap().get("a".into()).unwrap();
+    assert_eq!(entry.unwrap().value, "dc1");
 }
 
 #[test]

@@ -95,7 +95,8 @@ fn commands_take_and_show_a_database_by_its_sql_name() {
     let mut admin = Client::connect(cluster.setups[0].port);
     admin.run("CREATE DATABASE app");
     admin.run("CREATE DATABASE \"é\n\"");
-    with_file("snapshot save").with(0, r"not in this backup: sql:app, sql:\u{e9}\n");
+    with_file("snapshot save --keyspace-only")
+        .with(0, r"not in this backup: sql:app, sql:\u{e9}\n");
 
     with_file("ranges backup app").with(1, r#"write "sql:app""#);
     for line in ["list app", "set app --history 200", "drop app --yes"] {

@@ -23,6 +23,7 @@ use self::report::Reporter;
 use self::times::At;
 use crate::failure::{Failure, print, warn};
 use crate::new_member::{NewMemberArgs, ServerSettings};
+use crate::snapshot::all::{is_file_of_all, open_file};
 
 /// The flags that only the restore of a new member takes.
 const OF_NEW_MEMBER: [&str; 10] = [
@@ -149,9 +150,9 @@ struct RestoreArgs {
     server: ConnectArgs,
 }
 
-fn failure(error: Error) -> Failure {
+pub(crate) fn failure(error: Error) -> Failure {
     match error {
-        Error::Damaged(text) => Failure::Damaged(text),
+        Error::Damaged(text) | Error::DamagedSource(text) => Failure::Damaged(text),
         Error::Node(error) => crate::failure::failure_of(error),
         error => Failure::Failed(error.to_string()),
     }
@@ -175,6 +176,7 @@ impl ArchiveArgs {
             None if resembles_url(&text) => Err(Failure::Usage(format!(
                 "{text:?}: expected s3://BUCKET/PREFIX; for a directory of this name, start with ./"
             ))),
+            None if is_file_of_all(&self.archive) => Ok(Archive::new(open_file(&self.archive)?)),
             None if self.archive.is_file() => Err(Failure::Failed(format!(
                 "{text} is a file, and an archive is a directory; to restore a file of one keyspace, run `flotilla snapshot restore`, or \
                  `flotilla ranges restore` for a ranged keyspace"

@@ -4,6 +4,7 @@
 //! file chunk by chunk. None takes a lock or writes a byte. Backups, which leave and become data directories, are in
 //! `backup`.
 
+pub(crate) mod all;
 pub(crate) mod backup;
 mod etcd;
 
@@ -40,10 +41,9 @@ enum What {
     Verify(LookArgs),
     /// Print the header, footer and chunks of the Raft snapshots in a data directory
     Show(ShowArgs),
-    /// Save a backup of one etcd keyspace from a running server
+    /// Save a backup from a running server as one file
     ///
-    /// The backup holds the keys, history and leases of the keyspace that is served at --endpoints. A warning names the keyspaces that
-    /// it leaves out. `flotilla backup save` saves all keyspaces.
+    /// The backup holds all keyspaces and SQL databases as of one moment. At the URL of a --keyspace it holds only that keyspace.
     Save(backup::SaveArgs),
     /// Verify a backup file from `snapshot save`, `ranges backup` or etcd, and print a summary
     Status(backup::StatusArgs),

@@ -613,3 +613,14 @@ fn lease_expiry_and_compaction_on_lost_pages_stop_nothing_else() {
     db.put("other", "2").unwrap();
     db.close().unwrap();
 }
+
+#[test]
+fn backups_of_a_damaged_table_fail_as_damaged() {
+    for &kind in KINDS {
+        let (root, dir) = damaged(kind, 2);
+        let db = Db::open(&dir).unwrap();
+        assert_damaged(db.backup(std::io::sink()), &format!("{kind:?}: file"));
+        let archive = db.backup_all(root.path().join("archive"));
+        assert_damaged(archive, &format!("{kind:?}: archive"));
+    }
+}

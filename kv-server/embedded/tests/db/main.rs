@@ -7,6 +7,7 @@
 )]
 
 mod async_transactions;
+mod backups;
 mod catalog;
 #[cfg(feature = "cluster")]
 mod clusters;

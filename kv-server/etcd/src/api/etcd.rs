@@ -38,6 +38,7 @@ use flotilla_keyspace::{Cluster, Error, LinearKeyspace, LocalKeyspace, LocalStat
 pub use owner::{IsManagementToken, Proofs};
 pub use range_stream::RangeCursor;
 pub(crate) use range_stream::is_sorted;
+pub use snapshot::AllKeyspaces;
 
 /// The etcd version whose behaviour this server offers. Clients gate features on it (kube-apiserver asks for at least
 /// 3.5.13 before it requests watch progress), so it names etcd's version, not ours.
@@ -103,6 +104,7 @@ pub struct Shared<K, C> {
     cluster: Arc<C>,
     options: ApiOptions,
     snapshots: snapshot::Streams,
+    all_keyspaces: Option<Arc<dyn AllKeyspaces>>,
     pending: AtomicU64,
     failed: AtomicU64,
     slow_read_indexes: AtomicU64,
@@ -161,6 +163,7 @@ impl<K: LinearKeyspace, C: Cluster> EtcdApi<K, C> {
             cluster,
             options,
             snapshots: snapshot::Streams::default(),
+            all_keyspaces: None,
             pending: AtomicU64::new(0),
             failed: AtomicU64::new(0),
             slow_read_indexes: AtomicU64::new(0),
@@ -180,6 +183,13 @@ impl<K: LinearKeyspace, C: Cluster> EtcdApi<K, C> {
         let shared = self.shared_mut();
         shared.admission.default = Some(Arc::new(default.admission.clone()));
         shared.default = Some(default);
+        self
+    }
+
+    /// Lets a backup hold the other keyspaces too. To be called before the first clone.
+    #[must_use]
+    pub fn with_all_keyspaces(mut self, all: Option<Arc<dyn AllKeyspaces>>) -> Self {
+        self.shared_mut().all_keyspaces = all;
         self
     }
 

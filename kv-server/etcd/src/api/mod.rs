@@ -21,7 +21,8 @@ use flotilla_keyspace::mvcc::Tally;
 
 pub(crate) use etcd::is_sorted;
 pub use etcd::{
-    ApiOptions, EtcdApi, IsManagementToken, Proofs, RangeCursor, STORAGE_VERSION, VERSION,
+    AllKeyspaces, ApiOptions, EtcdApi, IsManagementToken, Proofs, RangeCursor, STORAGE_VERSION,
+    VERSION,
 };
 pub use flotilla_keyspace::ids::{cluster_id, member_id, restored_cluster_id};
 pub use flotilla_keyspace::{
@@ -97,13 +98,12 @@ macro_rules! unary_calls {
                 async { Err(ApiError::PermissionDenied) }
             }
 
-            /// A backup of this member's state, part by part. Whoever does not read for a minute gets no more.
-            fn snapshot(&self) -> impl Future<Output = Result<SnapshotParts, ApiError>> + Send;
-
-            /// The keyspaces that such a backup leaves out.
-            fn other_keyspaces(&self) -> Vec<String> {
-                Vec::new()
-            }
+            /// A backup, part by part, and the keyspaces that it leaves out. That of the default keyspace leaves out none, unless the caller
+            /// wants only this keyspace. Whoever does not read for a minute gets no more.
+            fn snapshot(
+                &self,
+                is_keyspace_only: bool,
+            ) -> impl Future<Output = Result<(SnapshotParts, Vec<String>), ApiError>> + Send;
 
             /// The limit on the operations in one list of a transaction. Without an implementation there is none.
             #[doc(hidden)]

@@ -376,10 +376,10 @@ impl<A: Api> pb::maintenance_server::Maintenance for Front<A> {
         &self,
         request: Request<pb::SnapshotRequest>,
     ) -> Answer<Self::SnapshotStream> {
+        let is_keyspace_only = request.metadata().contains_key(Parts::KEYSPACE_ONLY);
         let (api, _) = self.called(request);
         let outcome = Outcome::new(&self.calls, Call::Snapshot);
-        let parts = Parts::begin(api.snapshot().await, outcome)?;
-        Ok(parts.into_response(&api.other_keyspaces()))
+        Parts::respond(api.snapshot(is_keyspace_only).await, outcome)
     }
 
     async fn move_leader(

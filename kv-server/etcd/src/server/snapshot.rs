@@ -24,34 +24,26 @@ pub(super) struct Parts {
 }
 
 impl Parts {
-    pub(super) fn begin(
-        begun: Result<SnapshotParts, ApiError>,
-        mut outcome: Outcome,
-    ) -> Result<Self, Status> {
-        match begun {
-            Ok(parts) => Ok(Self {
-                parts,
-                outcome: Some(outcome),
-            }),
-            Err(error) => {
-                outcome.code = error.code();
-                Err(error.into())
-            }
-        }
-    }
+    /// The request metadata that asks for the keyspace of this URL alone.
+    pub(super) const KEYSPACE_ONLY: &str = "flotilla-keyspace-only";
 
     /// The response, with the names of the keyspaces that the backup leaves out.
-    pub(super) fn into_response(self, omitted: &[String]) -> Response<Self> {
+    pub(super) fn respond(
+        begun: Result<(SnapshotParts, Vec<String>), ApiError>,
+        mut outcome: Outcome,
+    ) -> Result<Response<Self>, Status> {
+        let (parts, omitted) = begun.inspect_err(|error| outcome.code = error.code())?;
         let mut list = omitted[..omitted.len().min(OMITTED_MAX)].join(", ");
         if omitted.len() > OMITTED_MAX {
             list = format!("{list} and {} more", omitted.len() - OMITTED_MAX);
         }
-        let mut response = Response::new(self);
+        let outcome = Some(outcome);
+        let mut response = Response::new(Self { parts, outcome });
         // Names of keyspaces are ASCII. Without the list, the client warns that it does not know what is left out.
         if let Ok(list) = list.parse() {
             response.metadata_mut().insert(OMITTED, list);
         }
-        response
+        Ok(response)
     }
 
     fn end(&mut self, code: Code) {

@@ -1,11 +1,14 @@
 //! Streams the whole state of one keyspace.
 
+use std::fmt::Display;
 use std::io::{self, BufWriter, Write};
 
 use bytes::Bytes;
 
 use super::{Backups, CallError, Result, Sink, record, unavailable};
 use crate::support::wait::block_on;
+use flotilla_engine::{EngineError, Trouble};
+use flotilla_keyspace::ranged::RangedError;
 use flotilla_proto::backup::record::Is;
 use flotilla_proto::backup::{Keyspace, Kind, Position};
 
@@ -30,6 +33,13 @@ impl Write for Pieces<'_> {
     }
 }
 
+fn unreadable(keyspace: &Keyspace, error: impl Display, is_damage: bool) -> CallError {
+    match unavailable(keyspace, error) {
+        CallError::Unavailable(text) if is_damage => CallError::Damaged(text),
+        error => error,
+    }
+}
+
 impl Backups {
     pub(super) fn base(&self, keyspace: &Keyspace, sink: Sink<'_>) -> Result<()> {
         let at = match keyspace.kind() {
@@ -48,7 +58,11 @@ impl Backups {
         let written = state.write_content(&mut out).and_then(|()| out.flush());
         // Dropping the buffer would write it again.
         drop(out.into_parts());
-        written.map_err(|error| unavailable(keyspace, error))?;
+        written.map_err(|error| {
+            let of_engine = error.get_ref().and_then(|cause| cause.downcast_ref());
+            let is_damage = of_engine.map(EngineError::trouble) == Some(Trouble::Damage);
+            unreadable(keyspace, error, is_damage)
+        })?;
         let (index, term) = state.applied();
         Ok(Position {
             index: index.0,
@@ -60,7 +74,10 @@ impl Backups {
 
     fn ranged_base(&self, keyspace: &Keyspace, sink: Sink<'_>) -> Result<Position> {
         // The client retries with a newer timestamp, or learns that the keyspace is gone.
-        let failed = |error| unavailable(keyspace, CallError::from(error));
+        let failed = |error: RangedError| {
+            let is_damage = error.is_damage();
+            unreadable(keyspace, CallError::from(error), is_damage)
+        };
         let settings = block_on(self.ranges.settings_of(keyspace)).map_err(failed)?;
         sink(record(0, Is::Settings(settings)))?;
         let (mut start, mut failures) = (Bytes::new(), 0);

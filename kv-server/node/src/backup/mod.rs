@@ -39,13 +39,15 @@ const HOST_WAIT: Duration = Duration::from_secs(10);
 pub enum CallError {
     /// A retry may succeed, perhaps at another member.
     Unavailable(String),
+    /// This member's data is damaged. Another member may succeed.
+    Damaged(String),
     /// A retry would fail too.
     Refused(String),
 }
 
 impl fmt::Display for CallError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (Self::Unavailable(text) | Self::Refused(text)) = self;
+        let (Self::Unavailable(text) | Self::Damaged(text) | Self::Refused(text)) = self;
         f.write_str(text)
     }
 }
@@ -136,6 +138,13 @@ fn unavailable(keyspace: &Keyspace, error: impl fmt::Display) -> CallError {
 }
 
 impl Backups {
+    /// Whether the default keyspace may not be the only one.
+    #[must_use]
+    pub fn has_other_keyspaces(&self) -> bool {
+        // The range directory counts, because this member may not know all ranged keyspaces yet.
+        !self.registry.keyspaces().is_empty()
+    }
+
     /// Executes a request.
     ///
     /// # Errors

@@ -1,4 +1,4 @@
-//! `flotilla snapshot save|status|restore`: backups of a whole keyspace, and data directories made from them.
+//! `flotilla snapshot save|status|restore`: backups as one file, and data directories made from them.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
+use flotilla_backup::{FileIndex, is_archive_file};
 use flotilla_cli_common::connect::{ConnectArgs, Connector, OTHER_SERVICE, explain, runtime};
 use kv_server::api::STORAGE_VERSION;
 use kv_server::mvcc::{BackupInfo, BackupReader};
@@ -19,7 +20,7 @@ use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 use tonic::Streaming;
 
-use super::etcd;
+use super::{all, etcd};
 use crate::failure::failure_of;
 use crate::failure::{Failure, print};
 use crate::new_member::{NewMemberArgs, ServerSettings};
@@ -33,6 +34,8 @@ const NEXT_PART: Duration = Duration::from_secs(600);
 
 /// The response metadata in which the server lists the keyspaces that the backup leaves out.
 const OMITTED: &str = "flotilla-omitted-keyspaces";
+/// The request metadata that asks for one keyspace alone.
+const KEYSPACE_ONLY: &str = "flotilla-keyspace-only";
 const OTHER_BACKUPS: &str = "`flotilla backup save` saves all keyspaces as of one moment";
 
 #[derive(Args, Debug)]
@@ -40,6 +43,9 @@ pub(super) struct SaveArgs {
     /// The file to write, with mode 0600. An existing file is replaced only when the backup is complete. A pipe or device receives the
     /// backup as a stream
     file: PathBuf,
+    /// Save only the keyspace that is served at --endpoints. This works without a majority
+    #[arg(long)]
+    keyspace_only: bool,
     #[command(flatten)]
     server: ConnectArgs,
 }
@@ -84,11 +90,11 @@ pub(super) fn save(args: &SaveArgs) -> Result<(), Failure> {
     let is_stream = output.is_stream();
     let mut omitted = None;
     let saved = output.file.try_clone().map_err(written).and_then(|to| {
-        let incoming = Incoming::begin(&connector, to)?;
+        let incoming = Incoming::begin(&connector, to, args.keyspace_only)?;
         let url = incoming.url.clone();
         let failure = Arc::clone(&incoming.failure);
         omitted.clone_from(&incoming.omitted);
-        let read = BackupReader::open(Box::new(incoming)).and_then(|reader| reader.inspect(true));
+        let read = verify(incoming);
         // The cause of an early end; the reader knows only that something is missing.
         let failure = failure
             .lock()
@@ -103,17 +109,14 @@ pub(super) fn save(args: &SaveArgs) -> Result<(), Failure> {
             None => read.map_err(|error| Failure::of_file(&args.file, &error)),
         }
     });
-    let info = match saved {
-        Ok(info) => output.finish().map_err(written).map(|()| info)?,
+    let (content, len) = match saved {
+        Ok(saved) => output.finish().map_err(written).map(|()| saved)?,
         Err(failure) => {
             output.discard();
             return Err(failure);
         }
     };
-    let text = format!(
-        "saved revision {} with {} keys, {} bytes, to {name}\n",
-        info.revision, info.keys, info.file_len,
-    );
+    let text = format!("saved {content}, {len} bytes, to {name}\n");
     if is_stream {
         // The backup may have gone to standard output, so this goes to standard error; a closed one is no failure.
         let _ = io::stderr().write_all(text.as_bytes());
@@ -130,6 +133,23 @@ pub(super) fn save(args: &SaveArgs) -> Result<(), Failure> {
     };
     let _ = writeln!(io::stderr(), "warning: {warning}\n{OTHER_BACKUPS}");
     Ok(())
+}
+
+/// Reads a backup to its end. Returns what it holds, and its length.
+fn verify(mut incoming: Incoming) -> io::Result<(String, u64)> {
+    let mut start = Vec::new();
+    incoming.by_ref().take(8).read_to_end(&mut start)?;
+    let has_all = is_archive_file(&start);
+    let mut backup = io::Cursor::new(start).chain(incoming);
+    if has_all {
+        return Ok((
+            "all keyspaces".to_owned(),
+            FileIndex::read(&mut backup)?.len,
+        ));
+    }
+    let info = BackupReader::open(Box::new(backup))?.inspect(true)?;
+    let content = format!("revision {} with {} keys", info.revision, info.keys);
+    Ok((content, info.file_len))
 }
 
 /// Why a backup ended early.
@@ -152,21 +172,35 @@ struct Incoming {
 }
 
 impl Incoming {
-    fn begin(connector: &Connector, to: File) -> Result<Self, Failure> {
+    fn begin(connector: &Connector, to: File, is_keyspace_only: bool) -> Result<Self, Failure> {
         let runtime = runtime()?;
         let connection = runtime.block_on(connector.connect());
         let connection = connection.map_err(|failure| failure.map(with_advice))?;
         let mut client = MaintenanceClient::new(connection.owner());
         let url = connection.url;
-        let response = runtime.block_on(client.snapshot(SnapshotRequest {}));
+        let mut request = tonic::Request::new(SnapshotRequest {});
+        if is_keyspace_only {
+            request.metadata_mut().insert(KEYSPACE_ONLY, 1.into());
+        }
+        let response = runtime.block_on(client.snapshot(request));
         let response = response.map_err(|status| {
             Failure::failed(format!("fetching a backup from {url}"), explain(&status))
         })?;
         let omitted = response.metadata().get(OMITTED);
+        let omitted = omitted.and_then(|names| Some(names.to_str().ok()?.to_owned()));
+        // The URL of another keyspace names that one, and its list starts with the default keyspace.
+        let is_unasked = |names: &&str| {
+            !is_keyspace_only && !matches!(names.split([',', ' ']).next(), Some("" | "default"))
+        };
+        if let Some(names) = omitted.as_deref().filter(is_unasked) {
+            return Err(Failure::Failed(format!(
+                "{url} runs an older version, whose snapshot leaves out {names}; pass --keyspace-only to accept that. {OTHER_BACKUPS}"
+            )));
+        }
         Ok(Self {
             runtime,
             url,
-            omitted: omitted.and_then(|names| Some(names.to_str().ok()?.to_owned())),
+            omitted,
             parts: response.into_inner(),
             rest: Bytes::new(),
             to,
@@ -219,6 +253,8 @@ fn with_advice(error: String) -> String {
 /// What the first bytes of a file say about it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
+    /// A backup of several keyspaces.
+    All,
     Ranged,
     Gzip,
     Zip,
@@ -235,6 +271,7 @@ fn open_any(file: &Path) -> io::Result<(Kind, BufReader<File>)> {
         }
     };
     let kind = match start {
+        _ if is_archive_file(start) => Kind::All,
         _ if start.starts_with(b"FLOTRNG") => Kind::Ranged,
         [0x1f, 0x8b, ..] => Kind::Gzip,
         [b'P', b'K', 3, 4, ..] => Kind::Zip,
@@ -250,6 +287,7 @@ fn of_etcd_keyspace((kind, file): (Kind, BufReader<File>)) -> io::Result<Box<dyn
         Kind::Ranged => {
             "this is a backup of a ranged keyspace: restore it with `flotilla ranges restore`"
         }
+        Kind::All => "a restore cannot read this backup from a pipe: save it to a file",
         Kind::Zip => "this file is a zip archive: unpack it",
         Kind::Gzip => {
             "this file is compressed with gzip: unpack it, or, if it is a backup of a Consul datacenter, restore it with `PUT /v1/snapshot`"
@@ -276,6 +314,19 @@ pub(super) fn status(args: &StatusArgs) -> Result<(), Failure> {
         return status_of_etcd(args);
     }
     let (kind, file) = open_any(&args.file).map_err(unread)?;
+    if kind == Kind::All {
+        let (info, keyspaces) = all::inspect(&args.file, file)?;
+        let mut value = json_of(&info);
+        value["keyspaces"] = keyspaces.clone().into();
+        return print(&match args.json {
+            true => format!("{value}\n"),
+            false => format!(
+                "{}the counts are those of the default keyspace; the file holds {}\n",
+                table_of(&info),
+                keyspaces.join(", ")
+            ),
+        });
+    }
     if kind == Kind::Ranged {
         let (name, keys) = crate::ranges::summarize_backup(file).map_err(unread)?;
         return print(&match args.json {
@@ -378,6 +429,9 @@ pub(super) fn restore(args: &RestoreArgs, settings: ServerSettings) -> Result<()
             "{} is a directory, and a snapshot is a file; to restore an archive of `flotilla backup save`, run `flotilla backup restore`",
             args.file.display()
         )));
+    }
+    if all::is_file_of_all(&args.file) {
+        return all::restore(&args.file, &options);
     }
     let (mut imported, mut _lock) = (String::new(), None);
     let restored = match etcd::is_etcd_file(&args.file) {

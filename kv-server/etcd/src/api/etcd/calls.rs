@@ -397,9 +397,16 @@ impl<K: LinearKeyspace, C: Cluster> Api for EtcdApi<K, C> {
         }
     }
 
-    async fn snapshot(&self) -> Result<SnapshotParts, ApiError> {
+    async fn snapshot(
+        &self,
+        is_keyspace_only: bool,
+    ) -> Result<(SnapshotParts, Vec<String>), ApiError> {
         self.check_owner().await?;
         self.keyspace().check_sound()?;
+        let all = self.all_keyspaces.clone().filter(|_| !is_keyspace_only);
+        if let Some(all) = all.filter(|all| all.has_others()) {
+            return Ok((self.snapshots.start_all(all)?, Vec::new()));
+        }
         let group = self.keyspace().status();
         if group.leader.is_none() && group.applied < group.last_index {
             // Which of those were acknowledged only a leader can tell.
@@ -420,12 +427,8 @@ impl<K: LinearKeyspace, C: Cluster> Api for EtcdApi<K, C> {
         let keyspace = self.keyspace().clone();
         let cluster = Arc::clone(&self.cluster);
         let read = move || cluster.backup_read();
-        self.snapshots
-            .start(move || keyspace.backup(), source, read)
-    }
-
-    fn other_keyspaces(&self) -> Vec<String> {
-        self.cluster.other_keyspaces()
+        let parts = (self.snapshots).start(move || keyspace.backup(), source, read)?;
+        Ok((parts, self.cluster.other_keyspaces()))
     }
 
     fn txn_ops_max(&self) -> usize {

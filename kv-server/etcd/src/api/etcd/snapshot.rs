@@ -30,6 +30,21 @@ const STALLED: Duration = Duration::from_secs(60);
 /// Bytes of the checksum, which is a part by itself.
 const HASH_BYTES: u64 = 32;
 
+/// Saves all keyspaces of a cluster as one file.
+pub trait AllKeyspaces: Send + Sync {
+    /// Whether a backup of the default keyspace alone may leave something out.
+    fn has_others(&self) -> bool;
+
+    /// Writes the file, and blocks meanwhile.
+    ///
+    /// # Errors
+    /// Of the cluster and of `out`.
+    fn write(&self, out: &mut dyn Write) -> io::Result<OnRead>;
+}
+
+/// It is called when the client has the whole backup.
+type OnRead = Box<dyn FnOnce()>;
+
 /// The backups under way.
 pub(super) struct Streams(Arc<Semaphore>);
 
@@ -47,6 +62,23 @@ impl Streams {
         source: BackupSource,
         read: impl FnOnce() + Send + 'static,
     ) -> Result<SnapshotParts, ApiError> {
+        self.spawn(Box::new(move |parts| {
+            stream(&take()?, source, parts).map_err(interrupted)?;
+            Ok(Box::new(read))
+        }))
+    }
+
+    /// Begins one of all keyspaces.
+    pub(super) fn start_all(&self, all: Arc<dyn AllKeyspaces>) -> Result<SnapshotParts, ApiError> {
+        self.spawn(Box::new(move |parts| {
+            let read = all.write(parts).map_err(interrupted)?;
+            parts.left = Some(0);
+            parts.send().map_err(interrupted)?;
+            Ok(read)
+        }))
+    }
+
+    fn spawn(&self, write: WriteParts) -> Result<SnapshotParts, ApiError> {
         let permit = Arc::clone(&self.0).try_acquire_owned();
         let permit = permit.map_err(|_| ApiError::TooManyRequests)?;
         let failed = |error: io::Error| {
@@ -60,29 +92,26 @@ impl Streams {
         let (sender, receiver) = mpsc::channel(PARTS_QUEUED_MAX);
         let work = move || {
             let _permit = permit;
-            let failure = match take() {
-                Ok(backup) => stream(&backup, source, &sender, &runtime)
-                    .map(|()| {
-                        // Once there is room for as many parts as can wait, none waits.
-                        let taken = sender.reserve_many(PARTS_QUEUED_MAX);
-                        let taken = runtime.block_on(async { timeout(STALLED, taken).await });
-                        if matches!(taken, Ok(Ok(_))) {
-                            read();
-                        }
-                    })
-                    .err()
-                    .map(|error| {
-                        tracing::warn!(%error, "a backup was interrupted");
-                        ApiError::Other(
-                            Code::Internal,
-                            format!("flotilla: the backup was interrupted: {error}"),
-                        )
-                    }),
-                Err(error) => Some(error.into()),
+            let mut parts = Parts {
+                part: Vec::with_capacity(PART_BYTES),
+                left: None,
+                sender: &sender,
+                runtime: &runtime,
             };
-            if let Some(error) = failure {
-                // A client that went away needs no reason.
-                let _ = runtime.block_on(async { timeout(STALLED, sender.send(Err(error))).await });
+            match write(&mut parts) {
+                Ok(read) => {
+                    // Once there is room for as many parts as can wait, none waits.
+                    let taken = sender.reserve_many(PARTS_QUEUED_MAX);
+                    let taken = runtime.block_on(async { timeout(STALLED, taken).await });
+                    if matches!(taken, Ok(Ok(_))) {
+                        read();
+                    }
+                }
+                Err(error) => {
+                    let sent = async { timeout(STALLED, sender.send(Err(error))).await };
+                    // A client that went away needs no reason.
+                    let _ = runtime.block_on(sent);
+                }
             }
         };
         let thread = Builder::new().name("flotilla-backup".to_owned());
@@ -91,21 +120,19 @@ impl Streams {
     }
 }
 
-fn stream(
-    backup: &Backup,
-    source: BackupSource,
-    sender: &mpsc::Sender<Result<pb::SnapshotResponse, ApiError>>,
-    runtime: &Runtime,
-) -> io::Result<()> {
+type WriteParts = Box<dyn FnOnce(&mut Parts<'_>) -> Result<OnRead, ApiError> + Send>;
+
+fn interrupted(error: io::Error) -> ApiError {
+    tracing::warn!(%error, "a backup was interrupted");
+    let text = format!("flotilla: the backup was interrupted: {error}");
+    ApiError::Other(Code::Internal, text)
+}
+
+fn stream(backup: &Backup, source: BackupSource, parts: &mut Parts<'_>) -> io::Result<()> {
     let content_len = backup.content_len()?;
-    let mut parts = Parts {
-        part: Vec::with_capacity(PART_BYTES),
-        left: backup_len(content_len),
-        sender,
-        runtime,
-    };
-    backup.write(source, content_len, &mut parts)?;
-    if parts.left > 0 {
+    parts.left = Some(backup_len(content_len));
+    backup.write(source, content_len, parts)?;
+    if parts.left != Some(0) {
         return Err(io::Error::other(
             "the state is shorter than its measured size",
         ));
@@ -116,8 +143,8 @@ fn stream(
 /// Gathers parts, and sends each when it is full.
 struct Parts<'a> {
     part: Vec<u8>,
-    /// Bytes that are to come, the checksum included.
-    left: u64,
+    /// Bytes that are to come, the checksum included. A file of all keyspaces has no known length.
+    left: Option<u64>,
     sender: &'a mpsc::Sender<Result<pb::SnapshotResponse, ApiError>>,
     runtime: &'a Runtime,
 }
@@ -128,7 +155,7 @@ impl Parts<'_> {
         let response = pb::SnapshotResponse {
             // As in etcd.
             header: None,
-            remaining_bytes: self.left.saturating_sub(HASH_BYTES),
+            remaining_bytes: self.left.map_or(1, |left| left.saturating_sub(HASH_BYTES)),
             blob: blob.into(),
             version: STORAGE_VERSION.to_owned(),
         };
@@ -144,12 +171,9 @@ impl Parts<'_> {
 impl Write for Parts<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         // The checksum begins a part.
-        let until_hash = self.left.saturating_sub(HASH_BYTES);
-        let section = if until_hash > 0 {
-            until_hash
-        } else {
-            self.left
-        };
+        let left = self.left.unwrap_or(u64::MAX);
+        let until_hash = left.saturating_sub(HASH_BYTES);
+        let section = if until_hash > 0 { until_hash } else { left };
         let room = u64::try_from(PART_BYTES - self.part.len()).expect("a part is small");
         let n = usize::try_from(room.min(section)).expect("a part is small");
         let n = n.min(bytes.len());
@@ -159,7 +183,7 @@ impl Write for Parts<'_> {
             ));
         }
         self.part.extend_from_slice(&bytes[..n]);
-        self.left -= n as u64;
+        self.left = self.left.map(|left| left - n as u64);
         let ends = n as u64 == section;
         if ends || self.part.len() == PART_BYTES {
             self.send()?;

@@ -464,7 +464,7 @@ fn corrupt_member_refuses_reads_and_writes_and_can_be_looked_at() {
         "revoke",
         block(api.lease_revoke(Default::default())).map(drop),
     );
-    refused("snapshot", block(api.snapshot()).map(drop));
+    refused("snapshot", block(api.snapshot(false)).map(drop));
     assert!(block(api.status(Default::default())).is_ok());
     assert!(block(api.hash_kv(Default::default())).is_ok());
     assert!(block(api.member_list(Default::default())).is_ok());
@@ -500,7 +500,7 @@ fn downgrade_is_refused_after_a_read_of_the_leader() {
 fn backup_that_may_lack_what_was_acknowledged_is_refused() {
     let (api, state) = api();
     state.no_leader.store(true, Ordering::SeqCst);
-    let refused = block(api.snapshot()).map(drop).unwrap_err();
+    let refused = block(api.snapshot(false)).map(drop).unwrap_err();
     assert_eq!(refused.code(), tonic::Code::Unavailable);
     let text = refused.to_string();
     assert!(
@@ -512,7 +512,7 @@ fn backup_that_may_lack_what_was_acknowledged_is_refused() {
 #[test]
 fn backup_that_fails_says_so_and_only_two_are_made_at_a_time() {
     let (api, _) = api();
-    let mut whole = block(api.snapshot()).unwrap();
+    let (mut whole, _) = block(api.snapshot(false)).unwrap();
     let parts: Vec<_> = std::iter::from_fn(|| whole.blocking_recv()).collect();
     let left = parts.last().unwrap().as_ref().unwrap().remaining_bytes;
     assert_eq!(left, 0);

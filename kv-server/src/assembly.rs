@@ -210,12 +210,18 @@ impl Server {
     /// Serves only PostgreSQL's clients on additional listeners, and returns their addresses.
     ///
     /// # Errors
-    /// Of the sockets; SQL is disabled.
+    /// Of the sockets; SQL is disabled; the directory is a salvaged copy that nobody has checked.
     pub fn listen_for_sql(&self, listeners: Vec<Listener>) -> io::Result<Vec<SocketAddr>> {
         let sql = self
             .sql
             .clone()
             .ok_or_else(|| io::Error::other("SQL is disabled"))?;
+        for listener in &listeners {
+            // A Unix socket has no port.
+            if multiraft::sockets::local_addr(&listener.socket)?.port() != 0 {
+                self.node().check_may_serve().map_err(io::Error::other)?;
+            }
+        }
         self.exposure.add(&Role::Sql, &listeners);
         self.exposure.log();
         self.handle.endpoints().open_protocol(listeners, sql)

@@ -112,7 +112,10 @@ impl Theatre {
             Some(1) if !passes => Verdict::Refused,
             Some(1) => Verdict::Ended,
             // What cannot be read of a log may hold what was acknowledged, so its copy is not called whole.
-            Some(3) if run.scene == Scene::Salvages && told.contains("os error") => {
+            Some(3)
+                if run.scene == Scene::Salvages
+                    && (told.contains("os error") || told.contains("--accept-loss")) =>
+            {
                 Verdict::Refused
             }
             Some(3) => Verdict::Misled,

@@ -62,7 +62,7 @@ impl Archive {
         self.select_with(when, accepts_partial, &|_| ())
     }
 
-    /// As [`Self::select`], with a warning if wrong dates or damage may hide a better match.
+    /// As [`Self::select`], with a warning if wrong dates may hide a better match.
     #[doc(hidden)]
     pub fn select_with(
         &self,
@@ -125,10 +125,12 @@ impl Archive {
         };
         if found.number < last && found.time_ms() < time_ms {
             match self.moment(found.number + 1) {
-                Err(Error::Damaged(text)) => observer(News::Warning(&format!(
-                    "{text}; it may have been closer to that time than moment {}",
-                    found.number
-                ))),
+                Err(Error::Damaged(text)) => {
+                    return Err(Error::Damaged(format!(
+                        "{text}. It may be the moment of that time; --moment {} selects the one before it",
+                        found.number
+                    )));
+                }
                 next => drop(next?),
             }
         }

@@ -10,7 +10,8 @@ use crate::{Db, Error, ErrorKind, Result};
 
 impl Db {
     /// Copies all data that verifies from a closed database into a new directory, as `flotilla log salvage` does, and returns what is
-    /// lost. It does not change `from`. A member of a cluster must not continue with a copy that has lost anything.
+    /// lost. It does not change `from`. A copy that has lost anything has the file `SALVAGED`. It opens, but refuses to serve or
+    /// to rejoin its cluster until you have checked its users and deleted that file.
     ///
     /// ```
     /// # let dir = tempfile::tempdir().unwrap();

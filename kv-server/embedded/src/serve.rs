@@ -78,6 +78,7 @@ impl Db {
         self.catch_up()?;
         let front = self.keyspace_parts().front.clone();
         let shared = self.with_ranges()?;
+        shared.with_node(|node| Ok(node.check_may_serve()?))?;
         let syncs = shared.log.sync_eagerly().map_err(NodeError::Log)?;
         let served = serve_front(
             front,

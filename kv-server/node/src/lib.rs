@@ -228,6 +228,15 @@ impl Node {
         }
     }
 
+    /// Call it before serving clients at a TCP address.
+    ///
+    /// # Errors
+    /// A salvage has lost data of this directory, and no operator has checked its access control yet.
+    #[doc(hidden)]
+    pub fn check_may_serve(&self) -> Result<(), NodeError> {
+        files::salvaged::refuse_network(self.context.vfs.as_ref(), self.data_dir())
+    }
+
     /// The data directory, without symbolic links.
     #[doc(hidden)]
     #[must_use]

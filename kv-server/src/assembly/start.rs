@@ -65,6 +65,9 @@ pub(super) fn serve(
     if let Some((consul, _)) = &consul {
         setup.front.browsers.accept_domain(consul.domain());
     }
+    if uses_tcp(&listeners, consul.as_ref())? {
+        node.check_may_serve()?;
+    }
     let configured = configured(&setup, &listeners, consul.as_ref());
     let view = node.front().view.protected_by(configured);
     let exposure = exposure(view.clone(), &listeners, consul.as_ref());
@@ -197,6 +200,18 @@ pub(super) fn serve(
         consul.ask(node);
     }
     Ok(Some((handle, live, backup_every, consul, sql, exposure)))
+}
+
+/// Whether a listener for clients is not a Unix socket, which has no port.
+fn uses_tcp(listeners: &Listeners, consul: Option<&Listening>) -> Result<bool, StartError> {
+    let of_consul = consul.into_iter().flat_map(|(_, listeners)| listeners);
+    let own = [&listeners.calls, &listeners.http];
+    for listeners in of_consul.chain(&listeners.keyspaces).chain(own) {
+        if addresses_of(listeners)?.iter().any(|at| at.port() != 0) {
+            return Ok(true);
+        }
+    }
+    Ok(consul.is_some_and(|(consul, _)| consul.serves_dns()))
 }
 
 /// The access control in a server's settings.

@@ -64,6 +64,10 @@ impl PreparedConsul {
         }
     }
 
+    pub(crate) fn serves_dns(&self) -> bool {
+        self.dns.is_some()
+    }
+
     pub(crate) fn has_acls(&self) -> bool {
         self.setup.agent.acl.is_some()
     }

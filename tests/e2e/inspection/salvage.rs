@@ -1,16 +1,17 @@
 //! `flotilla log salvage` of damaged directories, and a server on what it makes of them.
 
 use std::fs;
+use std::process::Command;
 
 use flotilla_tests::cluster::Client;
-use flotilla_tests::process::{PATIENCE, Setup};
+use flotilla_tests::process::{PATIENCE, READY, Server, Setup};
 
 use super::common::{
     Found, count, damage_table, files, fill, flip, inspect, put_many, put_pages, segments, setup,
     stop, written,
 };
 
-/// Salvages to a new directory; the setup of a server on it.
+/// Salvages to a new directory, and confirms a loss as an operator does; the setup of a server on it.
 fn salvage(setup: &Setup, name: &str) -> (Found, Setup) {
     let before = files(&setup.data_dir);
     let mut new = setup.clone();
@@ -21,6 +22,9 @@ fn salvage(setup: &Setup, name: &str) -> (Found, Setup) {
     );
     let found = inspect(&["log", "salvage", from, "--to", to, "--json"]);
     assert!(before == files(&setup.data_dir), "salvage changed a file");
+    let is_marked = fs::remove_file(new.data_dir.join("SALVAGED")).is_ok();
+    assert_eq!(is_marked, found.value["loss"] == true, "{}", found.value);
+    assert_eq!(is_marked, found.code == 3, "{}", found.stderr);
     (found, new)
 }
 
@@ -57,8 +61,7 @@ fn salvage_of_a_damaged_segment_keeps_what_was_before_and_a_server_serves_it() {
     let mut refused = setup.spawn();
     assert_eq!(refused.wait_exit().code(), Some(3));
     let (found, new) = salvage(&setup, "new");
-    assert_eq!(found.code, 0, "{}", found.stderr);
-    assert_eq!(found.value["loss"], true);
+    assert_eq!(found.code, 3, "{}", found.stderr);
     assert_eq!(found.value["damage"].as_array().unwrap().len(), 1);
     let notes = found.value["notes"].to_string();
     assert!(notes.contains("damage may have hidden more"), "{notes}");
@@ -71,6 +74,78 @@ fn salvage_of_a_damaged_segment_keeps_what_was_before_and_a_server_serves_it() {
     let server = new.start();
     let keys = count(&server);
     assert!((20..200).contains(&keys), "{keys}");
+    stop(server);
+}
+
+#[test]
+fn copy_that_lost_its_users_is_served_only_on_a_unix_socket_until_it_is_confirmed() {
+    let (dir, setup) = setup();
+    let run = |line: &str, url: &str| {
+        let mut command = Command::new(crate::binary());
+        command.args(line.split(' ')).args(["--endpoint", url]);
+        command.output().unwrap().status.success()
+    };
+    let protect = |url: &str| assert!(run("user add root:top", url) && run("auth enable", url));
+    let server = setup.start();
+    assert!(run("put kept 1", server.url()) && run("put lost damaged-value", server.url()));
+    protect(server.url());
+    server.kill_9();
+    let path = segments(&setup).pop().unwrap();
+    let content = fs::read(&path).unwrap();
+    let at = content
+        .windows(13)
+        .position(|part| part == b"damaged-value");
+    flip(&path, at.unwrap() as u64);
+
+    // The second salvage loses nothing more, and keeps the copy closed.
+    let mut copy = setup.clone();
+    for name in ["first", "second"] {
+        let from = std::mem::replace(&mut copy.data_dir, dir.path().join(name));
+        let (from, to) = (from.to_str().unwrap(), copy.data_dir.to_str().unwrap());
+        let found = inspect(&["log", "salvage", from, "--to", to, "--accept-loss"]);
+        assert_eq!(found.code, 0, "{}", found.stderr);
+        let mut refused = copy.spawn();
+        assert_eq!(refused.wait_exit().code(), Some(2), "{refused}");
+        refused.wait_for_line("SALVAGED");
+    }
+    let db = flotilla::Db::open(&copy.data_dir).unwrap();
+    let refused = db.serve("127.0.0.1:0").unwrap_err();
+    assert_eq!(refused.kind(), flotilla::ErrorKind::Invalid, "{refused}");
+    db.close().unwrap();
+
+    let socket = format!("unix://{}/socket", dir.path().display());
+    let spawn = |flags: &[String]| {
+        let mut command = Command::new(crate::binary());
+        command.args(["server", "--name", &copy.name]).args(flags);
+        command.arg(format!("--listen-client-urls={socket}"));
+        command.arg(format!("--listen-peer-urls={socket}.peer"));
+        Server::spawn(
+            command.arg("--data-dir").arg(&copy.data_dir),
+            socket.clone(),
+        )
+    };
+    let address = format!("127.0.0.1:{}", copy.port);
+    for flags in [
+        vec![format!("--listen-sql-urls=http://{address}")],
+        vec![format!("--listen-client-http-urls=http://{address}")],
+        vec![format!("--keyspace=other=http://{address}")],
+        vec![format!("--consul=http://{address}")],
+        vec![
+            format!("--consul={socket}.consul"),
+            format!("--consul-dns={address}"),
+        ],
+    ] {
+        let mut refused = spawn(&flags);
+        assert!(!refused.wait_exit().success(), "{refused}");
+        refused.wait_for_line("SALVAGED");
+    }
+    let server = spawn(&[]);
+    server.wait_for_line(READY);
+    protect(&socket);
+    stop(server);
+    fs::remove_file(copy.data_dir.join("SALVAGED")).unwrap();
+    let server = copy.start();
+    assert!(!run("get kept", server.url()) && run("get kept --user root:top", server.url()));
     stop(server);
 }
 
@@ -88,7 +163,8 @@ fn salvage_of_damaged_headers_manifest_and_votes_loses_nothing() {
         flip(&path, 4096 + 30);
     }
     let (found, new) = salvage(&setup, "new");
-    assert_eq!(found.code, 0, "{}", found.stderr);
+    // Without the manifest, salvage cannot rule out a lost segment.
+    assert_eq!(found.code, 3, "{}", found.stderr);
     assert_eq!(found.value["groups"][0]["lost"], 0, "{}", found.value);
     let damage = found.value["damage"].as_array().unwrap();
     assert_eq!(damage.len(), 5, "{}", found.value);
@@ -111,7 +187,7 @@ fn salvage_of_rot_in_a_sealed_segment_keeps_the_entries_before_it() {
     // With it nothing would be lost.
     fs::remove_dir_all(setup.data_dir.join("engine")).unwrap();
     let (found, new) = salvage(&setup, "new");
-    assert_eq!(found.code, 0, "{}", found.stderr);
+    assert_eq!(found.code, 3, "{}", found.stderr);
     let group = &found.value["groups"][0];
     assert!(group["lost"].as_u64().unwrap() > 10, "{group}");
     let reason = group["reason"].as_str().unwrap();
@@ -204,7 +280,7 @@ fn server_survives_a_put_on_a_lost_page_and_salvage_lists_its_keys() {
     );
     let (found, new) = salvage(&setup, "new");
     assert!(
-        found.code == 0 && found.stderr.contains("DATA WAS LOST"),
+        found.code == 3 && found.stderr.contains("DATA WAS LOST"),
         "{}",
         found.stderr
     );

@@ -139,7 +139,15 @@ fn salvage_brings_a_snapshot_that_verifies_and_drops_one_that_does_not() {
         let mut new = setup.clone();
         new.data_dir = setup.data_dir.with_file_name(name);
         let to = new.data_dir.to_str().unwrap();
-        let found = inspect(&["log", "salvage", "--json", from, "--to", to]);
+        let found = inspect(&[
+            "log",
+            "salvage",
+            "--json",
+            "--accept-loss",
+            from,
+            "--to",
+            to,
+        ]);
         assert_eq!(found.code, 0, "{}", found.stderr);
         let verified = run(&new, "verify");
         assert_eq!(verified.code, 0, "{}", verified.stderr);

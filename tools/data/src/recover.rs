@@ -36,6 +36,10 @@ pub struct RecoverArgs {
     /// Recover even if the member lacks some ranges. Their keys are lost, and the ranges have no leader until their keyspace is dropped
     #[arg(long, requires = "force_new_cluster")]
     accept_missing_ranges: bool,
+    /// Recover even if the member may hold only a part of a ranged or SQL transaction, or its damaged log was not repaired.
+    /// --accept-missing-ranges implies it
+    #[arg(long, requires = "force_new_cluster")]
+    accept_loss: bool,
     /// Print JSON, one line per directory
     #[arg(long)]
     json: bool,
@@ -54,6 +58,7 @@ pub fn run(args: &RecoverArgs) -> Result<(), Failure> {
     };
     let options = RecoverOptions {
         accept_missing_ranges: args.accept_missing_ranges,
+        accept_loss: args.accept_loss,
     };
     let recovery = recover_with(dir, options).map_err(|error| match error {
         NodeError::NotRecoverable(_) => Failure::Failed(format!("{error}; nothing was changed")),

@@ -6,6 +6,7 @@ pub(crate) mod history;
 pub(crate) mod identity;
 pub(crate) mod overlay;
 pub(crate) mod owner;
+pub(crate) mod salvaged;
 pub(crate) mod snapshots;
 pub(crate) mod text;
 pub(crate) mod unfinished;

@@ -46,7 +46,7 @@ use crate::support::random::random_u64;
 use flotilla_engine::lsm::LsmOptions;
 use flotilla_engine::memory::MemoryEngine;
 use flotilla_engine::{Engine, Trouble};
-use flotilla_keyspace::MAP_GROUP;
+use flotilla_keyspace::{MAP_GROUP, is_range};
 
 const FILE_NAME: &str = "RECOVERY";
 const KIND: &str = "flotilla-recovery";
@@ -102,6 +102,8 @@ pub fn recover(dir: &Path) -> Result<Recovery, NodeError> {
 pub struct RecoverOptions {
     /// Go on although the member does not hold all ranges. The keys of the others have no leader until their keyspace is dropped.
     pub accept_missing_ranges: bool,
+    /// Continue although the member may lack entries that it has acknowledged, or hold only a part of a transaction.
+    pub accept_loss: bool,
 }
 
 /// As [`recover`], with further settings.
@@ -199,6 +201,15 @@ fn plan(
         );
         return Err(refused(dir, &why));
     }
+    if !options.accept_loss
+        && !options.accept_missing_ranges
+        && let Some(risk) = risk(&groups)
+    {
+        let why = format!(
+            "{risk}: bring a majority back or restore a backup if you can, or pass --accept-loss"
+        );
+        return Err(refused(dir, &why));
+    }
     Ok(Recovery {
         member: identity.member,
         from: identity.cluster,
@@ -206,6 +217,20 @@ fn plan(
         groups,
         peers: peers::lines(vfs, dir)?,
     })
+}
+
+/// How the result may be worse than a cluster that has lost its newest writes.
+fn risk(groups: &[RecoveredGroup]) -> Option<&'static str> {
+    if groups.iter().any(|one| one.guarded) {
+        return Some(
+            "had a damaged log that its peers have not repaired, so it may lack entries that it has acknowledged",
+        );
+    }
+    // A majority of one or two voters includes each of them.
+    let mut ranges = groups.iter().filter(|one| is_range(one.group));
+    (ranges.clone().count() > 1 && ranges.any(|one| one.membership.voters.len() > 2)).then_some(
+        "has several ranges, which may lag by different amounts, so it may hold only a part of a ranged or SQL transaction",
+    )
 }
 
 /// Refuses a member that has nothing to recover in any of these groups.
@@ -512,7 +537,30 @@ mod tests {
     use super::*;
 
     fn recover_as(vfs: &SharedVfs, dir: &Path, cluster: u64) -> Result<Recovery, NodeError> {
-        super::recover_as(vfs, dir, cluster, RecoverOptions::default())
+        let options = RecoverOptions {
+            accept_loss: true,
+            ..RecoverOptions::default()
+        };
+        super::recover_as(vfs, dir, cluster, options)
+    }
+
+    #[test]
+    fn unrepaired_log_and_ranges_that_may_lag_are_risks() {
+        let group = |group, voters, guarded| RecoveredGroup {
+            group: GroupId(group),
+            last: Index(1),
+            last_term: Term(1),
+            commit: Index(1),
+            term: Term(2),
+            membership: Membership::of_voters((1..=voters).map(NodeId)),
+            guarded,
+        };
+        let range =
+            |number, voters| group(flotilla_keyspace::FIRST_RANGE.0 + number, voters, false);
+        assert!(risk(&[group(1, 3, false), group(2, 3, false), range(0, 3)]).is_none());
+        assert!(risk(&[range(0, 2), range(1, 2)]).is_none());
+        assert!(risk(&[range(0, 2), range(1, 3)]).is_some());
+        assert!(risk(&[group(1, 3, true)]).is_some());
     }
 
     const DIR: &str = "/data";

@@ -183,6 +183,9 @@ impl<'a> Start<'a> {
         let (identity, peers) = identify(&vfs, &config, options.joins.as_deref())?;
         vacancy::finish_forming(&vfs, dir)?;
         let peers = Arc::new(peers);
+        if peers.ids().len() > 1 {
+            crate::files::salvaged::refuse_member(vfs.as_ref(), dir)?;
+        }
         if config.accept_suspect_tail && peers.ids().len() > 1 {
             return Err(NodeError::Initial(
                 "--accept-suspect-tail is only for a single-node server: the other members rely on the entries that this member \

@@ -25,6 +25,9 @@ pub(super) struct SalvageArgs {
     /// The new data directory; it must be empty or not exist
     #[arg(long)]
     to: PathBuf,
+    /// Exit with 0, and not with 3, if the copy has lost data
+    #[arg(long)]
+    accept_loss: bool,
     /// Print the result as one line of JSON
     #[arg(long)]
     json: bool,
@@ -54,7 +57,13 @@ pub(super) fn run(args: &SalvageArgs) -> Result<(), Failure> {
             "DATA WAS LOST: parts of the storage engine's tables could not be copied; the report lists them",
         );
     }
-    Ok(())
+    if !done.is_loss() || args.accept_loss {
+        return Ok(());
+    }
+    Err(Failure::Damaged(format!(
+        "{} has all that could be saved, but may lack data; --accept-loss exits with 0 despite that",
+        args.to.display()
+    )))
 }
 
 /// Keeps a server from starting on the directory, and fails if one is running. The locks are shared, so the directory may be read-only. A
@@ -74,10 +83,6 @@ pub(crate) fn lock(data_dir: &Path) -> Result<Vec<File>, Failure> {
         }
     });
     locked.collect()
-}
-
-fn is_loss(done: &Salvaged) -> bool {
-    done.log.is_loss() || !done.lost.is_empty()
 }
 
 fn damage(done: &Salvaged) -> Vec<String> {
@@ -130,12 +135,16 @@ fn notes(args: &SalvageArgs, done: &Salvaged, owner: &Owner) -> Vec<String> {
                 .to_owned(),
         );
     }
-    if is_loss(done) {
+    if done.is_loss() {
         notes.push(
             "what is lost may be more than is known here, and may have been acknowledged: a member of a cluster must \
              not go on with this copy, remove it and add it again"
                 .to_owned(),
         );
+        notes.push(format!(
+            "the loss may include users or `auth enable`, so a server serves the copy only on Unix sockets until you delete {}",
+            args.to.join("SALVAGED").display()
+        ));
     }
     notes.push(format!(
         "{} opens and verifies; {} was not changed",
@@ -201,7 +210,7 @@ fn to_json(args: &SalvageArgs, done: &Salvaged, owner: &Owner) -> String {
         })
     });
     let value = json!({
-        "loss": is_loss(done),
+        "loss": done.is_loss(),
         "batches_not_copied": report.batches_not_copied,
         "groups": groups.collect::<Vec<_>>(),
         "damage": damage(done),

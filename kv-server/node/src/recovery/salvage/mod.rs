@@ -2,7 +2,7 @@
 //!
 //! The log is copied record by record, with the snapshots that it refers to. The engine comes along if the log does not start at its first
 //! entry: file by file if it verifies, and otherwise row by row, after which `repair` makes its keyspaces consistent. `IDENTITY` comes last,
-//! so that every start refuses an unfinished copy.
+//! so that every start refuses an unfinished copy. A copy that has lost anything gets the file `SALVAGED` before that.
 
 mod repair;
 
@@ -19,6 +19,7 @@ use raft_log::{GroupId, Index, Log, LogOptions, SnapshotRef, StoreId};
 use crate::error::NodeError;
 use crate::files::identity::{Identity, IdentityError};
 use crate::files::overlay::Overlay;
+use crate::files::salvaged;
 use crate::membership::peers::PeerBook;
 use crate::membership::peers::overflow;
 use flotilla_engine::EngineError;
@@ -44,6 +45,12 @@ pub struct Salvaged {
 }
 
 impl Salvaged {
+    /// Whether the copy may lack anything.
+    #[must_use]
+    pub fn is_loss(&self) -> bool {
+        self.log.is_loss() || !self.lost.is_empty()
+    }
+
     /// States what the copy of the log lacks, if it may lack anything.
     #[must_use]
     pub fn loss_of_log(&self) -> Option<String> {
@@ -165,6 +172,9 @@ impl<'a> Salvage<'a> {
         }
         if let Some(lost) = repaired {
             done.lost = repair::verify(to, identity, lost)?;
+        }
+        if done.is_loss() || salvaged::exists(&**vfs, from)? {
+            salvaged::write(&**vfs, to)?;
         }
         if has_identity {
             let renamed = vfs.rename(&to.join(unverified), &to.join(name));

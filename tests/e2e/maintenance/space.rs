@@ -59,6 +59,89 @@ fn retention_continues_through_runs_that_are_shorter_than_it() {
     assert!((0..12).any(is_compacted));
 }
 
+#[test]
+fn server_obeys_the_retention_of_its_directory_unless_a_flag_sets_one() {
+    let (_dir, mut setup) = setup(&["--auto-compaction-retention", "0"]);
+    let options = flotilla::Db::options().history(flotilla::Keep::None);
+    options.open(&setup.data_dir).unwrap().close().unwrap();
+    let first = pb::RangeRequest {
+        key: "key".into(),
+        revision: 2,
+        ..Default::default()
+    };
+    let server = setup.start();
+    let client = client_of(&server);
+    // The directory's setting would compact after each of these.
+    for value in ["1", "2", "3", "4", "5"] {
+        client.put("key", &value.repeat(1_200_000)).unwrap();
+    }
+    range(&client, first.clone()).unwrap();
+    stop(server);
+
+    setup.flags.clear();
+    let server = setup.start();
+    let client = client_of(&server);
+    client.put("key", "6").unwrap();
+    let is_compacted = || range(&client, first.clone()).is_err();
+    wait("compaction", || server.log(), is_compacted);
+    assert_eq!(client.get("key", false).unwrap().as_deref(), Some("6"));
+    stop(server);
+}
+
+#[test]
+fn server_without_a_setting_bounds_its_history_also_that_of_earlier_runs() {
+    use kv_server::node::{DATA_GROUP, Node, NodeConfig, NodeOptions, Observers};
+    use kv_server::pb::command::{Command, command::Op};
+    use kv_server::upkeep::AutoCompaction;
+    use prost::Message;
+    const VALUE_BYTES: usize = 64 << 10;
+    const KEPT_MAX: i64 = 16;
+
+    let dir = tempfile::tempdir().unwrap();
+    let bounded = AutoCompaction::Bounded(KEPT_MAX as u64 * VALUE_BYTES as u64);
+    for (setting, puts) in [(AutoCompaction::Off, 40), (bounded, 1), (bounded, 40)] {
+        let mut config = NodeConfig::alone(dir.path());
+        config.upkeep.auto_compaction = setting;
+        let observers = Observers {
+            sync: std::sync::Arc::new(drop),
+            flush: std::sync::Arc::new(drop),
+        };
+        let failed = Box::new(|error: &str| panic!("{error}"));
+        let node = Node::start_with(&config, NodeOptions::default().alone(), failed, observers);
+        let node = node.unwrap();
+        assert!(node.wait_until_serving().unwrap());
+        for _ in 0..puts {
+            let op = Some(Op::Put(pb::PutRequest {
+                key: "key".into(),
+                value: vec![7; VALUE_BYTES].into(),
+                ..Default::default()
+            }));
+            let command = Command { op }.encode_to_vec().into();
+            assert!(node.proposer().propose(DATA_GROUP, command).is_ok());
+        }
+        let store = &node.keyspace.store;
+        let kept = || store.revision() - store.compact_revision();
+        if setting == bounded {
+            wait("compaction", || kept().to_string(), || kept() <= KEPT_MAX);
+        }
+        assert!(kept() > KEPT_MAX / 2, "{}", kept());
+        assert_eq!(store.saved_retention(), kv_server::mvcc::Retention::All);
+        node.stop().unwrap();
+    }
+}
+
+#[test]
+fn directory_that_a_command_creates_stores_no_retention() {
+    let (_dir, setup) = setup(&[]);
+    for value in ["1", "2"] {
+        let mut put = std::process::Command::new(crate::binary());
+        put.args(["put", "key", value, "--data-dir"]);
+        let output = put.arg(&setup.data_dir).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        assert!(!setup.data_dir.join("HISTORY").exists());
+    }
+}
+
 const QUOTA: usize = 2 << 20;
 
 fn put(client: &flotilla_tests::cluster::Client, key: String) -> Result<(), Status> {

@@ -279,8 +279,9 @@ const WORKING: &[Opt] = &[
     ),
     text(
         "auto-compaction-retention",
-        "0",
-        "History to keep: hours or a duration such as 30m in periodic mode, a count in revision mode; 0 keeps all",
+        "",
+        "History to keep: hours or a duration such as 30m in periodic mode, a count in revision mode; 0 keeps all. Without it, the \
+         library's setting in the data directory applies, or else a bound of 2 GiB",
     ),
     text(
         "quota-backend-bytes",

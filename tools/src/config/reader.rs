@@ -19,6 +19,9 @@ use super::tls::is_https;
 use super::{KeyspaceConfig, LogFormat, LogOutput};
 use crate::listen::{ListenAddress, Place};
 
+/// The bound of each keyspace's history if nothing else sets one. It is the size of etcd's default quota.
+const HISTORY_BYTES_MAX: u64 = 2 << 30;
+
 /// What gRPC has where `--grpc-keepalive-min-time` is 0.
 const GRPC_PING_MIN_TIME: Duration = Duration::from_secs(300);
 /// gRPC sends no pings more often.
@@ -318,6 +321,9 @@ impl Reader<'_> {
         let retention = self.settings.get(option).value.as_str();
         let number = retention.parse::<u32>().ok();
         let kept = match self.settings.get(mode).value.as_str() {
+            "periodic" | "revision" if retention.is_empty() => {
+                AutoCompaction::Bounded(HISTORY_BYTES_MAX)
+            }
             "periodic" => {
                 let period = number
                     .map(|hours| Duration::from_secs(3_600) * hours)

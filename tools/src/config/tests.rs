@@ -386,7 +386,10 @@ fn new_auto_compaction_is_read_as_etcd_reads_it() {
         config(&args).map(|config| config.auto_compaction)
     };
     let seconds = |seconds| Ok(AutoCompaction::Periodic(Duration::from_secs(seconds)));
-    assert_eq!(config(&[]).unwrap().auto_compaction, AutoCompaction::Off);
+    assert_eq!(
+        config(&[]).unwrap().auto_compaction,
+        AutoCompaction::Bounded(2 << 30)
+    );
     assert_eq!(read("periodic", "0"), Ok(AutoCompaction::Off));
     assert_eq!(read("periodic", "0s"), Ok(AutoCompaction::Off));
     assert_eq!(read("revision", "0"), Ok(AutoCompaction::Off));

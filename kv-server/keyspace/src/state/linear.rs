@@ -110,6 +110,12 @@ impl LinearMachine {
         self.trimmer.scheduled = is_on.then(|| Box::new(Scheduled::new(what, saved, save)));
     }
 
+    /// Applies the retention after the first write, for a caller that never names a [`Cause`](super::retention::Cause).
+    #[doc(hidden)]
+    pub fn trim_backlog(&mut self) {
+        self.trimmer.has_backlog = true;
+    }
+
     /// Opens the keyspace of a group at what the engine holds of it, and tells the lessor of each lease. It is of etcd's kind.
     ///
     /// # Errors

@@ -2,7 +2,7 @@
 //!
 //! | limit | the leader compacts |
 //! |---|---|
-//! | the library's [`Retention`] | whenever enough history has accumulated, and when the library names a [`Cause`] |
+//! | a [`Retention`]: the library's, and by default the server's | whenever enough history has accumulated, and when the library names a [`Cause`] |
 //! | the server's [`AutoCompaction`] | on etcd's schedule, whose clock runs only while the member does, and continues after a restart |
 //!
 //! The setting only decides what is proposed. Applying entries never depends on it, so a follower, a server or a restore reaches the same
@@ -317,6 +317,8 @@ pub(super) struct Trimmer {
     /// The first tick of a round that is not urgent.
     lazy_from: u64,
     search: Option<Search>,
+    /// Earlier runs may have left history that `added` does not count, so the leader measures it after the first write.
+    pub(super) has_backlog: bool,
     /// It counts only without a [`Retention`].
     pub(super) scheduled: Option<Box<Scheduled>>,
 }
@@ -330,6 +332,7 @@ impl Trimmer {
             _ if self.search.is_some() => Some(0),
             _ if self.added == 0 => None,
             Retention::Revisions(kept) => has_surplus(store, kept, self.added).then_some(0),
+            Retention::Bytes(_) if self.has_backlog => Some(self.lazy_from),
             // A search reads all retained records, so each is read about four times.
             Retention::Bytes(bytes) if self.added < byte_limit(bytes, events) / 4 => None,
             Retention::Bytes(_) if self.added < URGENT_BYTES => Some(self.lazy_from),
@@ -356,6 +359,7 @@ impl Trimmer {
             Retention::Revisions(_) if is_made(Mistake::BytesCutIntoRevisions) => store.revision(),
             Retention::Revisions(kept) => store.revision() - kept,
             Retention::Bytes(bytes) => {
+                self.has_backlog = false;
                 let mut search = search.unwrap_or_else(|| Search::new(byte_limit(bytes, events)));
                 let floor = search.step(store).unwrap_or_else(|error| {
                     tracing::warn!(%error, "cannot measure the history; retrying after further writes");

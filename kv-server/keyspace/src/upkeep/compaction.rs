@@ -26,6 +26,8 @@ pub enum AutoCompaction {
     Periodic(Duration),
     /// So many revisions, at least one. Compacted every five minutes.
     Revision(i64),
+    /// As much as the data directory says, or else at most this many bytes in each keyspace. It has no schedule.
+    Bounded(u64),
 }
 
 /// Says when to compact, and up to which revision.
@@ -49,7 +51,9 @@ impl CompactionSchedule {
     pub fn new(what: AutoCompaction, now: Duration) -> Self {
         let wait = match what {
             AutoCompaction::Periodic(period) => period,
-            AutoCompaction::Revision(_) | AutoCompaction::Off => Duration::ZERO,
+            AutoCompaction::Revision(_) | AutoCompaction::Off | AutoCompaction::Bounded(_) => {
+                Duration::ZERO
+            }
         };
         let mut schedule = Self {
             what,
@@ -96,7 +100,8 @@ impl CompactionSchedule {
     /// When to poll next; none for a schedule that is off.
     #[must_use]
     pub fn next(&self) -> Option<Duration> {
-        (self.what != AutoCompaction::Off).then_some(self.next)
+        (!matches!(self.what, AutoCompaction::Off | AutoCompaction::Bounded(_)))
+            .then_some(self.next)
     }
 
     /// The revision to compact up to, if it is time to and this member leads. `revision` is the newest one.
@@ -105,7 +110,7 @@ impl CompactionSchedule {
             return None;
         }
         let found = match self.what {
-            AutoCompaction::Off => None,
+            AutoCompaction::Off | AutoCompaction::Bounded(_) => None,
             AutoCompaction::Revision(kept) => {
                 self.next = now + REVISION_INTERVAL;
                 Some(revision - kept).filter(|to| *to > 0)

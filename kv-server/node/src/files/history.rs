@@ -1,5 +1,5 @@
-//! How much history a data directory is to keep: the file `HISTORY`, of databases that live inside a program. A server's flags say
-//! what it keeps; it only passes the file's content on to its backups.
+//! How much history a data directory keeps: the file `HISTORY`, which the library writes. A server obeys it unless its flags say
+//! otherwise, and passes it on to its backups.
 
 use std::path::Path;
 
@@ -64,12 +64,17 @@ pub(crate) fn from_archive(default: Option<&Keyspace>) -> Retention {
     kept.unwrap_or(Retention::All)
 }
 
-/// The retention for the backups of a server. The server does not need the file itself, so it starts even if that is damaged.
-pub(crate) fn for_backups(vfs: &dyn Vfs, dir: &Path) -> Retention {
-    let read = read(vfs, dir).inspect_err(|error| {
-        tracing::warn!(%error, "backups will lack the library's limit on history; stop the server, delete the file, and set `Options::history` again");
-    });
-    read.ok().flatten().unwrap_or(Retention::All)
+/// The retention that a server finds. A damaged file counts as no limit, so the server starts and removes nothing.
+pub(crate) fn of_server(vfs: &dyn Vfs, dir: &Path) -> Option<Retention> {
+    read(vfs, dir).unwrap_or_else(|error| {
+        tracing::warn!(%error, "the server and its backups lack the library's limit on history; stop the server, delete the file, and set `Options::history` again");
+        Some(Retention::All)
+    })
+}
+
+/// The retention that keeps history below a bound. History grows by a quarter between two compactions.
+pub(crate) fn within(bound: u64) -> Retention {
+    Retention::Bytes(bound / 4 * 3)
 }
 
 /// Records the retention of a backup in a directory that is being restored, and has no such file.

@@ -86,7 +86,11 @@ impl Settings {
             ..Self::default()
         };
         match (retention, config.upkeep.auto_compaction) {
-            (Some(Retention::All), _) | (None, AutoCompaction::Off) => {}
+            // Earlier releases report their default as no limit, and an upgrade is no difference in the settings.
+            (Some(kept), AutoCompaction::Bounded(bound))
+                if kept == crate::files::history::within(bound) => {}
+            (Some(Retention::All), _)
+            | (None, AutoCompaction::Off | AutoCompaction::Bounded(_)) => {}
             (Some(Retention::Revisions(count)), _) | (None, AutoCompaction::Revision(count)) => {
                 settings.keep_revisions = count;
             }

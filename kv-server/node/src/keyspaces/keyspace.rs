@@ -32,6 +32,7 @@ use flotilla_keyspace::mvcc::{
     CommandOutput, KvOptions, KvStateMachine, RangeCache, Retention, Sinks, SpaceClaims, Store,
 };
 use flotilla_keyspace::replay::Nobody;
+use flotilla_keyspace::upkeep::AutoCompaction;
 use flotilla_keyspace::upkeep::StateChecks;
 use flotilla_keyspace::watch::{EventBudget, WatchHub};
 use flotilla_proto::backup::Unfinished;
@@ -148,7 +149,12 @@ impl NodeContext {
         // A Consul keyspace keeps no history.
         if let Some(machine) = machine.linear().filter(|_| kind == KeyspaceKind::Etcd) {
             match self.retention {
-                Some(retention) => store.retain(retention),
+                Some(retention) => {
+                    store.retain(retention);
+                    if let AutoCompaction::Bounded(_) = self.config.upkeep.auto_compaction {
+                        machine.trim_backlog();
+                    }
+                }
                 None if self.is_frozen => {}
                 None => machine.compact_on_schedule(
                     self.config.upkeep.auto_compaction,

@@ -17,6 +17,7 @@ use tracing::warn;
 use crate::Node;
 use crate::error::NodeError;
 use crate::files::directory::{Disks, check_attached, is_needed, pin_contents, reserve};
+use crate::files::history;
 use crate::files::identity::Identity;
 use crate::files::overlay::Overlay;
 use crate::files::owner::identify;
@@ -47,6 +48,7 @@ use flotilla_engine::Engine;
 use flotilla_engine::lsm::{FlushObserver, LsmOptions};
 use flotilla_keyspace::key_readers::KeyReaders;
 use flotilla_keyspace::mvcc::{self, KvStateMachine, RangeCache, Retention, Survey};
+use flotilla_keyspace::upkeep::AutoCompaction;
 use flotilla_keyspace::{MAP_GROUP, is_range};
 use flotilla_proto::command::KeyspaceKind;
 
@@ -531,18 +533,23 @@ impl<'a> Start<'a> {
         // The number of the run that begins.
         let boot = identity.boot + 1;
         let schedules = Schedules::read(vfs, dir);
+        let stored = match options.history {
+            Some(_) => Some(self.retention),
+            None => history::of_server(vfs.as_ref(), dir),
+        };
         Ok(NodeContext {
-            retention: options.history.map(|_| self.retention),
+            retention: match (options.history, config.upkeep.auto_compaction) {
+                (Some(_), _) => stored,
+                (None, AutoCompaction::Bounded(bound)) => stored.or(Some(history::within(bound))),
+                (None, _) => None,
+            },
             schedules: schedules.lines.clone(),
             memory,
             is_read_only: options.read_only,
             is_embedded: options.is_embedded() && !options.frozen,
             is_frozen: options.read_only || options.frozen,
             unfinished: unfinished::read(vfs.as_ref(), dir)?,
-            saved_retention: match options.history {
-                Some(_) => self.retention,
-                None => crate::files::history::for_backups(vfs.as_ref(), dir),
-            },
+            saved_retention: stored.unwrap_or(Retention::All),
             vfs: SharedVfs::clone(vfs),
             ranges: Arc::new(RangeCache::new(memory.ranges as usize)),
             config: config.clone(),

@@ -48,10 +48,15 @@ pub(super) fn open(
     let options = Db::options().create(false);
     let db = match options.read_only(access == Access::Read).open(dir) {
         Err(error) if error.kind() == ErrorKind::Missing && may_create => {
-            // A server keeps all history too, by default.
             let db = Db::options().history(Keep::All).open(dir).map_err(failed)?;
+            db.close().map_err(failed)?;
+            // Like a directory that a server has created, it stores no retention, so a server applies its default bound.
+            let stored = dir.join("HISTORY");
+            std::fs::remove_file(&stored).map_err(|error| {
+                Failure::failed(format!("removing {}", stored.display()), error)
+            })?;
             note(&format!("created the data directory {}", dir.display()));
-            db
+            Db::options().create(false).open(dir).map_err(failed)?
         }
         Err(error) if error.kind() == ErrorKind::Missing => {
             let text = format!("{} is not a data directory", dir.display());

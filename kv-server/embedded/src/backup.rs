@@ -68,7 +68,10 @@ impl Db {
     pub fn backup_keyspace(&self, mut to: impl Write) -> Result<i64> {
         self.forget_deleted_values();
         self.fresh()?;
-        let backup = self.store().backup()?;
+        let (mut backup, default) = (self.store().backup()?, self.first());
+        if !self.store().auth_enabled() && default.store().auth_enabled() {
+            backup = backup.guarded_by(default.store().backup()?);
+        }
         if !is_on(Bug::BackupBeforeSync) {
             self.sync()?;
         }

@@ -165,6 +165,28 @@ fn snapshot_holds_all_keyspaces_and_resolves_the_alert() {
 }
 
 #[test]
+fn copy_of_a_keyspace_that_the_clusters_users_protect_needs_their_root() {
+    let mixed = Mixed::start();
+    let (url, root) = (mixed.server.url(), "--user=root:top");
+    mixed.fine(&["put", "a", "1", "--endpoint", &mixed.staging]);
+    mixed.fine(&["user", "add", "root:top", "--endpoint", url]);
+    mixed.fine(&["auth", "enable", "--endpoint", url]);
+    mixed.fine(&[
+        "snapshot",
+        "save",
+        "part",
+        root,
+        "--endpoint",
+        &mixed.staging,
+    ]);
+    mixed.fine(&["snapshot", "restore", "part", "--data-dir", "copy"]);
+    let copy = Setup::new(binary(), &mixed.dir.path().join("copy")).start();
+    let stranger = mixed.run(&["get", "a", "--endpoint", copy.url()]);
+    assert!(!stranger.status.success(), "{stranger:?}");
+    mixed.fine(&["get", "a", root, "--endpoint", copy.url()]);
+}
+
+#[test]
 fn snapshot_commands_recognise_the_files_and_ports_of_other_keyspaces() {
     let mixed = Mixed::start();
     let url = mixed.server.url();

@@ -41,6 +41,7 @@ pub struct Backup {
     pub(crate) cut: KvCut,
     pub(crate) revision: i64,
     pub(crate) retention: Retention,
+    pub(crate) guardian: Option<KvCut>,
 }
 
 /// Whose state a backup is.
@@ -99,6 +100,14 @@ impl Backup {
         self.revision
     }
 
+    /// For a keyspace that only the root of the default keyspace may use. Its file gets that user and enabled authentication, so that
+    /// the restored copy is closed too.
+    #[must_use]
+    pub fn guarded_by(self, default: Self) -> Self {
+        let guardian = Some(default.cut);
+        Self { guardian, ..self }
+    }
+
     /// The index and the term of the last applied entry.
     #[doc(hidden)]
     #[must_use]
@@ -118,8 +127,11 @@ impl Backup {
     /// Of reading the state.
     pub fn content_len(&self) -> io::Result<u64> {
         let mut count = Count(0);
-        self.cut
-            .write_without(Some(TableKind::Transient), &mut count)?;
+        self.cut.write_without(
+            Some(TableKind::Transient),
+            self.guardian.as_ref(),
+            &mut count,
+        )?;
         Ok(count.0)
     }
 
@@ -139,7 +151,7 @@ impl Backup {
         };
         out.write_all(&header(source, content_len, self.retention))?;
         self.cut
-            .write_without(Some(TableKind::Transient), &mut out)?;
+            .write_without(Some(TableKind::Transient), self.guardian.as_ref(), &mut out)?;
         let padding = padded(content_len) - HEADER_LEN - content_len;
         let zeros = [0; BLOCK as usize];
         out.write_all(&zeros[..usize::try_from(padding).expect("less than a block")])?;

@@ -8,6 +8,7 @@
 //!
 //! The stream has no checksum of its own: the snapshot store verifies every chunk, and the whole.
 
+use std::collections::BTreeMap;
 use std::io::{self, Read as _};
 use std::sync::Arc;
 
@@ -16,7 +17,8 @@ use multiraft::Cut;
 
 use super::canonical;
 use super::codec::{
-    FORMAT, Fields, Keys, LARGE_RECORD_BYTES, Meta, PREFIX, REVISION, TABLES, TableKind, damaged,
+    AUTH, FORMAT, Fields, Keys, LARGE_RECORD_BYTES, Meta, PREFIX, REVISION, ROLE, TABLES,
+    TableKind, USER, damaged,
 };
 use super::retained::Retained;
 use super::revisions::{PART_HEADER_BYTES, Splitter, part_header, part_of};
@@ -41,14 +43,16 @@ pub(crate) struct KvCut {
 
 impl Cut for KvCut {
     fn write(&self, out: &mut dyn io::Write) -> io::Result<()> {
-        self.write_without(None, out)
+        self.write_without(None, None, out)
     }
 }
 
 impl KvCut {
+    /// The stream takes over the switch for authentication from `guardian`, and the user and the role root.
     pub(crate) fn write_without(
         &self,
         omitted: Option<TableKind>,
+        guardian: Option<&Self>,
         out: &mut dyn io::Write,
     ) -> io::Result<()> {
         let read = Retained::new(&self.snapshot, self.keys, &self.meta);
@@ -59,9 +63,22 @@ impl KvCut {
         let mut pairs = Pairs::begin(&meta, out)?;
         let expired = self.meta.expired();
         for (table, kind) in TABLES {
-            match table {
+            match (table, guardian) {
                 _ if Some(kind) == omitted => {}
-                REVISION => pairs.add_revisions(&read, self.keys, expired)?,
+                (REVISION, _) => pairs.add_revisions(&read, self.keys, expired)?,
+                (AUTH | USER | ROLE, Some(guardian)) => {
+                    let name: &[u8] = if table == AUTH { b"" } else { b"root" };
+                    let of_root = |keys: Keys| keys.with_rest(table, name);
+                    let key = of_root(guardian.keys);
+                    let record = guardian.snapshot.get(&key).map_err(io::Error::other)?;
+                    let mut rows = BTreeMap::new();
+                    for row in canonical::rows(&read, self.keys, expired, table) {
+                        let (key, record) = row.map_err(io::Error::other)?;
+                        rows.insert(key, record);
+                    }
+                    rows.extend(record.map(|record| (of_root(self.keys), record)));
+                    pairs.add_rows(&mut rows.into_iter().map(Ok))?;
+                }
                 _ => pairs.add_rows(&mut canonical::rows(&read, self.keys, expired, table))?,
             }
         }

@@ -673,6 +673,7 @@ impl Store {
             cut,
             revision,
             retention: self.saved_retention(),
+            guardian: None,
         })
     }
 }

@@ -427,7 +427,12 @@ impl<K: LinearKeyspace, C: Cluster> Api for EtcdApi<K, C> {
         let keyspace = self.keyspace().clone();
         let cluster = Arc::clone(&self.cluster);
         let read = move || cluster.backup_read();
-        let parts = (self.snapshots).start(move || keyspace.backup(), source, read)?;
+        let guardian = self.admission.guardian().map(|one| one.keyspace.clone());
+        let take = move || match guardian {
+            Some(default) => Ok(keyspace.backup()?.guarded_by(default.backup()?)),
+            None => keyspace.backup(),
+        };
+        let parts = self.snapshots.start(take, source, read)?;
         Ok((parts, self.cluster.other_keyspaces()))
     }
 

@@ -263,19 +263,39 @@ fn refuse_huge_pages() {
     let _ = rustix::thread::disable_transparent_huge_pages(true);
 }
 
-/// glibc's `malloc` reserves 64 MiB of address space for each thread, although Rust's allocations go to mimalloc. That would use up a
-/// `ulimit -v`. glibc reads its setting only when a program starts, so this executes the program again.
-fn share_one_malloc_arena() {
+/// Keeps the allocators from using up a `ulimit`. They read their settings before `main`, so this executes the program again.
+///
+/// glibc's `malloc` reserves 64 MiB of address space for each thread, although Rust's allocations go to mimalloc. mimalloc commits an arena
+/// of 1 GiB, unless the build has read `.cargo/config.toml`.
+fn fit_allocators_to_limits() {
     const ARENAS: &str = "MALLOC_ARENA_MAX";
     /// Prevents an endless loop: glibc 2.39 removes its own variables for a program with file capabilities or a setuid bit.
     const EXECUTED_AGAIN: &str = "_FLOTILLA_EXECUTED_AGAIN";
-    let is_limited = getrlimit(Resource::As).current.is_some();
-    if !cfg!(target_env = "gnu") || !is_limited || env::var_os(ARENAS).is_some() {
+    let [space, data] = [Resource::As, Resource::Data].map(|one| getrlimit(one).current.is_some());
+    let is_linux = cfg!(target_os = "linux");
+    let wanted = [
+        (ARENAS, "1", cfg!(target_env = "gnu") && space),
+        (
+            "MIMALLOC_ARENA_EAGER_COMMIT",
+            "0",
+            is_linux && (space || data),
+        ),
+        (
+            "MIMALLOC_ARENA_RESERVE",
+            "64MiB",
+            is_linux && (space || data),
+        ),
+    ];
+    let missing: Vec<_> = (wanted.into_iter())
+        .filter(|(name, _, is_wanted)| *is_wanted && env::var_os(name).is_none())
+        .map(|(name, value, _)| (name, value))
+        .collect();
+    let Some((first, _)) = missing.first() else {
         return;
-    }
+    };
     if env::var_os(EXECUTED_AGAIN).is_some() {
         return failure::warn(&format!(
-            "the system removed {ARENAS}, so this program may exceed `ulimit -v`; remove the file's capabilities or the limit"
+            "the system removed {first}, so this program may exceed its `ulimit`; remove the file's capabilities or the limit"
         ));
     }
     let execute = || -> io::Result<Infallible> {
@@ -286,17 +306,23 @@ fn share_one_malloc_arena() {
         Err(process::Command::new(env::current_exe()?)
             .arg0(args.next().unwrap_or_default())
             .args(args)
-            .envs([(ARENAS, "1"), (EXECUTED_AGAIN, "1")])
+            .envs(missing.iter().copied())
+            .env(EXECUTED_AGAIN, "1")
             .exec())
     };
     let Err(error) = execute();
+    let settings: Vec<_> = (missing
+        .iter()
+        .map(|(name, value)| format!("{name}={value}")))
+    .collect();
     failure::warn(&format!(
-        "cannot execute this program again ({error}), so it may exceed `ulimit -v`; set {ARENAS}=1"
+        "cannot execute this program again ({error}), so it may exceed its `ulimit`; set {}",
+        settings.join(" ")
     ));
 }
 
 fn main() -> ExitCode {
-    share_one_malloc_arena();
+    fit_allocators_to_limits();
     refuse_huge_pages();
     let args = config::with_two_dashes(consul::named(env::args_os()));
     let matches = match command().try_get_matches_from(args) {

@@ -190,6 +190,19 @@ fn limit_of_the_address_space_is_left_for_statements() {
     }
 }
 
+#[test]
+#[cfg(target_os = "linux")]
+fn server_under_a_ulimit_sets_small_arenas_however_it_was_built() {
+    for limit in ["-v 1048576", "-d 1075200"] {
+        let member = under_ulimit(limit);
+        let variables = std::fs::read(format!("/proc/{}/environ", member.server.pid())).unwrap();
+        let variables = String::from_utf8_lossy(&variables);
+        for wanted in ["ARENA_EAGER_COMMIT=0\0", "ARENA_RESERVE=64MiB\0"] {
+            assert!(variables.contains(wanted), "{limit}: {wanted}");
+        }
+    }
+}
+
 /// The environment is the one that glibc 2.39 leaves for a program with file capabilities.
 #[test]
 #[cfg(target_env = "gnu")]

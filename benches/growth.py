@@ -126,7 +126,7 @@ class Cluster:
         places = []
         for first in range(0, ranges, RANGES_PER_KEYSPACE):
             name, keys = f"{prefix}{first}", [f"{nth:04}" for nth in range(min(RANGES_PER_KEYSPACE, ranges - first))]
-            self.run("ranges", "create", name, *(f"--split={key}" for key in keys[1:]))
+            self.run("ranges", "create", name, "--replicas=3", *(f"--split={key}" for key in keys[1:]))
             places += [(name, key.encode()) for key in keys]
         return places
 

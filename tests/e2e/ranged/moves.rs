@@ -154,7 +154,9 @@ fn move_outlives(fleet: &mut Fleet, victim: &str) {
 #[test]
 fn range_is_served_everywhere_and_moves_with_its_keys_over_kill_9() {
     let fleet = &mut Fleet::start(5);
-    fleet.ranges(0, "create bank").with(0, "bank: range");
+    fleet
+        .ranges(0, "create bank --replicas 3")
+        .with(0, "bank: range");
     for key in BULK {
         fleet.put(0, key, &key.repeat(BULK_BYTES / key.len()));
     }

@@ -18,7 +18,10 @@ const KEYS: [&str; 10] = ["a", "b", "c", "d", "e", "f", "g", "h", "i", "j"];
 
 /// Creates the bank, which is empty, and gives each key a value.
 fn fill(fleet: &Fleet, at: usize, value: &str) {
-    let line = format!("create bank --split {}", KEYS[1..].join(" --split "));
+    let line = format!(
+        "create bank --replicas 3 --split {}",
+        KEYS[1..].join(" --split ")
+    );
     fleet.ranges(at, &line).with(0, "bank: range");
     for key in KEYS {
         assert_eq!(fleet.get(at, key), "");
@@ -130,6 +133,28 @@ fn five_members_share_ranges_lose_some_and_drop_them() {
     fill(fleet, 0, "doomed");
     range_without_a_majority_stops_alone_and_a_drop_reaches_all(fleet);
     recovery_without_all_ranges_needs_consent(fleet);
+}
+
+#[test]
+fn five_members_lose_two_and_serve_ranged_keyspaces_and_sql() {
+    let fleet = &mut Fleet::start(5);
+    let sql = |fleet: &Fleet, at: usize, text: &str| {
+        flotilla(
+            &format!("sql --endpoints {} -c", fleet.cluster.urls()[at]),
+            text,
+        )
+    };
+    sql(fleet, 0, "CREATE TABLE t AS SELECT 4711 AS n").with(0, "");
+    fleet.ranges(0, "create bank").with(0, "bank: range");
+    fleet.put(0, "a", "kept");
+    for name in ["bank", "sql:postgres"] {
+        (fleet.ranges(0, &format!("list {name} --json"))).with(0, r#""replicas":5"#);
+    }
+    (0..2).for_each(|member| fleet.cluster.kill(member));
+    fleet.cluster.wait("the table", || {
+        sql(fleet, 2, "SELECT n FROM t").1.contains("4711")
+    });
+    assert_eq!(fleet.get(2, "a"), "kept");
 }
 
 #[test]

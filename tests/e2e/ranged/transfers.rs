@@ -112,6 +112,7 @@ impl Run {
         let request = pb::CreateRequest {
             name: KEYSPACE.to_owned(),
             split_keys: (1..RANGES).map(start).collect(),
+            replicas: 3,
             ..pb::CreateRequest::default()
         };
         // At each member, so that all have begun its ranges.

@@ -42,7 +42,7 @@ enum RangesCommand {
         /// Initial number of ranges; requires --hashed
         #[arg(long, value_name = "COUNT", default_value_t = 1, requires = "hashed")]
         ranges: u32,
-        /// Replicas per range, limited by the number of members [default: 3]
+        /// Replicas per range, limited by the number of members [default: one per voter, from 3 to 5]
         #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
         replicas: Option<u32>,
         /// Start an additional range at this key; repeatable, in ascending order

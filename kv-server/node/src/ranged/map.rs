@@ -23,6 +23,7 @@ mod merges;
 mod update;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -46,12 +47,24 @@ const RANGES_MAX: usize = 100_000;
 /// The same until all members have the level `GROWTH`. Older ones have a line in `PEERS` for each replica.
 pub(super) const RANGES_MAX_BEFORE_UPGRADE: usize = 4_096;
 
+/// The least and the most replicas of a range by default. Between them, it has one for each voter. A keyspace stores the least.
+pub(super) const DEFAULT_REPLICAS: RangeInclusive<usize> = 3..=5;
+
 /// The limit of a keyspace's keys and current values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Quota {
     pub(super) bytes: u64,
     /// The keyspace refuses puts.
     pub(super) is_full: bool,
+}
+
+/// The replicas that each range of a keyspace should have, given the cluster's `default`; 0 for all members. Older versions did not record
+/// whether somebody chose 3, so theirs counts as the default.
+pub(super) fn wanted_replicas(keyspace: &Keyspace, default: usize) -> usize {
+    match keyspace.replicas as usize {
+        stored if stored == *DEFAULT_REPLICAS.start() && !keyspace.has_fixed_replicas => default,
+        stored => stored,
+    }
 }
 
 pub(super) fn being_restored(name: &str) -> RangedError {
@@ -315,6 +328,7 @@ impl Map {
         };
         let keyspace = Keyspace {
             replicas,
+            has_fixed_replicas: true,
             ..Keyspace::default()
         };
         let rows = ranges.iter().map(|range| {
@@ -329,12 +343,11 @@ impl Map {
         map
     }
 
-    /// The ranges that lie on some members only, each with the number of replicas that it is to have.
-    pub(super) fn placed(&self) -> impl Iterator<Item = (usize, &Range)> {
+    /// The ranges that lie on some members only, each with its keyspace.
+    pub(super) fn placed(&self) -> impl Iterator<Item = (&Row, &Range)> {
         let rows = self.keyspaces.values();
         let placed = rows.filter(|row| row.keyspace.replicas != 0);
-        placed
-            .flat_map(|row| (row.ranges.values()).map(|one| (row.keyspace.replicas as usize, one)))
+        placed.flat_map(|row| (row.ranges.values()).map(move |one| (row, one)))
     }
 
     /// The keyspace that a range belongs to.

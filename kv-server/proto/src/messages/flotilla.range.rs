@@ -206,6 +206,9 @@ pub struct Keyspace {
     /// How many members hold each range; 0 is all of them.
     #[prost(uint32, tag = "6")]
     pub replicas: u32,
+    /// Somebody has chosen 3 replicas. Otherwise 3 is the default, which follows the number of voters.
+    #[prost(bool, tag = "7")]
+    pub has_fixed_replicas: bool,
 }
 /// A range, as the map has it below its keyspace and first key.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -279,7 +279,7 @@ pub struct CreateRequest {
     /// Of an ordered one: where its further ranges begin, ascending.
     #[prost(bytes = "bytes", repeated, tag = "4")]
     pub split_keys: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
-    /// How many members hold each range, as far as there are so many; 0 is three.
+    /// How many members hold each range, as far as there are so many; 0 is one per voter, from three to five.
     #[prost(uint32, tag = "5")]
     pub replicas: u32,
     /// How long the past can be read; 0 is ten minutes.

@@ -7,6 +7,7 @@ use raft_log::{GroupId, NodeId};
 use crate::health::quorum::{KeyspaceQuorums, Quorum};
 use crate::ranged::Ranges;
 use crate::ranged::keyspaces::names::backup_name;
+use crate::ranged::map::wanted_replicas;
 use crate::ranged::placement::Places;
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
 use flotilla_proto::range::Range;
@@ -29,8 +30,9 @@ impl Ranges {
             return Vec::new();
         }
         let map = self.shared.map();
-        let stores =
-            Places::current(&self.shared, &map).map_or(0, |places| places.store_count(&map));
+        let (stores, default) = Places::current(&self.shared, &map).map_or((0, 0), |places| {
+            (places.store_count(&map), places.default_replicas())
+        });
         let quorum = |range: &Range| {
             let group = GroupId(range.number);
             let voters = match range.replicas.is_empty() {
@@ -48,7 +50,7 @@ impl Ranges {
         let keyspaces = map.keyspaces.iter().map(|(name, row)| KeyspaceQuorums {
             name: backup_name(name, row.database.as_deref()),
             wanted: (row.keyspace.replicas != 0)
-                .then_some(stores.min(row.keyspace.replicas as usize)),
+                .then_some(stores.min(wanted_replicas(&row.keyspace, default))),
             ranges: row.ranges.values().map(quorum).collect(),
         });
         keyspaces.collect()

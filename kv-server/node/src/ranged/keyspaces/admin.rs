@@ -198,6 +198,7 @@ impl RangedAdmin for Ranges {
                     )));
                 }
                 changed.replicas = asked.replicas;
+                changed.has_fixed_replicas = self.fixes_replicas(asked.replicas).await?;
             }
             let mut operations = row.configure(name, &changed);
             if let Some(bytes) = request.quota_bytes {

@@ -39,13 +39,21 @@ impl Ranges {
             settings: Some(CreateRequest {
                 ranges: 0,
                 split_keys: Vec::new(),
-                ..self.describe(name, row).into_create_request()
+                ..self.stored_settings(name, row)
             }),
             database: row.database.clone().unwrap_or_default(),
             quota_bytes: row.quota.map_or(0, |quota| quota.bytes),
         };
         let open = map.keyspaces.iter().filter(|(_, row)| !row.is_closed());
         Ok(open.map(describe).collect())
+    }
+
+    /// The settings that do not depend on the size of this cluster.
+    fn stored_settings(&self, name: &str, row: &Row) -> CreateRequest {
+        CreateRequest {
+            replicas: row.keyspace.replicas,
+            ..self.describe(name, row).into_create_request()
+        }
     }
 
     /// A new timestamp; zero if the cluster never had a ranged keyspace.
@@ -74,7 +82,7 @@ impl Ranges {
         self.shared.check_usable(false)?;
         let map = self.shared.fresh().await?;
         let row = map.created(keyspace.id).ok_or_else(|| gone(keyspace))?;
-        Ok(self.describe(&keyspace.name, row).into_create_request())
+        Ok(self.stored_settings(&keyspace.name, row))
     }
 
     /// A page of the keys at `keyspace.at`.

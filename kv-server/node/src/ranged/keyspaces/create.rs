@@ -6,9 +6,11 @@ use multiraft::ranged::{Refusal, Surroundings as _};
 use raft_log::GroupId;
 
 use super::backup::UNFINISHED;
+use crate::membership::levels::Level;
 use crate::ranged::map::being_restored;
 use crate::ranged::placement::split::KEY_BYTES_MAX;
 use crate::ranged::routing::hashed;
+use crate::ranged::upgrade::Confirmers;
 use crate::ranged::{Ranges, history, map};
 use flotilla_keyspace::mvcc::check_keyspace_name;
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
@@ -24,8 +26,8 @@ const SPLIT_BYTES: u64 = 256 << 20;
 const SPLIT_BYTES_MIN: u64 = 1 << 20;
 /// Requests a second above which it is.
 const SPLIT_REQUESTS: u32 = 10_000;
-/// Members that hold each range, and at most: the line of a range in `PEERS` names them.
-const REPLICAS: u32 = 3;
+/// The stored number of replicas by default, and the most: the line of a range in `PEERS` names them.
+const REPLICAS: u32 = *map::DEFAULT_REPLICAS.start() as u32;
 const REPLICAS_MAX: u32 = 7;
 
 /// The purpose of a new keyspace.
@@ -77,6 +79,7 @@ impl Ranges {
                     }
                     let known = Keyspace {
                         creation: 0,
+                        has_fixed_replicas: false,
                         ..row.keyspace
                     };
                     let first = row
@@ -116,12 +119,22 @@ impl Ranges {
                         "all members are drained; undo that with \"flotilla ranges drain --undo\"";
                     return Err(RangedError::NotReady(text.to_owned()));
                 }
+                let default = places.default_replicas();
+                // A backup has the same number for the default.
+                let asked = if is_restore { 0 } else { request.replicas };
+                let has_fixed_replicas = match self.fixes_replicas(asked).await {
+                    // During an upgrade, the default meets the request for now.
+                    Err(_) if default == REPLICAS as usize => false,
+                    fixes => fixes?,
+                };
                 let keyspace = Keyspace {
                     // Drawn once, so no other group has it.
                     creation: looked.at.0,
+                    has_fixed_replicas,
                     ..settings
                 };
-                let choose = || places.choose(keyspace.replicas as usize);
+                let wanted = map::wanted_replicas(&keyspace, default);
+                let choose = || places.choose(wanted);
                 let numbers = (self.shared.unused_number(), &looked);
                 let mut added = map::add((name, &keyspace), &starts, numbers, choose);
                 added.extend(is_restore.then(|| map::close(&keyspace)));
@@ -135,6 +148,19 @@ impl Ranges {
                     Err(refusal) => return Err(refused(refusal)),
                 }
             }
+        })
+    }
+
+    /// Whether a request for so many replicas needs `has_fixed_replicas`. Older members would drop that field, so all must know it.
+    pub(super) async fn fixes_replicas(&self, asked: u32) -> Result<bool, RangedError> {
+        if asked != REPLICAS {
+            return Ok(false);
+        }
+        let settled = (self.shared).settle_level(Level::SAFE_DEFAULTS, Confirmers::Reachable);
+        settled.await.map(|_| true).map_err(|reason| {
+            RangedError::NotReady(format!(
+                "all members must support a fixed number of {REPLICAS} replicas: {reason}"
+            ))
         })
     }
 }
@@ -211,6 +237,7 @@ pub(super) fn settings(request: &CreateRequest) -> Result<Keyspace, RangedError>
     Ok(Keyspace {
         creation: 0,
         replicas,
+        has_fixed_replicas: false,
         history_seconds,
         hashed: request.hashed,
         split_bytes,

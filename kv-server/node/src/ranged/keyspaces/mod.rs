@@ -18,7 +18,9 @@ use multiraft::ranged::{
 };
 use raft_log::{GroupId, NodeId};
 
+use super::map::{DEFAULT_REPLICAS, wanted_replicas};
 use super::map::{Map, Row, being_restored};
+use super::placement::Places;
 use super::placement::split;
 use super::routing::ahead::Page;
 use super::routing::client::Client;
@@ -175,13 +177,15 @@ impl Ranges {
                 moving_to: wish.to,
             }
         };
+        let places = Places::current(&self.shared, &self.shared.map());
+        let default = places.map_or(*DEFAULT_REPLICAS.start(), |all| all.default_replicas());
         RangedKeyspace {
             name: name.to_owned(),
             hashed: row.keyspace.hashed,
             history_seconds: row.keyspace.history_seconds,
             split_bytes: row.keyspace.split_bytes,
             split_requests: row.keyspace.split_requests,
-            replicas: row.keyspace.replicas,
+            replicas: wanted_replicas(&row.keyspace, default) as u32,
             ranges: row.ranges.iter().map(range).collect(),
         }
     }

@@ -27,7 +27,7 @@ use std::time::Duration;
 use multiraft::store_members::is_store;
 use raft_log::{GroupId, NodeId};
 
-use super::map::Map;
+use super::map::{DEFAULT_REPLICAS, Map, wanted_replicas};
 use super::seam::Store;
 use super::shared::{SILENCE_MAX, Shared};
 use census::Census;
@@ -51,6 +51,7 @@ fn shuffled(id: NodeId, salt: u64) -> u64 {
 #[derive(Clone, Copy, Debug)]
 struct Standing {
     silent: Duration,
+    votes: bool,
     /// It may hold ranges.
     is_open: bool,
     /// A move to it took too long.
@@ -97,6 +98,7 @@ impl Places {
         let standing = |store: &Store| Standing {
             zone: zone_of(store.id),
             silent: silent(store.id),
+            votes: store.votes,
             is_open: (store.votes || has_learners || is_store(store.id))
                 && !map.drained.contains(&store.id),
             is_shunned: false,
@@ -156,6 +158,18 @@ impl Places {
         open.map(|(id, store)| (*id, *store))
     }
 
+    /// The replicas of each range of a keyspace that has not chosen a number. As many of them as voters may then fail.
+    pub(super) fn default_replicas(&self) -> usize {
+        self.default_replicas_without(NodeId::ZERO)
+    }
+
+    fn default_replicas_without(&self, leaving: NodeId) -> usize {
+        let voters = self
+            .open()
+            .filter(|(id, store)| store.votes && *id != leaving);
+        (voters.count()).clamp(*DEFAULT_REPLICAS.start(), *DEFAULT_REPLICAS.end())
+    }
+
     /// The number of stores, including those that are drained and not yet removed.
     pub(super) fn store_count(&self, map: &Map) -> usize {
         self.open().count() + map.drained.iter().filter(|id| self.has(**id)).count()
@@ -191,14 +205,16 @@ impl Places {
         let is_held = |range| holders(range).any(|id| id == member);
         // The member may be the target of an earlier drain.
         let is_awaited = |range| self.is_open(member) && holders(range).any(|id| !self.is_open(id));
-        let can_move = (map.placed()).any(|(wanted, range)| wanted <= staying && is_held(range));
+        let default = self.default_replicas_without(member);
+        let placed =
+            || (map.placed()).map(|(row, range)| (wanted_replicas(&row.keyspace, default), range));
+        let can_move = placed().any(|(wanted, range)| wanted <= staying && is_held(range));
         let stores = self.store_count(map);
         let is_short = |wanted: usize| match can_move {
             true => 2 * staying < wanted.min(stores),
             false => staying < wanted,
         };
-        (map.placed())
-            .find(|(wanted, range)| is_short(*wanted) && (is_held(range) || is_awaited(range)))
+        placed().find(|(wanted, range)| is_short(*wanted) && (is_held(range) || is_awaited(range)))
     }
 
     /// How many other stores among some are in the zone of a store.

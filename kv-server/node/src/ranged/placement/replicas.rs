@@ -10,6 +10,7 @@ use raft_log::{GroupId, NodeId};
 
 use super::census::Census;
 use super::{OFF_PERCENT, Places, SILENCE_MAX, Standing, holders, shuffled};
+use crate::ranged::map::wanted_replicas;
 use crate::ranged::map::{Map, Row};
 use flotilla_proto::range::{Move, Range};
 
@@ -112,6 +113,7 @@ impl<'a> Replicas<'a> {
         is_overdue: &dyn Fn(GroupId) -> bool,
     ) -> Vec<(GroupId, Move)> {
         let mut moves = self.review(map, is_overdue);
+        let default = self.places.default_replicas();
         let candidate = |&(row, range): &(&Row, _)| {
             let range: &Range = range;
             let group = GroupId(range.number);
@@ -119,7 +121,7 @@ impl<'a> Replicas<'a> {
                 range.r#move.is_none() && !map.is_merging(group) && self.places.has_majority(range);
             may_move.then(|| Candidate {
                 range,
-                wanted: row.keyspace.replicas as usize,
+                wanted: wanted_replicas(&row.keyspace, default),
                 bytes: self.census.bytes(group).unwrap_or(0),
                 units: self.units(group),
             })

@@ -19,6 +19,7 @@ struct Cluster {
     drained: BTreeSet<NodeId>,
     /// One letter for each store.
     zones: &'static str,
+    has_default_replicas: bool,
 }
 
 impl Cluster {
@@ -50,6 +51,9 @@ impl Cluster {
 
     fn map(&self) -> Map {
         let mut map = Map::of_ranges(3, &self.ranges, &self.drained);
+        for row in map.keyspaces.values_mut() {
+            row.keyspace.has_fixed_replicas = !self.has_default_replicas;
+        }
         map.zones = (1..)
             .map(NodeId)
             .zip(self.zones.chars().map(String::from))
@@ -151,6 +155,34 @@ impl Cluster {
 fn new_ranges_are_spread_evenly_and_stay() {
     assert_eq!(Cluster::new(5, 15).settle(), (vec![9; 5], 0));
     assert_eq!(Cluster::new(1, 4).settle(), (vec![4], 0));
+}
+
+#[test]
+fn default_replicas_follow_the_voters_up_to_five_and_allow_a_drain() {
+    let mut cluster = Cluster::new(3, 6);
+    cluster.has_default_replicas = true;
+    let replicas = |cluster: &mut Cluster| {
+        cluster.settle();
+        Vec::from_iter(BTreeSet::from_iter(
+            cluster.ranges.iter().map(|range| range.replicas.len()),
+        ))
+    };
+    for (id, votes, expected) in [(4, false, 3), (5, true, 4), (6, true, 5), (7, true, 5)] {
+        cluster.add(id, votes);
+        assert_eq!(replicas(&mut cluster), [expected], "{id}");
+    }
+    for (id, expected) in [(4, 5), (7, 5), (6, 4), (5, 3)] {
+        let map = cluster.map();
+        assert!(
+            cluster
+                .places()
+                .obstacle_to_drain(NodeId(id), &map)
+                .is_none(),
+            "{id}"
+        );
+        cluster.drained.insert(NodeId(id));
+        assert_eq!(replicas(&mut cluster), [expected], "{id}");
+    }
 }
 
 #[test]

@@ -62,11 +62,14 @@ pub(crate) fn run(flags: &ArgMatches) -> Result<(), Failure> {
     if flags.get_flag("version") {
         return print(&version());
     }
+    let variables = std::env::vars_os().filter(|(_, value)| !value.is_empty());
+    config::refuse_misspelt_variables(variables.map(|(name, _)| name)).map_err(Failure::Usage)?;
     let mut files = SocketFiles::default();
     let settings = config::load_with(flags, &mut |preferred| files.reserve(preferred));
     let mut settings = settings.map_err(Failure::Usage)?;
     let _temporary = config::temporary_directory(&mut settings).map_err(Failure::Usage)?;
     let config = ServerConfig::new(&settings).map_err(Failure::Usage)?;
+    config::volume::refuse_beside_etcd(&settings, Path::new(".")).map_err(Failure::Usage)?;
     let configuration = consul::read(&config, &settings)?;
     let plan = consul::plan_to_rejoin(&configuration);
     serve_on(
@@ -138,14 +141,6 @@ fn start_and_serve(
     }
     for (option, why) in config::without_effect(settings) {
         warn!(option, why, "an option has no effect");
-    }
-    for dir in config::default_directories_of_etcd(settings, Path::new(".")) {
-        warn!(
-            "{} is a data directory of etcd, on which Flotilla cannot run: this member uses {} and has none of etcd's keys or users; \
-             see \"Moving from etcd\" in docs/manual/migrate.md, and set --data-dir to turn this warning off",
-            dir.display(),
-            config.data_dir.display()
-        );
     }
     configuration.log();
     raise_file_limit()?;

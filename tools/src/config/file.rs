@@ -153,7 +153,7 @@ fn closest(key: &str) -> Option<&'static str> {
     (near(&best) <= 2).then_some(best.name)
 }
 
-fn edit_distance(a: &str, b: &str) -> usize {
+pub(super) fn edit_distance(a: &str, b: &str) -> usize {
     let b: Vec<char> = b.chars().collect();
     let mut row: Vec<usize> = (0..=b.len()).collect();
     for (i, from) in a.chars().enumerate() {

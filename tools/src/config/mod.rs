@@ -16,11 +16,11 @@ mod options;
 mod reader;
 mod shorthand;
 mod tls;
+mod variables;
 pub(crate) mod volume;
 mod yaml;
 
-use std::ffi::OsString;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{ArgMatches, Command};
@@ -35,7 +35,7 @@ use crate::logging::{LogFormat, LogOutput};
 pub(crate) use auth::AuthToken;
 pub(crate) use consul::ConsulConfig;
 pub(crate) use dashes::with_two_dashes;
-use layers::{CONFIG_FILES, Origin, Setting};
+use layers::{Origin, Setting};
 pub(crate) use layers::{Settings, add_flags, gather};
 use options::{Support, options};
 use reader::Reader;
@@ -43,6 +43,7 @@ use shorthand::ChoosePort;
 pub(crate) use shorthand::temporary_directory;
 use tls::Urls;
 pub(crate) use tls::{Protection, TlsConfig};
+pub(crate) use variables::{refuse_misspelt_variables, unknown_variables};
 
 /// The most that `--max-request-bytes` allows. Requests that a member accepts before any is committed go to the log as one
 /// record, of at most 64 MiB; up to 32 MiB of them wait when the last is taken.
@@ -355,39 +356,6 @@ pub(crate) fn without_effect(settings: &Settings) -> Vec<(&'static str, &'static
         }
     }
     found
-}
-
-/// The default data directories of etcd that exist in `working_dir`, if no data directory was configured. etcd would serve one of them
-/// with the same command line.
-pub(crate) fn default_directories_of_etcd(settings: &Settings, working_dir: &Path) -> Vec<PathBuf> {
-    if settings.get("data-dir").origin != Origin::Default {
-        return Vec::new();
-    }
-    let mut names = vec![settings.get("name").value.as_str(), "default"];
-    names.dedup();
-    names
-        .into_iter()
-        .map(|name| working_dir.join(format!("{name}.etcd")))
-        .filter(|dir| dir.join("member").is_dir())
-        .collect()
-}
-
-/// Variables that look like options but are none. They are told, not refused: an orchestrator may set variables such
-/// as `FLOTILLA_SERVICE_HOST` on its own.
-pub(crate) fn unknown_variables(names: impl Iterator<Item = OsString>) -> Vec<String> {
-    let known = |name: &String| {
-        let of_client = crate::user::VARIABLES.contains(&name.as_str());
-        CONFIG_FILES.contains(&name.as_str())
-            || of_client
-            || options().any(|opt| opt.env_names().contains(name))
-    };
-    let mut unknown: Vec<String> = names
-        .filter_map(|name| name.into_string().ok())
-        .filter(|name| name.starts_with("FLOTILLA_") || name.starts_with("ETCD_"))
-        .filter(|name| !known(name))
-        .collect();
-    unknown.sort();
-    unknown
 }
 
 /// The settings as a configuration file that can be read back; with `origin`, where each came from; with `changed`,

@@ -1,5 +1,7 @@
 //! What becomes of flags, variables and their mistakes.
 
+use std::ffi::OsString;
+
 use super::*;
 use crate::listen::Place;
 
@@ -536,22 +538,46 @@ fn new_refused_option_is_named_without_its_value() {
 }
 
 #[test]
-fn default_directory_of_etcd_is_reported_unless_a_data_directory_is_set() {
+fn default_directory_of_etcd_stops_a_first_start_without_a_data_directory() {
     let dir = tempfile::tempdir().unwrap();
-    for folder in ["default.etcd/member", "a.etcd/member", "empty.etcd"] {
-        std::fs::create_dir_all(dir.path().join(folder)).unwrap();
+    let create = |path: &str| std::fs::create_dir_all(dir.path().join(path)).unwrap();
+    let check = |args: &[&str]| volume::refuse_beside_etcd(&settings(args).unwrap(), dir.path());
+    create("empty.etcd");
+    create("a.etcd/member");
+    assert_eq!(check(&["--name=empty"]), Ok(()));
+    assert!(check(&["--name=a"]).unwrap_err().starts_with("a.etcd "));
+    create("default.etcd/member");
+    create("flotilla.data/log");
+    for args in [&[][..], &["--name=b"]] {
+        assert!(check(args).unwrap_err().starts_with("default.etcd "));
     }
-    let cases: [(&[&str], &[&str]); 4] = [
-        (&[], &["default.etcd"]),
-        (&["--name=a"], &["a.etcd", "default.etcd"]),
-        (&["--name=empty"], &["default.etcd"]),
-        (&["--name=a", "--data-dir=flotilla.data"], &[]),
-    ];
-    for (args, expected) in cases {
-        let found = default_directories_of_etcd(&settings(args).unwrap(), dir.path());
-        let expected: Vec<PathBuf> = expected.iter().map(|name| dir.path().join(name)).collect();
-        assert_eq!(found, expected, "{args:?}");
+    assert_eq!(check(&["--data-dir=flotilla.data"]), Ok(()));
+    create("flotilla.data/IDENTITY");
+    assert_eq!(check(&[]), Ok(()));
+}
+
+#[test]
+fn tls_setting_that_no_listener_would_obey_is_refused() {
+    let (pair, ca) = ("--cert-file=c --key-file=k", "--trusted-ca-file=a");
+    let of_peers = "--peer-cert-file=c --peer-key-file=k --peer-trusted-ca-file=a";
+    let read = |line: &str| config(&line.split(' ').collect::<Vec<_>>()).map(drop);
+    for line in [
+        pair,
+        ca,
+        "--auto-tls",
+        &format!("{of_peers} --peer-client-cert-auth"),
+        &format!(
+            "{pair} {ca} --client-cert-auth --join=https://a:1 --listen-client-urls=http://127.0.0.1:1"
+        ),
+    ] {
+        assert!(
+            read(line).is_err_and(|text| text.contains("no listener")),
+            "{line}"
+        );
     }
+    // These only call others.
+    assert_eq!(read(&format!("{ca} --join=https://a:1")), Ok(()));
+    assert_eq!(read(of_peers), Ok(()));
 }
 
 #[test]

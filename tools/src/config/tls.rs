@@ -140,7 +140,9 @@ impl Reader<'_> {
             (&CLIENT, &client, "listen-client-urls", urls.listen_client),
             (&PEER, &peer, "listen-peer-urls", urls.listen_peer),
         ] {
-            if listen.iter().any(|url| is_https(url)) && *protection == Protection::None {
+            if !listen.iter().any(|url| is_https(url)) {
+                self.refuse_unused(side, option)?;
+            } else if *protection == Protection::None {
                 return Err(format!(
                     "--{option}: an https URL needs --{} and --{}, or --{}",
                     side.cert, side.key, side.auto
@@ -155,6 +157,30 @@ impl Reader<'_> {
             peer,
             calls,
         })
+    }
+
+    /// Refuses the TLS options of a side without an `https` listener, unless they serve its calls to other servers.
+    fn refuse_unused(&self, side: &Side, listen: &str) -> Result<(), String> {
+        // `--no-sql` may turn off the only such listener.
+        if side.dir != PEER.dir && self.list("listen-sql-urls").iter().any(|url| is_https(url)) {
+            return Ok(());
+        }
+        // Members that were added later may have `https` URLs.
+        let only_listens = side.dir != PEER.dir && !self.join()?.iter().any(|url| is_https(url));
+        let is_set = |option| self.path(option).is_some();
+        let unused = [
+            (side.auth, self.flag(side.auth)?),
+            (side.crl, is_set(side.crl)),
+            (side.cert, only_listens && is_set(side.cert)),
+            (side.auto, only_listens && self.flag(side.auto)?),
+            (side.ca, only_listens && is_set(side.ca)),
+        ];
+        match unused.iter().find(|(_, is_unused)| *is_unused) {
+            Some((option, _)) => Err(format!(
+                "--{option}: no listener would obey it; use https in --{listen}, or remove the option"
+            )),
+            None => Ok(()),
+        }
     }
 
     fn protection(

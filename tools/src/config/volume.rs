@@ -39,6 +39,23 @@ pub(crate) fn refuse_outer_directory(dir: &Path) -> Result<(), String> {
     Ok(())
 }
 
+/// Refuses to create the default directory beside a default one of etcd, which etcd would serve with the same command line.
+pub(crate) fn refuse_beside_etcd(settings: &Settings, working_dir: &Path) -> Result<(), String> {
+    let own = settings.get("data-dir");
+    if own.origin != Origin::Default || has_data(&working_dir.join(&own.value)) {
+        return Ok(());
+    }
+    let names = [settings.get("name").value.as_str(), "default"];
+    let mut dirs = names.iter().map(|name| format!("{name}.etcd"));
+    match dirs.find(|dir| working_dir.join(dir).join("member").is_dir()) {
+        Some(dir) => Err(format!(
+            "{dir} is a data directory of etcd, on which Flotilla cannot run; import it as \"Moving from etcd\" in \
+             docs/manual/migrate.md describes, or set --data-dir to start without etcd's keys and users"
+        )),
+        None => Ok(()),
+    }
+}
+
 /// Makes the working directory the default data directory if it has data, and refuses settings that would pass over data.
 pub(super) fn locate(settings: &mut Settings) -> Result<(), String> {
     let setting = settings.get("data-dir");

@@ -204,6 +204,16 @@ pub(super) fn check(
         }
     }
 
+    // Without a file, the system's CAs would be trusted instead.
+    if is_agent
+        && Rpc.setting(files, "ca_file").is_none()
+        && OUTGOING
+            .iter()
+            .any(|field| Rpc.demand(files, field).is_some())
+    {
+        refuse(Rpc.setting(files, "ca_path"), "only ca_file is read", "");
+    }
+
     let has_peer_tls = config.listen_peer.iter().any(|listen| listen.is_protected);
     let interfaces = [(Https, has_https), (Rpc, has_peer_tls)].into_iter();
     let in_use: Vec<_> = interfaces

@@ -52,7 +52,7 @@ impl Role {
             }
             Self::Metrics => "(metrics): anybody can read health and metrics",
             Self::Peer => {
-                "(peers): anybody can pose as a member, and so read and change everything; use https with --peer-trusted-ca-file"
+                "(peers): whoever can intercept the traffic of the members can read and change everything; use https with --peer-trusted-ca-file"
             }
         };
         Some(text.to_owned())

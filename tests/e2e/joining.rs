@@ -14,7 +14,7 @@ use flotilla_tests::cluster::Client;
 use flotilla_tests::pki::Authority;
 use flotilla_tests::process::{PATIENCE, READY, Server, Setup, free_port};
 use kv_server::pb::etcdserverpb as pb;
-use multiraft::transport::ask_members;
+use multiraft::transport::{PeerAccess, ask_members};
 use pb::auth_client::AuthClient;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -64,7 +64,9 @@ fn listed(at: &Setup, field: &str) -> Vec<String> {
 fn wait_for_voters(at: &Setup, count: usize) {
     let deadline = Instant::now() + PATIENCE;
     loop {
-        let members = ask_members(&peer_url(at), None, PATIENCE).unwrap().members;
+        let members = ask_members(&peer_url(at), None, &PeerAccess::default(), PATIENCE)
+            .unwrap()
+            .members;
         if members.len() == count && members.iter().all(|one| one.votes && !one.name.is_empty()) {
             return;
         }
@@ -184,7 +186,58 @@ fn join_that_died_after_the_addition_keeps_the_quorum_and_continues() {
 }
 
 #[test]
-fn first_member_is_warned_without_join_and_starts_with_it_after_shrinking() {
+fn member_without_its_disk_and_without_join_founds_no_cluster() {
+    let dir = tempfile::tempdir().unwrap();
+    let first = setup(&dir, "a", &[LAX]);
+    let a = first.start();
+    assert!(
+        !a.log().contains("former peers"),
+        "a local server waits: {a}"
+    );
+    let mut second = setup(&dir, "b", &[LAX, "--join", &first.url()]);
+    let b = second.start();
+    wait_for_voters(&first, 2);
+    let restart_empty = |server: Server, setup: &Setup| {
+        server.kill_9();
+        let kept = dir.path().join("kept");
+        fs::rename(&setup.data_dir, &kept).unwrap();
+        refused(setup, "flotilla member replace");
+        assert!(!setup.data_dir.join("IDENTITY").exists());
+        fs::remove_dir_all(&setup.data_dir).unwrap();
+        fs::rename(&kept, &setup.data_dir).unwrap();
+        setup.spawn()
+    };
+    let a = restart_empty(a, &first);
+    a.wait_for_line(READY);
+    // It would found a cluster with another id.
+    second.flags.truncate(1);
+    let _b = restart_empty(b, &second);
+    put(&a);
+}
+
+#[test]
+fn founder_without_its_disk_stops_for_good_when_a_former_peer_returns() {
+    let dir = tempfile::tempdir().unwrap();
+    let first = setup(&dir, "a", &[LAX]);
+    let a = first.start();
+    let second = setup(&dir, "b", &[LAX, "--join", &first.url()]);
+    let b = second.start();
+    wait_for_voters(&first, 2);
+    a.kill_9();
+    b.kill_9();
+    fs::remove_dir_all(&first.data_dir).unwrap();
+    let mut a = first.start();
+    let b = second.spawn();
+    assert_eq!(a.wait_exit().code(), Some(1), "{a}");
+    a.wait_for_line("flotilla member replace");
+    b.kill_9();
+    refused(&first, "SUPERSEDED");
+    fs::remove_file(first.data_dir.join("SUPERSEDED")).unwrap();
+    put(&first.start());
+}
+
+#[test]
+fn first_member_starts_with_join_after_shrinking() {
     let dir = tempfile::tempdir().unwrap();
     let mut first = setup(&dir, "a", &[LAX]);
     let a = first.start();
@@ -194,8 +247,6 @@ fn first_member_is_warned_without_join_and_starts_with_it_after_shrinking() {
     wait_for_voters(&first, 2);
     a.kill_9();
     let mut a = first.start();
-    a.wait_for_line("would start a new, empty cluster");
-
     assert!(has_key(&a));
     succeeds(&first, &["remove", "b"]);
     b.wait_exit();
@@ -276,8 +327,43 @@ fn cluster_with_authentication_admits_only_what_root_adds() {
     assert!(command.contains("--listen-client-urls URLS"), "{command}");
     let errors = String::from_utf8(member(&first, &["list"]).stderr).unwrap();
     assert!(errors.contains("log in with --user"), "{errors}");
-    let _c = third.start();
+    let c = third.start();
     wait_for_voters(&first, 3);
+
+    // All that the peer port tells about a member, without its key.
+    c.kill_9();
+    forget_private_key(&third.data_dir);
+    let mut c = third.spawn();
+    assert_eq!(c.wait_exit().code(), Some(1), "{c}");
+    c.wait_for_line("has proved another key");
+}
+
+#[test]
+fn only_a_server_with_the_peer_secret_joins() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("secret");
+    let flag = format!("--peer-secret-file={}", file.display());
+    let first = setup(&dir, "a", &[LAX, &flag]);
+    for (content, reason) in [("\n", "is empty"), ("short", "in base64")] {
+        fs::write(&file, content).unwrap();
+        refused(&first, reason);
+    }
+    fs::write(&file, "AAAAAAAAAAAAAAAAAAAAAA==\n").unwrap();
+    let a = first.start();
+    put(&a);
+    let mut second = setup(&dir, "b", &[LAX, "--join", &first.url()]);
+    second.spawn().wait_for_line("the same `encrypt` key");
+    assert_eq!(listed(&first, "name"), ["a"]);
+    second.flags.push(flag);
+    assert!(has_key(&second.start()));
+}
+
+fn forget_private_key(data_dir: &std::path::Path) {
+    let text = fs::read_to_string(data_dir.join("PEERS")).unwrap();
+    let stays = |line: &&str| !line.starts_with("private-key ") && !line.starts_with("crc32 ");
+    let body: String = text.split_inclusive('\n').filter(stays).collect();
+    let sealed = format!("{body}crc32 {:08x}\n", crc32fast::hash(body.as_bytes()));
+    fs::write(data_dir.join("PEERS"), sealed).unwrap();
 }
 
 #[test]

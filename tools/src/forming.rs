@@ -3,12 +3,14 @@
 //! `flotilla consul agent` with `retry_join` has a [`Plan`], and forms or joins a cluster through the peer ports. A server that has left its
 //! cluster joins again in the same way, unless `--join` names client URLs. All other servers start as their options say.
 
+use std::net::TcpListener;
 use std::path::Path;
 
-use kv_server::node::NodeConfig;
-use kv_server::node::forming::{self, Departure, Directory, Formed, Plan};
+use kv_server::node::forming::{self, Departure, Directory, Formed, Plan, former};
+use kv_server::node::{Identity, NodeConfig};
 use multiraft::REMOVED_ADVICE;
 use multiraft::tls::Listener;
+use raft_log::vfs::RealFs;
 use tracing::info;
 
 use crate::config::ServerConfig;
@@ -31,25 +33,51 @@ impl Membership {
         }
     }
 
-    /// Decides how the node starts, which may take until other servers respond. `listeners` returns copies of the peer listeners. Returns
+    /// Decides how the node starts, which may take until other servers respond. `listeners` returns copies of the peer `sockets`. Returns
     /// `None` once `should_stop` returns true.
     pub(crate) fn admit(
         &mut self,
         config: &ServerConfig,
         node: &mut NodeConfig,
-        listeners: impl FnOnce() -> Result<Vec<Listener>, Failure>,
+        sockets: &[TcpListener],
+        listeners: &mut dyn FnMut() -> Result<Vec<Listener>, Failure>,
         should_stop: &mut dyn FnMut() -> bool,
     ) -> Result<Option<Admission>, Failure> {
-        let has_addresses = !self.plan.peer_urls.is_empty();
+        let admission = self.find_cluster(config, node, listeners, should_stop)?;
+        let founds = admission.as_ref().is_some_and(|one| !one.joins());
+        // The node reports an identity that cannot be read.
+        let is_new = || matches!(Identity::read(&RealFs::default(), &node.data_dir), Ok(None));
+        if founds && is_new() && former::may_exist(node, sockets) {
+            let (access, mut is_stopped) = (&self.plan.access, false);
+            let mut stops = || {
+                is_stopped = is_stopped || should_stop();
+                is_stopped
+            };
+            let _locked = Directory::open(node, access, &mut stops).map_err(failure_of)?;
+            former::listen(node, access, listeners()?, &mut stops).map_err(failure_of)?;
+            return Ok(admission.filter(|_| !is_stopped));
+        }
+        Ok(admission)
+    }
+
+    fn find_cluster(
+        &mut self,
+        config: &ServerConfig,
+        node: &mut NodeConfig,
+        listeners: &mut dyn FnMut() -> Result<Vec<Listener>, Failure>,
+        should_stop: &mut dyn FnMut() -> bool,
+    ) -> Result<Option<Admission>, Failure> {
+        let has_addresses = !self.plan.peer_urls.is_empty() || self.plan.never_founds;
+        let access = &self.plan.access;
         if !has_addresses && !Directory::is_in_transition(&node.data_dir) {
-            return join::admit(config, node, should_stop);
+            return join::admit(config, node, access, should_stop);
         }
         let mut is_stopped = false;
         let mut stops = || {
             is_stopped = is_stopped || should_stop();
             is_stopped
         };
-        let directory = Directory::open(node, &mut stops).map_err(failure_of)?;
+        let directory = Directory::open(node, access, &mut stops).map_err(failure_of)?;
         if is_stopped {
             return Ok(None);
         }
@@ -63,7 +91,7 @@ impl Membership {
         let must_join = directory.is_new() && directory.is_bound() && config.join.is_empty();
         if !has_addresses && !must_join {
             drop(directory);
-            return join::admit(config, node, should_stop);
+            return join::admit(config, node, access, should_stop);
         }
         self.plan.peer_urls.extend(node.initial.urls().cloned());
         let formed = directory.form(node, &self.plan, listeners()?, should_stop);

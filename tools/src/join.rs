@@ -17,12 +17,10 @@ use flotilla_cli_common::endpoints::{CHECK_THE_ADDRESS, START_A_SERVER};
 use flotilla_cli_common::failure::Failure;
 use flotilla_cli_common::text::shell_word;
 use flotilla_cli_common::user::{User, UserArgs};
-use kv_server::node::{
-    Identity, InitialCluster, InitialState, NodeConfig, NodeOptions, known_members,
-};
+use kv_server::node::{Identity, InitialCluster, NodeConfig, NodeOptions, known_members};
 use kv_server::pb::etcdserverpb::Member;
 use multiraft::tls::ClientTls;
-use multiraft::transport::{ListedMember, ask_members};
+use multiraft::transport::{ListedMember, PeerAccess, ask_members};
 use multiraft::urls::is_loopback;
 use raft_log::vfs::{RealFs, SharedVfs};
 use tokio::runtime::Runtime;
@@ -58,6 +56,11 @@ impl Admission {
             through: Some(url),
             added: None,
         }
+    }
+
+    /// Whether a new directory gets its identity from another member.
+    pub(crate) fn joins(&self) -> bool {
+        self.through.is_some()
     }
 
     pub(crate) fn node_options(&self) -> NodeOptions {
@@ -96,6 +99,7 @@ impl Admission {
 pub(crate) fn admit(
     config: &ServerConfig,
     node: &mut NodeConfig,
+    access: &PeerAccess,
     should_stop: &mut dyn FnMut() -> bool,
 ) -> Result<Option<Admission>, Failure> {
     let alone = InitialCluster::of_one(&node.name, &node.peer_urls);
@@ -108,18 +112,12 @@ pub(crate) fn admit(
                 "--store needs --join: a store cannot start a cluster".to_owned(),
             ));
         }
-        let would_found = node.initial == alone && node.initial_state == InitialState::New;
-        if would_found && members.is_some_and(|members| members > 1) {
-            warn!(
-                "this member has peers, but would start a new, empty cluster if it lost its data directory; set --join to the client URLs of the other members"
-            );
-        }
         return Ok(Some(Admission::default()));
     }
     match Identity::read(vfs.as_ref(), &node.data_dir) {
         Ok(None) => {}
         Ok(Some(_)) if members == Some(1) => {
-            check_no_other_cluster(config, node)?;
+            check_no_other_cluster(config, node, access)?;
             warn!(
                 "ignoring --join: the data directory holds a cluster of one member, and no other server answers; remove --join"
             );
@@ -143,6 +141,7 @@ pub(crate) fn admit(
             Role::Voter
         },
         node,
+        access,
         connector: connector(config, user(config)?)?,
         runtime: runtime()?,
         started: Instant::now(),
@@ -177,9 +176,14 @@ pub(crate) fn admit(
 
 /// A member that is alone may have shrunk or been restored. But if a server answers at `--join`, that is another cluster, and clients would
 /// take this member for a part of it.
-fn check_no_other_cluster(config: &ServerConfig, node: &NodeConfig) -> Result<(), Failure> {
+fn check_no_other_cluster(
+    config: &ServerConfig,
+    node: &NodeConfig,
+    access: &PeerAccess,
+) -> Result<(), Failure> {
     let connector = connector(config, None)?;
-    let is_peer = |url: &String| ask_members(url, node.peer_tls.as_ref(), CONNECT_TIMEOUT).is_ok();
+    let is_peer =
+        |url: &String| ask_members(url, node.peer_tls.as_ref(), access, CONNECT_TIMEOUT).is_ok();
     let url = match runtime()?.block_on(connector.connect()) {
         Ok(connection) => Some(connection.url),
         Err(_) => connector.urls.into_iter().find(is_peer),
@@ -278,6 +282,7 @@ impl From<Status> for Obstacle {
 struct Joiner<'a> {
     role: Role,
     node: &'a NodeConfig,
+    access: &'a PeerAccess,
     connector: Connector,
     runtime: Runtime,
     started: Instant,
@@ -305,7 +310,12 @@ impl Joiner<'_> {
     }
 
     fn members_at(&self, peer_url: &str) -> Result<Vec<ListedMember>, String> {
-        let view = ask_members(peer_url, self.node.peer_tls.as_ref(), CONNECT_TIMEOUT)?;
+        let view = ask_members(
+            peer_url,
+            self.node.peer_tls.as_ref(),
+            self.access,
+            CONNECT_TIMEOUT,
+        )?;
         match view.members.is_empty() {
             true => Err("it is still catching up".to_owned()),
             false => Ok(view.members),

@@ -166,6 +166,7 @@ fn start_and_serve(
     let datacenters =
         datacenters.map(|one| files.bind_restricted(&one.listen, "--consul", &restrict));
     let datacenters = datacenters.collect::<Result<Vec<_>, _>>()?;
+    let peer_access = configuration.peer_access.clone();
     let consul = consul::setup(config, configuration)?;
     let pages = files.bind(&config.listen_metrics, "--listen-metrics-urls")?;
     let sql_sockets = files.bind(&config.listen_sql, "--listen-sql-urls")?;
@@ -178,24 +179,21 @@ fn start_and_serve(
     let peer_tls = config.tls.open_calls().map_err(unusable)?;
     let opened = Protected::open(&config.tls).map_err(unusable)?;
     let of_peers = copies(peer_listeners.iter())?;
-    let of_consul = copies(datacenters.iter().flatten())?;
+    let mut of_consul = Some(copies(datacenters.iter().flatten())?);
     let mut unformed = None;
-    let for_forming = || {
+    let mut for_forming = || {
         let open = |side: &config::Protection| side.open_in(&config.data_dir).map_err(unusable);
-        let places = config
-            .consul
-            .datacenters
-            .iter()
-            .flat_map(|one| one.listen.clone());
-        let listeners = protect(
-            of_consul,
-            &Vec::from_iter(places),
-            &open(&config.tls.client)?,
-        );
-        let served = kv_server::consul::serve_unformed(listeners, browser_rules(config));
-        unformed = Some(served.map_err(|error| Failure::failed("serving Consul's API", error))?);
+        if let Some(sockets) = of_consul.take() {
+            let datacenters = config.consul.datacenters.iter();
+            let places = Vec::from_iter(datacenters.flat_map(|one| one.listen.clone()));
+            let listeners = protect(sockets, &places, &open(&config.tls.client)?);
+            let served = kv_server::consul::serve_unformed(listeners, browser_rules(config));
+            unformed =
+                Some(served.map_err(|error| Failure::failed("serving Consul's API", error))?);
+        }
+        let sockets = copies(of_peers.iter())?;
         Ok(protect(
-            of_peers,
+            sockets,
             &config.listen_peer,
             &open(&config.tls.peer)?,
         ))
@@ -251,14 +249,21 @@ fn start_and_serve(
         data_dir: Some(config.data_dir.clone()),
     };
     let mut setup = setup(config, peer_tls, tokens, page);
-    let Some(admission) = membership.admit(config, &mut setup.node, for_forming, &mut is_told)?
+    let Some(admission) = membership.admit(
+        config,
+        &mut setup.node,
+        &of_peers,
+        &mut for_forming,
+        &mut is_told,
+    )?
     else {
         info!("stopped before joining the cluster");
         return told.unwrap_or(Ok(()));
     };
-    drop(unformed);
+    drop((unformed, of_consul, of_peers));
     let options = admission.node_options().memory(config.cache_bytes);
     let options = options
+        .peer_access(peer_access)
         .compression(config.compression)
         .check_ranges_every(config.range_check_interval)
         .zone(config.zone.clone());

@@ -28,6 +28,7 @@ pub mod dns;
 mod duration;
 mod event;
 pub mod filter;
+mod gossip_key;
 pub mod hcl;
 mod health;
 mod json;

@@ -10,11 +10,13 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
 
 use flotilla_keyspace::consul::ConsulKeyspace;
+use multiraft::transport::PeerAccess;
 use serde_json::{Value, json};
 use tracing::{info, warn};
 
 use crate::answer::Failure;
 use crate::configuration::{Checked, Configuration};
+use crate::gossip_key::Challenges;
 use crate::server::{Agent, Consul, Datacenter};
 
 /// Warnings that `flotilla status` shows. The log has all of them.
@@ -61,6 +63,7 @@ pub(crate) struct Live {
     state: Mutex<State>,
     blocked_endpoints: RwLock<Vec<String>>,
     dns_token: RwLock<Arc<str>>,
+    pub(crate) challenges: Challenges,
     /// Held while definitions are registered.
     pub(crate) progress: tokio::sync::Mutex<Progress>,
 }
@@ -128,6 +131,11 @@ impl Live {
             )),
             false => Ok(()),
         }
+    }
+
+    /// The restrictions on client agents, which no reload changes.
+    pub(crate) fn peer_access(&self) -> Option<&PeerAccess> {
+        self.start.get().map(|(files, _)| &files.peer_access)
     }
 
     /// Reports the definitions that are not registered.

@@ -1,54 +1,19 @@
 //! Networks whose clients may write, where `http_config.allow_write_http_from` names some.
 
 use std::net::IpAddr;
-use std::str::FromStr;
 
 use http::Method;
+pub(crate) use multiraft::transport::Network;
 
 use crate::answer::Failure;
-
-/// Addresses that begin with the same bits.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Network {
-    address: IpAddr,
-    bits: u32,
-}
-
-impl FromStr for Network {
-    type Err = String;
-
-    /// Reads `ADDRESS/BITS`.
-    fn from_str(text: &str) -> Result<Self, String> {
-        let parts = text.split_once('/').and_then(|(address, bits)| {
-            let (address, bits): (IpAddr, u32) = (address.parse().ok()?, bits.parse().ok()?);
-            let bits_max = if address.is_ipv4() { 32 } else { 128 };
-            (bits <= bits_max).then_some(Self { address, bits })
-        });
-        parts.ok_or_else(|| {
-            format!("allow_write_http_from: {text:?} is not a network such as 10.0.0.0/8")
-        })
-    }
-}
-
-impl Network {
-    /// Whether an address is in it. An IPv4 address is the same in its IPv6 form.
-    pub(crate) fn has(self, address: IpAddr) -> bool {
-        let (difference, length): (u128, u32) = match (self.address, address.to_canonical()) {
-            (IpAddr::V4(own), IpAddr::V4(other)) => ((own.to_bits() ^ other.to_bits()).into(), 32),
-            (IpAddr::V6(own), IpAddr::V6(other)) => (own.to_bits() ^ other.to_bits(), 128),
-            _ => return false,
-        };
-        // Without bits all addresses are in it.
-        difference.checked_shr(length - self.bits).unwrap_or(0) == 0
-    }
-}
 
 /// Networks as a configuration names them.
 ///
 /// # Errors
 /// The first one that is none.
 pub(crate) fn read(names: &[String]) -> Result<Vec<Network>, String> {
-    names.iter().map(|name| name.parse()).collect()
+    let networks: Result<_, String> = names.iter().map(|name| name.parse()).collect();
+    networks.map_err(|why| format!("allow_write_http_from: {why}"))
 }
 
 /// Refuses a request that may write and comes from elsewhere, on any path, as Consul does. Without networks all may.

@@ -18,8 +18,8 @@ use crate::request::{Call, secret};
 use crate::route::{Table, get};
 use crate::server::{Consul, Datacenter};
 use crate::{
-    acl, agent, catalog, coordinate, event, health, kv, metrics, network, operator, query_routes,
-    refused, session, snapshot, status, txn,
+    acl, agent, catalog, coordinate, event, gossip_key, health, kv, metrics, network, operator,
+    query_routes, refused, session, snapshot, status, txn,
 };
 
 /// Paths that are answered whatever token a request shows, and without looking it up: their clients find out with them whether there is a
@@ -129,6 +129,11 @@ impl<K: ConsulKeyspace> Front<K> {
         let from = from.map(|ClientAddress(from)| *from);
         network::check(&self.server.networks, &parts.method, from)?;
         self.server.live.check_endpoint(parts.uri.path())?;
+        let (access, challenges) = (self.server.live.peer_access(), &self.server.live.challenges);
+        if let Some(access) = access.filter(|_| parts.uri.path() == gossip_key::CHALLENGE) {
+            let nonce = parameters.get("nonce").unwrap_or_default();
+            return Ok(Answer::text(challenges.respond(access, from, &nonce)?));
+        }
         let Some((path, name)) = self.server.table.find(parts.uri.path()) else {
             return Err(Failure::missing("flotilla: Consul's API has no such path"));
         };
@@ -144,6 +149,10 @@ impl<K: ConsulKeyspace> Front<K> {
         let (own, named) = match &identity {
             Some(identity) => {
                 let own = agent::clients::datacenter(&self.server, identity)?;
+                if let Some(access) = access {
+                    let is_alive = || agent::clients::is_registered(own, identity);
+                    challenges.check(access, from, &parts.headers, &is_alive)?;
+                }
                 // Like Consul's agents, these routes ignore `dc`.
                 let is_local = route.pattern.starts_with("/v1/agent/");
                 (

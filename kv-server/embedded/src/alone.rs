@@ -27,6 +27,10 @@ impl Bound {
         settings.alone()
     }
 
+    pub(crate) fn check_no_former_peers(&self, _: &NodeConfig) -> Result<()> {
+        Ok(())
+    }
+
     pub(crate) fn link(&mut self, _: &mut Node, _: &Failing) -> Result<bool> {
         Ok(false)
     }

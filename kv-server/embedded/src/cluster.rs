@@ -8,6 +8,7 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use flotilla_keyspace::{Error as Refusal, Keyspace};
+use flotilla_node::forming::former;
 use flotilla_node::testing::{Bug, is_on};
 use flotilla_node::{
     InitialCluster, InitialState, Node, NodeConfig, NodeOptions, refusal as refusal_of,
@@ -19,6 +20,7 @@ use multiraft::tls::{
     ClientTls, ClientTlsOptions, KeyPairFiles, Listener, NameRules, Protocol, ServerTls,
     ServerTlsOptions,
 };
+use multiraft::transport::PeerAccess;
 use multiraft::urls::is_url;
 use prost::Message;
 
@@ -214,6 +216,23 @@ impl Bound {
         config.initial = InitialCluster::of_one(url, &config.peer_urls);
         config.initial_state = InitialState::Existing;
         settings.join(member)
+    }
+
+    /// Refuses to found a cluster in a new directory if a former peer expects a member at this URL.
+    pub(crate) fn check_no_former_peers(&self, config: &NodeConfig) -> Result<()> {
+        let Some(Listener { socket, tls }) = &self.listener else {
+            return Ok(());
+        };
+        if !former::may_exist(config, std::slice::from_ref(socket)) {
+            return Ok(());
+        }
+        let socket = socket.try_clone().map_err(|error| {
+            let text = format!("cannot copy the socket for peers: {error}");
+            Error::new(ErrorKind::Failed, text)
+        })?;
+        let (tls, access) = (tls.clone(), PeerAccess::default());
+        let listeners = vec![Listener { socket, tls }];
+        Ok(former::listen(config, &access, listeners, &mut || false)?)
     }
 
     /// Links the others, if there can be some.

@@ -765,8 +765,9 @@ fn start(
     config.snapshot_entries = REPLAY_ENTRIES;
     let settings = settings.sync_every(options.sync_every);
     let settings = peers.settle(&mut config, settings.compression(options.compression));
-    if let Some(name) = name {
-        config.name.clone_from(name);
+    match name {
+        Some(name) => config.name.clone_from(name),
+        None => peers.check_no_former_peers(&config)?,
     }
     let settings = if options.in_memory {
         settings.in_memory()

@@ -71,7 +71,7 @@ pub(super) fn serve(
     let configured = configured(&setup, &listeners, consul.as_ref());
     let view = node.front().view.protected_by(configured);
     let exposure = exposure(view.clone(), &listeners, consul.as_ref());
-    node.connect(listeners.peers, on_failure.clone())?;
+    node.connect_protected(listeners.peers, configured, on_failure.clone())?;
     let Some(has_leader) = node.wait_until_serving_unless(is_told)? else {
         return Ok(None);
     };

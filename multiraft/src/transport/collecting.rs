@@ -13,7 +13,7 @@ use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use super::dial::connect;
+use super::dial::connect_member;
 use super::outbox::Peer;
 use super::pb::snapshot_frame::Body;
 use super::receiving::{begin_answers, receive};
@@ -93,7 +93,7 @@ fn refused(status: Status) -> pb::SnapshotFrame {
 async fn collect(shared: &Arc<Shared>, from: NodeId, url: &str) -> Result<(), String> {
     let (answers, answered) = begin_answers(shared, from);
     let shake = async {
-        let mut client = connect(url, shared.tls.as_ref()).await?;
+        let mut client = connect_member(shared, from, url).await?;
         let answered = ReceiverStream::new(answered).map(|answer| answer.unwrap_or_else(refused));
         greeted(shared, from, client.collect(answered).await).await
     };

@@ -9,10 +9,13 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
+use super::access::PeerAccess;
+use super::expected::mark;
 use super::hello::{REMOVED, Refusal};
 use super::link::{Held, Outgoing, deliver};
 use super::outbox::Peer;
 use super::pb::peer_client::PeerClient;
+use super::proof::{Prover, SECRET_NEEDED, lacks_secret};
 use super::queue::{Link, Way};
 use super::stats::{Begun, Strangeness};
 use super::{
@@ -20,7 +23,9 @@ use super::{
     Shared, hello_timeout, pb,
 };
 use crate::REMOVED_ADVICE;
+use crate::sockets::Resolver;
 use crate::tls::{self, ClientTls};
+use crate::urls::host_of;
 
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
@@ -75,6 +80,7 @@ pub(super) async fn keep(
                 urls.next()?
             }
         };
+        let marked = mark(&url);
         let link = peer.next_link(Way::Call);
         let opened = tokio::select! {
             opened = open(&shared, &peer, to, &url, link) => opened,
@@ -94,6 +100,8 @@ pub(super) async fn keep(
             }
             Err(refusal) => Ended::Refused(refusal),
         };
+        // The process that had the mark may have exited since.
+        let _marked = marked.or_else(|| mark(&url));
         match ended {
             Ended::Lost(reason) => {
                 tracing::debug!(
@@ -208,14 +216,20 @@ async fn open(
     link: Link,
 ) -> Result<tonic::Streaming<pb::Frame>, Refusal> {
     let shake = async {
-        let client = connect(url, shared.tls.as_ref()).await;
+        let client = connect(url, shared.tls.as_ref(), &shared.access).await;
         let mut client = client.map_err(Refusal::Unreached)?;
+        let proof = Prover::member(shared).call(&mut client, to).await;
+        let proof = proof.map_err(|status| distrusted(refusal(&status)))?;
+        // A server that fails this gets the hello too, so that it can report the mistake. It gets nothing else.
+        let trusted = shared.authenticate_callee(to, proof.as_ref());
+        let refused = |status: Status| match trusted {
+            Ok(()) => refusal(&status),
+            Err(_) => distrusted(refusal(&status)),
+        };
         let outgoing = Outgoing::new(shared, peer, link);
-        let response = client.link(outgoing).await;
-        let response = response.map_err(|status| refusal(&status))?;
-        let mut inbound = response.into_inner();
-        let first = inbound.message().await;
-        let first = first.map_err(|status| refusal(&status))?;
+        let mut inbound = client.link(outgoing).await.map_err(refused)?.into_inner();
+        let first = inbound.message().await.map_err(refused)?;
+        trusted?;
         let hello = first.and_then(|frame| frame.hello);
         shared
             .me
@@ -227,11 +241,67 @@ async fn open(
         .unwrap_or_else(|_| Err(Refusal::Unreached("no response in time".to_owned())))
 }
 
-/// A connection of its own to one of a member's URLs.
+/// A server that is not authenticated must not make this member exit. The owner acts on refusals by how their text starts.
+fn distrusted(refusal: Refusal) -> Refusal {
+    let marked = |reason: &str| format!("unauthenticated: {reason}");
+    match refusal {
+        Refusal::Removed => Refusal::Other(marked(REMOVED)),
+        Refusal::Unknown(reason) => Refusal::Unknown(marked(&reason)),
+        Refusal::Other(reason) => Refusal::Other(marked(&reason)),
+        unreached @ Refusal::Unreached(_) => unreached,
+    }
+}
+
+/// An authenticated connection of its own to the member `to`.
+pub(super) async fn connect_member(
+    shared: &Shared,
+    to: NodeId,
+    url: &str,
+) -> Result<PeerClient<Channel>, String> {
+    let mut client = connect(url, shared.tls.as_ref(), &shared.access).await?;
+    let proof = Prover::member(shared).call(&mut client, to).await;
+    let proof = proof.map_err(|status| describe(&status))?;
+    shared.authenticate_callee(to, proof.as_ref())?;
+    Ok(client)
+}
+
+/// A connection of a server that does not act as a member. Both ends have proved the shared secret, if there is one.
+pub(super) async fn connect_anonymous(
+    url: &str,
+    tls: Option<&ClientTls>,
+    access: &PeerAccess,
+) -> Result<PeerClient<Channel>, String> {
+    let mut client = connect(url, tls, access).await?;
+    if access.secret.is_some() {
+        let proof = Prover::anonymous(access).call(&mut client, NodeId(0)).await;
+        if lacks_secret(access, proof.map_err(|status| describe(&status))?.as_ref()) {
+            return Err(format!("{SECRET_NEEDED}, and upgrade them"));
+        }
+    }
+    Ok(client)
+}
+
+/// Refuses a peer URL that has no address in the allowed networks.
+pub(super) async fn check_networks(url: &str, access: &PeerAccess) -> Result<(), String> {
+    static RESOLVER: Resolver = Resolver::system();
+    let Some(host) = host_of(url).filter(|_| !access.networks.is_empty()) else {
+        return Ok(());
+    };
+    let addresses = RESOLVER.resolve(host, 0).await;
+    let addresses = addresses.map_err(|error| format!("cannot resolve {host}: {error}"))?;
+    match addresses.iter().any(|one| access.allows(one.ip())) {
+        true => Ok(()),
+        false => Err(format!("{url} is outside serf_lan_allowed_cidrs")),
+    }
+}
+
+/// A connection of its own to a peer URL.
 pub(super) async fn connect(
     url: &str,
     tls: Option<&ClientTls>,
+    access: &PeerAccess,
 ) -> Result<PeerClient<Channel>, String> {
+    check_networks(url, access).await?;
     let channel = tls::connect_url(url, tls, |endpoint| {
         endpoint
             .connect_timeout(hello_timeout(url))

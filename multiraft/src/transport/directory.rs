@@ -1,13 +1,14 @@
 //! Which members there are: what a new one asks of those that its flags name, before it has an id.
 //!
-//! Anybody who reaches a peer port may ask, as in etcd. The answer is what one member knows; it may lag behind.
+//! Anybody who reaches a peer port may ask, as in etcd, unless a shared secret is required. The answer is what one member knows; it may lag behind.
 
 use std::time::Duration;
 
 use raft_log::{Index, NodeId, StoreId};
 use tokio::time::timeout;
 
-use super::dial::{connect, describe};
+use super::access::PeerAccess;
+use super::dial::{connect_anonymous, describe};
 use super::hello::FORMAT;
 use super::pb;
 use crate::tls::ClientTls;
@@ -97,15 +98,17 @@ pub(super) fn decode(response: pb::MembersResponse) -> Result<ClusterView, Strin
 pub fn ask_members(
     url: &str,
     tls: Option<&ClientTls>,
+    access: &PeerAccess,
     patience: Duration,
 ) -> Result<ClusterView, String> {
-    decode(ask(url, tls, NodeId(0), "", patience)?)
+    decode(ask(url, tls, access, NodeId(0), "", patience)?)
 }
 
 /// The response of the server at `url` to the member `me`, or to a stranger if that is 0.
 pub(super) fn ask(
     url: &str,
     tls: Option<&ClientTls>,
+    access: &PeerAccess,
     me: NodeId,
     founder_url: &str,
     patience: Duration,
@@ -116,7 +119,10 @@ pub(super) fn ask(
         founder_url: founder_url.to_owned(),
     };
     within(patience, async {
-        let response = connect(url, tls).await?.members(request).await;
+        let response = connect_anonymous(url, tls, access)
+            .await?
+            .members(request)
+            .await;
         Ok(response.map_err(|status| describe(&status))?.into_inner())
     })
 }

@@ -89,19 +89,18 @@ impl Me {
         }
     }
 
-    /// Who sent the hello, if that is a member of this cluster with the disk that it always had.
-    pub(super) fn judge(
+    /// Checks that a hello is for this member, and names another one as its sender. It records nothing.
+    pub(super) fn identify(
         &self,
         hello: Option<pb::Hello>,
         links: &Links,
-        gate: &dyn StoreGate,
-    ) -> Result<NodeId, Refusal> {
+    ) -> Result<pb::Hello, Refusal> {
         let Some(hello) = hello else {
             let text =
                 "the other side did not start with a hello message: it is not a flotilla member";
             return Err(text.to_owned().into());
         };
-        let (member, store) = (NodeId(hello.member), StoreId(hello.store));
+        let member = NodeId(hello.member);
         if hello.format != FORMAT {
             return Err(format!(
                 "member {:x} uses version {} of the peer protocol, but this member uses version {FORMAT}",
@@ -135,7 +134,19 @@ impl Me {
                 hello.member
             )));
         }
-        gate.admit(member, store, hello.log_incarnation)?;
+        Ok(hello)
+    }
+
+    /// Who sent the hello, if that is a member of this cluster with the disk that it always had.
+    pub(super) fn judge(
+        &self,
+        hello: Option<pb::Hello>,
+        links: &Links,
+        gate: &dyn StoreGate,
+    ) -> Result<NodeId, Refusal> {
+        let hello = self.identify(hello, links)?;
+        let member = NodeId(hello.member);
+        gate.admit(member, StoreId(hello.store), hello.log_incarnation)?;
         gate.admit_level(member, hello.level)?;
         gate.settle_level(hello.settled_level)?;
         Ok(member)

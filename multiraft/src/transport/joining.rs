@@ -4,22 +4,26 @@
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
 use raft_log::NodeId;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
+use tokio::time::timeout;
 use tokio_stream::Empty;
 use tonic::{Code, Request, Response, Status, Streaming};
 
-use super::dial::{connect, describe};
+use super::access::PeerAccess;
+use super::dial::{connect_anonymous, describe};
 use super::directory::{ClusterView, ask, decode, within};
 use super::hello::FORMAT;
 use super::pb::peer_server::Peer;
-use super::serve::listen_with;
-use super::{hello_timeout, pb};
+use super::proof::Prover;
+use super::serve::{check_secret, listen_with};
+use super::stream::Address;
+use super::{HELLO_TIMEOUT, hello_timeout, pb};
 use crate::sockets::{Resolver, prepare};
 use crate::tls::{ClientTls, Listener};
 use crate::urls::host_of;
@@ -65,18 +69,18 @@ pub enum Report {
     Candidate(Candidate),
 }
 
-/// Asks who is at `url`. Blocks for a few seconds at most.
+/// Asks who is at `url`. Blocks for a few seconds at most. A server without a cluster also notes `founder_url`, the caller's peer URL,
+/// among its [`Responder::callers`].
 ///
 /// # Errors
 /// Why there is no response.
-pub fn probe(url: &str, tls: Option<&ClientTls>) -> Result<Report, String> {
-    probe_as("", url, tls)
-}
-
-/// As [`probe`]. A server without a cluster also notes `founder_url`, the caller's peer URL, among its [`Responder::callers`].
-#[doc(hidden)]
-pub fn probe_as(founder_url: &str, url: &str, tls: Option<&ClientTls>) -> Result<Report, String> {
-    let mut response = ask(url, tls, NodeId(0), founder_url, hello_timeout(url))?;
+pub fn probe_as(
+    founder_url: &str,
+    url: &str,
+    tls: Option<&ClientTls>,
+    access: &PeerAccess,
+) -> Result<Report, String> {
+    let mut response = ask(url, tls, access, NodeId(0), founder_url, hello_timeout(url))?;
     let candidate = response.candidate.take();
     let view = decode(response)?;
     Ok(candidate.map_or(Report::Member(view), Report::Candidate))
@@ -94,8 +98,14 @@ pub fn addresses_of(url: &str) -> Option<Vec<SocketAddr>> {
 
 /// Whether the server at `url` confirms that `member` was removed from `cluster`. Blocks for a few seconds at most.
 #[must_use]
-pub fn confirms_removal(url: &str, tls: Option<&ClientTls>, cluster: u64, member: NodeId) -> bool {
-    let response = ask(url, tls, member, "", hello_timeout(url));
+pub fn confirms_removal(
+    url: &str,
+    tls: Option<&ClientTls>,
+    access: &PeerAccess,
+    cluster: u64,
+    member: NodeId,
+) -> bool {
+    let response = ask(url, tls, access, member, "", hello_timeout(url));
     response.is_ok_and(|response| response.cluster == cluster && response.is_removed)
 }
 
@@ -106,9 +116,15 @@ pub fn confirms_removal(url: &str, tls: Option<&ClientTls>, cluster: u64, member
 pub fn request_join(
     url: &str,
     tls: Option<&ClientTls>,
+    access: &PeerAccess,
     request: JoinRequest,
 ) -> Result<(), JoinError> {
-    let call = async { Ok(connect(url, tls).await?.join(request).await) };
+    let call = async {
+        Ok(connect_anonymous(url, tls, access)
+            .await?
+            .join(request)
+            .await)
+    };
     let response = within(JOIN_TIMEOUT, call).map_err(JoinError::Later)?;
     response.map(drop).map_err(|status| match status.code() {
         Code::PermissionDenied => JoinError::Denied(status.message().to_owned()),
@@ -122,8 +138,7 @@ pub fn request_join(
 
 /// Serves the peer listeners of a server without a cluster, until it is dropped.
 pub struct Responder {
-    candidate: Arc<Mutex<Candidate>>,
-    callers: Arc<Mutex<Vec<String>>>,
+    state: Arc<State>,
     stop: Option<oneshot::Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }
@@ -133,21 +148,32 @@ impl Responder {
     ///
     /// # Errors
     /// There is no thread, or a listener cannot be used.
-    pub fn start(listeners: Vec<Listener>, candidate: Candidate) -> io::Result<Self> {
+    pub fn start(
+        listeners: Vec<Listener>,
+        access: &PeerAccess,
+        candidate: Candidate,
+    ) -> io::Result<Self> {
         for listener in &listeners {
             prepare(&listener.socket)?;
         }
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;
-        let candidate = Arc::new(Mutex::new(candidate));
-        let callers = Arc::default();
-        let service = Waiting(Arc::clone(&candidate), Arc::clone(&callers));
+        let state = Arc::new(State {
+            access: access.clone(),
+            candidate: Mutex::new(candidate),
+            callers: Mutex::default(),
+            expected: OnceLock::new(),
+        });
+        let service = Waiting(Arc::clone(&state));
         let (stop, stopped) = oneshot::channel();
         let serve = async move {
             let mut tasks = JoinSet::new();
             for listener in listeners {
-                tasks.spawn(listen_with(listener, service.clone()));
+                let service = service.clone();
+                tasks.spawn(async move {
+                    listen_with(listener, &service.0.access, service.clone()).await
+                });
             }
             tokio::select! {
                 Some(ended) = tasks.join_next() => {
@@ -161,8 +187,7 @@ impl Responder {
             .name("flotilla-forming".to_owned())
             .spawn(move || runtime.block_on(serve))?;
         Ok(Self {
-            candidate,
-            callers,
+            state,
             stop: Some(stop),
             thread: Some(thread),
         })
@@ -172,13 +197,20 @@ impl Responder {
     #[doc(hidden)]
     #[must_use]
     pub fn callers(&self) -> Vec<String> {
-        let callers = self.callers.lock();
+        let callers = self.state.callers.lock();
         callers.unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// The cluster and the member that a caller has expected at this server's address, if any has.
+    #[must_use]
+    pub fn expected(&self) -> Option<(u64, NodeId)> {
+        self.state.expected.get().copied()
     }
 
     /// Replaces the response.
     pub fn set(&self, candidate: Candidate) {
         *self
+            .state
             .candidate
             .lock()
             .unwrap_or_else(PoisonError::into_inner) = candidate;
@@ -198,8 +230,15 @@ impl Drop for Responder {
     }
 }
 
+struct State {
+    access: PeerAccess,
+    candidate: Mutex<Candidate>,
+    callers: Mutex<Vec<String>>,
+    expected: OnceLock<(u64, NodeId)>,
+}
+
 #[derive(Clone)]
-struct Waiting(Arc<Mutex<Candidate>>, Arc<Mutex<Vec<String>>>);
+struct Waiting(Arc<State>);
 
 fn no_member<T>() -> Result<T, Status> {
     Err(Status::unavailable(
@@ -217,15 +256,24 @@ impl Peer for Waiting {
         &self,
         request: Request<pb::MembersRequest>,
     ) -> Result<Response<pb::MembersResponse>, Status> {
+        check_secret(&self.0.access, &Address::of(&request)?)?;
         let url = request.into_inner().founder_url;
-        let mut callers = self.1.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut callers = self
+            .0
+            .callers
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         if url.len() <= URL_BYTES_MAX && host_of(&url).is_some() && !callers.contains(&url) {
             if callers.len() == CALLERS_MAX {
                 callers.remove(0);
             }
             callers.push(url);
         }
-        let candidate = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let candidate = self
+            .0
+            .candidate
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         Ok(Response::new(pb::MembersResponse {
             format: FORMAT,
             candidate: Some(candidate.clone()),
@@ -235,8 +283,14 @@ impl Peer for Waiting {
 
     async fn link(
         &self,
-        _: Request<Streaming<pb::Frame>>,
+        request: Request<Streaming<pb::Frame>>,
     ) -> Result<Response<Self::LinkStream>, Status> {
+        // Older versions send no challenge.
+        if let Ok(Ok(Some(first))) = timeout(HELLO_TIMEOUT, request.into_inner().message()).await
+            && let Some(hello) = first.hello
+        {
+            (self.0.expected).get_or_init(|| (hello.cluster, NodeId(hello.to)));
+        }
         no_member()
     }
 
@@ -256,5 +310,24 @@ impl Peer for Waiting {
 
     async fn join(&self, _: Request<JoinRequest>) -> Result<Response<pb::JoinResponse>, Status> {
         no_member()
+    }
+
+    async fn challenge(&self, request: Request<pb::Claim>) -> Result<Response<pb::Claim>, Status> {
+        let (session, claim) = (Address::of(&request)?.session, request.into_inner());
+        if claim.to != 0 {
+            (self.0.expected).get_or_init(|| (claim.cluster, NodeId(claim.to)));
+            return no_member();
+        }
+        let own = session.challenge(&Prover::anonymous(&self.0.access), claim);
+        own.map(Response::new)
+    }
+
+    async fn prove(
+        &self,
+        request: Request<pb::Signatures>,
+    ) -> Result<Response<pb::Signatures>, Status> {
+        let session = Address::of(&request)?.session;
+        let own = session.prove(&Prover::anonymous(&self.0.access), request.get_ref());
+        own.map(Response::new)
     }
 }

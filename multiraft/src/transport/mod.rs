@@ -11,6 +11,7 @@
 //!
 //! - A stream begins with a handshake, judged on both sides: cluster, member, disk and log on it, version (`hello.rs`).
 //!   Below it may be TLS, chosen for each listener, and for each link by the scheme of its URL (`stream.rs`).
+//! - Before that, both ends prove their keys and the shared secret (`proof.rs`, `access.rs`).
 //! - A queue never blocks the host. Raft sends again what is lost; a forwarded command that never left is reported as not
 //!   proposed, so that it is sent to the next leader at once (`queue.rs`).
 //! - Who is not reached is dialled again after a pause that grows to a second, with jitter; a member that dials us is
@@ -30,6 +31,7 @@
 //! One thread does all of it, with a few more that read and write the files of snapshots. It knows nothing of Raft and keeps
 //! nothing on disk: whoever owns the data directory remembers disks (see [`StoreGate`]) and has the store of snapshots.
 
+mod access;
 mod callers;
 #[cfg(test)]
 mod carrying;
@@ -37,6 +39,8 @@ mod codec;
 mod collecting;
 mod dial;
 mod directory;
+#[doc(hidden)]
+pub mod expected;
 #[cfg(test)]
 mod golden;
 mod hello;
@@ -44,6 +48,7 @@ mod hello;
 pub mod joining;
 mod link;
 mod outbox;
+mod proof;
 mod queue;
 mod receiving;
 mod relay;
@@ -78,9 +83,11 @@ use relay::Routes;
 use stats::{Counters, Strangers};
 
 pub use crate::error::REMOVED_ADVICE;
+pub use access::{Network, PeerAccess, Secret};
 pub use directory::{ClusterView, Directory, ListedMember, ask_members};
 pub use hello::Me;
 pub use outbox::{Links, Members};
+pub use proof::{Denial, Evidence, Key};
 pub use receiving::{SnapshotInbound, SnapshotInbox};
 pub use stats::{PeerFigures, PeerStatus, SLOW_TRIP};
 
@@ -203,6 +210,27 @@ pub trait StoreGate: Send + Sync + 'static {
         Ok(())
     }
 
+    /// The restrictions on peers. The transport asks once, when it starts.
+    fn access(&self) -> PeerAccess {
+        PeerAccess::default()
+    }
+
+    /// The seed of this member's key, if it has a durable one. It may write and sync.
+    fn private_key(&self) -> Option<Key> {
+        None
+    }
+
+    /// Decides whether a connection leads to this member. Called before [`Self::admit`]. It may write and sync.
+    ///
+    /// # Errors
+    /// The evidence does not suffice.
+    fn authenticate(&self, _member: NodeId, _evidence: &Evidence) -> Result<(), Denial> {
+        Ok(())
+    }
+
+    /// Reports a caller that has this cluster's id and wants this member, but is not among the members.
+    fn report_stranger(&self, _member: NodeId, _evidence: &Evidence) {}
+
     /// The name of a member, by which people know it in the log; its id stands there without one.
     fn name(&self, _member: NodeId) -> Option<String> {
         None
@@ -268,10 +296,13 @@ struct Shared {
     /// The snapshots that may still be received at this time.
     receivers: Arc<Semaphore>,
     tls: Option<ClientTls>,
+    access: PeerAccess,
     /// Who called and is no member; only the newest refusal counts.
     strangers: Counters,
     /// Who called and is not known.
     unknown: Strangers,
+    /// Callers whose proof has failed.
+    refusals: tls::Refusals,
     trip_observer: OnceLock<TripObserver>,
     /// Adds the servers that ask to join; without it they are refused.
     admit: OnceLock<Admit>,
@@ -336,8 +367,10 @@ impl Transport {
             routes: Routes::new(setup.me.member),
             strangers: Counters::default(),
             unknown: Strangers::default(),
+            refusals: tls::Refusals::default(),
             trip_observer: OnceLock::new(),
             admit: OnceLock::new(),
+            access: setup.gate.access(),
             inbound: setup.inbound,
             gate: setup.gate,
             directory: setup.directory,

@@ -17,12 +17,13 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status, Streaming};
 
 use super::codec::{Beside, Item, decode_batch, encode_batch};
-use super::dial::connect;
+use super::dial::connect_member;
 use super::link::hand_over;
 use super::outbox::Peer;
 use super::pb::snapshot_frame::Body;
 use super::queue::{Link, Queue, Way};
 use super::serve::admit;
+use super::stream::Address;
 use super::trips::Echo;
 use super::{QueueLimits, Shared, pb};
 use crate::TICK_MS;
@@ -186,7 +187,7 @@ fn sender(shared: &Shared, hello: pb::Hello) -> Option<NodeId> {
     let admitted = peer.detour.admitted.lock();
     let mut admitted = admitted.unwrap_or_else(PoisonError::into_inner);
     if *admitted != Some(hello) {
-        admit(shared, Some(hello)).ok()?;
+        admit(shared, Some(hello), None).ok()?;
         *admitted = Some(hello);
     }
     Some(from)
@@ -204,15 +205,16 @@ pub(super) fn request(shared: &Shared, hops: &[NodeId]) -> Option<Body> {
 /// Passes a snapshot's call on to the next member, and returns that member's responses.
 pub(super) async fn snapshot(
     shared: &Shared,
+    address: &Address,
     relay: pb::SnapshotRelay,
     mut inbound: Streaming<pb::SnapshotFrame>,
 ) -> Result<Streaming<pb::SnapshotFrame>, Status> {
-    admit(shared, relay.hello)?;
+    admit(shared, relay.hello, Some(address))?;
     let hops: Vec<_> = relay.hops.into_iter().map(NodeId).collect();
     let mut client = Err("it is unknown".to_owned());
     for url in shared.links.urls_of_first(&hops) {
         if client.is_err() {
-            client = connect(&url, shared.tls.as_ref()).await;
+            client = connect_member(shared, hops[0], &url).await;
         }
     }
     let mut client = client.map_err(|reason| {

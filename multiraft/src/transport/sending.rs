@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status, Streaming};
 
-use super::dial::{connect, describe};
+use super::dial::{connect_member, describe};
 use super::outbox::Peer;
 use super::pb::snapshot_frame::Body;
 use super::{Shared, hello_timeout, pb, relay};
@@ -187,7 +187,7 @@ async fn call(
     let to = transfer.to();
     let offer = offer(transfer, sender);
     let shake = async {
-        let mut client = connect(url, shared.tls.as_ref()).await?;
+        let mut client = connect_member(shared, hops[0], url).await?;
         let (outgoing, frames) = mpsc::channel(3);
         let relay = relay::request(shared, hops).into_iter();
         for body in relay.chain([Body::Hello(shared.hello(to)), Body::Offer(offer)]) {

@@ -11,15 +11,18 @@ use tokio_stream::{Stream, StreamExt};
 use tonic::transport::Server;
 use tonic::{Request, Response, Status, Streaming};
 
-use raft_log::NodeId;
+use raft_log::{NodeId, StoreId};
 
+use super::access::PeerAccess;
 use super::callers::Heard;
+use super::dial::check_networks;
 use super::directory::encode;
 use super::hello::Refusal;
 use super::link::{Held, Outgoing, deliver};
 use super::outbox::Peer as Other;
 use super::pb::peer_server::{Peer, PeerServer};
 use super::pb::snapshot_frame::Body;
+use super::proof::{Prover, SECRET_NEEDED, lacks_secret};
 use super::queue::{Link, Way};
 use super::receiving::take_in;
 use super::sending::answer;
@@ -40,11 +43,15 @@ const SOCKETS_MAX: usize = 16;
 
 /// Serves one listener; returns why it cannot go on.
 pub(super) async fn listen(listener: Listener, shared: Arc<Shared>) -> String {
-    listen_with(listener, Service(shared)).await
+    listen_with(listener, &shared.access, Service(Arc::clone(&shared))).await
 }
 
 /// As [`listen`], with any implementation of the service.
-pub(super) async fn listen_with(listener: Listener, service: impl Peer) -> String {
+pub(super) async fn listen_with(
+    listener: Listener,
+    access: &PeerAccess,
+    service: impl Peer,
+) -> String {
     let tls = listener.tls;
     let listener = match Acceptor::new(listener.socket, Callers::Members) {
         Ok(listener) => listener,
@@ -63,7 +70,7 @@ pub(super) async fn listen_with(listener: Listener, service: impl Peer) -> Strin
         .serve_with_incoming(ReceiverStream::new(incoming));
     let served = tokio::select! {
         served = server => served,
-        () = stream::accept(listener, tls, sockets) => Ok(()),
+        () = stream::accept(listener, tls, access, sockets) => Ok(()),
     };
     match served {
         Ok(()) => "a peer listener was closed".to_owned(),
@@ -71,7 +78,25 @@ pub(super) async fn listen_with(listener: Listener, service: impl Peer) -> Strin
     }
 }
 
+/// Refuses a call of a server that is no member, unless it has proved the secret that `access` requires.
+pub(super) fn check_secret(access: &PeerAccess, address: &Address) -> Result<(), Status> {
+    match lacks_secret(access, address.session.proof().as_ref()) {
+        true => Err(Status::failed_precondition(SECRET_NEEDED)),
+        false => Ok(()),
+    }
+}
+
 struct Service(Arc<Shared>);
+
+impl Service {
+    /// A probe gets no key, so that a single-node server need not create one.
+    fn prover(&self, caller: NodeId) -> Prover<'_> {
+        match caller {
+            NodeId(0) => Prover::anonymous(&self.0.access),
+            _ => Prover::member(&self.0),
+        }
+    }
+}
 
 #[tonic::async_trait]
 impl Peer for Service {
@@ -82,15 +107,14 @@ impl Peer for Service {
         request: Request<Streaming<pb::Frame>>,
     ) -> Result<Response<Self::LinkStream>, Status> {
         let shared = &self.0;
-        let address = request.extensions().get::<Address>();
-        let address = address.map(|address| address.from);
+        let address = Address::of(&request)?;
         let mut inbound = request.into_inner();
         let first = timeout(HELLO_TIMEOUT, inbound.message())
             .await
             .map_err(|_| Status::deadline_exceeded("no hello message arrived in time"))??;
         let hello = first.and_then(|frame| frame.hello);
         let takes_messages = hello.is_some_and(|hello| hello.takes_messages);
-        let (from, peer) = admit(shared, hello)?;
+        let (from, peer) = admit(shared, hello, Some(&address))?;
         peer.counters.refused(Begun::There, None);
         peer.heard.notify_one();
         let link = peer.next_link(Way::Answer);
@@ -100,7 +124,7 @@ impl Peer for Service {
         tokio::spawn(async move {
             let call = Call {
                 from,
-                number: peer.callers.begin(address, Instant::now()),
+                number: peer.callers.begin(Some(address.from), Instant::now()),
                 answer: takes_messages.then_some(link),
             };
             let received = receive(&shared, &call, &peer, inbound).await;
@@ -125,10 +149,13 @@ impl Peer for Service {
         &self,
         request: Request<Streaming<pb::SnapshotFrame>>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
+        let (shared, address) = (&self.0, Address::of(&request)?);
         let mut inbound = request.into_inner();
         let responses: Self::SnapshotStream = match first_frame(&mut inbound).await? {
-            Some(Body::Relay(relay)) => Box::pin(relay::snapshot(&self.0, relay, inbound).await?),
-            first => Box::pin(take_in(&self.0, greet(&self.0, first)?.0, inbound)),
+            Some(Body::Relay(relay)) => {
+                Box::pin(relay::snapshot(shared, &address, relay, inbound).await?)
+            }
+            first => Box::pin(take_in(shared, greet(shared, &address, first)?.0, inbound)),
         };
         Ok(Response::new(responses))
     }
@@ -139,8 +166,9 @@ impl Peer for Service {
         &self,
         request: Request<Streaming<pb::SnapshotFrame>>,
     ) -> Result<Response<Self::CollectStream>, Status> {
+        let address = Address::of(&request)?;
         let mut inbound = request.into_inner();
-        let (from, peer) = greet(&self.0, first_frame(&mut inbound).await?)?;
+        let (from, peer) = greet(&self.0, &address, first_frame(&mut inbound).await?)?;
         let (call, frames) = answer(&self.0, from, inbound);
         if !peer.meeting.meet(call) {
             return Err(Status::unavailable("no snapshot is waiting to be fetched"));
@@ -153,6 +181,7 @@ impl Peer for Service {
         &self,
         request: Request<pb::MembersRequest>,
     ) -> Result<Response<pb::MembersResponse>, Status> {
+        check_secret(&self.0.access, &Address::of(&request)?)?;
         match &self.0.directory {
             Some(directory) => Ok(Response::new(pb::MembersResponse {
                 is_removed: self.0.links.is_removed(NodeId(request.get_ref().member)),
@@ -166,15 +195,40 @@ impl Peer for Service {
         &self,
         request: Request<pb::JoinRequest>,
     ) -> Result<Response<pb::JoinResponse>, Status> {
+        let address = Address::of(&request)?;
+        check_secret(&self.0.access, &address)?;
+        for url in &request.get_ref().peer_urls {
+            let checked = check_networks(url, &self.0.access).await;
+            checked.map_err(Status::failed_precondition)?;
+        }
         let Some(admit) = self.0.admit.get() else {
             return Err(Status::unavailable(
                 "it does not serve Consul's clients, or not yet; only such a member adds servers through its peer port",
             ));
         };
-        let address = request.extensions().get::<Address>();
-        let is_verified = address.is_some_and(|address| address.is_verified);
-        admit(request.into_inner(), is_verified).await?;
+        admit(request.into_inner(), address.is_verified).await?;
         Ok(Response::new(pb::JoinResponse {}))
+    }
+
+    async fn challenge(&self, request: Request<pb::Claim>) -> Result<Response<pb::Claim>, Status> {
+        let (session, claim) = (Address::of(&request)?.session, request.into_inner());
+        let own = session.challenge(&self.prover(NodeId(claim.member)), claim);
+        own.map(Response::new)
+    }
+
+    async fn prove(
+        &self,
+        request: Request<pb::Signatures>,
+    ) -> Result<Response<pb::Signatures>, Status> {
+        let Address { from, session, .. } = Address::of(&request)?;
+        let own = session.prove(&self.prover(session.claimed()), request.get_ref());
+        if let Err(status) = &own {
+            let reason = format!("{}: {}", from.ip(), status.message());
+            if self.0.refusals.is_news(&reason, Instant::now()) {
+                tracing::warn!(reason, "refused a connection to the peer address");
+            }
+        }
+        own.map(Response::new)
     }
 }
 
@@ -224,20 +278,42 @@ async fn first_frame(inbound: &mut Streaming<pb::SnapshotFrame>) -> Result<Optio
 }
 
 /// Admits a member that calls about a snapshot, by its first frame.
-fn greet(shared: &Shared, first: Option<Body>) -> Result<(NodeId, Arc<Other>), Status> {
+fn greet(
+    shared: &Shared,
+    address: &Address,
+    first: Option<Body>,
+) -> Result<(NodeId, Arc<Other>), Status> {
     let hello = match first {
         Some(Body::Hello(hello)) => Some(hello),
         _ => None,
     };
-    admit(shared, hello)
+    admit(shared, hello, Some(address))
 }
 
-/// Who called, if it may.
+/// Authenticates the connection that has delivered a hello.
+fn authenticate(
+    shared: &Shared,
+    hello: Option<pb::Hello>,
+    address: &Address,
+) -> Result<(), Refusal> {
+    let (claimed, proof) = (hello.unwrap_or_default(), address.session.proof());
+    let mut evidence = shared.evidence(proof.as_ref(), Some(StoreId(claimed.store)));
+    evidence.has_credential |= address.is_verified;
+    let identified = shared.me.identify(hello, &shared.links);
+    if let Err(Refusal::Unknown(_)) = identified {
+        (shared.gate).report_stranger(NodeId(claimed.member), &evidence);
+    }
+    shared.authenticate_caller(proof.as_ref(), &evidence, &identified?)
+}
+
+/// Who called, if it may. A hello without an `address` has come through the link of an authenticated relay.
 pub(super) fn admit(
     shared: &Shared,
     hello: Option<pb::Hello>,
+    address: Option<&Address>,
 ) -> Result<(NodeId, Arc<Other>), Status> {
-    let judged = shared.me.judge(hello, &shared.links, shared.gate.as_ref());
+    let judged = address.map_or(Ok(()), |address| authenticate(shared, hello, address));
+    let judged = judged.and_then(|()| shared.me.judge(hello, &shared.links, shared.gate.as_ref()));
     let judged = judged.and_then(|from| {
         // It may have left meanwhile.
         let peer = shared.links.get(from);
@@ -335,7 +411,7 @@ mod tests {
     use std::collections::BTreeMap;
     use std::time::Duration;
 
-    use raft_log::{GroupId, StoreId};
+    use raft_log::GroupId;
     use raft_node::core::Message;
     use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
     use tokio_stream::{iter, once, pending};
@@ -432,7 +508,7 @@ mod tests {
                 };
                 let frames = once(hello).chain(iter([beat(1), beat(2)]));
                 let frames = frames.chain(pending());
-                let mut client = connect(&url, None).await.unwrap();
+                let mut client = connect(&url, None, &PeerAccess::default()).await.unwrap();
                 let _answers = client.link(frames).await.unwrap();
                 // With the second one the first has had its effect.
                 for number in [1, 2] {

@@ -3,6 +3,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -12,7 +13,10 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use tonic::transport::server::Connected;
+use tonic::{Request, Status};
 
+use super::access::PeerAccess;
+use super::proof::Session;
 use crate::sockets::Acceptor;
 use crate::tls::{Connection, Refusals, ServerTls};
 
@@ -24,18 +28,35 @@ const HANDSHAKES_MAX: usize = 64;
 pub(super) struct Stream(Box<dyn Connection>, Address);
 
 /// Where a connection comes from.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Address {
     pub(super) from: SocketAddr,
     /// The caller has presented a certificate of the trusted CA.
     pub(super) is_verified: bool,
+    pub(super) session: Arc<Session>,
+}
+
+impl Address {
+    fn new(from: SocketAddr, is_verified: bool) -> Self {
+        Self {
+            from,
+            is_verified,
+            session: Arc::default(),
+        }
+    }
+
+    /// The connection of a request.
+    pub(super) fn of<T>(request: &Request<T>) -> Result<Self, Status> {
+        let address = request.extensions().get().cloned();
+        address.ok_or_else(|| Status::internal("the request has no connection"))
+    }
 }
 
 impl Connected for Stream {
     type ConnectInfo = Address;
 
     fn connect_info(&self) -> Address {
-        self.1
+        self.1.clone()
     }
 }
 
@@ -83,6 +104,7 @@ impl AsyncWrite for Stream {
 pub(super) async fn accept(
     mut listener: Acceptor,
     tls: Option<ServerTls>,
+    access: &PeerAccess,
     streams: mpsc::Sender<io::Result<Stream>>,
 ) {
     let mut handshakes = JoinSet::new();
@@ -107,11 +129,17 @@ pub(super) async fn accept(
                 continue;
             }
         };
+        if !access.allows_source(from.ip()) {
+            let reason = format!("{}: it is outside serf_lan_allowed_cidrs", from.ip());
+            if refusals.is_news(&reason, Instant::now()) {
+                tracing::warn!(reason, "refused a connection to the peer address");
+            }
+            continue;
+        }
         match &tls {
             None => {
-                let is_verified = false;
                 if streams
-                    .send(Ok(Stream(Box::new(socket), Address { from, is_verified })))
+                    .send(Ok(Stream(Box::new(socket), Address::new(from, false))))
                     .await
                     .is_err()
                 {
@@ -138,7 +166,10 @@ async fn protect(
             let is_verified = certificate.is_some();
             // It fails when nobody serves any more.
             let _ = streams
-                .send(Ok(Stream(Box::new(stream), Address { from, is_verified })))
+                .send(Ok(Stream(
+                    Box::new(stream),
+                    Address::new(from, is_verified),
+                )))
                 .await;
             None
         }

@@ -14,8 +14,9 @@ use std::time::{Duration, Instant};
 use multiraft::forward::ForwardMessage;
 use multiraft::liveness::Beat;
 use multiraft::transport::{
-    ClusterView, Directory, Inbound, Links, ListedMember, Me, Members, PeerStatus, QueueLimits,
-    REMOVED_ADVICE, SNAPSHOT_BYTES_PER_SECOND, StoreGate, Transport, TransportSetup, ask_members,
+    ClusterView, Directory, Inbound, Links, ListedMember, Me, Members, PeerAccess, PeerStatus,
+    QueueLimits, REMOVED_ADVICE, SNAPSHOT_BYTES_PER_SECOND, StoreGate, Transport, TransportSetup,
+    ask_members,
 };
 use raft_log::{GroupId, Index, NodeId, StoreId};
 use raft_node::core::Message;
@@ -199,7 +200,10 @@ fn who_asks_is_told_which_members_there_are() {
     let (at_a, a_addr) = bind();
     let a = start(A, at_a, &Members::default());
     let url = format!("http://{a_addr}");
-    assert_eq!(ask_members(&url, None, PATIENCE), Ok(view()));
+    assert_eq!(
+        ask_members(&url, None, &PeerAccess::default(), PATIENCE),
+        Ok(view())
+    );
     a.transport.stop();
-    assert!(ask_members(&url, None, PATIENCE).is_err());
+    assert!(ask_members(&url, None, &PeerAccess::default(), PATIENCE).is_err());
 }

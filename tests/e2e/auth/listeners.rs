@@ -8,6 +8,7 @@ use flotilla_tests::http;
 use flotilla_tests::pki::Authority;
 use flotilla_tests::process::{PATIENCE, READY, Server, Setup, block_on, free_port};
 use multiraft::tls::{ClientTls, ClientTlsOptions, open};
+use multiraft::transport::PeerAccess;
 use multiraft::transport::joining::{JoinError, JoinRequest, request_join};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -91,7 +92,7 @@ fn assert_strangers_are_refused(setup: &Setup, [consul, keyspace]: [u16; 2], way
             token: token.to_owned(),
             ..JoinRequest::default()
         };
-        let joined = request_join(&url(setup.peer_port), None, request);
+        let joined = request_join(&url(setup.peer_port), None, &PeerAccess::default(), request);
         assert!(matches!(joined, Err(JoinError::Denied(_))), "{joined:?}");
     }
 }

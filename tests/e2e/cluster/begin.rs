@@ -224,6 +224,24 @@ fn member_that_lost_its_disk_is_refused_and_exits_and_the_others_go_on() {
 }
 
 #[test]
+fn majority_that_lost_its_disks_founds_no_empty_cluster() {
+    let mut cluster = Cluster::start(binary(), 3, &QUICK);
+    for wiped in [0, 1] {
+        cluster.kill(wiped);
+        fs::remove_dir_all(cluster.data_dir(wiped)).unwrap();
+    }
+    for code in [1, 2] {
+        cluster.spawn(0);
+        cluster.spawn(1);
+        for wiped in [0, 1] {
+            let mut server = cluster.take(wiped);
+            assert_eq!(server.wait_exit().code(), Some(code), "{server}");
+            server.wait_for_line("flotilla member replace");
+        }
+    }
+}
+
+#[test]
 fn member_of_a_cluster_may_not_drop_what_it_acknowledged() {
     let mut cluster = Cluster::new(binary(), 3, &QUICK);
     cluster.setups[0]

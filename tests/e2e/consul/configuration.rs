@@ -284,7 +284,8 @@ fn every_flag_of_the_agent_is_obeyed_or_named_as_ignored() {
             }
             "http-port" | "dns-port" | "server-port" => port.as_str(),
             "bind" | "advertise" | "client" => "127.0.0.1",
-            "allow-write-http-from" => "127.0.0.0/8",
+            "allow-write-http-from" | "serf-lan-allowed-cidrs" => "127.0.0.0/8",
+            "encrypt" => "AAAAAAAAAAAAAAAAAAAAAA==",
             "config-format" => "hcl",
             "hcl" => "",
             "log-level" => "info",

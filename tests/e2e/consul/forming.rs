@@ -109,7 +109,7 @@ fn three_servers_wait_for_each_other_and_one_without_its_disk_joins_only_as_a_ne
 fn server_joins_with_a_token_and_the_leader_leaves_and_returns() {
     let hosts = Hosts::new();
     // Without `retry_join`, it knows the others only from its data directory.
-    let mut first = hosts.spawn(0, 0, &[ACL, ROOT]);
+    let mut first = hosts.spawn(0, 0, &[ACL, ROOT, "-bootstrap"]);
     first.wait_for_line(SERVED);
     assert_eq!(ask(hosts.http[0], "PUT", "/v1/kv/a?token=root", "1").0, 200);
 
@@ -124,7 +124,7 @@ fn server_joins_with_a_token_and_the_leader_leaves_and_returns() {
     hosts.wait_for_voters(1, 1);
     // The last voter only stops.
     hosts.leave(1, &mut second);
-    let first = hosts.spawn(0, 0, &[ACL, ROOT]);
+    let first = hosts.spawn(0, 0, &[ACL, ROOT, "-bootstrap"]);
     first.wait_for_line("this one only joins");
     let _second = hosts.spawn(1, 2, &[ACL, ROOT]);
     first.wait_for_line(SERVED);
@@ -172,4 +172,62 @@ fn three_servers_that_list_only_the_first_form_one_cluster() {
         server.wait_for_line(SERVED);
     }
     hosts.wait_for_voters(2, 3);
+}
+
+#[test]
+fn server_without_bootstrap_waits_and_founds_no_cluster() {
+    let hosts = Hosts::new();
+    let waiting = hosts.spawn(0, 0, &[]);
+    waiting.wait_for_line("bootstrap_expect is not set");
+    assert_eq!(ask(hosts.http[0], "PUT", "/v1/kv/a", "1").0, 500);
+    waiting.kill_9();
+    let founder = hosts.spawn(0, 0, &["-bootstrap"]);
+    founder.wait_for_line(SERVED);
+    founder.kill_9();
+    hosts.spawn(0, 0, &[]).wait_for_line(SERVED);
+}
+
+#[test]
+fn only_servers_and_agents_with_the_key_and_in_the_allowed_networks_join() {
+    const KEY: &str = "-encrypt=AAAAAAAAAAAAAAAAAAAAAA==";
+    const OTHER_KEY: &str = "-encrypt=BBBBBBBBBBBBBBBBBBBBBA==";
+    const OUTSIDE: &str = "-bind=127.0.0.9";
+    let hosts = Hosts::new();
+    let closed = [KEY, "-serf-lan-allowed-cidrs=127.0.0.1/32", "-bootstrap"];
+    let first = hosts.spawn(0, 0, &closed);
+    first.wait_for_line(SERVED);
+    let agent = |flags: &[&str]| {
+        let mut command = Command::new(binary());
+        command.args([
+            "consul",
+            "agent",
+            "-dns-port=-1",
+            "-node=agent",
+            "-bind=127.0.0.1",
+        ]);
+        command.arg("-data-dir").arg(hosts.data(2)).args([
+            format!("-http-port={}", hosts.http[2]),
+            format!("-retry-join=127.0.0.1:{}", hosts.http[0]),
+        ]);
+        Server::spawn(command.args(flags), String::new())
+    };
+    for (flags, reason) in [
+        (&[][..], "the same `encrypt` key"),
+        (&[OTHER_KEY], "the same `encrypt` key"),
+        (&[KEY, OUTSIDE], "outside serf_lan_allowed_cidrs"),
+    ] {
+        for refused in [hosts.spawn(1, 1, flags), agent(flags)] {
+            refused.wait_for_line(reason);
+        }
+        let nodes = read(hosts.http[0], "/v1/catalog/nodes").json();
+        assert_eq!(nodes.as_array().unwrap().len(), 1, "{flags:?}");
+        hosts.wait_for_voters(0, 1);
+    }
+    let (second, agent) = (hosts.spawn(1, 1, &[KEY]), agent(&[KEY]));
+    agent.wait_for_line("registered this node as alive");
+    second.wait_for_line(SERVED);
+    hosts.wait_for_voters(0, 2);
+    write_and_read_back(&hosts.http, 0);
+    second.kill_9();
+    (hosts.spawn(1, 1, &[OTHER_KEY])).wait_for_line("the same `encrypt` key");
 }

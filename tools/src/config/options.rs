@@ -5,7 +5,8 @@ use super::forms::{Form, as_bool};
 use super::of_etcd::{ALIASES, OF_ETCD};
 
 /// etcd has no such options, and scripts use variables such as `ETCD_ADDRESS` for purposes of their own.
-const NOT_FROM_ETCD_VARIABLES: [&str; 12] = [
+const NOT_FROM_ETCD_VARIABLES: [&str; 13] = [
+    "peer-secret-file",
     "address",
     "ports",
     "join",
@@ -429,6 +430,11 @@ const WORKING: &[Opt] = &[
     switch(
         "auto-tls",
         "Generate a self-signed certificate for https client URLs",
+    ),
+    text(
+        "peer-secret-file",
+        "",
+        "File with a key that all members must prove, as Consul's `encrypt`: 16, 24 or 32 random bytes in base64",
     ),
     text(
         "peer-cert-file",

@@ -112,7 +112,7 @@ pub(super) fn prepare(
     })?;
     config.tls.member_name = protection::member_name(files);
     protection::check(&config, &settings, files, true).map_err(Failure::Usage)?;
-    let plan = cluster::plan(files, &config.peer_urls).map_err(Failure::Usage)?;
+    let plan = cluster::plan(files, &config.peer_urls, is_dev).map_err(Failure::Usage)?;
     Ok(Prepared {
         config,
         settings,

@@ -30,7 +30,7 @@ const OBEYED: [&str; 5] = [
 ];
 
 /// Keys that only servers obey.
-const OF_SERVERS: [&str; 11] = [
+const OF_SERVERS: [&str; 12] = [
     "acl.default_policy",
     "acl.enable_key_list_policy",
     "acl.tokens.initial_management",
@@ -41,6 +41,7 @@ const OF_SERVERS: [&str; 11] = [
     "limits.kv_max_value_size",
     "limits.txn_max_req_len",
     "ports.server",
+    "serf_lan_allowed_cidrs",
     "session_ttl_min",
 ];
 

@@ -102,7 +102,7 @@ fn peer_url(address: &str, own: &str, gossip_port: Option<u16>) -> Result<String
 }
 
 /// The plan of `flotilla consul agent`, whose peer URLs are `own`.
-pub(super) fn plan(files: &Checked, own: &[String]) -> Result<Plan, String> {
+pub(super) fn plan(files: &Checked, own: &[String], is_dev: bool) -> Result<Plan, String> {
     let given = &files.configuration;
     let gossip_port = files
         .setting("ports.serf_lan")
@@ -113,9 +113,11 @@ pub(super) fn plan(files: &Checked, own: &[String]) -> Result<Plan, String> {
         .iter()
         .map(|address| peer_url(address, own, gossip_port));
     let expect = given.bootstrap_expect.filter(|expect| *expect > 0);
+    let expect = expect.unwrap_or(u64::from(given.bootstrap == Some(true)));
     Ok(Plan {
         peer_urls: urls.collect::<Result<_, _>>()?,
-        expect: expect.unwrap_or(u64::from(given.bootstrap == Some(true))),
+        expect,
+        never_founds: expect == 0 && !is_dev,
         datacenter: given
             .datacenter
             .as_deref()
@@ -135,6 +137,7 @@ pub(crate) fn plan_to_rejoin(files: &Checked) -> Plan {
             .flatten()
             .filter(|token| !token.is_empty())
             .collect(),
+        access: files.peer_access.clone(),
         ..Plan::default()
     }
 }

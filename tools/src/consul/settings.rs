@@ -35,7 +35,8 @@ const OF_THE_AGENT: [(&str, &str); 8] = [
 /// Reads and validates the files of `--consul-config`.
 pub(crate) fn read(config: &ServerConfig, options: &Settings) -> Result<Checked, Failure> {
     let paths = config.consul.files.iter().cloned();
-    let mut files = Checked::read(paths.map(Source::Path).collect()).map_err(Failure::Usage)?;
+    let sources = paths.map(Source::Path).chain(peer_secret(options)?);
+    let mut files = Checked::read(sources.collect()).map_err(Failure::Usage)?;
     protection::check(config, options, &mut files, false).map_err(Failure::Usage)?;
     for (option, names) in OF_THE_AGENT {
         for name in names.split(' ') {
@@ -54,6 +55,22 @@ pub(crate) fn read(config: &ServerConfig, options: &Settings) -> Result<Checked,
         files.warn("datacenter", &text);
     }
     Ok(files)
+}
+
+/// `--peer-secret-file`, as the setting `encrypt`.
+fn peer_secret(options: &Settings) -> Result<Option<Source>, Failure> {
+    let path = &options.get("peer-secret-file").value;
+    if path.is_empty() {
+        return Ok(None);
+    }
+    let name = format!("--peer-secret-file {path}");
+    let key = std::fs::read_to_string(path);
+    let key = key.map_err(|error| Failure::Usage(format!("{name}: {error}")))?;
+    if key.trim().is_empty() {
+        return Err(Failure::Usage(format!("{name}: the file is empty")));
+    }
+    let text = serde_json::json!({ "encrypt": key.trim() }).to_string();
+    Ok(Some(Source::Text { name, text }))
 }
 
 /// The datacenters to serve, and this member as a node of them; none without any. Binds the sockets of the DNS server.

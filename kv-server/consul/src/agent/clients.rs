@@ -153,6 +153,12 @@ fn holds(catalog: &Catalog, identity: &Identity) -> bool {
     claim_of(catalog, &identity.node).and_then(agent_id) == Some(&identity.id)
 }
 
+/// Whether an agent holds its node, and the node is alive.
+pub(crate) fn is_registered<K: ConsulKeyspace>(own: &Datacenter<K>, identity: &Identity) -> bool {
+    let catalog = own.keyspace.catalog();
+    holds(&catalog, identity) && is_alive(&catalog, &identity.node)
+}
+
 /// The authorised agent of a request to one of its own routes.
 async fn agent_of<K: ConsulKeyspace>(call: &Call<K>) -> Result<Identity, Failure> {
     let identity = Identity::of(&call.headers)?.ok_or_else(only_agents)?;
@@ -199,6 +205,9 @@ async fn renew<K: ConsulKeyspace>(call: &Call<K>, body: &[u8]) -> Result<Renewal
     let known = call.parameters.number("unchanged", "Invalid index")?;
     let register = || {
         let heartbeat: Heartbeat = json::read(body)?;
+        if let Some(access) = server.live.peer_access() {
+            crate::gossip_key::check_address(access, &heartbeat.address)?;
+        }
         let node = Node {
             name: identity.node.clone(),
             id: identity.id.clone(),

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use flotilla_http::Content;
 use http::uri::PathAndQuery;
 use http::{Method, StatusCode};
+use multiraft::transport::PeerAccess;
 use multiraft::urls::{host_of, is_loopback};
 use raft_log::sort::ColdSort;
 use serde::{Deserialize, Serialize};
@@ -80,6 +81,7 @@ pub(super) struct Beats {
 /// The servers, and the agent's contact with them.
 pub(super) struct Servers {
     tls: Option<Tls>,
+    access: PeerAccess,
     pub(super) learned: Mutex<Learned>,
     pub(super) route: watch::Sender<Route>,
     pub(super) beats: watch::Sender<Beats>,
@@ -95,11 +97,13 @@ impl Servers {
         mut configured: Vec<String>,
         stored: Option<Learned>,
         tls: Option<Tls>,
+        access: PeerAccess,
     ) -> Self {
         configured.cold_sort();
         let stored = stored.filter(|stored| stored.configured == configured);
         Self {
             tls,
+            access,
             learned: Mutex::new(stored.unwrap_or(Learned {
                 configured,
                 ..Learned::default()
@@ -136,7 +140,7 @@ impl Servers {
         let current = self.route.borrow().link.clone();
         match current.filter(|link| link.url == url && !link.is_closed()) {
             Some(link) => Ok(link),
-            None => Link::open(url, self.tls.as_ref(), Arc::clone(&self.wake))
+            None => Link::open(url, self.tls.as_ref(), &self.access, Arc::clone(&self.wake))
                 .await
                 .map(Arc::new),
         }

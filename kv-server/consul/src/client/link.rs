@@ -13,17 +13,20 @@ use std::time::Duration;
 use bytes::Bytes;
 use flotilla_http::Content;
 use http::uri::PathAndQuery;
-use http::{HeaderMap, Method, Request, Response, Uri};
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri};
+use http_body_util::{BodyExt, Limited};
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use multiraft::sockets::Resolver;
 use multiraft::tls::{ClientTls, Connection};
+use multiraft::transport::PeerAccess;
 use multiraft::urls::host_of;
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
 
 use crate::answer::Stream;
+use crate::gossip_key::{self, CHALLENGE, PROOF};
 
 /// Consul's ports for RPC and gossip, which its files often have in `retry_join`.
 const FOREIGN_PORTS: [u16; 2] = [8300, 8301];
@@ -33,6 +36,7 @@ const HTTPS_PORT: u16 = 8501;
 const STREAM_WINDOW: u32 = 1 << 20;
 /// So large that such clients never stall the others, or the heartbeat.
 const CONNECTION_WINDOW: u32 = (1 << 31) - 1;
+const CHALLENGE_BYTES_MAX: usize = 4 << 10;
 /// Pings end a connection that the heartbeat has left, but that still has a download.
 const PING_AFTER: Duration = Duration::from_secs(10);
 
@@ -87,6 +91,8 @@ pub(super) struct Link {
     pub(super) url: String,
     base: Uri,
     sender: SendRequest<Plain>,
+    /// The value of [`PROOF`].
+    proof: HeaderValue,
 }
 
 /// A body with a concrete error type. The compiler cannot prove that a future is `Send` if it has a body with a boxed error.
@@ -135,6 +141,7 @@ impl Link {
     pub(super) async fn open(
         url: &str,
         tls: Option<&Tls>,
+        access: &PeerAccess,
         closed: Arc<Notify>,
     ) -> Result<Self, String> {
         let base: Uri = url.parse().map_err(|error| explain(&error))?;
@@ -159,11 +166,38 @@ impl Link {
                 closed.notify_one();
             }
         });
-        Ok(Self {
+        let mut link = Self {
             url: url.to_owned(),
             base,
             sender,
-        })
+            proof: HeaderValue::from_static(""),
+        };
+        if access.secret.is_some() {
+            link.prove(access).await?;
+        }
+        Ok(link)
+    }
+
+    async fn prove(&mut self, access: &PeerAccess) -> Result<(), String> {
+        let nonce = gossip_key::nonce()?;
+        let target = PathAndQuery::try_from(format!("{CHALLENGE}?nonce={nonce}"));
+        let head = (
+            &Method::GET,
+            &target.expect("it is escaped"),
+            &HeaderMap::new(),
+        );
+        let sent = self.send(head, Content::Whole(Bytes::new(), None)).await;
+        let (parts, body) = sent.map_err(|broken| broken.text)?.into_parts();
+        let body = Limited::new(body, CHALLENGE_BYTES_MAX).collect().await;
+        let body = body.map_err(|error| error.to_string())?.to_bytes();
+        let text = String::from_utf8_lossy(&body);
+        match parts.status {
+            StatusCode::OK => self.proof = gossip_key::prove(access, &nonce, &text)?,
+            // An older server neither proves the key nor asks for it.
+            StatusCode::NOT_FOUND => {}
+            _ => return Err(text.into_owned()),
+        }
+        Ok(())
     }
 
     pub(super) fn is_closed(&self) -> bool {
@@ -183,6 +217,7 @@ impl Link {
             Uri::from_parts(uri).expect("it has a scheme, an authority and a path");
         *request.method_mut() = method.clone();
         *request.headers_mut() = headers.clone();
+        request.headers_mut().insert(PROOF, self.proof.clone());
         let sent = self.sender.clone().try_send_request(request).await;
         sent.map_err(|mut error| {
             let is_returned = error.take_message().is_some();

@@ -328,6 +328,7 @@ impl ClientAgent {
             options: crate::dns::Options::of(&files.configuration, &datacenter, &agent.node)?,
             recursors: recursors(&files)?,
         };
+        let peer_access = files.peer_access.clone();
         let networks = Ok(network::read(&agent.allow_write_http_from)?);
         let vfs: SharedVfs = Arc::new(RealFs::default());
         let (journal, found) = Journal::open(vfs, &setup.data_dir.join(DIRECTORY))?;
@@ -362,7 +363,7 @@ impl ClientAgent {
             dns,
             tokens,
             keeps_tokens,
-            servers: Servers::new(setup.servers, learned, setup.tls),
+            servers: Servers::new(setup.servers, learned, setup.tls, peer_access),
             registry: Registry::load(Arc::new(journal), &found, runner),
             changing: tokio::sync::Mutex::default(),
             reloading: tokio::sync::Mutex::default(),

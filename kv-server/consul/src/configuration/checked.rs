@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+use multiraft::transport::PeerAccess;
 use tracing::{info, warn};
 
 use super::definitions::{self, Registration};
@@ -102,6 +103,8 @@ fn printable(text: &str) -> String {
 pub struct Checked {
     /// The settings and definitions.
     pub configuration: Configuration,
+    /// `encrypt`, `encrypt_verify_incoming` and `serf_lan_allowed_cidrs`.
+    pub peer_access: PeerAccess,
     pub(crate) sources: Vec<Source>,
     /// `http_config.block_endpoints`.
     pub(crate) blocked_endpoints: Vec<String>,

@@ -2,6 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use multiraft::transport::Secret;
 use raft_log::sort::ColdSort;
 use serde_json::Value;
 
@@ -10,8 +12,7 @@ use super::table::{self, Key, Use};
 use super::values::{Named, blocks, text};
 use super::{Acl, Error, Source, definitions, files};
 use crate::hcl::{self, Lines};
-use crate::network::Network;
-use crate::spelling;
+use crate::{network, spelling};
 
 /// The keys that define services and checks.
 const DEFINITIONS: [&str; 4] = ["service", "services", "check", "checks"];
@@ -241,9 +242,7 @@ impl Reader {
             "acl_agent_token" => legacy.agent = given.text().ok(),
             "http_config.allow_write_http_from" => {
                 let networks = given.list()?;
-                for network in &networks {
-                    network.parse::<Network>()?;
-                }
+                network::read(&networks)?;
                 all.allow_write_http_from.extend(networks);
                 return Ok(Some(all.allow_write_http_from.join(" ")));
             }
@@ -273,6 +272,21 @@ impl Reader {
             _ if name == "http_config.block_endpoints" => {
                 self.checked.blocked_endpoints.extend(given.list()?);
                 return Ok(None);
+            }
+            _ if name == "encrypt" => {
+                self.checked.peer_access.secret = secret(given)?;
+                return Ok(None);
+            }
+            _ if name == "encrypt_verify_incoming" => {
+                self.checked.peer_access.is_secret_optional = !given.flag()?;
+                given.flag()?.to_string()
+            }
+            _ if name == "serf_lan_allowed_cidrs" => {
+                let networks = &mut self.checked.peer_access.networks;
+                for text in given.list()? {
+                    networks.push(text.parse().map_err(|why| format!("{name}: {why}"))?);
+                }
+                format!("{networks:?}")
             }
             _ if name.contains("verify_") || name == "audit.enabled" => given.flag()?.to_string(),
             _ if name.ends_with("tls_cipher_suites") => given.list()?.join(","),
@@ -357,6 +371,18 @@ impl Reader {
             true => Ok(checked),
             false => Err(mistakes),
         }
+    }
+}
+
+/// The key of `encrypt`; none if it is empty. An error does not quote it.
+fn secret(given: Named<'_>) -> Result<Option<Secret>, String> {
+    match text(given.value).and_then(|text| BASE64_STANDARD.decode(text).ok()) {
+        Some(key) if key.is_empty() => Ok(None),
+        Some(key) if [16, 24, 32].contains(&key.len()) => Ok(Some(Secret::new(&key))),
+        _ => Err(
+            "encrypt: expected 16, 24 or 32 bytes in base64, as `consul keygen` prints them"
+                .to_owned(),
+        ),
     }
 }
 

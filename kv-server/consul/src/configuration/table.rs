@@ -47,7 +47,7 @@ const TABLE: &[(Use, &str)] = &[
     (
         Use::Guard,
         "acl_datacenter acl_default_policy acl_enable_key_list_policy
-         acl.enabled acl.default_policy acl.enable_key_list_policy
+         acl.enabled acl.default_policy acl.enable_key_list_policy encrypt encrypt_verify_incoming serf_lan_allowed_cidrs
          enable_script_checks enable_local_script_checks http_config.allow_write_http_from
          unix_sockets.mode unix_sockets.user unix_sockets.group
          ca_file tls.defaults.ca_file tls.https.ca_file tls.internal_rpc.ca_file
@@ -58,12 +58,12 @@ const TABLE: &[(Use, &str)] = &[
          verify_outgoing tls.defaults.verify_outgoing tls.internal_rpc.verify_outgoing
          verify_server_hostname tls.defaults.verify_server_hostname tls.internal_rpc.verify_server_hostname",
     ),
-    (Use::Refused("true"), "audit.enabled"),
+    (Use::Refused("true"), "audit.enabled auto_config.enabled auto_encrypt.tls"),
     (Use::Refused("enforcing"), "limits.request_limits.mode"),
     (
         Use::Unneeded,
         "performance autopilot segments primary_datacenter disable_update_check disable_anonymous_signature
-         disable_remote_exec disable_host_node_id skip_leave_on_interrupt leave_on_terminate rejoin_after_leave
+         disable_remote_exec disable_host_node_id skip_leave_on_interrupt leave_on_terminate rejoin_after_leave encrypt_verify_outgoing
          acl_agent_token acl.tokens.agent acl.tokens.config_file_service_registration",
     ),
     (
@@ -85,8 +85,8 @@ const TABLE: &[(Use, &str)] = &[
     ),
     (
         Use::Ignored("there is no gossip protocol"),
-        "encrypt encrypt_verify_incoming encrypt_verify_outgoing disable_keyring_file gossip_lan gossip_wan protocol
-         serf_lan serf_wan serf_lan_allowed_cidrs serf_wan_allowed_cidrs ports.serf_lan ports.serf_wan disable_coordinates
+        "disable_keyring_file gossip_lan gossip_wan protocol
+         serf_lan serf_wan serf_wan_allowed_cidrs ports.serf_lan ports.serf_wan disable_coordinates
          retry_interval retry_max reconnect_timeout advertise_reconnect_timeout server_rejoin_age_max",
     ),
     (
@@ -102,7 +102,9 @@ const TABLE: &[(Use, &str)] = &[
     ),
     (
         Use::Ignored("client agents use the HTTP API without a cache, and there is no RPC protocol of Consul"),
-        "auto_config auto_encrypt cache rpc use_streaming_backend http_config.use_cache server_name check_update_interval
+        "auto_config.authorization auto_config.intro_token auto_config.intro_token_file auto_config.server_addresses
+         auto_config.dns_sans auto_config.ip_sans auto_encrypt.allow_tls auto_encrypt.dns_san auto_encrypt.ip_san
+         cache rpc use_streaming_backend http_config.use_cache server_name check_update_interval
          limits.rpc_handshake_timeout limits.rpc_client_timeout limits.rpc_max_conns_per_client limits.rpc_rate limits.rpc_max_burst",
     ),
     (
@@ -203,7 +205,9 @@ pub(super) fn meant(prefix: &str, key: &str) -> Option<String> {
 }
 
 /// Keys that are protective wherever they stand, for example outside their block.
-const PROTECTIVE_NAMES: [&str; 8] = [
+const PROTECTIVE_NAMES: [&str; 10] = [
+    "encrypt",
+    "serf_lan_allowed_cidrs",
     "default_policy",
     "enable_key_list_policy",
     "initial_management",

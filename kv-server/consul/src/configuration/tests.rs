@@ -272,7 +272,14 @@ fn with_key(name: &str, value: &Value) -> Result<Checked, String> {
 #[test]
 fn every_key_of_the_table_is_obeyed_or_named_or_refused() {
     let page = include_str!("../../../../docs/reference/consul.md");
-    let texts = ["deny", "1s", "10.0.0.0/8", "TLSv1_3"].map(Value::from);
+    let texts = [
+        "deny",
+        "1s",
+        "10.0.0.0/8",
+        "TLSv1_3",
+        "AAAAAAAAAAAAAAAAAAAAAA==",
+    ]
+    .map(Value::from);
     let others = [json!(true), json!(7), json!({"name": "1s"})];
     let mut seen = BTreeSet::new();
     for (name, usage) in table::keys() {
@@ -301,6 +308,8 @@ fn every_key_of_the_table_is_obeyed_or_named_or_refused() {
         read.configuration.unknown.clear();
         let has_effect = read.configuration != Configuration::default()
             || !read.blocked_endpoints.is_empty()
+            || read.peer_access.requires_secret()
+            || !read.peer_access.networks.is_empty()
             || (is_of_listeners && read.setting(name).is_some());
         assert!(has_effect || !is_obeyed, "{name}");
     }

@@ -13,16 +13,17 @@ use crate::membership::initial::{InitialMember, InitialState};
 use crate::membership::peers::PeerBook;
 use crate::net;
 use crate::startup::config::NodeConfig;
+use crate::startup::options::NodeOptions;
 use crate::support::random::random_u64;
 
 /// Reads the identity of a directory and the members that it knows, and writes them again; or draws them for a new directory, which is
-/// one until its identity is written. `joins` is a member whose cluster a new one joins.
+/// one until its identity is written.
 pub(crate) fn identify(
     vfs: &SharedVfs,
     config: &NodeConfig,
-    joins: Option<&str>,
+    options: &NodeOptions,
 ) -> Result<(Identity, PeerBook), NodeError> {
-    let dir = &config.data_dir;
+    let (dir, joins) = (&config.data_dir, &options.joins);
     let (identity, peers) = match Identity::read(vfs.as_ref(), dir)? {
         Some(identity) => {
             vacancy::finish_restore(vfs, dir)?;
@@ -53,7 +54,7 @@ pub(crate) fn identify(
         None => {
             vacancy::check_free(vfs, dir)?;
             if joins.is_some() || config.initial_state == InitialState::Existing {
-                return net::join(vfs, config, joins);
+                return net::join(vfs, config, options);
             }
             let first = config
                 .initial

@@ -78,7 +78,7 @@ impl Running {
         let config = config(0);
         vfs.create_dir_all(dir())
             .map_err(|error| NodeError::io("cannot create", dir(), error))?;
-        let (mut identity, peers) = identify(vfs, &config, None)?;
+        let (mut identity, peers) = identify(vfs, &config, &crate::NodeOptions::default())?;
         if identity.boot > 0 && !renewal::exists(vfs.as_ref(), &dir().join("log"))? {
             let dir = dir().to_owned();
             return Err(NodeError::LogLost { dir });

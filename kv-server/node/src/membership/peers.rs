@@ -69,6 +69,10 @@ pub(crate) struct Content {
     pub(crate) departing: Option<NodeId>,
     /// The groups of keyspaces beside the default one that were begun here.
     pub(crate) groups: BTreeMap<GroupId, GroupBootstrap>,
+    /// The seed of this member's Ed25519 key, from its first connection on.
+    pub(crate) private_key: Option<[u8; 32]>,
+    /// The public keys that the other members have proved.
+    pub(crate) keys: BTreeMap<NodeId, [u8; 32]>,
 }
 
 /// Is told why this process must end.
@@ -144,11 +148,11 @@ impl PeerBook {
         let content = Content {
             // Its log may have what the others understood too, so those that are added have to.
             level: known.level,
-            departing: None,
             groups: known.groups.into_iter().map(alone).collect(),
             joined: Some(Joined { creation, voters }),
             index,
             peers: Peers::from([(member.id, peer)]),
+            ..Content::default()
         };
         Self::begin(vfs, dir, content).map(drop)
     }
@@ -452,6 +456,14 @@ fn encode(content: &Content) -> String {
             .expect("writing to a string does not fail");
         }
     }
+    let digits = |key: &[u8; 32]| key.map(|byte| format!("{byte:02x}")).concat();
+    if let Some(key) = &content.private_key {
+        writeln!(lines, "private-key {}", digits(key)).expect("writing to a string does not fail");
+    }
+    for (id, key) in &content.keys {
+        writeln!(lines, "key {:016x} {}", id.0, digits(key))
+            .expect("writing to a string does not fail");
+    }
     for (group, beginning) in &content.groups {
         let GroupBootstrap {
             creation,
@@ -495,6 +507,12 @@ fn decode(content: &[u8], path: &Path) -> Result<Content, IdentityError> {
                 found.peers.insert(id, peer);
             }),
             Some("log") => decode_log(line, &mut found.peers),
+            Some("private-key") => decode_key(line).map(|key| found.private_key = Some(key)),
+            Some("key") => (line.split(' ').nth(1).and_then(hex))
+                .zip(decode_key(line))
+                .map(|(id, key)| {
+                    found.keys.insert(NodeId(id), key);
+                }),
             Some("group") => decode_group(line).map(|(group, beginning)| {
                 found.groups.insert(group, beginning);
             }),
@@ -508,6 +526,14 @@ fn decode(content: &[u8], path: &Path) -> Result<Content, IdentityError> {
 
 fn hex(text: &str) -> Option<u64> {
     u64::from_str_radix(text, 16).ok()
+}
+
+/// The key at the end of `private-key KEY` or `key ID KEY`.
+fn decode_key(line: &str) -> Option<[u8; 32]> {
+    let digits = line.rsplit(' ').next()?;
+    let byte = |at: usize| u8::from_str_radix(digits.get(at..at + 2)?, 16).ok();
+    let bytes: Option<Vec<u8>> = (0..digits.len()).step_by(2).map(byte).collect();
+    bytes?.try_into().ok()
 }
 
 /// `index INDEX`.

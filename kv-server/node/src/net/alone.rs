@@ -50,7 +50,7 @@ impl Outbox for Nowhere {
 pub(crate) fn join(
     _: &SharedVfs,
     _: &NodeConfig,
-    _: Option<&str>,
+    _: &NodeOptions,
 ) -> Result<(Identity, PeerBook), NodeError> {
     Err(NodeError::Initial(
         "this program cannot join a cluster: it was built without peer networking".to_owned(),

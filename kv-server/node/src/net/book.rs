@@ -87,11 +87,12 @@ impl PeerBook {
             }
         }
         if peers != content.peers {
-            let changed = Content {
+            let mut changed = Content {
                 index,
                 peers,
                 ..content.clone()
             };
+            changed.keys.retain(|id, _| changed.peers.contains_key(id));
             self.change(&mut content, changed)?;
         }
         Ok(())

@@ -100,7 +100,7 @@ impl Running {
                 let joining = join::judge(Some(&config.initial), &config.peer_urls, view);
                 join_as(vfs, &config, &joining.unwrap())?
             }
-            _ => identify(vfs, &config, None)?,
+            _ => identify(vfs, &config, &crate::NodeOptions::default())?,
         };
         if identity.boot > 0 && !renewal::exists(vfs.as_ref(), &dir().join("log"))? {
             let dir = dir().to_owned();
@@ -187,6 +187,9 @@ impl Running {
 
     fn admit(&self, other: &Identity) -> Result<(), String> {
         let gate = MemberGate {
+            access: multiraft::transport::PeerAccess::default(),
+            is_protected: Arc::new(|| false),
+            events: std::sync::mpsc::channel().0,
             store: Arc::clone(&self.store),
             peers: Arc::clone(&self.peers),
         };

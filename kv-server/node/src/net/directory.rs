@@ -1,11 +1,15 @@
 //! What the transport asks of a node: which members there are, and whether one comes with the disk that it always had.
 
 use std::sync::Arc;
+use std::sync::mpsc::Sender;
 
-use multiraft::transport::{ClusterView, Directory, ListedMember, StoreGate};
+use multiraft::transport::{
+    ClusterView, Denial, Directory, Evidence, Key, ListedMember, PeerAccess, StoreGate,
+};
 use raft_log::{NodeId, StoreId};
 
 use super::book::other_disk;
+use super::membership::{Event, IsProtected};
 use crate::membership::levels::Level;
 use crate::membership::peers::PeerBook;
 use crate::membership::roster::Roster;
@@ -47,6 +51,19 @@ impl Directory for MemberDirectory {
 pub(super) struct MemberGate {
     pub(super) store: Arc<Store>,
     pub(super) peers: Arc<PeerBook>,
+    pub(super) access: PeerAccess,
+    pub(super) is_protected: IsProtected,
+    pub(super) events: Sender<Event>,
+}
+
+impl MemberGate {
+    fn check_published(&self, member: NodeId, store: StoreId) -> Result<(), String> {
+        let published = self.store.member(member).map_or(0, |row| row.store);
+        match published != 0 && published != store.0 {
+            true => Err(other_disk(member, store, StoreId(published))),
+            false => Ok(()),
+        }
+    }
 }
 
 impl StoreGate for MemberGate {
@@ -56,11 +73,31 @@ impl StoreGate for MemberGate {
         store: StoreId,
         incarnation: Option<u64>,
     ) -> Result<(), String> {
-        let published = self.store.member(member).map_or(0, |row| row.store);
-        if published != 0 && published != store.0 {
-            return Err(other_disk(member, store, StoreId(published)));
-        }
+        self.check_published(member, store)?;
         self.peers.admit(member, store, incarnation)
+    }
+
+    fn access(&self) -> PeerAccess {
+        self.access.clone()
+    }
+
+    fn private_key(&self) -> Option<Key> {
+        self.peers.private_key()
+    }
+
+    fn authenticate(&self, member: NodeId, evidence: &Evidence) -> Result<(), Denial> {
+        if let Some(store) = evidence.store {
+            (self.check_published(member, store)).map_err(Denial::Refused)?;
+        }
+        (self.peers).authenticate(member, evidence, (self.is_protected)())
+    }
+
+    fn report_stranger(&self, member: NodeId, evidence: &Evidence) {
+        // Otherwise anybody could stop a protected server.
+        if !evidence.lacks_secret && (evidence.has_credential || !(self.is_protected)()) {
+            // A node that stops serves nobody.
+            let _ = self.events.send(Event::Stranger(member));
+        }
     }
 
     fn level(&self) -> u32 {

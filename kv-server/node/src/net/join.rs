@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use multiraft::tls::ClientTls;
-use multiraft::transport::{ClusterView, ListedMember, ask_members};
+use multiraft::transport::{ClusterView, ListedMember, PeerAccess, ask_members};
 use raft_log::sort::ColdSort;
 use raft_log::vfs::SharedVfs;
 use raft_log::{NodeId, StoreId};
@@ -19,6 +19,7 @@ use crate::files::identity::Identity;
 use crate::membership::initial::InitialCluster;
 use crate::membership::peers::PeerBook;
 use crate::startup::config::NodeConfig;
+use crate::startup::options::NodeOptions;
 use crate::support::random::random_u64;
 
 /// How long the others are asked, again and again: they may be about to start, and whoever answers may not have heard of
@@ -44,16 +45,16 @@ pub(super) enum Why {
     Refused(String),
 }
 
-/// A new data directory for a member that was added to a cluster. `member` is the URL of one that is there; without it, the first
+/// A new data directory for a member that was added to a cluster. `options` may have the URL of one that is there; without it, the first
 /// configuration names all of them. The directory is the new member's once its identity is written; until then a start asks anew.
 pub(crate) fn join(
     vfs: &SharedVfs,
     config: &NodeConfig,
-    member: Option<&str>,
+    options: &NodeOptions,
 ) -> Result<(Identity, PeerBook), NodeError> {
     let mine = config.initial.check_mine(&config.name, &config.peer_urls);
     let mine = mine.map_err(NodeError::Initial)?;
-    let asked = match member {
+    let asked = match options.joins.as_deref() {
         Some(member) => Asked {
             initial: None,
             others: vec![member],
@@ -66,7 +67,7 @@ pub(crate) fn join(
                 .collect(),
         },
     };
-    let joining = asked.ask(mine, config.peer_tls.as_ref())?;
+    let joining = asked.ask(mine, config.peer_tls.as_ref(), &options.peer_access)?;
     join_as(vfs, config, &joining)
 }
 
@@ -113,7 +114,12 @@ impl Asked<'_> {
         clippy::disallowed_methods,
         reason = "a start that waits for others has to end some time"
     )]
-    fn ask(&self, mine: &[String], tls: Option<&ClientTls>) -> Result<Joining, NodeError> {
+    fn ask(
+        &self,
+        mine: &[String],
+        tls: Option<&ClientTls>,
+        access: &PeerAccess,
+    ) -> Result<Joining, NodeError> {
         if self.others.is_empty() {
             let named = self.initial.map(ToString::to_string).unwrap_or_default();
             return Err(NodeError::Initial(self.say(format!(
@@ -132,7 +138,7 @@ impl Asked<'_> {
         let mut refusals = BTreeMap::new();
         loop {
             for url in &self.others {
-                let asked = ask_members(url, tls, ONE_ANSWER).map_err(Why::Silent);
+                let asked = ask_members(url, tls, access, ONE_ANSWER).map_err(Why::Silent);
                 let reason = match asked.and_then(|view| judge(self.initial, mine, view)) {
                     Ok(joining) => {
                         info!(url, member = %joining.me, "the cluster recognizes this member");

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use flotilla_keyspace::auth::protection::{Configured, Protections};
 use multiraft::forward::ForwardLimits;
+use multiraft::store_members::is_store;
 use multiraft::tls::Listener;
 use multiraft::transport::{
     Inbound, Me, SNAPSHOT_BYTES_PER_SECOND, SnapshotInbound, SnapshotInbox, Transport,
@@ -12,9 +14,9 @@ use multiraft::transport::{
 use tracing::warn;
 
 use super::directory::{MemberDirectory, MemberGate};
-use super::membership::{self, Event, MembershipReconciler};
-use super::moved;
+use super::membership::{self, Event, IsProtected, MembershipReconciler};
 use super::reports::{Reached, Receiver};
+use super::{moved, superseded};
 use crate::Node;
 use crate::error::NodeError;
 use crate::health::Keeper;
@@ -30,6 +32,18 @@ impl Node {
         listeners: Vec<Listener>,
         on_failure: impl Fn(&str) + Clone + Send + 'static,
     ) -> Result<(), NodeError> {
+        self.connect_protected(listeners, Configured::default(), on_failure)
+    }
+
+    /// As [`Self::connect`], for a server whose settings may turn access control on.
+    pub fn connect_protected(
+        &mut self,
+        listeners: Vec<Listener>,
+        configured: Configured,
+        on_failure: impl Fn(&str) + Clone + Send + 'static,
+    ) -> Result<(), NodeError> {
+        superseded::check(&self.peers)?;
+        let is_protected = self.is_protected(configured);
         let mut inbound: Arc<dyn Inbound> = Arc::new(Receiver {
             handle: self.handle.clone(),
             heard: self.monitor.heard(),
@@ -72,6 +86,9 @@ impl Node {
         let gate = MemberGate {
             store: Arc::clone(&self.keyspace.store),
             peers: Arc::clone(&self.peers),
+            access: self.running.network.access.clone(),
+            is_protected: Arc::clone(&is_protected),
+            events: self.running.network.events.clone(),
         };
         let setup = TransportSetup {
             me: Me {
@@ -114,6 +131,7 @@ impl Node {
             sharding: self.running.sharding.clone(),
             moved,
             is_first_run: self.identity.boot == 1,
+            is_protected,
             rules: self.config.change_rules,
             patience: Duration::from_millis(forward.timeout_ticks * multiraft::TICK_MS),
         };
@@ -130,6 +148,22 @@ impl Node {
             NodeError::io("cannot start the health monitor thread for", dir, error)
         })?);
         Ok(())
+    }
+
+    fn is_protected(&self, configured: Configured) -> IsProtected {
+        let (store, hosted) = (
+            Arc::clone(&self.keyspace.store),
+            self.running.hosted.clone(),
+        );
+        // A store cannot see the users of other keyspaces, or Consul's ACLs.
+        let always =
+            self.running.network.access.requires_secret() || is_store(self.identity.member);
+        let peers = Arc::clone(&self.peers);
+        Arc::new(move || {
+            // Nor can a member that has not caught up with its own addition.
+            let is_behind = peers.is_ahead_of(store.members().index);
+            always || is_behind || Protections::of(&store, &hosted.stores(), configured).any()
+        })
     }
 
     /// How the links to the others are doing, once there are some.

@@ -28,6 +28,7 @@ use tracing::{info, warn};
 use super::moved::Addresses;
 use super::news::{LOOK_EVERY, Look, News, changes};
 use super::rules::Picture;
+use super::{refused, superseded};
 use crate::health::Events;
 use crate::membership::levels::Level;
 use crate::membership::peers::PeerBook;
@@ -63,6 +64,9 @@ const LAST_MOMENTS_MAX: Duration = Duration::from_secs(60);
 /// A wait without an end, nearly.
 const LONG: Duration = Duration::from_secs(3600);
 
+/// Says whether any access control is on.
+pub(super) type IsProtected = Arc<dyn Fn() -> bool + Send + Sync>;
+
 /// News for the thread.
 pub(super) enum Event {
     /// The members may have changed.
@@ -73,6 +77,8 @@ pub(super) enum Event {
     Settle(Level, CallReply),
     /// The outcome of the change that was proposed.
     Done(Result<(), HostError>),
+    /// A caller has this cluster's id, but this member has no link to it.
+    Stranger(NodeId),
     /// This member must not go on.
     Failed(String),
     Stop,
@@ -91,6 +97,7 @@ pub(super) struct Parts {
     pub(super) moved: Addresses,
     /// This run has created the data directory.
     pub(super) is_first_run: bool,
+    pub(super) is_protected: IsProtected,
     pub(super) rules: ChangeRules,
     /// How long a request is tried.
     pub(super) patience: Duration,
@@ -172,6 +179,8 @@ struct Work {
     stop_last: Option<Instant>,
     begun: Instant,
     news: News,
+    /// This run need not record the newest level any more.
+    has_settled: bool,
 }
 
 impl Work {
@@ -194,6 +203,7 @@ impl Work {
             stop_last: None,
             begun: now(),
             news: News::default(),
+            has_settled: false,
         }
     }
 
@@ -212,6 +222,7 @@ impl Work {
                 Ok(Event::Call(call, reply)) => self.take(call, reply),
                 Ok(Event::Settle(level, reply)) => self.settle(level, reply),
                 Ok(Event::Done(outcome)) => self.done(outcome)?,
+                Ok(Event::Stranger(id)) => self.check_stranger(id)?,
                 Ok(Event::Failed(reason)) => return Err(reason),
                 Ok(Event::Stop) | Err(RecvTimeoutError::Disconnected) => return Ok(()),
             }
@@ -265,7 +276,37 @@ impl Work {
     /// Fails once the other members refuse this one permanently.
     fn check_refused(&self) -> Result<(), String> {
         let status = self.parts.handle.status(DATA_GROUP).unwrap_or_default();
-        super::refused::check(self.parts.me, &status.voters, &self.parts.watcher.status())
+        let Parts { me, peers, .. } = &self.parts;
+        let mut links = self.parts.watcher.status();
+        // New directories can be a majority of the founders, so for them one founder that knows better is enough.
+        let outcome = refused::check(*me, &status.voters, &links);
+        if self.parts.is_first_run && peers.creation().is_none() {
+            let rows = &self.roster.table.rows;
+            links.retain(|link| rows.get(&link.id).is_none_or(|row| row.store == 0));
+            refused::check_disk(*me, &links)
+                .map_err(|reason| superseded::record(peers, &reason))?;
+        }
+        outcome
+    }
+
+    /// Fails if the caller proves that this cluster id has another history. A sole voter has decided every addition, so it cannot lag.
+    fn check_stranger(&self, id: NodeId) -> Result<(), String> {
+        let Parts { me, peers, .. } = &self.parts;
+        let status = self.parts.handle.status(DATA_GROUP).unwrap_or_default();
+        let roster = Roster::of(&self.parts.store, peers);
+        let is_known = status.learners.contains(&id)
+            || roster.get(id).is_some()
+            || roster.leaving.contains(&id)
+            || roster.table.removed.contains_key(&id)
+            || peers.get(id).is_some();
+        if is_known || status.voters != [*me] || peers.is_ahead_of(roster.table.index) {
+            return Ok(());
+        }
+        let reason = format!(
+            "member {:x} has this cluster's id and expects this member, which has never added it",
+            id.0
+        );
+        Err(superseded::record(peers, &reason))
     }
 
     fn leads(&self) -> bool {
@@ -390,14 +431,17 @@ impl Work {
     }
 
     /// A new member records the newest level as soon as all others have announced it, and asks them to do the same. A majority can then use
-    /// every feature, even if the others have been unreachable since its last restart.
+    /// every feature, even if the others have been unreachable since its last restart. So does every member of a protected cluster, because
+    /// the level makes its peers prove their keys.
     fn settle_new_cluster(&mut self) {
         let Parts {
             handle, peers, me, ..
         } = &self.parts;
         let others = || self.told.urls.keys();
         let has_it = |id: &NodeId| peers.has_told(*id, Level::NEWEST);
-        let is_due = self.parts.is_first_run && self.roster.has_others() && others().all(has_it);
+        let is_urgent = || peers.level() < Level::SAFE_DEFAULTS && (self.parts.is_protected)();
+        let is_wanted = (self.parts.is_first_run && !self.has_settled) || is_urgent();
+        let is_due = is_wanted && self.roster.has_others() && others().all(has_it);
         if !is_due
             || handle.leader(DATA_GROUP).is_none()
             || peers.is_ahead_of(self.roster.table.index)
@@ -413,7 +457,7 @@ impl Work {
                 handle.call_member(DATA_GROUP, *id, call.encode_to_vec().into(), Box::new(drop));
             }
         }
-        self.parts.is_first_run = false;
+        self.has_settled = true;
     }
 
     /// Proposes what was asked for, when nothing else is proposed.

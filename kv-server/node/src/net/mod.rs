@@ -9,6 +9,7 @@ pub(crate) mod change_crashes;
 mod deprecated;
 mod directory;
 pub(crate) mod join;
+mod keys;
 mod links;
 mod membership;
 mod moved;
@@ -16,12 +17,13 @@ mod news;
 mod refused;
 mod reports;
 mod rules;
+mod superseded;
 
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, Sender};
 
 use multiraft::Outbox;
-use multiraft::transport::{Between, Links, Members, QueueLimits, Transport};
+use multiraft::transport::{Between, Links, Members, PeerAccess, QueueLimits, Transport};
 use raft_log::NodeId;
 
 use crate::NodeOptions;
@@ -34,6 +36,7 @@ pub(crate) use join::join;
 pub(crate) struct Network {
     links: Links,
     between: Option<Arc<dyn Between>>,
+    access: PeerAccess,
     events: Sender<Event>,
     /// Until the thread runs that follows the members.
     received: Option<Receiver<Event>>,
@@ -48,6 +51,7 @@ impl Network {
         Self {
             links: Links::new(&Members::default(), QueueLimits::default()),
             between: (options.network.as_ref()).map(|network| Arc::clone(&network.0)),
+            access: options.peer_access.clone(),
             events,
             received: Some(received),
             transport: None,

@@ -7,24 +7,38 @@ use raft_log::NodeId;
 /// released versions use these words too.
 const PERMANENT: [&str; 2] = ["remove the member and add it again", "is too old"];
 
+/// The reason, if a peer refuses this member permanently.
+fn permanent(me: NodeId, link: &PeerStatus) -> Option<&str> {
+    let about_me = format!("it refused this member: member {:x} ", me.0);
+    let reason = link.refusal.as_deref()?.strip_prefix(about_me.as_str())?;
+    (!link.linked && PERMANENT.iter().any(|part| reason.contains(part))).then_some(reason)
+}
+
+fn failure(me: NodeId, reason: &str) -> String {
+    format!(
+        "the other members permanently refuse this member: member {:x} {reason}",
+        me.0
+    )
+}
+
 /// Fails if so many voters refuse this member permanently that the rest are no majority. A single peer is not enough, because its own data
 /// directory may be the wrong one.
 pub(super) fn check(me: NodeId, voters: &[NodeId], links: &[PeerStatus]) -> Result<(), String> {
-    let about_me = format!("it refused this member: member {:x} ", me.0);
-    let down = links
-        .iter()
-        .filter(|link| !link.linked && voters.contains(&link.id));
-    let reasons: Vec<&str> = down
-        .filter_map(|link| link.refusal.as_deref()?.strip_prefix(about_me.as_str()))
-        .filter(|reason| PERMANENT.iter().any(|part| reason.contains(part)))
-        .collect();
+    let of_voters = links.iter().filter(|link| voters.contains(&link.id));
+    let reasons: Vec<&str> = of_voters.filter_map(|link| permanent(me, link)).collect();
     match reasons.first() {
-        Some(reason) if voters.len() - reasons.len() <= voters.len() / 2 => Err(format!(
-            "the other members permanently refuse this member: member {:x} {reason}",
-            me.0
-        )),
+        Some(reason) if voters.len() - reasons.len() <= voters.len() / 2 => {
+            Err(failure(me, reason))
+        }
         _ => Ok(()),
     }
+}
+
+/// Fails if any of these peers has known this member with another data directory.
+pub(super) fn check_disk(me: NodeId, links: &[PeerStatus]) -> Result<(), String> {
+    let mut reasons = links.iter().filter_map(|link| permanent(me, link));
+    let reason = reasons.find(|reason| reason.contains(PERMANENT[0]));
+    reason.map_or(Ok(()), |reason| Err(failure(me, reason)))
 }
 
 #[cfg(test)]
@@ -63,6 +77,7 @@ mod tests {
         assert!(exits(&[refused, refused, refused, down]));
         assert!(!exits(&[]) && !exits(&[refused, down]));
         assert!(!exits(&[refused, refused, down, down]));
+        assert!(!exits(&[&format!("unauthenticated: {refused}")]));
         // This member is the one that refuses.
         assert!(!exits(&[&disk(2), &disk(3)]));
     }

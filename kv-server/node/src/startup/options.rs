@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 #[cfg(feature = "net")]
-use multiraft::transport::Between;
+use multiraft::transport::{Between, PeerAccess};
 use raft_log::vfs::SharedVfs;
 use raft_log::vfs::real::SyncObserver;
 
@@ -50,6 +50,8 @@ pub struct NodeOptions {
     pub(crate) disk: Option<Disk>,
     #[cfg(feature = "net")]
     pub(crate) network: Option<Network>,
+    #[cfg(feature = "net")]
+    pub(crate) peer_access: PeerAccess,
 }
 
 /// Makes the file system of a node.
@@ -128,6 +130,14 @@ impl NodeOptions {
     pub fn in_memory(mut self) -> Self {
         self.in_memory = true;
         self.alone()
+    }
+
+    /// The secret that peers must prove, and their networks. Default none.
+    #[cfg(feature = "net")]
+    #[must_use]
+    pub fn peer_access(mut self, access: PeerAccess) -> Self {
+        self.peer_access = access;
+        self
     }
 
     /// Join the cluster that a member belongs to, by the URL where others reach it, if the directory is new. The new member was added

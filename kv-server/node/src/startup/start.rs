@@ -182,7 +182,7 @@ impl<'a> Start<'a> {
             .map_or(Ok(Retention::All), |wish| wish.settle(&vfs, dir))?;
         let write_ahead = WriteAhead::new(options.sync_interval().is_some());
         let (log_vfs, vfs) = (Arc::clone(&vfs), write_ahead.wrap(vfs));
-        let (identity, peers) = identify(&vfs, &config, options.joins.as_deref())?;
+        let (identity, peers) = identify(&vfs, &config, options)?;
         vacancy::finish_forming(&vfs, dir)?;
         let peers = Arc::new(peers);
         if peers.ids().len() > 1 {

@@ -118,7 +118,7 @@ fn obstacles(me: &Candidate, probes: &[Probe]) -> Vec<String> {
             true => {
                 "it has known a cluster before; to start a new one instead, stop it and delete the file FORMING in its data directory"
             }
-            false => "bootstrap_expect is not set",
+            false => "bootstrap_expect is not set; add -bootstrap to start a single-node server",
         };
         reasons.push(format!(
             "no server has a cluster, and this one only joins, because {why}"

@@ -6,6 +6,7 @@
 
 mod decision;
 mod discovery;
+pub mod former;
 mod record;
 mod rejoin;
 #[cfg(test)]
@@ -16,6 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use multiraft::tls::{ClientTls, Listener};
+use multiraft::transport::PeerAccess;
 use multiraft::transport::joining::{
     Candidate, Founder, JoinError, JoinRequest, Report, Responder, addresses_of, probe_as,
     request_join,
@@ -52,6 +54,10 @@ pub struct Plan {
     pub datacenter: String,
     /// The secrets of Consul tokens with which this server asks to join, in the order in which it tries them.
     pub tokens: Vec<String>,
+    /// The secret that the servers prove to each other, and their networks.
+    pub access: PeerAccess,
+    /// A new directory waits even without `peer_urls`, instead of starting a cluster.
+    pub never_founds: bool,
 }
 
 /// How the node gets its identity.
@@ -95,6 +101,7 @@ impl Directory {
     /// The directory is in use, belongs to another program, or cannot be read or written.
     pub fn open(
         config: &NodeConfig,
+        access: &PeerAccess,
         should_stop: &mut dyn FnMut() -> bool,
     ) -> Result<Self, NodeError> {
         let (vfs, dir): (SharedVfs, _) = (Arc::new(RealFs::default()), &config.data_dir);
@@ -103,7 +110,7 @@ impl Directory {
             vacancy::refuse_other_programs(&vfs, dir)?;
         }
         let lock = lock(&vfs, dir)?;
-        let leave = rejoin::settle(&vfs, dir, config.peer_tls.as_ref(), should_stop)?;
+        let leave = rejoin::settle(&vfs, dir, config.peer_tls.as_ref(), access, should_stop)?;
         Ok(Self {
             is_new: Identity::read(vfs.as_ref(), dir)?.is_none(),
             record: Record::read(&vfs, dir)?,
@@ -153,6 +160,7 @@ impl Directory {
             "",
             &others(config, &plan.peer_urls),
             config.peer_tls.as_ref(),
+            &plan.access,
         ) {
             if matches!(report, Ok(Report::Member(view)) if view.cluster != identity.cluster) {
                 return Err(NodeError::Initial(format!(
@@ -182,7 +190,7 @@ impl Directory {
         let mut record = self.record.clone().map_or_else(Record::new, Ok)?;
         record.write(vfs, dir)?;
         let mut me = candidate(config, plan, &record);
-        let responder = Responder::start(listeners, me.clone());
+        let responder = Responder::start(listeners, &plan.access, me.clone());
         let responder = responder
             .map_err(|error| NodeError::io("cannot serve the peer port for", dir, error))?;
         let mut urls = [&plan.peer_urls[..], &record.former_peers].concat();
@@ -194,7 +202,8 @@ impl Directory {
         while !should_stop() {
             let own = config.peer_urls.first().filter(|_| plan.expect > 0);
             let own = own.map_or("", String::as_str);
-            let probe = |urls: &[String]| probe_all(own, urls, config.peer_tls.as_ref());
+            let probe =
+                |urls: &[String]| probe_all(own, urls, config.peer_tls.as_ref(), &plan.access);
             let probes = discovery::round(&me, &urls, responder.callers(), &addresses_of, &probe);
             me.seen = decision::seen(&me, &probes);
             responder.set(me.clone());
@@ -265,13 +274,18 @@ fn others(config: &NodeConfig, urls: &[String]) -> Vec<String> {
 }
 
 /// Probes all URLs concurrently, so that a round takes no longer than one time-out.
-fn probe_all(founder_url: &str, urls: &[String], tls: Option<&ClientTls>) -> Vec<Probe> {
+fn probe_all(
+    founder_url: &str,
+    urls: &[String],
+    tls: Option<&ClientTls>,
+    access: &PeerAccess,
+) -> Vec<Probe> {
     std::thread::scope(|scope| {
         let threads: Vec<_> = urls
             .iter()
             .map(|url| {
                 let thread = std::thread::Builder::new().name("flotilla-probe".to_owned());
-                thread.spawn_scoped(scope, move || probe_as(founder_url, url, tls))
+                thread.spawn_scoped(scope, move || probe_as(founder_url, url, tls, access))
             })
             .collect();
         let reports = threads.into_iter().map(|thread| {
@@ -312,7 +326,7 @@ fn join(
             datacenter: plan.datacenter.clone(),
             token: token.clone(),
         };
-        request_join(url, config.peer_tls.as_ref(), request)
+        request_join(url, config.peer_tls.as_ref(), &plan.access, request)
     };
     let mut reasons: Vec<(&String, String)> = Vec::new();
     for url in members.iter().take_while(|_| !should_stop()) {

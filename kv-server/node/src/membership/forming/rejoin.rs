@@ -7,6 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use multiraft::tls::ClientTls;
+use multiraft::transport::PeerAccess;
 use multiraft::transport::joining::confirms_removal;
 use raft_log::vfs::SharedVfs;
 use tracing::{info, warn};
@@ -29,6 +30,7 @@ pub(super) fn settle(
     vfs: &SharedVfs,
     dir: &Path,
     tls: Option<&ClientTls>,
+    access: &PeerAccess,
     should_stop: &mut dyn FnMut() -> bool,
 ) -> Result<Option<u64>, NodeError> {
     let Some(mut leaving) = Leaving::read(vfs, dir)? else {
@@ -49,7 +51,7 @@ pub(super) fn settle(
     others.remove(&leaving.member);
     let others: Vec<String> = others.into_values().flatten().collect();
     if let Some(identity) = identity.filter(|_| !leaving.is_removed) {
-        if !is_confirmed(&identity, &others, tls, should_stop) {
+        if !is_confirmed(&identity, &others, tls, access, should_stop) {
             warn!(
                 "this member was leaving its cluster when it stopped, but no other member confirms its removal; starting as a member"
             );
@@ -76,6 +78,7 @@ fn is_confirmed(
     me: &Identity,
     others: &[String],
     tls: Option<&ClientTls>,
+    access: &PeerAccess,
     should_stop: &mut dyn FnMut() -> bool,
 ) -> bool {
     info!("asking the other members whether this one has left the cluster");
@@ -87,7 +90,7 @@ fn is_confirmed(
             if should_stop() {
                 return false;
             }
-            if confirms_removal(url, tls, me.cluster, me.member) {
+            if confirms_removal(url, tls, access, me.cluster, me.member) {
                 return true;
             }
         }

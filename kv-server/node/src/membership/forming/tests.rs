@@ -360,7 +360,7 @@ fn interrupted_move_of_a_former_members_files_is_finished_at_the_next_start() {
         Leaving::begin(&vfs, dir, NodeId(1)).unwrap();
         assert_eq!(conclude(dir, None, true).unwrap(), Some(Departure::Left));
         let leaving = Leaving::read(&vfs, dir).unwrap().unwrap();
-        rejoin::settle(&vfs, dir, None, &mut || false).unwrap();
+        rejoin::settle(&vfs, dir, None, &PeerAccess::default(), &mut || false).unwrap();
 
         let aside = dir.join("left-0000000000000001");
         leaving.write(&vfs, dir).unwrap();
@@ -372,7 +372,7 @@ fn interrupted_move_of_a_former_members_files_is_finished_at_the_next_start() {
             vfs.rename(&aside.join(name), &dir.join(name)).unwrap();
         }
         assert_eq!(
-            rejoin::settle(&vfs, dir, None, &mut || false).unwrap(),
+            rejoin::settle(&vfs, dir, None, &PeerAccess::default(), &mut || false).unwrap(),
             None
         );
         let sorted = |dir: &Path| {

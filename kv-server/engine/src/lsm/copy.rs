@@ -60,6 +60,10 @@ pub(super) struct Copier {
     passed_floors: usize,
     /// The rows that it has read, including hidden ones.
     input_bytes: u64,
+    /// The limit of the input counts only the rows after this key. A merge step may first copy old rows, which can compress so well that
+    /// the next step would take its output for a small neighbour, and stop at the same key.
+    pub(super) limited_after: Bytes,
+    unlimited_bytes: u64,
     pub(super) step_bytes: u64,
     output_bytes_max: u64,
 }
@@ -81,6 +85,8 @@ impl Copier {
             passed_floors: 0,
             floors: files.floors.load_full(),
             input_bytes: 0,
+            limited_after: Bytes::new(),
+            unlimited_bytes: 0,
             step_bytes: STEP_BYTES_MAX.min(files.options.table_bytes / 2),
             output_bytes_max,
         }
@@ -97,8 +103,15 @@ impl Copier {
             let Some((key, value)) = self.cursor.next_row()? else {
                 return Ok(Progress::Done);
             };
+            if !self.limited_after.is_empty() {
+                self.unlimited_bytes = self.input_bytes;
+                if *key > self.limited_after {
+                    self.limited_after.clear();
+                }
+            }
             // Even if it writes nothing, a merge step must commit at some point in order to free its inputs.
-            if self.input_bytes / INPUT_PER_OUTPUT_MAX >= self.output_bytes_max {
+            let limited_bytes = self.input_bytes - self.unlimited_bytes;
+            if limited_bytes / INPUT_PER_OUTPUT_MAX >= self.output_bytes_max {
                 return Ok(Progress::StoppedAt(Bytes::copy_from_slice(key)));
             }
             self.input_bytes += ROW_BYTES + (key.len() + value.map_or(0, <[u8]>::len)) as u64;

@@ -63,7 +63,8 @@ pub(super) struct Step {
 }
 
 pub(super) enum Action {
-    Rewrite,
+    /// With the first key that needs it. The step must pass that key, or the merge would not advance.
+    Rewrite(Bytes),
     /// The extent overlaps nothing, and goes into the target as it is.
     Move(Arc<Extent>),
     /// The other runs have extents without rows left, and the target does not change.
@@ -143,7 +144,7 @@ impl Merge {
                         .min()
                         .unwrap_or(&to)
                         .clone();
-                    (from, to, Action::Rewrite)
+                    (from, to, Action::Rewrite(start.clone()))
                 }
             },
         };

@@ -488,6 +488,35 @@ fn compression_shrinks_text_and_leaves_random_values_and_both_read_without_the_o
 }
 
 #[test]
+fn merges_end_however_well_their_rows_compress() {
+    for seed in 0..12 {
+        let (_fs, engine) = fresh(LsmOptions {
+            table_bytes: 64 << 10,
+            ..LsmOptions::default()
+        });
+        engine.compress_tables();
+        let (mut rng, mut model) = (Rng::new(seed), BTreeMap::new());
+        for round in 0..12 {
+            let value = Bytes::from(vec![round as u8; 64 << 10]);
+            let keys = (0..8).map(|n| match seed % 3 {
+                0 => round * 8 + n,
+                1 => n * 12 + round,
+                _ => rng.below(96),
+            });
+            let rows: Vec<_> = keys.map(|n| (key(n), value.clone())).collect();
+            model.extend(rows.clone());
+            write(&engine, rows.into_iter().map(|(k, v)| (k, Change::Put(v))));
+            engine.persist().unwrap();
+            if round % (1 + seed / 3 * 3) == 0 || round == 11 {
+                let ends = (0..2_000).any(|_| !engine.step(START).unwrap());
+                assert!(ends, "seed {seed}: the merge of round {round} does not end");
+            }
+        }
+        assert!(all(&engine) == model, "seed {seed}");
+    }
+}
+
+#[test]
 fn cached_long_value_is_shared_until_a_newer_row_hides_it() {
     let (_fs, engine) = fresh(LsmOptions::default());
     flush(&engine, [put("a", &"v".repeat(5_000))].into_iter());

@@ -91,7 +91,7 @@ impl Worker {
         let runs = match &step.action {
             Action::Trim => merged(&self.runs, &step, &[])?,
             Action::Move(extent) => merged(&self.runs, &step, std::slice::from_ref(extent))?,
-            Action::Rewrite => {
+            Action::Rewrite(start) => {
                 let target = step.runs.last().expect("a step has a target");
                 let older = self.runs.rsplit(|run| run.id == target.id).next();
                 let older = older
@@ -107,7 +107,8 @@ impl Worker {
                     true => self.files.options.table_bytes / 2,
                     false => self.files.options.table_bytes.saturating_mul(2),
                 };
-                let copier = Copier::new(&self.files, cursor, purpose, older, limit);
+                let mut copier = Copier::new(&self.files, cursor, purpose, older, limit);
+                copier.limited_after = start.clone();
                 let lacks_room = self
                     .files
                     .lacks(room_needed(&step, turn, &self.files.options));

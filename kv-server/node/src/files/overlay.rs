@@ -33,8 +33,8 @@ pub(crate) struct Overlay {
 
 #[derive(Debug)]
 struct Budget {
-    /// The bytes of the pages in memory.
-    used: AtomicU64,
+    /// The bytes of the pages in memory. All file systems without a disk share this number.
+    used: Arc<AtomicU64>,
     limit: u64,
     /// At its limit the file system is full, and has not failed.
     can_fill: bool,
@@ -88,7 +88,7 @@ impl Overlay {
     /// from taking the space that a recovery needs.
     pub(crate) fn sharing((limit, share): (u64, u64), available_max: u64) -> Self {
         let budget = Budget {
-            used: AtomicU64::new(0),
+            used: Arc::default(),
             limit,
             can_fill: false,
             share,
@@ -114,15 +114,15 @@ impl Overlay {
         Self { disk, ..self }
     }
 
-    /// An empty file system, which may take half of the memory that the process may use.
+    /// An empty file system, which is full once all such file systems together take half of the memory that the process may use.
     pub(crate) fn without_disk() -> Self {
+        static USED: OnceLock<Arc<AtomicU64>> = OnceLock::new();
         let mut overlay = Self::new(
             crate::memory_limit().unwrap_or(u64::MAX >> 16) / 2,
             u64::MAX,
         );
-        Arc::get_mut(&mut overlay.budget)
-            .expect("it is new")
-            .can_fill = true;
+        let budget = Arc::get_mut(&mut overlay.budget).expect("it is new");
+        (budget.used, budget.can_fill) = (Arc::clone(USED.get_or_init(Arc::default)), true);
         overlay.disk = None;
         overlay
             .names()

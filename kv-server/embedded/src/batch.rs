@@ -1,10 +1,12 @@
 //! Changes that happen together.
 
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use std::time::SystemTime;
 
 use flotilla_keyspace::txn::{Life, Put, Span, Spans};
 
+use crate::gate::Touched;
 use crate::handle::{Handle, commit};
 use crate::keys::{KeyRange, Keys};
 use crate::lease::{Lease, until};
@@ -148,6 +150,12 @@ impl Batch {
         self.changes.is_empty() && self.ranges.is_empty() && self.reserved_deletions.is_empty()
     }
 
+    pub(crate) fn touched(&self) -> Touched {
+        let hasher = BuildHasherDefault::<DefaultHasher>::new();
+        let hash = |change: &Change| hasher.hash_one(&self.bytes[change.key..change.value]);
+        (self.ranges.is_empty()).then(|| self.changes.iter().map(hash).collect())
+    }
+
     /// Makes the batch fail if this map is dropped first.
     pub(crate) fn depend_on(&mut self, map: &Arc<Handle>) {
         if !self
@@ -284,6 +292,12 @@ impl Batch {
             operand,
             lease: None,
         }));
+        db.check_size(
+            writes
+                .iter()
+                .map(|one| one.key.len() + one.operand.len())
+                .sum(),
+        )?;
         match writes[..] {
             [] => Ok(None),
             [write] => Proposal::single(write).map(Some),

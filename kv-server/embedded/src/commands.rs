@@ -13,18 +13,37 @@ use flotilla_proto::command::command::Op;
 use multiraft::HostError;
 
 use crate::db::{Db, committed};
+use crate::gate::{Gate, Pass, Touched};
 use crate::health::timed;
 use crate::options::BATCH_BYTES_MAX;
 use crate::pending::Pending;
 use crate::proposal::Proposal;
 use crate::room::{PAUSE, PAUSES_MAX};
 use crate::wait::block_on;
-use crate::{Error, ErrorKind, Result};
+use crate::{Batch, Error, ErrorKind, Result};
 
 /// How often a command is made again because users or roles were changed meanwhile.
 const ROLE_CHANGES_MAX: usize = 16;
 
+pub(crate) fn too_large(most: usize) -> Error {
+    let remedy = match most {
+        BATCH_BYTES_MAX => "use `Db::update` for many keys, and a `BlobMap` for a long value",
+        _ => "use `Db::update`, which has no limit, or raise `Options::batch_bytes_max`",
+    };
+    let text = format!("the write has more than the {most} bytes that are allowed: {remedy}");
+    Error::new(ErrorKind::TooLarge, text)
+}
+
 impl Db {
+    /// Refuses a write of at least so many bytes if it is too large. Callers ask before they copy the program's data.
+    #[inline]
+    pub(crate) fn check_size(&self, bytes: usize) -> Result<()> {
+        match self.shared().batch_bytes_max {
+            most if bytes > most => Err(too_large(most)),
+            _ => Ok(()),
+        }
+    }
+
     /// A command as the log has it, if it may have so many bytes, and there is room for what it adds. With `may_block` it waits while
     /// room is being made.
     pub(crate) fn payload(
@@ -34,19 +53,10 @@ impl Db {
     ) -> Result<(Bytes, Option<SpaceClaim>)> {
         self.shared().check_writable()?;
         let payload = self.keyspace_parts().with_caller(&proposal.command);
-        let (bytes, most) = match proposal.is_unlimited {
-            true => (payload.len(), BATCH_BYTES_MAX),
-            false => (payload.len(), self.shared().batch_bytes_max),
-        };
-        if bytes > most {
-            let remedy = match most {
-                BATCH_BYTES_MAX => {
-                    "use `Db::update` for many keys, and a `BlobMap` for a long value"
-                }
-                _ => "use `Db::update`, which has no limit, or raise `Options::batch_bytes_max`",
-            };
-            let text = format!("the write has {bytes} bytes, at most {most} are allowed: {remedy}");
-            return Err(Error::new(ErrorKind::TooLarge, text));
+        match proposal.is_unlimited {
+            true if payload.len() > BATCH_BYTES_MAX => return Err(too_large(BATCH_BYTES_MAX)),
+            true => {}
+            false => self.check_size(payload.len())?,
         }
         self.keyspace_parts().trim_once();
         if let adds @ 1.. = proposal.demand.adds {
@@ -140,10 +150,10 @@ impl Db {
         self.execute(txn).map(committed)
     }
 
-    /// Proposes a write of keys without blocking.
+    /// Proposes a write of keys without blocking. With its `batch`, it keeps its place among the other submitted writes.
     pub(crate) fn propose<T>(
         &self,
-        proposal: &Proposal,
+        (proposal, batch): (&Proposal, Option<&Batch>),
         finish: fn(CommandResult) -> T,
     ) -> Result<Pending<T>> {
         self.shared().check()?;
@@ -153,19 +163,24 @@ impl Db {
         let write = Submitted {
             number: order.next.fetch_add(1, Relaxed),
             order: Arc::clone(order),
+            gated: (batch.filter(|_| order.needs_gate()))
+                .map(|batch| (Arc::clone(&order.gate), batch.touched())),
             payload,
             _claim: claim,
             sender,
         };
+        let mut queued = None;
         match lock.try_lock(Claim::Shared(0)) {
             Some(guard) => write.send(Ok(guard)),
             None => {
                 self.prevent_deadlock()?;
                 let claim = Claim::Shared(write.payload.len());
-                lock.lock_with(claim, Box::new(|guard| write.send(guard)));
+                let (holder, waiter) = (&self.keyspace_parts().holder, |guard| write.send(guard));
+                queued = Some(holder.enqueue(lock, claim, Box::new(waiter)));
             }
         }
-        Ok(Pending::waiting(Arc::clone(self.shared()), answer, finish))
+        let shared = Arc::clone(self.shared());
+        Ok(Pending::waiting(shared, answer, queued, finish))
     }
 
     /// Whether all members know the entry `Commit`, which costs less than a transaction of etcd's API. With `may_block`, the only member
@@ -221,10 +236,12 @@ impl Db {
     }
 }
 
-/// Keeps the order of a keyspace's submitted writes when another member's transaction makes the state machine refuse some.
+/// Keeps the order of a keyspace's submitted writes when another member leads, or its transaction makes the state machine refuse some.
 pub(crate) struct SubmitOrder {
     replica: GroupReplica,
     lock: Arc<WriteLock>,
+    /// Each write that has to pass it holds a reference.
+    gate: Arc<Gate>,
     next: AtomicU64,
     /// The highest number of a write that was not refused.
     finished: AtomicU64,
@@ -235,14 +252,21 @@ impl SubmitOrder {
         Arc::new(Self {
             replica,
             lock,
+            gate: Arc::default(),
             next: AtomicU64::new(1),
             finished: AtomicU64::new(0),
         })
+    }
+
+    fn needs_gate(&self) -> bool {
+        let leader = self.replica.handle.leader(self.replica.group);
+        !leader.is_some_and(|(_, is_own)| is_own) || Arc::strong_count(&self.gate) > 1
     }
 }
 
 struct Submitted {
     order: Arc<SubmitOrder>,
+    gated: Option<(Arc<Gate>, Touched)>,
     number: u64,
     payload: Bytes,
     _claim: Option<SpaceClaim>,
@@ -255,6 +279,18 @@ impl Submitted {
             Ok(guard) => guard,
             Err(error) => return self.sender.send(Err(error)),
         };
+        let Some((gate, touched)) = self.gated.clone() else {
+            return self.propose(guard, None);
+        };
+        let bytes = self.payload.len();
+        let start = move |pass| match pass {
+            Some(pass) => self.propose(guard, Some(pass)),
+            None => self.sender.send(Err(HostError::Busy)),
+        };
+        gate.enter(touched, bytes, Box::new(start));
+    }
+
+    fn propose(self, guard: Guard, pass: Option<Pass>) {
         let (order, payload) = (Arc::clone(&self.order), self.payload.clone());
         let reply = move |output| {
             if let Ok(Err(Refusal::Locked)) = output {
@@ -262,7 +298,7 @@ impl Submitted {
                 return lock.lock_with(claim, Box::new(|guard| self.send_again(guard)));
             }
             self.order.finished.fetch_max(self.number, Relaxed);
-            drop((guard, self._claim));
+            drop((guard, pass, self._claim, self.gated));
             self.sender.send(output);
         };
         order.replica.propose(payload, Box::new(reply));

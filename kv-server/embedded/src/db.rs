@@ -435,6 +435,7 @@ impl Db {
     pub fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<i64> {
         self.check_put(key.as_ref())?;
         let write = Write::new(key.as_ref(), Some((value.as_ref(), 0)));
+        self.check_size(write.operand.len())?;
         self.execute(&Proposal::single(write)?).map(revision)
     }
 
@@ -507,8 +508,8 @@ impl Db {
     }
 
     /// As [`Db::write`], and does not wait: many writes of one thread can be under way, and share the waits for the disk. They
-    /// happen in the order of the calls; after a crash those that happened are the first ones. Where another member leads, the order may
-    /// be another one.
+    /// happen in the order of the calls; after a crash those that happened are the first ones. Where another member leads, only writes
+    /// that share a key keep their order.
     ///
     /// With 16 MiB or 16,384 writes under way the next one gives [`ErrorKind::Busy`], and has not happened; later ones may.
     ///
@@ -531,7 +532,9 @@ impl Db {
         let submit = || {
             self.shared.check()?;
             match batch.to_proposal(self, false)? {
-                Some(proposal) => self.propose(&proposal, revision).map(Pending::of_batch),
+                Some(proposal) => self
+                    .propose((&proposal, Some(&batch)), revision)
+                    .map(Pending::of_batch),
                 None => Ok(known(Ok(self.store().revision()))),
             }
         };
@@ -559,6 +562,7 @@ impl Db {
     ) -> Result<bool> {
         let key = key.as_ref();
         let write = Write::new(key, new.map(|value| (value, 0)));
+        self.check_size(write.operand.len() + old.map_or(0, <[u8]>::len))?;
         write.check()?;
         new.map_or(Ok(()), |_| self.check_put(key))?;
         if self.guards(key) || self.has_overdue_keys() {

@@ -216,9 +216,11 @@ pub(crate) fn commit(
     // One buffer holds the three lists.
     let sizes = writes
         .iter()
-        .map(|(key, put)| key.len() + put.map_or(0, |put| put.0.len()) + 4);
+        .map(|(key, put)| key.len() + put.map_or(0, |put| put.0.len()));
+    let bytes = sizes.sum::<usize>();
+    db.check_size(bytes)?;
     let (mut lists, mut totals) = (
-        Vec::with_capacity(sizes.sum::<usize>() + 64),
+        Vec::with_capacity(bytes + 4 * writes.len() + 64),
         Totals::default(),
     );
     let mut revision = maps.first().map_or(0, |map| map.valid_at.load(Relaxed));

@@ -64,6 +64,7 @@ pub(crate) struct Keyspace {
     pub(crate) submitted: Arc<SubmitOrder>,
     pub(crate) streak: Mutex<Streak>,
     pub(crate) turns: crate::turns::Turns,
+    pub(crate) holder: Arc<crate::txn::Holder>,
     /// The keys whose deadline passed while the database was closed are deleted.
     pub(crate) has_expired: AtomicBool,
 }
@@ -88,6 +89,7 @@ impl Keyspace {
             submitted: SubmitOrder::new(front.replica.clone(), Arc::clone(store.write_lock())),
             streak: Mutex::default(),
             turns: Default::default(),
+            holder: Arc::default(),
             has_expired: AtomicBool::new(false),
             store,
             hub,

@@ -162,6 +162,7 @@ impl Db {
         value: impl AsRef<[u8]>,
         end: SystemTime,
     ) -> Result<i64> {
+        self.check_size(value.as_ref().len())?;
         let mut batch = Batch::new();
         batch.put_until(key, value, end);
         self.write(batch)

@@ -79,6 +79,7 @@ mod commands;
 mod db;
 mod entry;
 mod error;
+mod gate;
 mod handle;
 pub mod health;
 mod held;

@@ -11,6 +11,7 @@ use flotilla_keyspace::reply::Receiver;
 use multiraft::HostError;
 
 use crate::shared::Shared;
+use crate::txn::{Queued, Waits};
 use crate::wait::block_on;
 use crate::{Error, Result};
 
@@ -30,6 +31,8 @@ enum State<T> {
     Known(Option<Result<T>>),
     Waiting {
         answer: Receiver<std::result::Result<CommandOutput, HostError>>,
+        /// Set if it had to wait for the write lock.
+        queued: Option<Arc<Queued>>,
         finish: fn(CommandResult) -> T,
     },
 }
@@ -47,9 +50,14 @@ impl<T> Pending<T> {
     pub(crate) fn waiting(
         shared: Arc<Shared>,
         answer: Receiver<std::result::Result<CommandOutput, HostError>>,
+        queued: Option<Arc<Queued>>,
         finish: fn(CommandResult) -> T,
     ) -> Self {
-        let state = State::Waiting { answer, finish };
+        let state = State::Waiting {
+            answer,
+            queued,
+            finish,
+        };
         Self {
             state,
             shared,
@@ -64,6 +72,16 @@ impl<T> Pending<T> {
         }
     }
 
+    fn watch(&self, waits: Waits) {
+        if let State::Waiting {
+            queued: Some(queued),
+            ..
+        } = &self.state
+        {
+            queued.watch(waits);
+        }
+    }
+
     /// Blocks this thread until the write is as durable as after [`Db::write`](crate::Db::write).
     /// Not for the threads of an async runtime, where this is awaited instead.
     ///
@@ -73,6 +91,7 @@ impl<T> Pending<T> {
     where
         T: Unpin,
     {
+        self.watch(Waits::Thread);
         block_on(self)
     }
 }
@@ -82,6 +101,7 @@ impl<T: Unpin> Future for Pending<T> {
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let this = self.get_mut();
+        this.watch(Waits::Task);
         match &mut this.state {
             State::Known(result) => {
                 let polled_again = || {
@@ -92,7 +112,11 @@ impl<T: Unpin> Future for Pending<T> {
                 };
                 Poll::Ready(result.take().unwrap_or_else(polled_again))
             }
-            State::Waiting { answer, finish } => Pin::new(answer).poll(context).map(|answer| {
+            State::Waiting {
+                answer,
+                queued,
+                finish,
+            } => Pin::new(answer).poll(context).map(|answer| {
                 let output = match answer {
                     Ok(Ok(Err(flotilla_keyspace::Error::Conflict))) if this.is_batch => {
                         Err(Error::new(
@@ -101,7 +125,10 @@ impl<T: Unpin> Future for Pending<T> {
                         ))
                     }
                     Ok(Ok(output)) => output.map_err(Error::from),
-                    Ok(Err(error)) => Err(this.shared.explain(error)),
+                    Ok(Err(error)) => {
+                        let refusal = queued.as_deref().and_then(Queued::refusal);
+                        Err(refusal.unwrap_or_else(|| this.shared.explain(error)))
+                    }
                     // The host ended without a word: the write may be in the log.
                     Err(_) => Err(this.shared.explain(HostError::OutcomeUnknown)),
                 };

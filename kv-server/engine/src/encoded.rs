@@ -6,7 +6,8 @@ use bytes::Bytes;
 
 use crate::{Change, EngineError};
 
-const KEY_BYTES_MAX: usize = u16::MAX as usize;
+/// The longest key that an engine stores.
+pub const KEY_BYTES_MAX: usize = u16::MAX as usize;
 /// Offsets in a batch and lengths of pages have 32 bits.
 const BATCH_BYTES_MAX: usize = 3 << 30;
 /// A row starts with the lengths of its key (u16) and its value (u32).

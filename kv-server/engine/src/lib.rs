@@ -26,7 +26,7 @@ use bytes::Bytes;
 use raft_log::{GroupId, Index};
 
 #[doc(hidden)]
-pub use self::encoded::Encoded;
+pub use self::encoded::{Encoded, KEY_BYTES_MAX};
 #[doc(hidden)]
 pub use self::seeker::Seeker;
 #[doc(hidden)]

@@ -16,7 +16,9 @@ use super::codec::{Encode, Ordered, put_part};
 use super::raw::{Raw, Source};
 use super::rows::Rows;
 use crate::handle::{descriptor_key, rows_of};
-use crate::{Change, Db, Error, ErrorKind, KeyRange, Keys, Result, Snapshot, Txn, prefix};
+use crate::{
+    Change, Db, Error, ErrorKind, KeyRange, Keys, Result, Snapshot, Txn, TxnSavepoint, prefix,
+};
 
 /// Part of the stored format.
 const CHUNK_BYTES: u64 = 256 << 10;
@@ -209,6 +211,16 @@ impl<'t, K> Deref for BlobsMut<'t, K> {
     }
 }
 
+/// Undoes the write of a blob after an error, and after a panic of its stream, which the transaction's closure may catch.
+struct Unfinished<'t>(&'t Txn, Option<TxnSavepoint>);
+
+impl Drop for Unfinished<'_> {
+    fn drop(&mut self) {
+        // A rollback fails only if the whole transaction has failed.
+        drop(self.1.as_ref().map(|before| self.0.roll_back_to(before)));
+    }
+}
+
 /// The stored keys of one blob.
 struct Place {
     size: Vec<u8>,
@@ -234,34 +246,31 @@ impl Place {
         txn: &Txn,
         from: Option<&mut dyn Read>,
     ) -> Result<(Option<u64>, u64)> {
-        let (before, is_put) = (txn.savepoint(), from.is_some());
-        let write = || {
-            let (former, mut size, mut chunk) = (self.size_in(raw)?, 0, Vec::new());
-            if let Some(from) = from {
-                while size % CHUNK_BYTES == 0
-                    && from
-                        .take(CHUNK_BYTES)
-                        .read_to_end(&mut chunk)
-                        .map_err(Error::other)?
-                        > 0
-                {
-                    raw.write(
-                        &self.chunk(size / CHUNK_BYTES),
-                        Some((&chunk, Life::Unlimited)),
-                    )?;
-                    size += chunk.len() as u64;
-                    chunk.clear();
-                }
+        let (mut unfinished, is_put) = (Unfinished(txn, Some(txn.savepoint())), from.is_some());
+        let (former, mut size, mut chunk) = (self.size_in(raw)?, 0, Vec::new());
+        if let Some(from) = from {
+            while size % CHUNK_BYTES == 0
+                && from
+                    .take(CHUNK_BYTES)
+                    .read_to_end(&mut chunk)
+                    .map_err(Error::other)?
+                    > 0
+            {
+                raw.write(
+                    &self.chunk(size / CHUNK_BYTES),
+                    Some((&chunk, Life::Unlimited)),
+                )?;
+                size += chunk.len() as u64;
+                chunk.clear();
             }
-            for number in size.div_ceil(CHUNK_BYTES)..former.unwrap_or(0).div_ceil(CHUNK_BYTES) {
-                raw.write(&self.chunk(number), None)?;
-            }
-            let record = size.to_be_bytes();
-            raw.write(&self.size, is_put.then_some((&record, Life::Unlimited)))?;
-            Ok((former, size))
-        };
-        // A rollback fails only if the whole transaction has failed.
-        write().inspect_err(|_| drop(txn.roll_back_to(&before)))
+        }
+        for number in size.div_ceil(CHUNK_BYTES)..former.unwrap_or(0).div_ceil(CHUNK_BYTES) {
+            raw.write(&self.chunk(number), None)?;
+        }
+        let record = size.to_be_bytes();
+        raw.write(&self.size, is_put.then_some((&record, Life::Unlimited)))?;
+        unfinished.1 = None;
+        Ok((former, size))
     }
 }
 

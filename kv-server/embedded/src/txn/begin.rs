@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::Txn;
 use super::exclusive::{Exclusive, Scope, locked, now};
+use super::holder::Held;
 use crate::room::{PAUSE, PAUSES_MAX, sleep};
 use crate::turns::Turns;
 use crate::{Db, Error, ErrorKind, Result};
@@ -78,7 +79,7 @@ impl Db {
         &self,
         run: impl FnOnce(&mut Txn) -> std::result::Result<T, E>,
     ) -> std::result::Result<T, E> {
-        let (mut txn, _scope) = (self.begin_exclusive()?, Scope::enter(self, None));
+        let (mut txn, _scope) = (self.begin_locked()?, Scope::enter(self, None));
         let value = run(&mut txn)?;
         txn.commit()?;
         Ok(value)
@@ -86,7 +87,9 @@ impl Db {
 
     /// Begins a transaction like that of [`Db::update`], which you commit yourself. Dropping it writes nothing.
     ///
-    /// All other writes of the keyspace wait until it ends, so one by the thread that holds it waits for ever.
+    /// All other writes of the keyspace wait until it ends, as long as the program uses it. Once it has been idle for two seconds, a
+    /// blocking write on the thread that used it last fails with [`ErrorKind::Invalid`]. Other writes fail with [`ErrorKind::Busy`]
+    /// after a minute, or after ten seconds if a task on that thread awaits them.
     ///
     /// ```
     /// let db = flotilla::Db::in_memory()?;
@@ -100,6 +103,13 @@ impl Db {
     /// As for [`Db::update`].
     #[doc(alias = "begin_write")]
     pub fn begin_exclusive(&self) -> Result<Txn> {
+        let (mut txn, holder) = (self.begin_locked()?, &self.keyspace_parts().holder);
+        holder.note_call();
+        txn.held = Some(Held(Arc::clone(holder)));
+        Ok(txn)
+    }
+
+    fn begin_locked(&self) -> Result<Txn> {
         self.require_level()?;
         let lock = Arc::new(Mutex::new(Some(Exclusive::take(self, true)?)));
         // The transaction may need the space that the engine is giving back.

@@ -10,6 +10,7 @@ use flotilla_keyspace::txn::{Begin, Claim, Guard, Transaction, TxnOp, WriteLock}
 use flotilla_keyspace::{Error as Refusal, reply};
 use flotilla_proto::command::{LeaseCheckpoint, command::Op};
 
+use super::holder::{TICK, Waits};
 use crate::db::committed;
 use crate::keyspaces::Streak;
 use crate::proposal::{Proposal, Totals};
@@ -42,7 +43,7 @@ pub(super) fn now() -> Instant {
 }
 
 /// After a wake-up without a result, polls the future for a while before it lets the thread sleep.
-fn spinning<F: Future>(future: F) -> impl Future<Output = F::Output> {
+fn spinning<F: Future>(future: F) -> impl Future<Output = F::Output> + Unpin {
     let (mut future, mut is_woken) = (Box::pin(future), false);
     std::future::poll_fn(move |context| {
         let until = std::mem::replace(&mut is_woken, true).then(|| now() + SPIN);
@@ -66,6 +67,8 @@ pub(super) struct Exclusive {
     /// When it had the replicated lock, and how long that took.
     begun: Option<(Instant, Duration)>,
     spilled: Totals,
+    /// Whether all members know the pieces that keep replaced writes in rows of their own. The first piece that needs that asks.
+    may_link: Option<bool>,
     /// The piece that the host applies while the program fills the next one.
     in_flight: Option<(Proposal, Option<reply::Receiver<bool>>)>,
 }
@@ -135,14 +138,18 @@ impl Db {
         self.shared().check()?;
         self.shared().check_writable()?;
         let holds_another = self.prevent_deadlock()?;
-        let waiting = self.store().write_lock().lock(claim);
-        let guard = match holds_another {
-            true => block_within(waiting, NESTED_WAIT),
-            false => Some(block_on(spinning(waiting))),
-        };
+        let holder = &self.keyspace_parts().holder;
+        let mut waiting = spinning(self.store().write_lock().lock(claim));
+        let (mut wait, mut waited) = (holder.start_wait(Waits::Thread), Duration::ZERO);
+        while !holds_another || waited < NESTED_WAIT {
+            if let Some(guard) = block_within(&mut waiting, TICK) {
+                return guard.map_err(|error| self.shared().explain(error));
+            }
+            holder.tick(&mut wait)?;
+            waited += TICK;
+        }
         let text = "waited a minute for a keyspace inside `Db::update` of another one; lock keyspaces in the same order on all threads";
-        let guard = guard.ok_or_else(|| Error::new(ErrorKind::Busy, text))?;
-        guard.map_err(|error| self.shared().explain(error))
+        Err(Error::new(ErrorKind::Busy, text))
     }
 }
 
@@ -157,6 +164,7 @@ impl Exclusive {
                 nonce: 0,
                 begun: None,
                 spilled: Totals::default(),
+                may_link: None,
                 in_flight: None,
             };
             let has_expiries = own.guard.take_expiries();
@@ -264,7 +272,10 @@ impl Exclusive {
         if self.nonce == 0 {
             self.begin()?;
         }
-        let piece = Proposal::of_txn(&TxnOp::Piece(txn.seal(self.nonce)), demand).unlimited();
+        // Links need the same protocol level as layouts.
+        let has_level = || self.db.knows_layouts();
+        let piece = txn.seal(self.nonce, || *self.may_link.get_or_insert_with(has_level));
+        let piece = Proposal::of_txn(&TxnOp::Piece(piece), demand).unlimited();
         let admitted = self.db.payload(&piece, false).ok();
         let is_applied = admitted
             .filter(|_| !txn.maintains_counts())

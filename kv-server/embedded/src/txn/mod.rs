@@ -4,6 +4,7 @@
 
 mod begin;
 mod exclusive;
+mod holder;
 
 use std::fmt;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
@@ -18,6 +19,9 @@ pub(crate) use self::begin::conflict;
 #[cfg(any(feature = "sharding", not(feature = "lean")))]
 pub(crate) use self::begin::until_committed;
 use self::exclusive::{BUFFER_BYTES, Exclusive, Slot, locked};
+use self::holder::Held;
+pub(crate) use self::holder::{Holder, Queued, Waits};
+use crate::commands::too_large;
 use crate::db::committed;
 use crate::entry::Entry;
 use crate::handle::{Handle, MAGIC, descriptor_key, rows_of};
@@ -33,12 +37,18 @@ use crate::{Db, Error, ErrorKind, Result};
 const COMPARED_KEYS: usize = 128;
 /// Beyond so many deleted ranges, which stay in memory, a transaction that can spill deletes key by key.
 const DELETED_RANGES_MAX: usize = 4_096;
+/// The memory for the buffers that the savepoints of a transaction keep alive. Beyond it, each further savepoint spills the buffer first.
+const SAVEPOINT_BYTES: usize = 16 << 20;
+/// The same for a transaction that cannot spill, and fails instead.
+const OPTIMISTIC_SAVEPOINT_BYTES: usize = 128 << 20;
 
 /// A transaction: sees the database as it was at its beginning, and its own writes. When it is dropped nothing was written.
 ///
 /// [`Db::update`] and [`Db::transact`] run one, and [`Txn::map`] opens a map in it. Its other calls are for plain keys.
 #[doc(alias = "WriteTransaction")]
 pub struct Txn {
+    /// Set by `begin_exclusive`. It is dropped before `lock`.
+    held: Option<Held>,
     state: Arc<Mutex<Transaction>>,
     lock: Option<Arc<Slot>>,
     may_spill: bool,
@@ -105,6 +115,7 @@ impl Txn {
             refused: settled.err(),
             skips_maps: keys.skips_maps(),
             cursor: Some(Cursor::new(&self.state, &state, keys.into_span())),
+            holder: self.held.as_ref().map(|held| Arc::clone(&held.0)),
             snapshot: self.snapshot.clone(),
         }
     }
@@ -213,7 +224,10 @@ impl Txn {
         self.write(key.as_bytes(), None).map(|()| true)
     }
 
-    /// Marks the current state, so that [`Txn::roll_back_to`] can undo later writes. It costs almost nothing.
+    /// Marks the current state, so that [`Txn::roll_back_to`] can undo later writes.
+    ///
+    /// A savepoint keeps the buffered writes of its time in memory. Once those of all savepoints exceed 16 MiB, each further one of an
+    /// [`update`](Db::update) waits for a disk sync. An optimistic transaction fails with [`ErrorKind::TooLarge`] beyond 128 MiB.
     ///
     /// ```
     /// let db = flotilla::Db::in_memory()?;
@@ -228,8 +242,14 @@ impl Txn {
     #[must_use]
     pub fn savepoint(&self) -> TxnSavepoint {
         let (mut state, settled) = self.settled();
-        if settled.is_ok() && self.may_spill && state.buffered_bytes() > buffer_bytes(&state) {
-            // Rollbacks could otherwise raise the buffer's limit again and again.
+        // Rollbacks could otherwise raise the buffer's limit again and again.
+        let is_full = state.buffered_bytes() > buffer_bytes(&state);
+        if !self.may_spill {
+            if state.has_costly_savepoints(OPTIMISTIC_SAVEPOINT_BYTES) {
+                let text = "the savepoints of the transaction keep more than 128 MiB in memory; drop some, or use `Db::update`";
+                self.fail(Error::new(ErrorKind::TooLarge, text));
+            }
+        } else if settled.is_ok() && (is_full || state.has_costly_savepoints(SAVEPOINT_BYTES)) {
             drop(self.with_lock(|lock| {
                 lock.spill(&mut state)
                     .and_then(|()| lock.settle(&mut state))
@@ -266,7 +286,9 @@ impl Txn {
     ///
     /// # Errors
     /// [`ErrorKind::Conflict`] when something was changed; and as for [`Db::write`].
-    pub fn commit(self) -> Result<i64> {
+    pub fn commit(mut self) -> Result<i64> {
+        // However long the commit takes, it waits for no other writer.
+        self.held = None;
         drop(self.checked_state()?);
         let mut lock = self.lock.as_deref().and_then(|lock| locked(lock).take());
         let proposal = match self.plan(lock.as_mut(), true)? {
@@ -302,7 +324,7 @@ impl Txn {
                 self.proposal(totals, None, self.db.settle_level().await)?
             }
         };
-        (self.db.propose(&proposal, committed)?.await?).ok_or_else(conflict)
+        (self.db.propose((&proposal, None), committed)?.await?).ok_or_else(conflict)
     }
 }
 
@@ -389,6 +411,7 @@ impl Txn {
     fn new(db: &Db, snapshot: Snapshot, lock: Option<Arc<Slot>>, is_exclusive: bool) -> Self {
         let state = Transaction::new(snapshot.view().clone(), !is_exclusive);
         Self {
+            held: None,
             state: Arc::new(Mutex::new(state)),
             lock,
             may_spill: is_exclusive,
@@ -408,7 +431,11 @@ impl Txn {
         self.rollbacks.load(Relaxed)
     }
 
+    /// Precedes each call.
     fn check(&self) -> Result<()> {
+        if let Some(held) = &self.held {
+            held.0.note_call();
+        }
         (self.failure.get()).map_or(Ok(()), |failure| Err(failure.copy()))
     }
 
@@ -475,7 +502,8 @@ impl Txn {
         put: Put<&[u8]>,
     ) -> Result<()> {
         let bytes = key.len() + put.map_or(0, |put| put.0.len());
-        if bytes > BATCH_BYTES_MAX - 1_024 && (self.may_spill || key.len() > BATCH_BYTES_MAX) {
+        self.check_size(state, key, bytes - key.len())?;
+        if bytes > BATCH_BYTES_MAX - 1_024 && self.may_spill {
             let text = format!(
                 "a key with its value has {bytes} bytes, which is more than 64 MiB; use a `BlobMap`"
             );
@@ -484,6 +512,21 @@ impl Txn {
         self.make_room(state, bytes)?;
         state.write(key, put);
         Ok(())
+    }
+
+    /// Refuses a write that an optimistic transaction could not commit.
+    #[inline]
+    fn check_size(&self, state: &Transaction, key: &[u8], value_bytes: usize) -> Result<()> {
+        let most = self.db.shared().batch_bytes_max;
+        match !self.may_spill && state.exceeds(most, key, value_bytes) {
+            true => Err(too_large(most)),
+            false => Ok(()),
+        }
+    }
+
+    /// The same after a change, so an error fails the transaction.
+    fn check_changed(&self, state: &Transaction) -> Result<()> {
+        (self.check_size(state, &[], 0)).map_err(|error| self.fail(error))
     }
 
     /// Spills the buffer if it has no room for so many bytes.
@@ -500,7 +543,7 @@ impl Txn {
         let mut state = self.checked_state()?;
         if !self.may_spill || state.deleted_ranges() < DELETED_RANGES_MAX {
             state.delete_range(keys.into_span(), None);
-            return Ok(());
+            return self.check_changed(&state);
         }
         drop(state);
         self.delete_each(keys.with_maps())
@@ -524,6 +567,7 @@ impl Txn {
         let joins = state.deleted_ranges() < DELETED_RANGES_MAX;
         let accept = |kv: KeyValue| decode(kv.into()).map(|decoded| row = Some(decoded));
         state.pop(&keys.clone().into_span(), (is_back, joins), accept)?;
+        self.check_changed(&state)?;
         self.make_room(&mut state, 0)?;
         Ok(row)
     }
@@ -553,6 +597,7 @@ pub struct TxnEntries {
     /// `None` after an error.
     cursor: Option<Cursor>,
     skips_maps: bool,
+    holder: Option<Arc<Holder>>,
     /// The last to go.
     snapshot: Snapshot,
 }
@@ -576,6 +621,7 @@ impl TxnEntries {
 
     fn step(&mut self, is_back: bool) -> Option<Result<Entry>> {
         let cursor = self.cursor.as_mut()?;
+        self.holder.iter().for_each(|holder| holder.note_progress());
         let mut next = || {
             (self.refused.take()).map_or_else(|| self.snapshot.check(), Err)?;
             while let Some(kv) = cursor.step(is_back).transpose()? {

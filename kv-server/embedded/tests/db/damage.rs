@@ -164,7 +164,7 @@ fn read_only(dir: &Path) -> Result<Db> {
     Db::options().read_only(true).open(dir)
 }
 
-fn identity(dir: &Path) -> Identity {
+pub(super) fn identity(dir: &Path) -> Identity {
     Identity::read(&RealFs::new(), dir).unwrap().unwrap()
 }
 
@@ -179,13 +179,17 @@ fn change_log(dir: &Path, change: impl FnOnce(&Log, &mut WriteBatch)) {
 
 /// Leaves a command that the engine lacks, as a crash does.
 pub(super) fn append(dir: &Path, op: Op) {
+    append_encoded(dir, Command { op: Some(op) }.encode_to_vec().into());
+}
+
+pub(super) fn append_encoded(dir: &Path, payload: flotilla::Bytes) {
     change_log(dir, |log, batch| {
         let info = log.group(DATA_GROUP).unwrap();
         let entry = Entry {
             index: info.last_index.next(),
             term: info.last_term,
             kind: EntryKind::Normal,
-            payload: Command { op: Some(op) }.encode_to_vec().into(),
+            payload,
         };
         batch.push(DATA_GROUP, Record::Entries(vec![entry]));
     });

@@ -2,8 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use flotilla::{Batch, Bytes, Db, Keep, prefix};
+use flotilla::{Batch, Bytes, Db, ErrorKind, Keep, prefix};
 use flotilla_effort::{number, pick};
+use flotilla_keyspace::txn::{Begin, Commit, Life, Piece, TxnOp, put_write};
 use flotilla_proto::command::command::Op;
 use flotilla_proto::etcdserverpb::{
     Compare, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest, request_op::Request,
@@ -275,4 +276,163 @@ fn watch_of_one_batch_takes_little_more_memory_than_its_changes() {
     assert_eq!(changes.changes.len() as u64, keys);
     let grown = peak() - before;
     assert!(grown < 8 * MIB + 160 * keys, "{grown} bytes");
+}
+
+/// Logs a transaction as release `f57ce735` did. It puts `values` values of 1 MiB, and deletes all but the first after a savepoint. That
+/// piece also deletes keys that are too long to exist.
+fn log_released_draft(dir: &std::path::Path, values: u32, commits: bool) {
+    let db = Db::open(dir).unwrap();
+    let revision = db.put("earlier", "acknowledged").unwrap();
+    db.close().unwrap();
+    let (nonce, member) = (7, super::damage::identity(dir).member.0);
+    let append = |op: TxnOp| super::damage::append_encoded(dir, op.to_bytes());
+    let piece = |number, writes: Vec<u8>, savepoints| {
+        let writes = writes.into();
+        TxnOp::Piece(Piece {
+            nonce,
+            number,
+            writes,
+            savepoints,
+            ..Piece::default()
+        })
+    };
+    append(TxnOp::Begin(Begin { nonce, member }));
+    let (value, pieces) = (vec![7; 1 << 20], values / 4);
+    for number in 0..pieces {
+        let mut writes = Vec::new();
+        for n in 4 * number..4 * number + 4 {
+            put_write(
+                &mut writes,
+                &n.to_be_bytes(),
+                Some((&value, Life::Unlimited)),
+            );
+        }
+        append(piece(number, writes, Vec::new()));
+    }
+    let mut deletions = Vec::new();
+    (1..values).for_each(|n| put_write(&mut deletions, &n.to_be_bytes(), None));
+    for len in [32_001].into_iter().chain(65_510..65_520).chain([70_000]) {
+        put_write(&mut deletions, &vec![b'x'; len], None);
+    }
+    append(piece(pieces, deletions, vec![pieces]));
+    if commits {
+        let pieces = pieces + 1;
+        append(TxnOp::Commit(Commit {
+            revision,
+            reads_all: true,
+            nonce,
+            pieces,
+            ..Commit::default()
+        }));
+    }
+}
+
+#[test]
+fn released_drafts_with_long_keys_and_copies_are_applied_within_the_budget_by_every_kind_of_open() {
+    const NAME: &str = "large::released_drafts_with_long_keys_and_copies_are_applied_within_the_budget_by_every_kind_of_open";
+    let Some(path) = child_dir() else {
+        for commits in [false, true] {
+            let dir = tempfile::tempdir().unwrap();
+            let values = if commits { 8 } else { pick(64, 64, 600) };
+            log_released_draft(&dir.path().join("data"), values, commits);
+            for step in ["read-only", "salvage", "open"] {
+                let setting = "export MALLOC_MMAP_THRESHOLD_=131072";
+                let output = run_limited(setting, NAME, &dir.path().join(step));
+                assert!(
+                    output.contains(&format!("{} keys", 1 + u8::from(commits))),
+                    "{output}"
+                );
+            }
+        }
+        return;
+    };
+    let (step, mut dir) = (path.file_name().unwrap(), path.with_file_name("data"));
+    if step == "salvage" {
+        assert!(Db::salvage(&dir, &path).unwrap().is_empty());
+        dir.clone_from(&path);
+    }
+    let options = Db::options().memory(16 * MIB);
+    let db = options.read_only(step == "read-only").open(dir).unwrap();
+    assert_eq!(db.get("earlier").unwrap().unwrap(), "acknowledged");
+    println!("{} keys", db.count(..).unwrap());
+    let allowed = if step == "salvage" { 128 } else { 80 };
+    assert!(peak() < allowed * MIB, "{step:?}: {} MiB", peak() / MIB);
+}
+
+#[test]
+fn savepoints_of_an_update_stay_within_the_budget_and_restore_their_state() {
+    const NAME: &str =
+        "large::savepoints_of_an_update_stay_within_the_budget_and_restore_their_state";
+    let Some(dir) = child_dir() else {
+        let (dir, setting) = (
+            tempfile::tempdir().unwrap(),
+            "export MALLOC_MMAP_THRESHOLD_=131072",
+        );
+        return eprint!("{}", run_limited(setting, NAME, dir.path()));
+    };
+    let db = Db::options().memory(16 * MIB).open(dir).unwrap();
+    let (rounds, files) = (pick(40, 40, 250), <flotilla::BlobMap<'_>>::new("files"));
+    // The first shape fills the buffer after each savepoint, and the others never do.
+    for (rows, bytes) in [(1_u32, 3 << 20), (1, 1_900 << 10), (100, 18 << 10)] {
+        let fill = |txn: &mut flotilla::Txn, round: u8| {
+            (0..rows).for_each(|row| _ = txn.put(row.to_be_bytes(), vec![round; bytes]));
+        };
+        db.update(|txn| {
+            let savepoints = (0..rounds).map(|round| {
+                fill(txn, round);
+                txn.savepoint()
+            });
+            let savepoints: Vec<_> = savepoints.collect();
+            for round in (3..rounds).rev().step_by(9).chain([2]) {
+                fill(txn, u8::MAX);
+                txn.roll_back_to(&savepoints[usize::from(round)])?;
+                assert!(txn.get([0; 4])?.unwrap() == vec![round; bytes]);
+            }
+            Ok(())
+        })
+        .unwrap();
+        assert!(db.get((rows - 1).to_be_bytes()).unwrap().unwrap() == vec![2; bytes]);
+        assert!(
+            peak() < pick(100, 100, 200) * MIB,
+            "{rows} rows of {bytes} bytes: {} MiB",
+            peak() / MIB
+        );
+    }
+    db.update(|txn| {
+        let (files, zeros) = (txn.blobs(files)?, |bytes| {
+            std::io::Read::take(std::io::repeat(0), bytes)
+        });
+        files.put_from("upload", zeros(64 * MIB))?;
+        files.delete("upload")?;
+        files.put_from("preview", zeros(5 * MIB)).map(drop)
+    })
+    .unwrap();
+    assert!(
+        peak() < pick(100, 100, 200) * MIB,
+        "blobs: {} MiB",
+        peak() / MIB
+    );
+}
+
+#[test]
+fn databases_in_memory_share_their_limit() {
+    if child_dir().is_none() {
+        let dir = tempfile::tempdir().unwrap();
+        let test = "large::databases_in_memory_share_their_limit";
+        return eprint!("{}", run_limited("ulimit -d 393216", test, dir.path()));
+    }
+    let open = || Db::options().history(Keep::None).open_in_memory().unwrap();
+    let fill = |db: &Db| {
+        let rows = (0_u64..).map(|n| (n.to_be_bytes(), vec![1; 64 << 10]));
+        assert_eq!(db.load(rows).unwrap_err().kind(), ErrorKind::NoSpace);
+        db.count(..).unwrap()
+    };
+    let all = [(); 6].map(|()| open());
+    let rows = all.each_ref().map(fill);
+    assert!(rows[0] > 200, "{rows:?}");
+    drop(all);
+    assert!(
+        fill(&open()) > rows[0] / 2,
+        "closed databases free their share"
+    );
 }

@@ -1,12 +1,13 @@
 //! Exclusive and large transactions beside other writers, and their ends.
 
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Read, repeat};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::mpsc::channel;
 use std::thread;
 use std::time::Duration;
 
-use flotilla::{Batch, Db, Error, ErrorKind, Keep, Map, Result, Txn};
+use flotilla::{Batch, BlobMap, Db, Error, ErrorKind, Keep, Map, Result, Txn};
 
 use super::{child_dir, run_child, until};
 
@@ -407,4 +408,145 @@ fn deleted_ranges_with_long_keys_have_no_limit() {
     })
     .unwrap();
     assert_eq!(db.raw().count(..).unwrap(), 0);
+}
+
+#[test]
+fn transact_refuses_the_write_that_passes_its_limit() {
+    let db = Db::options()
+        .batch_bytes_max(1 << 20)
+        .open_in_memory()
+        .unwrap();
+    let files = BlobMap::<u32>::new("files");
+    let writes: [&dyn Fn(&Txn, u32) -> Result<()>; 4] = [
+        &|txn, n| txn.map(ROWS)?.put(n, vec![1; 10_000]),
+        &|txn, n| txn.blobs(files)?.put_from(n, repeat(1)).map(drop),
+        &|txn, n| {
+            txn.map(<Map<'_>>::new("long"))?
+                .put(format!("{n:010000}"), "")
+        },
+        &|txn, n| {
+            let rows = txn.map(<Map<'_>>::new("long"))?;
+            rows.put("a", "")?;
+            rows.delete_prefix(format!("{n:05000}."))
+        },
+    ];
+    for write in writes {
+        let txn = db.begin().unwrap();
+        let refused = (0..110).find_map(|n| write(&txn, n).err());
+        assert_eq!(refused.unwrap().kind(), ErrorKind::TooLarge);
+    }
+    // Only the newest write of a key counts.
+    let overwrite =
+        |txn: &mut Txn| (0..3).try_for_each(|n| txn.map(ROWS)?.put(0, vec![n; 900_000]));
+    db.transact(overwrite).unwrap();
+    assert_eq!(bytes(&db), [2]);
+
+    let mut txn = db.begin().unwrap();
+    let savepoints = (0..200).map(|_| txn.put("a", vec![1; 900_000]).savepoint());
+    drop(savepoints.collect::<Vec<_>>());
+    assert_eq!(txn.commit().unwrap_err().kind(), ErrorKind::TooLarge);
+}
+
+#[test]
+fn blob_stays_whole_when_its_stream_panics_and_the_transaction_commits() {
+    struct Panics;
+    impl Read for Panics {
+        fn read(&mut self, _: &mut [u8]) -> std::io::Result<usize> {
+            std::panic::resume_unwind(Box::new(()))
+        }
+    }
+    let (db, files) = (Db::in_memory().unwrap(), BlobMap::<u32>::new("files"));
+    db.blobs(files)
+        .unwrap()
+        .put_from(0, repeat(1).take(1 << 20))
+        .unwrap();
+    for (is_exclusive, before_panic) in [(false, 600_000), (true, 600_000), (true, 7 << 20)] {
+        let txn = if is_exclusive {
+            db.begin_exclusive()
+        } else {
+            db.begin()
+        }
+        .unwrap();
+        for key in [0, 1] {
+            let put = || {
+                txn.blobs(files)?
+                    .put_from(key, repeat(2).take(before_panic).chain(Panics))
+            };
+            assert!(catch_unwind(AssertUnwindSafe(put)).is_err());
+        }
+        txn.map(ROWS).unwrap().put(0, "x").unwrap();
+        txn.commit().unwrap();
+        let (files, mut read) = (db.blobs(files).unwrap(), Vec::new());
+        files
+            .reader(0)
+            .unwrap()
+            .unwrap()
+            .read_to_end(&mut read)
+            .unwrap();
+        assert!(read == vec![1; 1 << 20] && files.sizes().len().unwrap() == 1);
+    }
+}
+
+#[test]
+fn no_write_waits_for_an_exclusive_transaction_of_its_own_thread() {
+    fn batch() -> Batch {
+        Batch::new().put("other", "").clone()
+    }
+    let writes: [fn(&Db) -> Result<()>; 9] = [
+        |db| db.put("other", "").map(drop),
+        |db| db.submit(batch()).wait().map(drop),
+        |db| db.begin_exclusive().map(drop),
+        |db| db.update(count),
+        |db| db.transact(count),
+        |db| db.map(ROWS)?.put(0, ""),
+        |db| {
+            db.blobs(<BlobMap<'_>>::new("files"))?
+                .put_from("a", &[1][..])
+                .map(drop)
+        },
+        |db| db.lease(Duration::from_secs(600))?.revoke(),
+        |db| futures_lite::future::block_on(db.submit(batch())).map(drop),
+    ];
+    // The last one waits for ten seconds.
+    let writes = writes
+        .iter()
+        .enumerate()
+        .take(flotilla_effort::pick(8, 9, 9));
+    thread::scope(|scope| {
+        for (number, write) in writes {
+            scope.spawn(move || {
+                let db = Db::in_memory().unwrap();
+                // The transaction has begun on another thread.
+                let begun = thread::scope(|scope| scope.spawn(|| db.begin_exclusive()).join());
+                let mut txn = begun.unwrap().unwrap();
+                txn.put("own", "");
+                let kind = if number < 8 {
+                    ErrorKind::Invalid
+                } else {
+                    ErrorKind::Busy
+                };
+                assert_eq!(write(&db).unwrap_err().kind(), kind, "write {number}");
+                db.shrink().unwrap();
+                txn.commit().unwrap();
+                db.put("later", "").unwrap();
+                assert_eq!(db.count(..).unwrap(), 2, "write {number}");
+                let _open = db.begin_exclusive().unwrap();
+                db.close().unwrap();
+            });
+        }
+    });
+}
+
+#[test]
+fn write_waits_for_an_exclusive_transaction_that_its_thread_has_sent_away() {
+    let db = Db::in_memory().unwrap();
+    let mut txn = db.begin_exclusive().unwrap();
+    let submitted = db.submit(Batch::new().put("a", "submitted").clone());
+    thread::scope(|scope| {
+        txn.put("a", "first");
+        scope.spawn(move || txn.commit().unwrap());
+        submitted.wait().unwrap();
+        db.put("b", "").unwrap();
+    });
+    assert_eq!(db.get("a").unwrap().unwrap(), "submitted");
 }

@@ -7,10 +7,12 @@ use std::ops::ControlFlow;
 use super::read::{Read, bound, live_bounds};
 use crate::state::batch::Batch;
 use crate::state::codec::VERSION;
+use crate::state::draft::{DraftKeys, Lock};
 use crate::state::flat_txn::DECODED_BYTES_MAX;
 use crate::state::live;
 use crate::state::spill::KEY_COST;
-use crate::state::txn_entry::{Summary, TxnOp, spans};
+use crate::state::tables::lock::LockTable;
+use crate::state::txn_entry::{Piece, Summary, TxnOp, spans, writes};
 use flotilla_proto::command::command::Op;
 use flotilla_proto::etcdserverpb::compare::CompareTarget;
 use flotilla_proto::etcdserverpb::request_op::Request;
@@ -51,12 +53,11 @@ impl Cost<'_> {
     }
 
     /// The same for an entry of the library.
-    pub(super) fn charge_txn(&self, op: &TxnOp, summary: Summary) -> bool {
+    pub(super) fn charge_txn(&self, op: &TxnOp, summary: Summary, lock: &LockTable) -> bool {
         let (batch, budget) = (self.batch, self.batch.limits.batch);
         let commit = match op {
             TxnOp::Commit(commit) => commit,
-            // The proposer bounds their size, so they always fit into a batch of their own.
-            TxnOp::Piece(piece) => return batch.spend(piece.writes.len().min(budget)),
+            TxnOp::Piece(piece) => return self.piece(piece, lock.held_by(piece.nonce).ok()),
             TxnOp::Expire(expire) => {
                 return batch.spend((expire.keys_max as usize * KEY_COST).min(budget));
             }
@@ -76,6 +77,22 @@ impl Cost<'_> {
             let (key, end) = span.on_wire();
             self.range(&key, &end, false)
         })
+    }
+
+    /// The proposer bounds a piece's own writes, so they fit into a batch of their own. The former writes that it copies have no bound.
+    fn piece(&self, piece: &Piece, lock: Option<Lock>) -> bool {
+        let (batch, budget, mut copied) = (self.batch, self.batch.limits.batch, 0);
+        if let Some(lock) = lock.filter(|_| piece.keeps_versions()) {
+            for (key, _) in writes(&piece.writes) {
+                let former = batch.get(&DraftKeys(batch.rows.keys, lock.index).of(key));
+                // If the row is unreadable, the execution reports the error.
+                copied += former.ok().flatten().map_or(0, |former| former.len());
+                if copied > budget {
+                    return batch.spend(copied);
+                }
+            }
+        }
+        batch.spend((piece.writes.len() + copied).min(budget))
     }
 
     #[inline]

@@ -230,7 +230,7 @@ impl Writer<'_> {
                     batch,
                     checks_leases,
                 }
-                .charge_txn(op, *summary);
+                .charge_txn(op, *summary, &self.tables.lock);
             }
         };
         let checks_leases = auth.is_enabled()

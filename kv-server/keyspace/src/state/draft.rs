@@ -3,7 +3,9 @@
 //! A keyspace has at most one lock. A draft's rows have the index of the lock's `Begin` in their keys, so the removal of the lock turns
 //! all of them into garbage at once. Garbage is no part of the state, and the engine drops it as one range.
 //!
-//! A row holds the newest write of its key, followed by the older ones that a rollback may restore. Each has the number of its piece.
+//! A row holds the newest write of its key, with the number of its piece. If a rollback may restore an older write, the row ends with a
+//! link to it: that write has moved to a row of its own, which may have a link too. Until all members know links, the older writes
+//! follow in the same row.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::encoding::{decode_varint, encode_varint};
@@ -17,6 +19,9 @@ use flotilla_engine::EngineError;
 
 /// The bytes of a draft's engine key before the user's key.
 pub(crate) const DRAFT_PREFIX: usize = PREFIX + 8;
+
+/// Follows the piece's number in a link. No change starts with this byte.
+const LINK: u8 = 4;
 
 /// The replicated write lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,6 +87,52 @@ impl DraftKeys {
         let end = || Self(self.0, self.1.next()).of(&[]);
         (self.of(from), to.map_or_else(end, |to| self.of(to)))
     }
+
+    /// The engine key of a replaced write. It has the next index, at which no other draft can begin.
+    pub(crate) fn older(self, key: &[u8], piece: u32) -> Bytes {
+        Self(self.0, self.1.next()).of(&[&piece.to_be_bytes(), key].concat())
+    }
+
+    /// Follows the links of a key's record past the writes that were rolled back. `None` if it needs no other record.
+    pub(crate) fn follow(
+        self,
+        read: &dyn Read,
+        (key, record): (&[u8], &[u8]),
+        undone: &[u32],
+    ) -> Result<Option<Bytes>, EngineError> {
+        let mut older = None;
+        while !undone.is_empty()
+            && let (piece, Some(link)) = head(older.as_deref().unwrap_or(record))?
+            && is_undone(undone, piece)
+        {
+            let linked = read.get(&self.older(key, link))?.filter(|_| link < piece);
+            older = Some(linked.ok_or_else(malformed)?);
+        }
+        Ok(older)
+    }
+}
+
+fn malformed() -> EngineError {
+    damaged("the row of a draft is malformed")
+}
+
+fn take_piece(rest: &mut &[u8]) -> Option<u32> {
+    decode_varint(rest).ok()?.try_into().ok()
+}
+
+fn take_version<'a>(rest: &mut &'a [u8]) -> Option<Version<'a>> {
+    Some((take_piece(rest)?, take_change(rest)?))
+}
+
+fn as_link(mut rest: &[u8]) -> Option<u32> {
+    take_piece(&mut rest).filter(|_| rest == [LINK])
+}
+
+/// The piece of a record's first write, and the piece that the record links to.
+pub(crate) fn head(record: &[u8]) -> Result<(u32, Option<u32>), EngineError> {
+    let mut rest = record.strip_prefix(&[FORMAT]).ok_or_else(malformed)?;
+    let (piece, _) = take_version(&mut rest).ok_or_else(malformed)?;
+    Ok((piece, as_link(rest)))
 }
 
 /// A write with the number of its piece.
@@ -92,20 +143,16 @@ fn versions<'a>(
     record: &'a [u8],
     undone: &[u32],
 ) -> impl Iterator<Item = Result<Version<'a>, EngineError>> {
-    let take = |rest: &mut &'a [u8]| {
-        let piece = decode_varint(rest).ok()?.try_into().ok()?;
-        Some((piece, take_change(rest)?))
-    };
     // An unknown format reads as an incomplete varint.
     let mut rest = record.strip_prefix(&[FORMAT]).unwrap_or(&[u8::MAX]);
     let all = std::iter::from_fn(move || {
-        let version = (!rest.is_empty()).then(|| take(&mut rest))?;
-        Some(version.ok_or_else(|| damaged("the row of a draft is malformed")))
+        let is_over = rest.is_empty() || as_link(rest).is_some();
+        (!is_over).then(|| take_version(&mut rest).ok_or_else(malformed))
     });
     all.filter(move |version| !matches!(version, Ok((piece, _)) if is_undone(undone, *piece)))
 }
 
-/// The version of a row that counts; `None` if all were rolled back.
+/// The version that counts in the record at which [`DraftKeys::follow`] ends; `None` if all were rolled back.
 pub(crate) fn newest<'a>(
     record: &'a [u8],
     undone: &[u32],
@@ -113,13 +160,22 @@ pub(crate) fn newest<'a>(
     versions(record, undone).next().transpose()
 }
 
-/// Appends the record of a piece's write, with the versions that [`kept`] has chosen.
+/// Appends the record of a piece's write, with a link or with the versions that [`kept`] has chosen.
 #[inline]
-pub(crate) fn put_record(out: &mut BytesMut, new: Version<'_>, kept: &[Version<'_>]) {
+pub(crate) fn put_record(
+    out: &mut BytesMut,
+    new: Version<'_>,
+    kept: &[Version<'_>],
+    link: Option<u32>,
+) {
     out.put_u8(FORMAT);
     for (piece, put) in [new].iter().chain(kept) {
         encode_varint((*piece).into(), out);
         put_change(out, *put);
+    }
+    if let Some(piece) = link {
+        encode_varint(piece.into(), out);
+        out.put_u8(LINK);
     }
 }
 

@@ -101,12 +101,24 @@ pub struct Piece {
     /// Writes with ascending keys.
     #[prost(bytes = "bytes", tag = "3")]
     pub writes: Bytes,
-    /// For each savepoint, the number of pieces that preceded it. The draft keeps the writes that a rollback would restore.
+    /// For each savepoint, the number of pieces that preceded it. The draft's rows keep the writes that a rollback would restore, so they
+    /// grow with the savepoints. It is empty once all members know `keeps_below`.
     #[prost(uint32, repeated, tag = "4")]
     pub savepoints: Vec<u32>,
     /// As [`Commit::undone`].
     #[prost(uint32, repeated, tag = "5")]
     pub undone: Vec<u32>,
+    /// The number of pieces that preceded the newest savepoint. The writes of those pieces move to rows of their own when this one
+    /// replaces them. It needs the protocol level `SAFE_DEFAULTS`.
+    #[prost(uint32, tag = "6")]
+    pub keeps_below: u32,
+}
+
+impl Piece {
+    /// Whether a rollback may restore a write that it replaces.
+    pub(crate) fn keeps_versions(&self) -> bool {
+        self.keeps_below > 0 || !self.savepoints.is_empty()
+    }
 }
 
 /// See [`TxnOp::Rests`].

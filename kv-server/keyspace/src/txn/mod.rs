@@ -12,6 +12,7 @@
 mod cursor;
 mod ends;
 mod reads;
+mod retained;
 mod spans;
 mod transaction;
 mod tree;

@@ -15,23 +15,25 @@ impl Keyed for Span {
 #[derive(Clone, Debug, Default)]
 pub struct Spans {
     tree: Tree<Span>,
-    /// One for each span, and one more for each 4 KiB of its keys.
-    weight: usize,
+    len: usize,
+    /// The least that they take in an entry.
+    pub(super) bytes: usize,
 }
 
-fn weight(span: &Span) -> usize {
-    1 + (span.from.len() + span.to.as_ref().map_or(0, Bytes::len)) / 4_096
+fn bytes(span: &Span) -> usize {
+    3 + span.from.len() + span.to.as_ref().map_or(0, Bytes::len)
 }
 
 impl Spans {
     /// Whether it has no span.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.weight == 0
+        self.len == 0
     }
 
+    /// One for each span, and one more for each 4 KiB of keys.
     pub(super) fn weight(&self) -> usize {
-        self.weight
+        self.len + self.bytes / 4_096
     }
 
     /// The span that contains a key.
@@ -54,14 +56,17 @@ impl Spans {
 
     /// Replaces the span with the same first key.
     pub(super) fn set(&mut self, span: Span) {
-        self.weight += weight(&span);
-        self.weight -= self.tree.insert(span).as_ref().map_or(0, weight);
+        self.bytes += bytes(&span);
+        match self.tree.insert(span) {
+            Some(replaced) => self.bytes -= bytes(&replaced),
+            None => self.len += 1,
+        }
     }
 
     /// The span must be one of its own.
     pub(super) fn remove(&mut self, span: &Span) {
         self.tree.remove(&span.from);
-        self.weight -= weight(span);
+        (self.len, self.bytes) = (self.len - 1, self.bytes - bytes(span));
     }
 
     /// Removes the keys of a range from all spans.
@@ -131,7 +136,7 @@ impl Spans {
     /// The spans in order.
     #[must_use]
     pub fn to_vec(&self) -> Vec<&Span> {
-        let mut all = Vec::with_capacity(self.weight);
+        let mut all = Vec::with_capacity(self.len);
         self.tree.for_each(|span| all.push(span));
         all
     }

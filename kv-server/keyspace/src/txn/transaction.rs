@@ -7,11 +7,13 @@ use bytes::Bytes;
 
 use super::ends::{KnownEnd, Parked};
 use super::reads::Reads;
+use super::retained::Retained;
 use super::spans::Spans;
-use super::tree::Keyed;
+use super::tree::{Keyed, Tree};
 use super::view::{Draft, Row, View};
 use crate::Error;
 use crate::mistakes::{Mistake, is_made};
+use crate::mvcc::check::KEY_BYTES_MAX;
 use crate::mvcc::entries::StoreSnapshot;
 use crate::mvcc::read::{Fail, behind};
 use crate::state::draft::{DraftKeys, Lock};
@@ -23,17 +25,37 @@ use flotilla_proto::mvccpb::KeyValue;
 /// The memory of a buffered write beside its bytes.
 const ROW_BYTES: usize = 72;
 
-/// A state that a transaction can return to.
+/// A state that a transaction can return to. It has no snapshot of the draft, which would keep the engine's memtables alive.
 #[derive(Clone, Debug)]
 pub struct Savepoint {
-    view: View,
+    buffer: Tree<Row>,
+    deleted: Spans,
+    has_draft: bool,
     /// The empty spans and the maintained counts of that view.
     notes: (Spans, Spans),
-    buffered: usize,
+    buffered: Buffered,
     pieces: u32,
     number: u64,
     /// Tells the transaction that its draft must keep the versions as of `pieces`.
     _pin: Arc<()>,
+    _retained: Arc<()>,
+}
+
+/// The size of a buffer.
+#[derive(Clone, Copy, Debug, Default)]
+struct Buffered {
+    rows: usize,
+    encoded: usize,
+}
+
+impl Buffered {
+    fn memory(self) -> usize {
+        self.encoded + self.rows * ROW_BYTES
+    }
+
+    fn remove(&mut self, row: &Row) {
+        (self.rows, self.encoded) = (self.rows - 1, self.encoded - row.write.len());
+    }
 }
 
 /// See [the module](super).
@@ -49,9 +71,9 @@ pub struct Transaction {
     pub(super) ends: Vec<KnownEnd>,
     /// Disjoint spans with the number of their keys in `view`.
     lengths: Spans,
-    /// The memory of the buffer.
-    buffered: usize,
-    /// The part of it that a rollback has taken back from the draft.
+    buffered: Buffered,
+    retained: Retained,
+    /// The part of the buffer's memory that a rollback has taken back from the draft.
     restored: usize,
     scratch: Vec<u8>,
     pieces: u32,
@@ -89,7 +111,8 @@ impl Transaction {
             parked: None,
             ends: Vec::new(),
             lengths: Spans::default(),
-            buffered: 0,
+            buffered: Buffered::default(),
+            retained: Retained::default(),
             restored: 0,
             scratch: Vec::new(),
             pieces: 0,
@@ -121,8 +144,8 @@ impl Transaction {
         }
         // The commit compares the stored key, also if it is overdue.
         let found = self.view.snapshot.get_stored(key)?;
-        // Nobody can write the empty key.
-        if let Some(reads) = self.reads.as_mut().filter(|_| !key.is_empty()) {
+        let can_exist = (1..=KEY_BYTES_MAX).contains(&key.len());
+        if let Some(reads) = self.reads.as_mut().filter(|_| can_exist) {
             let changed = found.as_ref().map_or(0, |kv| kv.mod_revision);
             reads.keys.insert(Bytes::copy_from_slice(key), changed);
         }
@@ -159,6 +182,10 @@ impl Transaction {
     pub fn write(&mut self, key: &[u8], put: Put<&[u8]>) {
         let is_overdue = |life| matches!(life, Life::Until(ms) if self.view.snapshot.is_past(ms));
         let put = put.filter(|(_, life)| !is_overdue(*life));
+        // No such key exists, and a draft could not store its deletion.
+        if put.is_none() && key.len() > KEY_BYTES_MAX {
+            return;
+        }
         let contains = |range: &Span| range.from <= key && range.reaches(key);
         (self.parked).take_if(|it| contains(&it.range) && !is_made(Mistake::PopMissesWrite));
         if let Some(mut length) = self.lengths.find(key).cloned() {
@@ -183,9 +210,13 @@ impl Transaction {
             });
         }
         let row = Row::new(key, put, &mut self.scratch);
-        self.buffered += row.write.len() + ROW_BYTES;
-        let replaced = self.view.buffer.insert(row);
-        self.buffered -= replaced.map_or(0, |row| row.write.len() + ROW_BYTES);
+        let buffer = &mut self.view.buffer;
+        (self.retained).note_allocation(|| row.write.len() + ROW_BYTES + buffer.shared_bytes(key));
+        self.buffered.rows += 1;
+        self.buffered.encoded += row.write.len();
+        if let Some(replaced) = buffer.insert(row) {
+            self.buffered.remove(&replaced);
+        }
         self.changes += 1;
     }
 
@@ -214,8 +245,9 @@ impl Transaction {
             && range.reaches(row.key())
         {
             let row = row.clone();
+            (self.retained).note_allocation(|| buffer.shared_bytes(row.key()));
             buffer.remove(row.key());
-            self.buffered -= row.write.len() + ROW_BYTES;
+            self.buffered.remove(&row);
         }
         let number = self.pieces.into();
         self.view.deleted.insert(Span { number, ..range });
@@ -228,26 +260,37 @@ impl Transaction {
         self.view.deleted.weight()
     }
 
+    /// Whether the buffers that savepoints keep alive would exceed `limit` bytes with a further one. Never if the buffer is empty.
+    pub fn has_costly_savepoints(&mut self, limit: usize) -> bool {
+        self.retained.is_full(self.buffered.memory(), limit)
+    }
+
+    /// The number of pieces before the newest savepoint that is still alive, or 0.
+    fn pinned_pieces(&mut self) -> u32 {
+        while (self.pins.pop_if(|(_, pin)| pin.strong_count() == 0)).is_some() {}
+        self.pins.last().map_or(0, |(pieces, _)| *pieces)
+    }
+
     /// Marks the current state.
     pub fn savepoint(&mut self) -> Savepoint {
-        let last = self
-            .pins
-            .last()
-            .filter(|(pieces, _)| *pieces == self.pieces);
+        let is_pinned = self.pinned_pieces() == self.pieces;
+        let last = self.pins.last().filter(|_| is_pinned);
         let pin = last.and_then(|(_, pin)| pin.upgrade()).unwrap_or_else(|| {
             let pin = Arc::new(());
-            self.pins.retain(|(_, pin)| pin.strong_count() > 0);
             self.pins.push((self.pieces, Arc::downgrade(&pin)));
             pin
         });
         self.savepoints += 1;
         Savepoint {
-            view: self.view.clone(),
+            buffer: self.view.buffer.clone(),
+            deleted: self.view.deleted.clone(),
+            has_draft: self.view.draft.is_some(),
             notes: (self.empty.clone(), self.lengths.clone()),
             buffered: self.buffered,
             pieces: self.pieces,
             number: self.savepoints,
             _pin: pin,
+            _retained: self.retained.keep(self.buffered.memory()),
         }
     }
 
@@ -265,9 +308,9 @@ impl Transaction {
         if to.number < self.savepoints {
             self.invalid.push(to.number + 1..self.savepoints + 1);
         }
-        let is_same_below = to.view.has_lower_layers_of(&self.view);
+        let mut is_same_below = to.deleted.is_empty() && self.view.deleted.is_empty();
         if to.pieces < self.pieces {
-            self.restored = to.buffered;
+            self.restored = to.buffered.memory();
             // If the savepoint directly follows undone pieces, their interval grows.
             self.undone.retain(|bound| *bound < to.pieces);
             if self.undone.len().is_multiple_of(2) {
@@ -275,7 +318,21 @@ impl Transaction {
             }
             self.undone.push(self.pieces);
         }
-        (self.view, self.buffered) = (to.view.clone(), to.buffered);
+        if let Some(draft) = (self.view.draft).take_if(|draft| draft.undone != self.undone) {
+            is_same_below = false;
+            self.view.draft = to.has_draft.then(|| {
+                Arc::new(Draft {
+                    opened: Arc::clone(&draft.opened),
+                    keys: draft.keys,
+                    undone: self.undone.clone(),
+                    extent: draft.extent.clone(),
+                })
+            });
+        }
+        (self.view.buffer, self.view.deleted) = (to.buffer.clone(), to.deleted.clone());
+        self.buffered = to.buffered;
+        // Later savepoints share this buffer, and not that of the savepoint before them.
+        self.retained.note_allocation(|| to.buffered.memory());
         if !is_made(Mistake::RollbackKeepsNotes) {
             (self.empty, self.lengths) = to.notes.clone();
             self.parked = None;
@@ -291,7 +348,16 @@ impl Transaction {
     /// The memory that the buffered writes take.
     #[must_use]
     pub fn buffered_bytes(&self) -> usize {
-        self.buffered
+        self.buffered.memory()
+    }
+
+    /// Whether the commit of an optimistic transaction would have more than `limit` bytes, if it also wrote this key and value.
+    #[inline]
+    #[must_use]
+    pub fn exceeds(&self, limit: usize, key: &[u8], value_bytes: usize) -> bool {
+        let bytes = self.buffered.encoded + self.view.deleted.bytes + key.len() + value_bytes;
+        bytes > limit
+            && bytes - (self.view.buffer.get(key)).map_or(0, |row| row.write.len()) > limit
     }
 
     /// Whether the buffer should become a piece before it takes more bytes. After a rollback it may exceed its limit, or each further
@@ -299,7 +365,8 @@ impl Transaction {
     #[inline]
     #[must_use]
     pub fn is_full(&self, more: usize, limit: usize) -> bool {
-        self.buffered > 0 && self.buffered + more > limit.max(self.restored + limit / 2)
+        let bytes = self.buffered.memory();
+        bytes > 0 && bytes + more > limit.max(self.restored + limit / 2)
     }
 
     /// Whether it has logged a piece.
@@ -320,7 +387,7 @@ impl Transaction {
     }
 
     fn writes(&self) -> Bytes {
-        let mut out = Vec::with_capacity(self.buffered);
+        let mut out = Vec::with_capacity(self.buffered.encoded);
         self.view
             .buffer
             .for_each(|row| out.extend_from_slice(&row.write));
@@ -329,17 +396,23 @@ impl Transaction {
 
     /// Empties the buffer into the next piece of the lock with this nonce. Until [`Self::spilled`], the caller may only call
     /// [`Self::write`], and not even that if the transaction [maintains counts](Self::maintains_counts).
+    ///
+    /// `may_link` says whether all members know [`Piece::keeps_below`]. Its result must not change during a transaction.
     #[must_use]
-    pub fn seal(&mut self, nonce: u64) -> Piece {
-        let pins = self.pins.iter();
-        let pins = pins.filter(|(pieces, pin)| *pieces > 0 && pin.strong_count() > 0);
-        let piece = Piece {
+    pub fn seal(&mut self, nonce: u64, may_link: impl FnOnce() -> bool) -> Piece {
+        let mut piece = Piece {
             nonce,
             number: self.pieces,
             writes: self.writes(),
-            savepoints: pins.map(|(pieces, _)| *pieces).collect(),
+            savepoints: Vec::new(),
             undone: self.undone.clone(),
+            keeps_below: self.pinned_pieces(),
         };
+        if piece.keeps_below > 0 && !may_link() {
+            let pins = self.pins.iter();
+            let pins = pins.filter(|(pieces, pin)| *pieces > 0 && pin.strong_count() > 0);
+            (piece.savepoints, piece.keeps_below) = (pins.map(|(pieces, _)| *pieces).collect(), 0);
+        }
         let buffer = std::mem::take(&mut self.view.buffer);
         let [first, last] = [false, true].map(|is_back| buffer.seek(|_| is_back, is_back));
         self.sealed = Some(Span {
@@ -347,7 +420,7 @@ impl Transaction {
             to: Some(last.map_or_else(Bytes::new, |row| behind(row.key()))),
             number: 0,
         });
-        (self.pieces, self.buffered, self.parked) = (self.pieces + 1, 0, None);
+        (self.pieces, self.buffered, self.parked) = (self.pieces + 1, Buffered::default(), None);
         self.ends.retain(|_| is_made(Mistake::SpillKeepsEnds));
         self.restored = 0;
         self.changes += 1;
@@ -384,7 +457,7 @@ impl Transaction {
             extent.to = extent.to.max(former.extent.to.clone());
         }
         self.view.draft = Some(Arc::new(Draft {
-            opened,
+            opened: Arc::new(opened),
             keys,
             undone: self.undone.clone(),
             extent,

@@ -157,6 +157,25 @@ impl<T: Keyed> Tree<T> {
         (self.seek(|other| other <= key, true)).filter(|item| item.key() == key)
     }
 
+    /// About the memory of the nodes that a change of this key would copy, because a clone shares them.
+    pub(super) fn shared_bytes(&self, key: &[u8]) -> usize {
+        let (mut next, mut is_shared, mut bytes) = (self.0.as_ref(), false, 0);
+        while let Some(node) = next {
+            is_shared |= Arc::strong_count(node) > 1;
+            let size;
+            (size, next) = match &**node {
+                Node::Leaf(items) => (size_of_val(&items[..]), None),
+                Node::Inner(children) => {
+                    let at = child_of(children, |bound| bound <= key);
+                    (size_of_val(&children[..]), Some(&children[at].1))
+                }
+            };
+            // An insertion doubles the capacity of the copy.
+            bytes += 2 * size * usize::from(is_shared);
+        }
+        bytes
+    }
+
     pub(super) fn for_each<'a>(&'a self, mut see: impl FnMut(&'a T)) {
         self.0.iter().for_each(|root| root.for_each(&mut see));
     }

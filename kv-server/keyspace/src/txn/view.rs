@@ -80,7 +80,7 @@ pub(super) fn to_key_value((key, put): Own) -> Option<KeyValue> {
 
 /// A draft as of one piece. The engine's snapshot keeps its rows readable after a discard and after the commit.
 pub(super) struct Draft {
-    pub(super) opened: Opened,
+    pub(super) opened: Arc<Opened>,
     pub(super) keys: DraftKeys,
     pub(super) undone: Vec<u32>,
     /// It has no key outside of this span.
@@ -129,13 +129,6 @@ impl View {
         Ok(self.deleted.find(key).map(|_| None))
     }
 
-    /// Whether both have the same draft and no deleted range.
-    pub(super) fn has_lower_layers_of(&self, other: &Self) -> bool {
-        self.draft.as_ref().map(Arc::as_ptr) == other.draft.as_ref().map(Arc::as_ptr)
-            && self.deleted.is_empty()
-            && other.deleted.is_empty()
-    }
-
     /// The buffer's first write in a range, or its last one.
     pub(super) fn first_buffered(&self, range: &Span, is_back: bool) -> Option<&Row> {
         let first = match is_back {
@@ -149,6 +142,8 @@ impl View {
     fn drafted(&self, draft: &Draft, (row, record): (Bytes, Bytes)) -> Result<Option<Own>, Error> {
         let key = row.slice(DRAFT_PREFIX..);
         let first_piece = self.deleted.find(&key).map_or(0, |span| span.number);
+        let older = (draft.keys).follow(&draft.opened.snapshot, (&key, &record), &draft.undone);
+        let record = older.map_err(Fail::Engine)?.unwrap_or(record);
         let newest = draft::newest(&record, &draft.undone).map_err(Fail::Engine)?;
         let newest = newest.filter(|(piece, _)| u64::from(*piece) >= first_piece);
         Ok(newest.map(|(_, put)| {

@@ -385,7 +385,8 @@ impl World {
         }
         let (mut txn, mut has_puts, none) = (lock(&client.txn), false, Writes::new());
         txn.for_each_write(|_, put| has_puts |= put.is_some());
-        let piece = TxnOp::Piece(txn.seal(client.nonce)).to_bytes();
+        let piece =
+            TxnOp::Piece(txn.seal(client.nonce, || client.nonce.is_multiple_of(2))).to_bytes();
         let refusal = self.no_space(has_puts).or(self.lost(client.nonce));
         if !self.expect(piece.clone(), refusal, &none) {
             return false;

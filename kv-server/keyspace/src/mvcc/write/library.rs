@@ -9,6 +9,7 @@ use super::Writer;
 use crate::Error;
 use crate::auth::Identity;
 use crate::mistakes::{Mistake, is_made};
+use crate::mvcc::check::KEY_BYTES_MAX;
 use crate::mvcc::read::{Fail, Read, behind, continue_if, header, live_bounds};
 use crate::state::draft::{self, DRAFT_PREFIX, DraftKeys, Lock};
 use crate::state::flat_txn::FlatTxn;
@@ -17,8 +18,8 @@ use crate::state::lookups::Stored;
 use crate::state::tables::deadlines::{self, id_of_deadline};
 use crate::state::tally::Seen;
 use crate::state::txn_entry::{
-    Commit, Expire, Life, PART_WRITES, Piece, Put, Rests, Span, Summary, TxnOp, deletion, spans,
-    writes,
+    Commit, Expire, Life, PART_WRITES, Piece, Put, Rests, Span, Summary, TxnOp, deletion,
+    is_undone, spans, writes,
 };
 use crate::state::types::CommandResult;
 use flotilla_engine::EngineError;
@@ -27,6 +28,8 @@ use flotilla_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, TxnResponse};
 
 /// A part of a draft ends when it has this many bytes.
 const PART_BYTES: usize = 1 << 20;
+/// More than the numbers in a draft's row take, with the row of the lock that follows it.
+const ROW_ROOM: usize = 256;
 
 type Part = Vec<(Bytes, Put<Bytes>)>;
 
@@ -138,26 +141,66 @@ impl Writer<'_> {
             return Err(Error::Conflict.into());
         }
         let keys = DraftKeys(self.batch.rows.keys, lock.index);
-        let may_roll_back = !piece.savepoints.is_empty() && !is_made(Mistake::DraftLosesVersions);
+        let may_roll_back = piece.keeps_versions() && !is_made(Mistake::DraftLosesVersions);
         self.batch
             .rows
             .changes
             .reserve(piece.writes.len() + summary.items * (DRAFT_PREFIX + 4));
         for (key, put) in writes(&piece.writes) {
+            // Only a deletion can have such a key, and it has nothing to delete. Release `f57ce735` logged them.
+            if DRAFT_PREFIX + key.len() > flotilla_engine::KEY_BYTES_MAX {
+                continue;
+            }
             let former = may_roll_back.then(|| self.batch.get(&keys.of(key)));
             let former = former.transpose()?.flatten();
-            let kept = former.as_ref().map(|former| draft::kept(former, piece));
-            let kept = kept.transpose()?.unwrap_or_default();
-            self.batch.rows.changes.put_with(
+            let (kept, link) = match &former {
+                None => (Vec::new(), None),
+                Some(former) if piece.keeps_below == 0 => (draft::kept(former, piece)?, None),
+                Some(former) => (Vec::new(), self.link(keys, (key, former), piece)?),
+            };
+            // A row with many versions must not double the buffer.
+            let kept_bytes = former
+                .as_ref()
+                .filter(|_| !kept.is_empty())
+                .map_or(0, Bytes::len);
+            let value_bytes = put.map_or(0, |put| put.0.len());
+            (self.batch.rows.changes).reserve(kept_bytes + value_bytes + key.len() + ROW_ROOM);
+            let slot = self.batch.rows.changes.put_with(
                 |out| keys.put(out, key),
-                |out| draft::put_record(out, (piece.number, put), &kept),
+                |out| draft::put_record(out, (piece.number, put), &kept, link),
             );
+            if let Some(spill) = self.batch.spill {
+                self.held += slot.bytes() + former.map_or(0, |former| former.len());
+                if spill.is_due(self.held) {
+                    self.held = 0;
+                    spill.take_rows(&mut self.batch.rows.changes)?;
+                }
+            }
         }
         lock.pieces += 1;
         lock.has_puts |= summary.has_puts;
         lock.has_leases |= summary.has_leases;
         self.tables.lock.set(lock, &mut self.batch.rows);
         Ok(())
+    }
+
+    /// The piece of the newest write of a key that a rollback may restore. If the key's row has that write, it moves to a row of its own.
+    fn link(
+        &mut self,
+        keys: DraftKeys,
+        (key, former): (&[u8], &[u8]),
+        piece: &Piece,
+    ) -> Result<Option<u32>, EngineError> {
+        let older = keys.follow(&self.batch, (key, former), &piece.undone)?;
+        let (number, link) = draft::head(older.as_deref().unwrap_or(former))?;
+        let is_seen = number < piece.keeps_below && !is_undone(&piece.undone, number);
+        if !is_seen || key.len() > KEY_BYTES_MAX {
+            return Ok(link);
+        }
+        if older.is_none() {
+            (self.batch.rows.changes).set((&keys.older(key, number), Some(former)));
+        }
+        Ok(Some(number))
     }
 
     fn commit(
@@ -281,15 +324,18 @@ impl Writer<'_> {
         from: &[u8],
         (undone, deleted): (&[u32], &[Span]),
     ) -> Result<(Part, Option<Bytes>), EngineError> {
-        let (from, to) = DraftKeys(self.batch.rows.keys, draft.index).bounds(from, None);
+        let keys = DraftKeys(self.batch.rows.keys, draft.index);
+        let ((from, to), stored) = (keys.bounds(from, None), self.batch.stored());
         let undone = &undone[..if is_made(Mistake::UndoneCommits) {
             0
         } else {
             undone.len()
         }];
         let (mut bytes, mut found, mut next) = (Vec::new(), Vec::new(), None);
-        self.batch.stored().visit(&from, &to, &mut |row, record| {
+        stored.visit(&from, &to, &mut |row, record| {
             let key = &row[DRAFT_PREFIX..];
+            let older = keys.follow(&stored, (key, record), undone)?;
+            let record = older.as_deref().unwrap_or(record);
             let covering = deleted.get(deleted.partition_point(|span| !span.reaches(key)));
             let first_piece = covering
                 .filter(|span| span.from <= key)

@@ -21,6 +21,8 @@ mod directories;
 mod expiry;
 mod history;
 #[cfg(target_os = "linux")]
+mod hostile;
+#[cfg(target_os = "linux")]
 mod large;
 #[cfg(feature = "postcard")]
 mod layouts;

@@ -49,6 +49,8 @@ pub(crate) use solo::Solo;
 
 /// Ticks between two looks at what could be compacted: one second.
 const HOUSEKEEPING_TICKS: u64 = 100;
+/// Callers wait this long for a log that has accepted a batch, and finds no space for it.
+const BLOCKED_TICKS_MAX: u64 = 10_000 / crate::TICK_MS;
 /// Write batches that the log has not synced yet; the host collects no more until one completes.
 const INFLIGHT_BATCHES_MAX: usize = 4;
 
@@ -155,6 +157,8 @@ pub struct HostCore<S: StateMachine> {
     full: bool,
     /// The part of that which is the log's.
     log_is_full: bool,
+    /// The tick since which a batch of the log waits for space.
+    blocked_since: Option<u64>,
     /// True while something else that writes to the log's disk finds no space.
     also_full: Box<dyn Fn() -> bool + Send>,
     /// When it is next tried to lead nothing on a full disk.
@@ -210,6 +214,7 @@ impl<S: StateMachine> HostCore<S> {
             housekeeping_at: HOUSEKEEPING_TICKS,
             full: false,
             log_is_full: false,
+            blocked_since: None,
             also_full: Box::new(|| false),
             leave_at: 0,
             pacing: pacing::Pacing::default(),
@@ -267,6 +272,7 @@ impl<S: StateMachine> HostCore<S> {
         self.serve_paused(now)?;
         self.answer(now);
         self.give_up(now);
+        self.give_up_if_blocked(now);
         self.forward_answers(now);
         self.let_go(now);
         self.send_forward();
@@ -696,6 +702,19 @@ impl<S: StateMachine> HostCore<S> {
             let mut lost: Vec<_> = lost.collect();
             // In their order, as everywhere. Dropped, each answers that its outcome is unknown.
             lost.sort_unstable_by_key(|(token, _)| *token);
+        }
+    }
+
+    /// Ends the waits for a log that lacks the space for an accepted batch. The log keeps the batch, and writes it once there is space.
+    fn give_up_if_blocked(&mut self, now: u64) {
+        let is_blocked = self.log_is_full && self.log.is_blocked_by_disk();
+        self.blocked_since = is_blocked.then(|| self.blocked_since.unwrap_or(now));
+        if (self.blocked_since).is_some_and(|since| now >= since + BLOCKED_TICKS_MAX) {
+            let mut lost: Vec<_> = self.proposals.drain().collect();
+            // Dropped, each answers that its outcome is unknown.
+            lost.sort_unstable_by_key(|(token, _)| *token);
+            (self.retention.shrinks.drain(..))
+                .for_each(|done| done.answer(Err(HostError::NoSpace)));
         }
     }
 

@@ -379,6 +379,35 @@ fn host_that_refused_for_space_wakes_once_there_is_space() {
     assert_eq!(propose(&node), None, "accepted after {woken} turns");
 }
 
+#[test]
+fn accepted_proposal_that_finds_no_space_ends_its_wait_and_is_applied_later() {
+    let fs = SimFs::new(5);
+    let durable: Vec<_> = GROUPS.iter().map(|_| Arc::default()).collect();
+    let (mut node, mut now) = (open(&fs, &durable).unwrap(), 0);
+    run(&mut node, &mut now).unwrap();
+    fs.set_capacity(Some(0));
+    // It needs a segment of its own.
+    let (payload, heard) = (Bytes::from(vec![1; 100 << 10]), Arc::new(Mutex::new(None)));
+    let own = Arc::clone(&heard);
+    let reply = Box::new(move |outcome| *own.lock().unwrap() = Some(outcome));
+    node.handle.propose(GROUPS[0], payload.clone(), reply);
+    while heard.lock().unwrap().is_none() {
+        assert!(now < 1_500, "the caller still waits");
+        now += 50;
+        node.core.turn(now).unwrap();
+        let _full = node.log.drive();
+    }
+    assert!(now >= 1_000);
+    assert_eq!(*heard.lock().unwrap(), Some(Err(HostError::OutcomeUnknown)));
+    fs.set_capacity(None);
+    while node.log.drive().unwrap() {}
+    run(&mut node, &mut now).unwrap();
+    assert_eq!(
+        node.core.machine(GROUPS[0]).unwrap().now.list.last(),
+        Some(&payload)
+    );
+}
+
 /// Their entries would wait for space themselves, and the compaction of the log behind them.
 #[test]
 fn commands_on_a_full_disk_leave_room_for_the_compaction_of_the_log() {

@@ -8,7 +8,7 @@ use flotilla_keyspace::Cluster;
 use flotilla_keyspace::mvcc::{CommandOutput, CommandResult, SpaceClaim};
 use flotilla_keyspace::txn::{Claim, Guard, WriteLock};
 use flotilla_keyspace::{Error as Refusal, Replica, reply};
-use flotilla_node::{GroupReplica, Level};
+use flotilla_node::{GroupReplica, Level, hard_memory_limit};
 use flotilla_proto::command::command::Op;
 use multiraft::HostError;
 
@@ -25,6 +25,30 @@ use crate::{Batch, Error, ErrorKind, Result};
 /// How often a command is made again because users or roles were changed meanwhile.
 const ROLE_CHANGES_MAX: usize = 16;
 
+/// Logging and applying a write takes several copies of it, and so does its replay. So one write may have only this share of the memory.
+const WRITES_PER_MEMORY: u64 = 8;
+/// A write of this size is allowed under any limit on memory.
+const SMALL_WRITE_BYTES: usize = 8 << 20;
+
+/// Refuses a write for which the process may lack the memory.
+#[inline]
+pub(crate) fn check_memory(bytes: usize) -> Result<()> {
+    match (bytes > SMALL_WRITE_BYTES)
+        .then(hard_memory_limit)
+        .flatten()
+    {
+        Some(limit) if bytes as u64 > limit / WRITES_PER_MEMORY => {
+            let text = format!(
+                "a write of {bytes} bytes needs more than the {} MiB of memory that the process may use; use `Db::update` for many \
+                 keys, and a `BlobMap` for a long value",
+                limit >> 20
+            );
+            Err(Error::new(ErrorKind::TooLarge, text))
+        }
+        _ => Ok(()),
+    }
+}
+
 pub(crate) fn too_large(most: usize) -> Error {
     let remedy = match most {
         BATCH_BYTES_MAX => "use `Db::update` for many keys, and a `BlobMap` for a long value",
@@ -40,7 +64,7 @@ impl Db {
     pub(crate) fn check_size(&self, bytes: usize) -> Result<()> {
         match self.shared().batch_bytes_max {
             most if bytes > most => Err(too_large(most)),
-            _ => Ok(()),
+            _ => check_memory(bytes),
         }
     }
 
@@ -55,7 +79,7 @@ impl Db {
         let payload = self.keyspace_parts().with_caller(&proposal.command);
         match proposal.is_unlimited {
             true if payload.len() > BATCH_BYTES_MAX => return Err(too_large(BATCH_BYTES_MAX)),
-            true => {}
+            true => check_memory(payload.len())?,
             false => self.check_size(payload.len())?,
         }
         self.keyspace_parts().trim_once();

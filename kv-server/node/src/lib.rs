@@ -101,7 +101,7 @@ pub use recovery::restore::{
     RestoredKeyspace, WriteKeyspace, WriteRestored, check_restore, restore_from, restore_keyspaces,
 };
 pub use startup::config::{ChangeRules, DATA_GROUP, NodeConfig, Observers};
-pub use startup::memory_limit::{is_memory_exhausted, memory_limit};
+pub use startup::memory_limit::{hard_memory_limit, is_memory_exhausted, memory_limit};
 pub use startup::options::NodeOptions;
 pub use support::random::random_id;
 pub use upkeep::UpkeepConfig;

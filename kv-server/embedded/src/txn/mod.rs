@@ -21,7 +21,7 @@ pub(crate) use self::begin::until_committed;
 use self::exclusive::{BUFFER_BYTES, Exclusive, Slot, locked};
 use self::holder::Held;
 pub(crate) use self::holder::{Holder, Queued, Waits};
-use crate::commands::too_large;
+use crate::commands::{check_memory, too_large};
 use crate::db::committed;
 use crate::entry::Entry;
 use crate::handle::{Handle, MAGIC, descriptor_key, rows_of};
@@ -509,6 +509,7 @@ impl Txn {
             );
             return Err(Error::new(ErrorKind::TooLarge, text));
         }
+        check_memory(bytes)?;
         self.make_room(state, bytes)?;
         state.write(key, put);
         Ok(())

@@ -23,6 +23,14 @@ pub fn memory_limit() -> Option<u64> {
     Limits::new(&read).least()
 }
 
+/// The same, with the resource limits as they are set, and not only their part that is left after stacks and unused pages.
+#[doc(hidden)]
+#[must_use]
+pub fn hard_memory_limit() -> Option<u64> {
+    let limits = Limits::new(&read);
+    (limits.mapped.into_iter().flatten().chain(limits.resident)).min()
+}
+
 /// Whether the process is so close to one of those limits that the kernel may soon kill it, or refuse an allocation.
 ///
 /// The first call opens a file, so that later ones work without a free descriptor.

@@ -64,7 +64,7 @@ pub(crate) struct Keyspace {
     pub(crate) submitted: Arc<SubmitOrder>,
     pub(crate) streak: Mutex<Streak>,
     pub(crate) turns: crate::turns::Turns,
-    pub(crate) holder: Arc<crate::txn::Holder>,
+    pub(crate) holder: Arc<crate::holder::Holder>,
     /// The keys whose deadline passed while the database was closed are deleted.
     pub(crate) has_expired: AtomicBool,
 }

@@ -83,6 +83,7 @@ mod gate;
 mod handle;
 pub mod health;
 mod held;
+mod holder;
 #[cfg(feature = "json")]
 mod json;
 mod keys;

@@ -10,8 +10,8 @@ use flotilla_keyspace::mvcc::{CommandOutput, CommandResult};
 use flotilla_keyspace::reply::Receiver;
 use multiraft::HostError;
 
+use crate::holder::{Queued, Waits};
 use crate::shared::Shared;
-use crate::txn::{Queued, Waits};
 use crate::wait::block_on;
 use crate::{Error, Result};
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::Txn;
 use super::exclusive::{Exclusive, Scope, locked, now};
-use super::holder::Held;
+use crate::holder::Held;
 use crate::room::{PAUSE, PAUSES_MAX, sleep};
 use crate::turns::Turns;
 use crate::{Db, Error, ErrorKind, Result};

@@ -10,8 +10,8 @@ use flotilla_keyspace::txn::{Begin, Claim, Guard, Transaction, TxnOp, WriteLock}
 use flotilla_keyspace::{Error as Refusal, reply};
 use flotilla_proto::command::{LeaseCheckpoint, command::Op};
 
-use super::holder::{TICK, Waits};
 use crate::db::committed;
+use crate::holder::{TICK, Waits};
 use crate::keyspaces::Streak;
 use crate::proposal::{Proposal, Totals};
 use crate::room::sleep;

@@ -4,7 +4,6 @@
 
 mod begin;
 mod exclusive;
-mod holder;
 
 use std::fmt;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
@@ -19,12 +18,11 @@ pub(crate) use self::begin::conflict;
 #[cfg(any(feature = "sharding", not(feature = "lean")))]
 pub(crate) use self::begin::until_committed;
 use self::exclusive::{BUFFER_BYTES, Exclusive, Slot, locked};
-use self::holder::Held;
-pub(crate) use self::holder::{Holder, Queued, Waits};
 use crate::commands::{check_memory, too_large};
 use crate::db::committed;
 use crate::entry::Entry;
 use crate::handle::{Handle, MAGIC, descriptor_key, rows_of};
+use crate::holder::{Held, Holder};
 use crate::keys::{KeyRange, Keys};
 use crate::lease::{Lease, until};
 use crate::options::BATCH_BYTES_MAX;

@@ -14,7 +14,7 @@ use crate::room::sleep;
 use crate::{Error, ErrorKind, Result};
 
 /// The interval at which a wait checks the transaction.
-pub(super) const TICK: Duration = Duration::from_secs(1);
+pub(crate) const TICK: Duration = Duration::from_secs(1);
 /// The thread that used the transaction last may have just sent it to another one.
 const OWN_THREAD_WAIT: Duration = Duration::from_secs(2);
 /// Another task on that thread may hold the transaction while it awaits something else.
@@ -47,7 +47,7 @@ pub(crate) struct Holder {
 type Watched = (Weak<Queued>, Wait);
 
 /// Marks a transaction as the holder until it is dropped, which must precede the release of the lock.
-pub(super) struct Held(pub(super) Arc<Holder>);
+pub(crate) struct Held(pub(crate) Arc<Holder>);
 
 impl Drop for Held {
     fn drop(&mut self) {
@@ -63,7 +63,7 @@ pub(crate) enum Waits {
 }
 
 /// One wait for the lock.
-pub(super) struct Wait {
+pub(crate) struct Wait {
     thread: u64,
     waits: Waits,
     uses: u64,
@@ -73,18 +73,18 @@ pub(super) struct Wait {
 impl Holder {
     /// Notes that this thread uses the transaction.
     #[inline]
-    pub(super) fn note_call(&self) {
+    pub(crate) fn note_call(&self) {
         self.user.store(this_thread(), Relaxed);
         self.note_progress();
     }
 
     /// The same for an iterator, which may be on another thread than its transaction.
     #[inline]
-    pub(super) fn note_progress(&self) {
+    pub(crate) fn note_progress(&self) {
         self.uses.store(self.uses.load(Relaxed) + 1, Relaxed);
     }
 
-    pub(super) fn start_wait(&self, waits: Waits) -> Wait {
+    pub(crate) fn start_wait(&self, waits: Waits) -> Wait {
         Wait {
             thread: this_thread(),
             waits,
@@ -94,7 +94,7 @@ impl Holder {
     }
 
     /// Follows each [`TICK`] of a wait. An error ends it.
-    pub(super) fn tick(&self, wait: &mut Wait) -> Result<()> {
+    pub(crate) fn tick(&self, wait: &mut Wait) -> Result<()> {
         let (user, uses) = (self.user.load(Relaxed), self.uses.load(Relaxed));
         let is_idle = std::mem::replace(&mut wait.uses, uses) == uses && user != 0;
         wait.idle = if is_idle {

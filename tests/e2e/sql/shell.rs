@@ -235,6 +235,11 @@ fn only_verify_full_checks_the_host_name_and_each_mode_checks_the_ca() {
         assert!(!connects(with(&other)), "{mode}");
         assert_eq!(connects(format!("sslmode={mode}")), mode == "require");
         assert!(!connects(format!("sslmode={mode}&sslrootcert=system")));
+        let endpoint = format!("--endpoints=https://127.0.0.1:{port}");
+        let ca = format!("--cacert={}", ours.file().display());
+        for flags in [&[&*endpoint][..], &[&endpoint, &ca]] {
+            failed(with_variables(&[("PGSSLMODE", mode)], flags), "certificate");
+        }
     }
 }
 

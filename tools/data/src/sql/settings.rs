@@ -146,6 +146,8 @@ impl Settings {
             _ if is_system => Err(usage("sslrootcert=system needs sslmode=verify-full")),
             Some("disable") => Ok(false),
             None | Some("allow" | "prefer") => Ok(tls.cacert.is_some() || tls.cert.is_some()),
+            // Endpoints are always verified in full.
+            Some("require" | "verify-ca") if !self.names_server() => Ok(true),
             Some(mode @ ("require" | "verify-ca")) => {
                 // The system's CAs sign certificates for anybody, so only the name makes them a proof.
                 tls.skip_host_name = tls.cacert.is_some();
@@ -206,6 +208,14 @@ pub(super) fn target(args: &SqlArgs) -> Result<Target, Failure> {
             "ignoring libpq's variables, because the endpoints take the place of PGHOST and PGPORT",
         );
         variables = Settings::default();
+    }
+    let tls = &connect.tls;
+    for (name, flag) in [
+        ("sslrootcert", &tls.cacert),
+        ("sslcert", &tls.cert),
+        ("sslkey", &tls.key),
+    ] {
+        variables.0.retain(|key, _| *key != name || flag.is_none());
     }
     let must_be_flotilla = !is_given && variables.names_server();
     let (named_user, named_password) = (settings.0.remove("user"), settings.0.remove("password"));

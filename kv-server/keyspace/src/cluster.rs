@@ -42,6 +42,13 @@ pub trait Cluster: Send + Sync + 'static {
         Protections::default()
     }
 
+    /// Waits until this member has applied what the other etcd and Consul keyspaces have committed, so that [`Self::protections`] is
+    /// current. It fails if one of them has not started here, or has no leader.
+    #[doc(hidden)]
+    fn catch_up_others(&self) -> Pin<Box<dyn Future<Output = Result<(), Error>> + Send>> {
+        Box::pin(std::future::ready(Ok(())))
+    }
+
     /// The users of each other etcd keyspace that has authentication enabled.
     #[doc(hidden)]
     fn other_users(&self) -> Vec<Arc<AuthState>> {

@@ -191,6 +191,9 @@ impl Node {
     pub fn front(&self) -> Front {
         let (hosted, handle) = (self.running.hosted.clone(), self.handle.clone());
         let datacenters = Arc::new(move || hosted.datacenters(&handle));
+        let (hosted, handle) = (self.running.hosted.clone(), self.handle.clone());
+        let (registry, me) = (Arc::clone(&self.keyspace.store), self.identity.member);
+        let replicas = Arc::new(move || hosted.replicas(&registry, me, &handle));
         let hosted = self.running.hosted.clone();
         let view = self.view().with_datacenters(datacenters);
         Front {
@@ -199,7 +202,11 @@ impl Node {
             member: self.identity.member.0,
             keyspace: self.keyspace.clone(),
             replica: self.keyspace.replica(&self.handle),
-            view: view.with_cluster(self.identity.cluster, Arc::new(move || hosted.stores())),
+            view: view.with_cluster(
+                self.identity.cluster,
+                Arc::new(move || hosted.stores()),
+                replicas,
+            ),
         }
     }
 

@@ -240,6 +240,24 @@ fn acls_protect_the_members_also_at_a_member_that_does_not_serve_consul() {
 }
 
 #[test]
+fn member_that_missed_a_protection_never_lets_a_stranger_create_root() {
+    let port = free_port();
+    let mut cluster = Cluster::new(binary(), 3, &["--bcrypt-cost=4"]);
+    (cluster.setups[0].flags).push(format!("--keyspace=team={}", url(port)));
+    cluster.start_all_but(2);
+    let team = Cli(url(port));
+    until("the keyspace", || team.run("user add root:top").0 == 0);
+    team.ok("auth enable");
+    cluster.spawn(2);
+    let late = Cli(url(cluster.setups[2].port));
+    until("the refusal", || {
+        let (code, text) = late.run("user add root:mine");
+        assert_ne!(code, 0, "{text}");
+        text.contains("another keyspace has authentication enabled")
+    });
+}
+
+#[test]
 fn stranger_from_another_machine_cannot_create_root_beside_client_certificates() {
     // A network namespace of its own gives the server an address that is not loopback.
     let isolated = |rest: &str| {

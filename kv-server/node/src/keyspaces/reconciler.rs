@@ -117,6 +117,21 @@ impl Hosted {
         all.values().map(|one| Arc::clone(&one.store)).collect()
     }
 
+    /// The replica of each etcd or Consul keyspace in the `registry` that belongs on this member; `None` until it has started.
+    pub(crate) fn replicas(
+        &self,
+        registry: &Store,
+        member: NodeId,
+        handle: &HostHandle<KvStateMachine>,
+    ) -> Vec<Option<GroupReplica>> {
+        let known = registry.keyspaces();
+        let groups = known.values().map(group_of);
+        let linear = groups.filter(|group| !is_range(*group) && belongs(member, *group));
+        linear
+            .map(|group| Some(self.get(group)?.replica(handle)))
+            .collect()
+    }
+
     /// Watches end.
     pub(crate) fn close(&self) {
         self.lock().values().for_each(Keyspace::close_watches);

@@ -33,6 +33,9 @@ pub(crate) type Datacenters = Arc<dyn Fn() -> Vec<(Arc<Store>, GroupReplica)> + 
 /// Lists the states of the etcd and Consul keyspaces beside the default one.
 type Stores = Arc<dyn Fn() -> Vec<Arc<Store>> + Send + Sync>;
 
+/// Lists the replicas that this member should have of those keyspaces; `None` for one that it has not started.
+type Replicas = Arc<dyn Fn() -> Vec<Option<GroupReplica>> + Send + Sync>;
+
 /// The CORRUPT alarm of the whole cluster.
 const ALL_CORRUPT: pb::AlarmMember = pb::AlarmMember {
     member_id: 0,
@@ -54,7 +57,7 @@ pub struct NodeView {
     /// Set only for the front end of the default keyspace.
     datacenters: Option<Datacenters>,
     /// The cluster id and the other keyspaces. Also set only for that front end.
-    cluster: Option<(u64, Stores)>,
+    cluster: Option<(u64, Stores, Replicas)>,
     configured: Configured,
 }
 
@@ -105,8 +108,8 @@ impl NodeView {
     }
 
     /// The same view, which also knows the cluster id and the access control of the other keyspaces.
-    pub(crate) fn with_cluster(mut self, id: u64, others: Stores) -> Self {
-        self.cluster = Some((id, others));
+    pub(crate) fn with_cluster(mut self, id: u64, others: Stores, replicas: Replicas) -> Self {
+        self.cluster = Some((id, others, replicas));
         self
     }
 
@@ -200,11 +203,11 @@ impl Cluster for NodeView {
     }
 
     fn cluster_id(&self) -> Option<u64> {
-        self.cluster.as_ref().map(|(id, _)| *id)
+        self.cluster.as_ref().map(|(id, ..)| *id)
     }
 
     fn protections(&self) -> Protections {
-        let others = self.cluster.as_ref().map(|(_, list)| list());
+        let others = self.cluster.as_ref().map(|(_, list, _)| list());
         Protections::of(
             &self.state.members,
             &others.unwrap_or_default(),
@@ -212,8 +215,26 @@ impl Cluster for NodeView {
         )
     }
 
+    fn catch_up_others(&self) -> Pin<Box<dyn Future<Output = Result<(), Error>> + Send>> {
+        let mut barriers = Vec::new();
+        for replica in self.cluster.iter().flat_map(|(.., list)| list()) {
+            let (sender, receiver) = reply::channel::<Result<(), HostError>>();
+            match replica {
+                Some(replica) => replica.read_barrier(Box::new(move |done| sender.send(done))),
+                None => sender.send(Err(HostError::Timeout)),
+            }
+            barriers.push(receiver);
+        }
+        Box::pin(async move {
+            for barrier in barriers {
+                barrier.await.unwrap_or(Err(HostError::Timeout))?;
+            }
+            Ok(())
+        })
+    }
+
     fn other_users(&self) -> Vec<Arc<AuthState>> {
-        let others = self.cluster.iter().flat_map(|(_, list)| list());
+        let others = self.cluster.iter().flat_map(|(_, list, _)| list());
         let users = others.map(|store| store.auth());
         users.filter(|users| users.is_enabled()).collect()
     }

@@ -192,6 +192,7 @@ impl<K: LinearKeyspace, C: Cluster> Api for EtcdApi<K, C> {
         &self,
         request: pb::MemberAddRequest,
     ) -> Result<pb::MemberAddResponse, ApiError> {
+        self.learn_protections().await?;
         let permit = self.permit().await?;
         self.add_member(permit, request).await
     }
@@ -401,10 +402,11 @@ impl<K: LinearKeyspace, C: Cluster> Api for EtcdApi<K, C> {
         &self,
         is_keyspace_only: bool,
     ) -> Result<(SnapshotParts, Vec<String>), ApiError> {
-        self.check_owner().await?;
+        self.check_known_protections().await?;
         self.keyspace().check_sound()?;
         let all = self.all_keyspaces.clone().filter(|_| !is_keyspace_only);
         if let Some(all) = all.filter(|all| all.has_others()) {
+            self.check_owner().await?;
             return Ok((self.snapshots.start_all(all)?, Vec::new()));
         }
         let group = self.keyspace().status();

@@ -32,7 +32,7 @@ impl<K: LinearKeyspace, C: Cluster> EtcdApi<K, C> {
         }
         // A certificate says nothing about ACLs or the users of other keyspaces, whose data a new member receives.
         if credential == Credential::ClientCertificate {
-            self.check_owner().await?;
+            self.check_known_protections().await?;
         }
         let permit = self.cluster.protections().permit(credential);
         permit.map_err(|text| ApiError::Other(Code::PermissionDenied, format!("flotilla: {text}")))

@@ -5,8 +5,10 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use prost::Message;
+use tokio::time::{sleep, timeout};
 use tonic::Code;
 use tonic::metadata::{BinaryMetadataValue, MetadataMap};
 
@@ -15,6 +17,8 @@ use crate::ApiError;
 use crate::auth::AuthState;
 use crate::pb::etcdserverpb::AuthenticateRequest;
 use flotilla_keyspace::{Cluster, LinearKeyspace};
+
+const CATCH_UP_POLL: Duration = Duration::from_millis(50);
 
 /// Looks up whether a secret is a Consul token with `acl:write`.
 pub type IsManagementToken =
@@ -59,6 +63,28 @@ impl<K: LinearKeyspace, C: Cluster> EtcdApi<K, C> {
     /// # Errors
     /// The refusal, which names the missing credential.
     pub async fn check_owner(&self) -> Result<(), ApiError> {
+        self.learn_protections().await?;
+        self.check_known_protections().await
+    }
+
+    /// Catches up before a decision on an anonymous caller. A new or lagging member would take a protected keyspace for an open one.
+    pub(super) async fn learn_protections(&self) -> Result<(), ApiError> {
+        if !self.options.changes_members || self.access().await?.who().is_some() {
+            return Ok(());
+        }
+        self.linearizable().await?;
+        let caught_up = async {
+            while self.cluster.catch_up_others().await.is_err() {
+                sleep(CATCH_UP_POLL).await;
+            }
+        };
+        let text = "flotilla: this member cannot tell which keyspaces are protected, because one of them has no leader here; try again";
+        (timeout(self.options.request_timeout(), caught_up).await)
+            .map_err(|_| ApiError::Other(Code::Unavailable, text.to_owned()))
+    }
+
+    /// As [`Self::check_owner`], by what this member has applied. It needs no majority.
+    pub(super) async fn check_known_protections(&self) -> Result<(), ApiError> {
         let access = self.access().await?;
         access.root()?;
         if access.who().is_some() || !self.options.changes_members {

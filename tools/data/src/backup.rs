@@ -14,13 +14,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use flotilla_backup::{Archive, BUMP, Directory, Error, Keep, News, Plan, When, WriteOptions};
+use flotilla_backup::{Archive, BUMP, Directory, Keep, News, Plan, When, WriteOptions};
 use flotilla_cli_common::connect::ConnectArgs;
 
 use self::background::Background;
 use self::remote::Remote;
 use self::report::Reporter;
 use self::times::At;
+use crate::archive_errors::failure;
 use crate::failure::{Failure, print, warn};
 use crate::new_member::{NewMemberArgs, ServerSettings};
 use crate::snapshot::all::{is_file_of_all, open_file};
@@ -148,14 +149,6 @@ struct RestoreArgs {
     member: NewMemberArgs,
     #[command(flatten)]
     server: ConnectArgs,
-}
-
-pub(crate) fn failure(error: Error) -> Failure {
-    match error {
-        Error::Damaged(text) | Error::DamagedSource(text) => Failure::Damaged(text),
-        Error::Node(error) => crate::failure::failure_of(error),
-        error => Failure::Failed(error.to_string()),
-    }
 }
 
 /// Whether a path is a mistyped URL, such as `s3:/bucket`.

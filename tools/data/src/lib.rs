@@ -3,6 +3,7 @@
 //! A release build optimises this package, but not the binary's own. The package is internal to the binary and has no stable interface.
 
 pub mod allocator;
+mod archive_errors;
 pub mod backup;
 pub mod engine;
 pub mod keys;

@@ -27,6 +27,7 @@ use tonic::Code;
 use super::admission::Admission;
 use super::{Replica, ScanPool};
 use crate::ApiError;
+use crate::api::Proofs;
 use crate::auth::{Authenticator, Caller};
 use crate::pb::command::command::Op;
 use crate::pb::etcdserverpb as pb;
@@ -35,7 +36,7 @@ use flotilla_keyspace::key_readers::KeyReaders;
 use flotilla_keyspace::mvcc::CommandResult;
 use flotilla_keyspace::{Cluster, Error, LinearKeyspace, LocalKeyspace, LocalState};
 
-pub use owner::{IsManagementToken, Proofs};
+pub use owner::IsManagementToken;
 pub use range_stream::RangeCursor;
 pub(crate) use range_stream::is_sorted;
 pub use snapshot::AllKeyspaces;

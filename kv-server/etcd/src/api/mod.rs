@@ -6,6 +6,7 @@
 
 pub(crate) mod admission;
 mod etcd;
+mod proofs;
 #[cfg(test)]
 pub(crate) mod testing;
 
@@ -21,13 +22,13 @@ use flotilla_keyspace::mvcc::Tally;
 
 pub(crate) use etcd::is_sorted;
 pub use etcd::{
-    AllKeyspaces, ApiOptions, EtcdApi, IsManagementToken, Proofs, RangeCursor, STORAGE_VERSION,
-    VERSION,
+    AllKeyspaces, ApiOptions, EtcdApi, IsManagementToken, RangeCursor, STORAGE_VERSION, VERSION,
 };
 pub use flotilla_keyspace::ids::{cluster_id, member_id, restored_cluster_id};
 pub use flotilla_keyspace::{
     Cluster, DataSize, Keyspace, LinearKeyspace, LocalKeyspace, LocalState, Replica, ScanPool,
 };
+pub use proofs::Proofs;
 
 /// The parts of a backup, as they are made.
 pub type SnapshotParts = mpsc::Receiver<Result<pb::SnapshotResponse, ApiError>>;

@@ -10,8 +10,8 @@ use raft_log::vfs::{SharedVfs, Vfs};
 
 use crate::error::NodeError;
 use crate::files::identity::{Identity, IdentityError};
-use crate::files::owner::has_files;
 use crate::files::text;
+use crate::files::vacancy::has_files;
 use crate::support::testing::{Bug, bug};
 
 const FILE_NAME: &str = "HISTORY";

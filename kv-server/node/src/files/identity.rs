@@ -13,7 +13,7 @@ use std::sync::Mutex;
 use raft_log::vfs::Vfs;
 use raft_log::{NodeId, StoreId};
 
-use crate::files::{text, vacancy};
+use crate::files::{other_stores, text};
 
 /// The newest layout of a data directory that this version reads and writes.
 pub const FORMAT_VERSION: u32 = 12;
@@ -114,7 +114,7 @@ impl Identity {
         let content = text::read(vfs, &path, FILE_BYTES_MAX);
         let decode = |content: Vec<u8>| Self::decode(&content, &path);
         match content.and_then(|content| content.map(decode).transpose()) {
-            Err(_) if vacancy::is_foreign(vfs, dir) => Ok(None),
+            Err(_) if other_stores::is_foreign(vfs, dir) => Ok(None),
             read => read,
         }
     }

@@ -4,6 +4,7 @@ pub(crate) mod directory;
 pub(crate) mod engine;
 pub(crate) mod history;
 pub(crate) mod identity;
+mod other_stores;
 pub(crate) mod overlay;
 pub(crate) mod owner;
 pub(crate) mod salvaged;

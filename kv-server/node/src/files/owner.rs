@@ -1,7 +1,5 @@
 //! The member that a data directory belongs to: read at each start, and drawn or asked for when the directory is new.
 
-use std::path::Path;
-
 use raft_log::StoreId;
 use raft_log::vfs::SharedVfs;
 use tracing::info;
@@ -73,12 +71,4 @@ pub(crate) fn identify(
     };
     identity.write(vfs.as_ref(), dir)?;
     Ok((identity, peers))
-}
-
-pub(crate) fn has_files(vfs: &SharedVfs, dir: &Path) -> Result<bool, NodeError> {
-    match vfs.list(dir) {
-        Ok(names) => Ok(!names.is_empty()),
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(false),
-        Err(error) => Err(NodeError::io("cannot list", dir, error)),
-    }
 }

@@ -8,7 +8,7 @@ use raft_log::{Log, StoreId};
 use tracing::info;
 
 use crate::error::NodeError;
-use crate::files::owner::has_files;
+use crate::files::vacancy::has_files;
 use crate::startup::config::NodeConfig;
 
 /// Bytes of a snapshot that are written until they are synced. A sync of the log waits behind twice as many.

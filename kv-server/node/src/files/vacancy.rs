@@ -6,10 +6,11 @@
 use std::io::ErrorKind;
 use std::path::Path;
 
-use raft_log::vfs::{OpenMode, SharedVfs, Vfs};
+use raft_log::vfs::{OpenMode, SharedVfs};
 use tracing::warn;
 
 use crate::error::NodeError;
+use crate::files::other_stores::{has, library};
 
 /// Exists while a restore writes into a directory that existed before.
 pub(crate) const RESTORING: &str = "RESTORING";
@@ -57,18 +58,6 @@ const POSTGRESQL: Program = Program {
     advice: "copy the databases with `pg_dump`; see docs/manual/migrate.md",
 };
 
-/// Embedded stores, each with names that its directory has all of. A final `*` matches any text.
-const LIBRARIES: [(&str, &[&str]); 9] = [
-    ("fjall", &["version", "keyspaces"]),
-    ("fjall", &["version", "partitions"]),
-    ("sled", &["conf", "db"]),
-    ("sled", &["DO_NOT_PUT_YOUR_FILES_HERE"]),
-    ("LMDB", &["data.mdb"]),
-    ("libmdbx", &["mdbx.dat"]),
-    ("RocksDB or LevelDB", &["CURRENT", "MANIFEST-*"]),
-    ("Pebble", &["marker.manifest.*"]),
-    ("Badger", &["KEYREGISTRY", "MANIFEST"]),
-];
 const COPY_ROWS: &str = "copy the rows; see docs/manual/switch.md";
 
 /// The names in a directory. A path that is missing or is a file has none.
@@ -81,24 +70,11 @@ fn names(vfs: &SharedVfs, dir: &Path) -> Result<Vec<String>, NodeError> {
     }
 }
 
-fn has(names: &[String], wanted: &str) -> bool {
-    match wanted.strip_suffix('*') {
-        Some(start) => names.iter().any(|name| name.starts_with(start)),
-        None => names.iter().any(|name| name == wanted),
-    }
-}
-
-fn library(top: &[String]) -> Option<&'static str> {
-    let has_all = |files: &[&str]| files.iter().all(|file| has(top, file));
-    let found = LIBRARIES.into_iter().find(|(_, files)| has_all(files));
-    found.map(|(name, _)| name)
-}
-
-/// Whether a path is a file, or the directory of a store that may have an `IDENTITY` of its own, as RocksDB has.
-pub(crate) fn is_foreign(vfs: &dyn Vfs, dir: &Path) -> bool {
+pub(crate) fn has_files(vfs: &SharedVfs, dir: &Path) -> Result<bool, NodeError> {
     match vfs.list(dir) {
-        Ok(top) => library(&top).is_some() && !has(&top, "log"),
-        Err(error) => error.kind() == ErrorKind::NotADirectory,
+        Ok(names) => Ok(!names.is_empty()),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
+        Err(error) => Err(NodeError::io("cannot list", dir, error)),
     }
 }
 

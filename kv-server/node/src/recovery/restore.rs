@@ -23,7 +23,7 @@ use raft_node::driver::bootstrap_after;
 use crate::error::NodeError;
 use crate::files::directory::{remove, sync_dir};
 use crate::files::identity::Identity;
-use crate::files::owner::has_files;
+use crate::files::vacancy::has_files;
 use crate::files::vacancy::{self, RESTORING};
 use crate::files::{history, unfinished};
 use crate::keyspaces::reconciler::cluster_of;

@@ -11,7 +11,7 @@ use flotilla_cli_common::text::shell_word;
 use kv_server::mvcc::BackupInfo;
 use kv_server::node::RestoreOptions;
 
-use crate::backup::failure;
+use crate::archive_errors::failure;
 use crate::failure::{Failure, print, warn};
 
 /// Whether a path names a regular file of this kind. It reads nothing from a pipe.

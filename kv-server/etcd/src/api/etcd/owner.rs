@@ -1,21 +1,18 @@
 //! Decides who may have the data of all keyspaces: by a backup, or by becoming root of the default keyspace.
 //!
 //! While the default keyspace has authentication enabled, that is its root. Otherwise its port admits everybody, so the caller must
-//! satisfy each protection that is on elsewhere, with [`Proofs`].
+//! satisfy each protection that is on elsewhere, with [`Proofs`](crate::api::Proofs).
 
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use prost::Message;
 use tokio::time::{sleep, timeout};
 use tonic::Code;
-use tonic::metadata::{BinaryMetadataValue, MetadataMap};
 
 use super::EtcdApi;
 use crate::ApiError;
 use crate::auth::AuthState;
-use crate::pb::etcdserverpb::AuthenticateRequest;
 use flotilla_keyspace::{Cluster, LinearKeyspace};
 
 const CATCH_UP_POLL: Duration = Duration::from_millis(50);
@@ -23,34 +20,6 @@ const CATCH_UP_POLL: Duration = Duration::from_millis(50);
 /// Looks up whether a secret is a Consul token with `acl:write`.
 pub type IsManagementToken =
     Box<dyn Fn(String) -> Pin<Box<dyn Future<Output = bool> + Send>> + Send + Sync>;
-
-/// Credentials for the other keyspaces. They travel encoded in the metadata key [`Self::KEY`].
-#[derive(Clone, PartialEq, Message)]
-#[prost(skip_debug)]
-pub struct Proofs {
-    /// A Consul token; empty for none.
-    #[prost(string, tag = "1")]
-    pub consul_token: String,
-    /// A user of the other etcd keyspaces.
-    #[prost(message, optional, tag = "2")]
-    pub login: Option<AuthenticateRequest>,
-}
-
-impl Proofs {
-    /// The metadata key.
-    pub const KEY: &str = "flotilla-proofs-bin";
-
-    /// The value for that key.
-    #[must_use]
-    pub fn to_metadata(&self) -> BinaryMetadataValue {
-        BinaryMetadataValue::from_bytes(&self.encode_to_vec())
-    }
-
-    pub(crate) fn of(metadata: &MetadataMap) -> Option<Arc<Self>> {
-        let encoded = metadata.get_bin(Self::KEY)?.to_bytes().ok()?;
-        Self::decode(encoded).ok().map(Arc::new)
-    }
-}
 
 impl<K: LinearKeyspace, C: Cluster> EtcdApi<K, C> {
     /// Accepts Consul's management tokens as proofs from now on. Only the first call has an effect.

@@ -155,8 +155,8 @@ impl Db {
     /// It has all keys that begin with `name/`. A transaction uses tables through [`Txn::table`], and a batch through [`Table::key`]
     /// and [`Table::value`].
     ///
-    /// The rows of `jobs/failed` would lie inside the table `jobs`. So a table with `/` in its name accepts puts only while it has rows that
-    /// an earlier release wrote, or if it comes from [`Db::raw`]. Choose a name such as `jobs.failed`.
+    /// The rows of `jobs/failed` would lie inside the table `jobs`. So a table with `/` in its name accepts puts only if it comes from
+    /// [`Db::raw`]. Choose a name such as `jobs.failed`.
     /// [`Table::iter`] returns an error for each row whose key is not of the table's type. [`Table::range`] and transactions skip such a row
     /// if its key continues with text and another `/`.
     ///
@@ -218,17 +218,16 @@ impl<K: Key, V: Serialize + DeserializeOwned> Table<K, V> {
     /// Writes a key. Gives the revision that this made.
     ///
     /// # Errors
-    /// [`ErrorKind::Invalid`] for a new table with `/` in its name; and as for [`Table::value`] and [`Db::put`].
+    /// [`ErrorKind::Invalid`] for a table with `/` in its name; and as for [`Table::value`] and [`Db::put`].
     pub fn put(&self, key: &K, value: &V) -> Result<i64> {
         self.check_name()?;
         self.db.put(self.key(key), self.value(value)?)
     }
 
-    /// Refuses the first row of a table that would lie inside another one.
+    /// Refuses a table that would lie inside another one.
     fn check_name(&self) -> Result<()> {
         let name = &self.prefix[..self.prefix.len() - 1];
-        let has_rows = || self.db.range(prefix(&self.prefix)).next().transpose();
-        if !name.contains(&b'/') || self.db.is_raw() || has_rows()?.is_some() {
+        if !name.contains(&b'/') || self.db.is_raw() {
             return Ok(());
         }
         let text = format!(

@@ -42,7 +42,7 @@ fn range_has_only_rows_of_its_table_in_key_order() {
 }
 
 #[test]
-fn table_inside_another_one_is_refused_unless_it_has_rows() {
+fn table_inside_another_one_refuses_puts_whether_or_not_it_has_rows() {
     let db = Db::in_memory().unwrap();
     let failed = db.table::<u64, u8>("jobs/failed");
     assert_eq!(super::kind(failed.put(&1, &1)), ErrorKind::Invalid);
@@ -53,10 +53,14 @@ fn table_inside_another_one_is_refused_unless_it_has_rows() {
         ErrorKind::Invalid
     );
     assert_eq!(db.count(..).unwrap(), 0);
-    db.put(failed.key(&1), "1").unwrap();
-    put().unwrap();
-    failed.put(&3, &3).unwrap();
-    assert_eq!(keys(failed.iter()), [1, 2, 3]);
+    let raw = db.raw().table::<u64, u8>("jobs/failed");
+    raw.put(&1, &1).unwrap();
+    assert_eq!(super::kind(put()), ErrorKind::Invalid);
+    assert_eq!(super::kind(failed.put(&3, &3)), ErrorKind::Invalid);
+    assert_eq!(keys(failed.iter()), [1]);
+    assert!(failed.delete(&1).unwrap());
+    db.transact(|txn| txn.table(&raw).put(&2, &2)).unwrap();
+    assert_eq!(keys(failed.iter()), [2]);
 }
 
 #[test]

@@ -98,7 +98,8 @@ impl Db {
     }
 
     /// Precedes a backup. Under [`Keep::None`](crate::Keep::None) the background compaction is up to a second late, so the backup would have
-    /// deleted values. A backup with them is better than none, so a failure is only logged.
+    /// deleted values. A backup with them is better than none, so a failure is only logged. A follower and a keyspace with watches only
+    /// wait for earlier compactions: the leader may have another setting, and a backup must not end a watch.
     pub(crate) fn forget_deleted_values(&self) {
         for keyspace in self.shared().keyspaces().all() {
             let db = self.with_keyspace(keyspace);

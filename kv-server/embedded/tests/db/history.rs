@@ -71,6 +71,20 @@ fn backup_of_a_new_database_has_no_value_that_was_just_deleted_or_replaced() {
 }
 
 #[test]
+fn backup_leaves_a_watch_its_history_until_the_program_compacts() {
+    let db = Db::in_memory().unwrap();
+    let _watch = db.watch(..).unwrap();
+    let first = db.put("a", "secret").unwrap();
+    let last = db.put("a", "public").unwrap();
+    db.backup(Vec::new()).unwrap();
+    assert_eq!(db.at(first).unwrap().get("a").unwrap().unwrap(), "secret");
+    db.compact(last).unwrap();
+    let mut backup = Vec::new();
+    db.backup(&mut backup).unwrap();
+    assert!(!backup.windows(6).any(|bytes| bytes == b"secret"));
+}
+
+#[test]
 fn directory_without_a_setting_keeps_all_history() {
     let dir = tempfile::tempdir().unwrap();
     drop(Db::open(dir.path()).unwrap());

@@ -182,8 +182,9 @@ impl Filter {
         };
         if (descriptor, revision) != (&self.last.0[..], self.last.1) {
             // Without the history, the key counts as a map's, since the library writes no others there.
-            let was_map = |revision| match store.get_at(descriptor, revision) {
-                Err(Refusal::Compacted) => Ok(true),
+            let was_map = |at| match store.get_at(descriptor, at) {
+                Err(Refusal::Compacted) if at == revision => Ok(true),
+                Err(Refusal::Compacted) => may_delete(store, descriptor, revision),
                 found => map_around(key, |_| found).map(|map| map.is_some()),
             };
             // The write may have created or dropped the map.
@@ -232,6 +233,25 @@ impl Filter {
             );
             error.saying(&text)
         })
+    }
+}
+
+/// Whether a revision has deleted a key, or has been compacted.
+fn may_delete(store: &Store, key: &[u8], revision: i64) -> Result<bool> {
+    let (limits, mut skip) = ((CHUNK_BYTES, CHUNK_BYTES), 0);
+    loop {
+        let read = match store.excerpt((revision, skip), limits, &mut |it| it == key) {
+            Err(Refusal::Compacted) => return Ok(true),
+            read => read?,
+        };
+        let is_deleted = (read.history.revisions.iter())
+            .filter(|one| one.revision == revision)
+            .flat_map(|one| one.events.iter())
+            .any(|event| matches!(event.kind, EventKind::Delete) && event.kv.key == key);
+        if is_deleted || read.rest == 0 {
+            return Ok(is_deleted);
+        }
+        skip = read.rest;
     }
 }
 

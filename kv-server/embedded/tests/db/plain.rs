@@ -221,3 +221,33 @@ fn watches_and_history_of_plain_keys_omit_maps_also_after_their_drop() {
         PLAIN.len() + 4
     );
 }
+
+#[test]
+fn watch_from_the_oldest_revision_has_its_plain_keys_and_no_rows() {
+    let db = filled();
+    let check = |wanted: &[&str]| {
+        let revision = db.snapshot().unwrap().revision();
+        db.compact(revision).unwrap();
+        let watch = db.watch_from(.., revision).unwrap();
+        db.put("end", "").unwrap();
+        let wanted = [wanted, &["end"]].concat();
+        let items: [Box<dyn Iterator<Item = _>>; 2] =
+            [Box::new(watch), Box::new(db.history(.., revision))];
+        for items in items {
+            let mut changes = items.flat_map(|item| item.unwrap().changes);
+            for key in &wanted {
+                assert_eq!(changes.next().unwrap().key(), key);
+            }
+        }
+    };
+    for key in [".m/old/3", ".m/new"] {
+        db.raw().put(key, "").unwrap();
+        check(&[key]);
+    }
+    db.delete(".m/old/1").unwrap();
+    check(&[".m/old/1"]);
+    db.map(<Map<'_>>::new("a")).unwrap().put("3", "").unwrap();
+    check(&[]);
+    db.drop_map("a").unwrap();
+    check(&[]);
+}

@@ -1,7 +1,8 @@
 //! The write path of a [`Db`]: it admits a command, proposes it, and retries it where that is safe.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, PoisonError};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use flotilla_keyspace::Cluster;
@@ -24,6 +25,8 @@ use crate::{Batch, Error, ErrorKind, Result};
 
 /// How often a command is made again because users or roles were changed meanwhile.
 const ROLE_CHANGES_MAX: usize = 16;
+/// The pause between two attempts to settle a level that writes can do without. Each attempt waits for the leader.
+const LEVEL_PAUSE: Duration = Duration::from_secs(5);
 
 /// Logging and applying a write takes several copies of it, and so does its replay. So one write may have only this share of the memory.
 const WRITES_PER_MEMORY: u64 = 8;
@@ -215,14 +218,23 @@ impl Db {
     }
 
     /// Whether a map's descriptor may have a layout. The program on an older member could not open such a map.
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the time only limits how often this member asks the others"
+    )]
     pub(crate) fn knows_layouts(&self) -> bool {
-        let known = &self.shared().knows_layouts;
-        if !known.load(Relaxed) && self.shared().check_writable().is_ok() {
-            let settled =
-                (self.shared()).with_node(|node| Ok(node.require_level(Level::SAFE_DEFAULTS)));
-            known.fetch_or(settled.is_ok_and(|it| block_on(it).is_ok()), Relaxed);
+        let shared = self.shared();
+        let refused = || (shared.level_refused.lock()).unwrap_or_else(PoisonError::into_inner);
+        let may_ask = || refused().is_none_or(|at| at.elapsed() >= LEVEL_PAUSE);
+        if !shared.knows_layouts.load(Relaxed) && may_ask() && shared.check_writable().is_ok() {
+            let settled = shared.with_node(|node| Ok(node.require_level(Level::SAFE_DEFAULTS)));
+            if settled.is_ok_and(|it| block_on(it).is_ok()) {
+                shared.knows_layouts.store(true, Relaxed);
+            } else if !self.keyspace_parts().is_alone() {
+                *refused() = Some(Instant::now());
+            }
         }
-        known.load(Relaxed)
+        shared.knows_layouts.load(Relaxed)
     }
 
     /// Precedes an entry that older members do not know.

@@ -233,12 +233,13 @@ pub(crate) fn commit(
         }
         // A deletion does not complete the descriptor, because a full disk refuses that.
         if map.seen.load(Relaxed) == 0
-            || (map.can_complete(db) && writes.iter().any(|(_, put)| put.is_some()))
+            || (writes.iter().any(|(_, put)| put.is_some()) && map.can_complete(db))
         {
             map.refresh(db)?;
         } else if map.is_incomplete.load(Relaxed) {
-            // Another handle may have completed the descriptor, and `submit` cannot retry.
-            map.accept(db.stored_entry(&map.key)?)?;
+            // Another handle may have completed the descriptor, and `submit` cannot retry. Nor may it wait for the leader.
+            db.shared().check()?;
+            map.accept(db.store().get(&map.key)?.map(Entry::from))?;
         }
         put_span(
             &mut lists,

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use flotilla_keyspace::durations::Durations;
 use flotilla_keyspace::mvcc::KvStateMachine;
@@ -34,6 +34,8 @@ pub(crate) struct Shared {
     pub(crate) has_level: AtomicBool,
     /// They also have the level `SAFE_DEFAULTS`.
     pub(crate) knows_layouts: AtomicBool,
+    /// When this member last failed to settle that level with the others.
+    pub(crate) level_refused: Mutex<Option<Instant>>,
     pub(crate) batch_bytes_max: usize,
     pub(crate) failing: Failing,
     pub(crate) syncs: Arc<Syncs>,
@@ -122,6 +124,7 @@ impl Shared {
             is_in_memory: options.in_memory,
             has_level: AtomicBool::new(false),
             knows_layouts: AtomicBool::new(false),
+            level_refused: Mutex::default(),
             batch_bytes_max: options.batch_bytes_max,
             failing,
             syncs,

@@ -106,6 +106,7 @@ mod shrink;
 mod snapshot;
 #[cfg(feature = "sql")]
 pub mod sql;
+mod start;
 mod stats;
 mod stored;
 mod stuck;

@@ -57,6 +57,11 @@ fn since_1970() -> Duration {
     (SystemTime::now().duration_since(SystemTime::UNIX_EPOCH)).unwrap_or_default()
 }
 
+/// The time with which deadlines are compared, in milliseconds since 1970.
+pub(crate) fn clock_ms() -> u64 {
+    Expire::at(since_1970()).now_ms
+}
+
 /// A deadline as the log has it, rounded up.
 pub(crate) fn until(end: SystemTime) -> Life {
     let since_1970 = end
@@ -168,14 +173,9 @@ impl Db {
         self.write(batch)
     }
 
-    /// The time with which a read that starts now compares deadlines, in milliseconds since 1970.
-    pub(crate) fn read_time(&self) -> u64 {
-        self.store().read_time(Expire::at(since_1970()).now_ms)
-    }
-
     /// Whether a stored key may be past its deadline. The state machine still sees such a key, so its results would count it.
     pub(crate) fn has_overdue_keys(&self) -> bool {
-        (self.store().next_deadline_ms()).is_some_and(|ms| ms <= self.read_time())
+        (self.store().next_deadline_ms()).is_some_and(|ms| ms <= self.store().read_time(clock_ms()))
     }
 
     /// Deletes the keys that have expired while the database was closed. After a failure, and in a cluster, the leader's maintenance does it.

@@ -4,33 +4,26 @@ use bytes::Bytes;
 use flotilla_keyspace::mvcc::CommandResult;
 use flotilla_proto::etcdserverpb::response_op::Response;
 
+use crate::lease::clock_ms;
 use crate::proposal::{Proposal, Write};
 use crate::{Db, Entry, Keys, Result, Snapshot};
 
 impl Db {
     #[inline]
     pub(crate) fn stored_value(&self, key: &[u8]) -> Result<Option<Bytes>> {
-        let store = self.store();
-        if !store.has_had_deadlines() {
-            self.fresh_key(key)?;
-            let value = store.value(key)?;
-            // The first key with a deadline may have been written meanwhile.
-            if !store.has_had_deadlines() {
-                return Ok(value);
-            }
-        }
-        Ok(self.stored_entry(key)?.map(|entry| entry.value))
+        self.fresh_key(key)?;
+        Ok(self.store().value(key, &clock_ms)?)
     }
 
     pub(crate) fn stored_entry(&self, key: &[u8]) -> Result<Option<Entry>> {
         self.fresh_key(key)?;
-        let found = self.store().get_at_time(key, self.read_time())?;
+        let found = self.store().get_at_time(key, &clock_ms)?;
         Ok(found.map(Entry::from))
     }
 
     /// A snapshot of what this member has applied.
     pub(crate) fn local_snapshot(&self) -> Result<Snapshot> {
-        let view = self.store().snapshot_at_time(self.read_time())?;
+        let view = self.store().snapshot_at_time(&clock_ms)?;
         Ok(Snapshot::new(self, view))
     }
 

@@ -24,7 +24,7 @@ use crate::entry::Entry;
 use crate::handle::{Handle, MAGIC, descriptor_key, rows_of};
 use crate::holder::{Held, Holder};
 use crate::keys::{KeyRange, Keys};
-use crate::lease::{Lease, until};
+use crate::lease::{Lease, clock_ms, until};
 use crate::options::BATCH_BYTES_MAX;
 use crate::plain::{is_reserved, map_around};
 use crate::proposal::{Proposal, Totals, Write};
@@ -509,7 +509,9 @@ impl Txn {
         }
         check_memory(bytes)?;
         self.make_room(state, bytes)?;
-        state.write(key, put);
+        // A put whose deadline has passed is a deletion. Only the clock decides that: the snapshot's time may be ahead of it.
+        let is_overdue = |life: Life| matches!(life, Life::Until(ms) if ms <= clock_ms());
+        state.write(key, put.filter(|(_, life)| !is_overdue(*life)));
         Ok(())
     }
 

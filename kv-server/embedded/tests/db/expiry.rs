@@ -121,6 +121,7 @@ fn check_reads(db: &Db) {
             assert_eq!(Vec::from_iter(rows.iter().keys().rev().map(Result::unwrap)), ["d", "b"]);
             assert_eq!($source.count(..).unwrap(), 2);
             assert_eq!($source.count("c".."e").unwrap(), 1);
+            assert_eq!($source.count("c".."d").unwrap(), 0);
             assert_eq!(rows.len().unwrap(), 2);
             let mut scanned = Vec::new();
             let see = |key: &[u8], _: &[u8]| {
@@ -204,4 +205,15 @@ fn writes_treat_an_overdue_key_as_absent() {
         db.put_until("a", "old", end).unwrap();
         assert!(call().unwrap(), "call {number}");
     }
+}
+
+#[test]
+fn first_deadline_of_a_database_counts_within_its_transaction() {
+    let db = Db::in_memory().unwrap();
+    let mut txn = db.begin().unwrap();
+    txn.put_until("past", "", SystemTime::UNIX_EPOCH);
+    txn.put_until("future", "", SystemTime::now() + HOUR);
+    assert_eq!(txn.get("past").unwrap(), None);
+    txn.commit().unwrap();
+    assert_eq!(all(&db), [("future".into(), String::new())]);
 }

@@ -27,6 +27,9 @@ use flotilla_proto::mvccpb::KeyValue;
 /// A value of this size has a page of its own, which the engine's cache can share with the caller.
 const SHARED_BYTES_MIN: u32 = 4 << 10;
 
+/// Returns the milliseconds since 1970.
+type Clock<'a> = &'a dyn Fn() -> u64;
+
 impl Store {
     /// The newest version of a key, or `None` when there is no such key.
     ///
@@ -52,16 +55,27 @@ impl Store {
         Ok(found.map_err(Fail::Engine)?)
     }
 
-    /// As [`Store::get`], for the value alone.
+    /// As [`Store::get_at_time`], for the value alone.
     #[doc(hidden)]
-    pub fn value(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
+    pub fn value(&self, key: &[u8], clock: Clock<'_>) -> Result<Option<Bytes>, Error> {
         let found = self.read_newest(|keys| {
-            let (mut value, mut apart) = (None, None);
-            let mut copy = |record: &[u8]| match live::inline_value(record) {
-                Ok(Some(inline)) => value = Some(Bytes::copy_from_slice(inline)),
-                _ => apart = live::numbers(record).ok().map(|(latest, _)| latest),
+            let (mut value, mut apart, mut lease) = (None, None, 0);
+            let mut copy = |record: &[u8]| {
+                if self.has_had_deadlines() {
+                    let Ok((latest, _)) = live::numbers(record) else {
+                        return;
+                    };
+                    lease = latest.lease;
+                }
+                match live::inline_value(record) {
+                    Ok(Some(inline)) => value = Some(Bytes::copy_from_slice(inline)),
+                    _ => apart = live::numbers(record).ok().map(|(latest, _)| latest),
+                }
             };
             let is_found = keys.with_live(key, |at| self.engine().get_with(at, &mut copy))?;
+            if self.is_due(lease, clock) {
+                return Ok(Some(None));
+            }
             if let Some(latest) = apart {
                 // If a compaction has removed the version meanwhile, the read is repeated on a snapshot.
                 let at = keys.version(key, latest.modified);
@@ -78,7 +92,7 @@ impl Store {
         });
         match found.map_err(Fail::Engine)? {
             None => Ok(None),
-            Some(None) => Ok(self.get(key)?.map(|kv| kv.value)),
+            Some(None) => Ok(self.get_at_time(key, clock)?.map(|kv| kv.value)),
             Some(value) => Ok(value),
         }
     }
@@ -110,9 +124,18 @@ impl Store {
         })
     }
 
-    /// The newest keys, without those that are overdue at this time in milliseconds since 1970.
+    /// The newest keys, without those that are overdue. It reads the clock only if a key has had a deadline.
     #[doc(hidden)]
-    pub fn snapshot_at_time(&self, now_ms: u64) -> Result<StoreSnapshot, Error> {
+    pub fn snapshot_at_time(&self, clock: Clock<'_>) -> Result<StoreSnapshot, Error> {
+        if !self.has_had_deadlines() {
+            let snapshot = self.snapshot(None)?;
+            // The first key with a deadline may have been written meanwhile.
+            if !self.has_had_deadlines() {
+                return Ok(snapshot);
+            }
+        }
+        // A time after the snapshot could hide a key whose deadline was extended in between.
+        let now_ms = self.read_time(clock());
         let mut snapshot = self.snapshot(None)?;
         let Opened {
             snapshot: read,
@@ -120,22 +143,27 @@ impl Store {
             ..
         } = &*snapshot.opened;
         // If this row is damaged, each key still has its own deadline.
-        snapshot.may_hide = self.has_had_deadlines()
-            && deadlines::read_first(read, *keys).map_or(true, |first| {
-                first.is_some_and(|(id, _)| is_due(id, now_ms))
-            });
+        snapshot.may_hide = deadlines::read_first(read, *keys).map_or(true, |first| {
+            first.is_some_and(|(id, _)| is_due(id, now_ms))
+        });
         snapshot.now_ms = Some(now_ms);
         Ok(snapshot)
     }
 
-    /// As [`Store::get`], unless the key is overdue at this time.
+    /// As [`Store::get`], unless the key is overdue. It reads the clock only if the key has a deadline.
     #[doc(hidden)]
-    pub fn get_at_time(&self, key: &[u8], now_ms: u64) -> Result<Option<KeyValue>, Error> {
+    pub fn get_at_time(&self, key: &[u8], clock: Clock<'_>) -> Result<Option<KeyValue>, Error> {
         match self.get(key)? {
             // Only a snapshot can tell whether the id is that of a lease.
-            Some(kv) if is_due(kv.lease, now_ms) => self.snapshot_at_time(now_ms)?.get(key),
+            Some(kv) if self.is_due(kv.lease, clock) => self.snapshot_at_time(clock)?.get(key),
             found => Ok(found),
         }
+    }
+
+    /// As [`is_due`], at the time of a read that starts now.
+    #[inline]
+    fn is_due(&self, id: i64, clock: Clock<'_>) -> bool {
+        deadline_of_id(id).is_some_and(|ms| ms <= self.read_time(clock()))
     }
 }
 
@@ -187,14 +215,14 @@ impl StoreSnapshot {
         }
     }
 
-    /// Whether this deadline has passed at the snapshot's time.
-    pub(crate) fn is_past(&self, deadline_ms: u64) -> bool {
-        self.now_ms.is_some_and(|now| deadline_ms <= now)
+    /// As [`is_due`], at the snapshot's time.
+    fn is_due(&self, id: i64) -> bool {
+        self.now_ms.is_some_and(|now| is_due(id, now))
     }
 
     /// Whether it hides the keys that have this lease id.
     fn hides(&self, id: i64) -> Result<bool, Error> {
-        if !self.may_hide || !deadline_of_id(id).is_some_and(|ms| self.is_past(ms)) {
+        if !self.may_hide || !self.is_due(id) {
             return Ok(false);
         }
         let lease = self.opened.snapshot.get(&self.opened.keys.lease(id));
@@ -211,24 +239,27 @@ impl StoreSnapshot {
         }
     }
 
-    /// Counts the hidden keys of a range in the index of deadlines.
-    fn count_overdue(&self, from: &[u8], to: Option<&[u8]>) -> Result<u64, Error> {
+    /// Counts the visible keys of a range that has `stored` keys. It reads the overdue rows of the index of deadlines, or the range itself
+    /// once that is shorter.
+    fn count_visible(&self, from: &[u8], to: Option<&[u8]>, stored: u64) -> Result<u64, Error> {
         let Opened { snapshot, keys, .. } = &*self.opened;
-        let first = self
-            .may_hide
-            .then(|| deadlines::read_first(snapshot, *keys));
+        let first = (self.may_hide && stored > 0).then(|| deadlines::read_first(snapshot, *keys));
         let Some(first) = first.transpose().map_err(Fail::Engine)?.flatten() else {
-            return Ok(0);
+            return Ok(stored);
         };
-        let mut count = 0;
-        for row in deadlines::from(snapshot, *keys, &first) {
+        let mut hidden = 0;
+        for (passed, row) in (0_u64..).zip(deadlines::from(snapshot, *keys, &first)) {
             let (id, key) = row.map_err(Fail::Engine)?;
-            if !deadline_of_id(id).is_some_and(|ms| self.is_past(ms)) {
+            if !self.is_due(id) {
                 break;
             }
-            count += u64::from(*from <= *key && to.is_none_or(|to| *key < *to) && self.hides(id)?);
+            if passed == stored {
+                let visible = self.range(from, to).with_values(false);
+                return visible.map(|kv| kv.map(|_| 1_u64)).sum();
+            }
+            hidden += u64::from(*from <= *key && to.is_none_or(|to| *key < *to) && self.hides(id)?);
         }
-        Ok(count)
+        Ok(stored.saturating_sub(hidden))
     }
 
     /// As [`Self::get`], also if the key is overdue.
@@ -271,7 +302,7 @@ impl StoreSnapshot {
         let newest = self.opened.meta.revision;
         let found = self.opened.view().range(&request, newest);
         let count = found.map_err(Fail::Engine)?.count;
-        Ok((u64::try_from(count).unwrap_or(0)).saturating_sub(self.count_overdue(from, to)?))
+        self.count_visible(from, to, u64::try_from(count).unwrap_or(0))
     }
 
     /// The keys from `from` on, and before `to` if it is given, in order. They can be taken from both ends, and when this snapshot

@@ -246,10 +246,8 @@ impl Store {
     }
 
     /// Whether a key has had a deadline in this run. It becomes true before readers see that key.
-    #[doc(hidden)]
     #[inline]
-    #[must_use]
-    pub fn has_had_deadlines(&self) -> bool {
+    pub(crate) fn has_had_deadlines(&self) -> bool {
         self.has_had_deadlines.load(Ordering::Acquire)
     }
 
@@ -257,14 +255,21 @@ impl Store {
         self.has_had_deadlines.store(true, Ordering::Release);
     }
 
-    /// The time with which a read compares deadlines. If the clock steps back, it does not reveal a key that a read has hidden.
+    /// The time with which a read compares deadlines. If the clock steps back a little, it does not reveal a key that a read has hidden.
     #[doc(hidden)]
     #[must_use]
     pub fn read_time(&self, clock_ms: u64) -> u64 {
-        clock_ms.max(match self.deadline_ms.load(Ordering::Acquire) <= clock_ms {
+        /// After a longer step the earlier time counts as wrong, because it would hide new keys long before their deadlines.
+        const STEP_BACK_MS_MAX: u64 = 2_000;
+        let floor = match self.deadline_ms.load(Ordering::Acquire) <= clock_ms {
             true => self.hidden_until_ms.fetch_max(clock_ms, Ordering::AcqRel),
             false => self.hidden_until_ms.load(Ordering::Acquire),
-        })
+        };
+        if floor.saturating_sub(clock_ms) > STEP_BACK_MS_MAX {
+            self.hidden_until_ms.store(clock_ms, Ordering::Release);
+            return clock_ms;
+        }
+        clock_ms.max(floor)
     }
 
     pub(crate) fn publish_deadline(&self, ms: Option<u64>) {

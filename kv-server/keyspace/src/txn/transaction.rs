@@ -18,7 +18,7 @@ use crate::mvcc::entries::StoreSnapshot;
 use crate::mvcc::read::{Fail, behind};
 use crate::state::draft::{DraftKeys, Lock};
 use crate::state::store::Store;
-use crate::state::txn_entry::{Commit, Life, Piece, Put, Span};
+use crate::state::txn_entry::{Commit, Piece, Put, Span};
 use flotilla_proto::etcdserverpb::Compare;
 use flotilla_proto::mvccpb::KeyValue;
 
@@ -177,11 +177,7 @@ impl Transaction {
 /// Writes.
 impl Transaction {
     /// Puts or deletes a key, which must be shorter than 4 GiB. It cannot fail: a count that it cannot update is computed again.
-    ///
-    /// A put whose deadline has passed is a deletion.
     pub fn write(&mut self, key: &[u8], put: Put<&[u8]>) {
-        let is_overdue = |life| matches!(life, Life::Until(ms) if self.view.snapshot.is_past(ms));
-        let put = put.filter(|(_, life)| !is_overdue(*life));
         // No such key exists, and a draft could not store its deletion.
         if put.is_none() && key.len() > KEY_BYTES_MAX {
             return;

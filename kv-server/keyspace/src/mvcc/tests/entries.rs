@@ -150,7 +150,7 @@ fn compare(engine: Arc<dyn Engine>, seed: u64) {
         for name in (0..KEYS).step_by(7).map(key) {
             let find = |all: &[KeyValue]| all.iter().find(|kv| kv.key == name).cloned();
             assert_eq!(plain.store.get(name.as_bytes()).unwrap(), find(&now));
-            let value = plain.store.value(name.as_bytes()).unwrap();
+            let value = plain.store.value(name.as_bytes(), &|| 0).unwrap();
             assert_eq!(value, find(&now).map(|kv| kv.value));
             let found = plain.store.get_at(name.as_bytes(), revision).unwrap();
             assert_eq!(found, find(&then));
@@ -261,4 +261,69 @@ fn keyspaces_of_one_engine_and_a_state_that_was_replaced_have_their_own_values()
     two.machine.begin_install(&snapshot, content).unwrap();
     while !two.machine.install_step().unwrap() {}
     assert_eq!((read(two, "a"), read(two, "b")), (None, Some("3".into())));
+}
+
+/// Commits puts with ascending keys.
+fn put_all(rig: &mut Rig, puts: &[(&str, crate::txn::Life)]) {
+    let mut writes = Vec::new();
+    for (key, life) in puts {
+        crate::txn::put_write(&mut writes, key.as_bytes(), Some((&b"v"[..], *life)));
+    }
+    let commit = crate::txn::Commit {
+        writes: writes.into(),
+        ..Default::default()
+    };
+    let mut entries = rig.entries(&[put("", "")]);
+    entries[0].payload = crate::txn::TxnOp::Commit(commit).to_bytes();
+    let mut outputs = Vec::new();
+    rig.machine.apply(&entries, None, &mut outputs).unwrap();
+    outputs.remove(0).unwrap();
+}
+
+#[test]
+fn clock_that_was_far_ahead_hides_no_key_after_its_correction() {
+    use crate::txn::Life::Until;
+    let mut rig = Rig::new();
+    put_all(&mut rig, &[("a", Until(10_000)), ("b", Until(600_000))]);
+    let visible = |now_ms: u64| {
+        let clock = &|| now_ms;
+        let count = rig.store.snapshot_at_time(clock).unwrap().count(b"a", None);
+        let values = [b"a", b"b"].map(|key| rig.store.value(key, clock).unwrap());
+        assert_eq!(count.unwrap(), values.iter().flatten().count() as u64);
+        values.map(|value| value.is_some())
+    };
+    assert_eq!(visible(9_000), [true, true]);
+    assert_eq!(visible(3_600_000), [false, false]);
+    assert_eq!(visible(9_000), [true, true]);
+    // A short step back reveals nothing.
+    assert_eq!(visible(10_000), [false, true]);
+    assert_eq!(visible(9_000), [false, true]);
+}
+
+#[test]
+fn reads_without_a_deadline_need_no_clock() {
+    use crate::txn::Life::{Unlimited, Until};
+    let (mut rig, clock) = (Rig::new(), &|| -> u64 { panic!("it reads the clock") });
+    put_all(&mut rig, &[("a", Unlimited)]);
+    rig.store.snapshot_at_time(clock).unwrap();
+    put_all(&mut rig, &[("b", Until(1))]);
+    assert!(rig.store.value(b"a", clock).unwrap().is_some());
+    assert!(rig.store.get_at_time(b"a", clock).unwrap().is_some());
+}
+
+#[test]
+fn count_omits_overdue_keys_in_ranges_of_any_length() {
+    use crate::txn::Life::Until;
+    let (mut rig, keys) = (Rig::new(), ["a", "b", "c", "d", "e", "f", "g", "h"]);
+    let ends = [3, 9, 1, 2, 9, 9, 4, 9];
+    let puts = Vec::from_iter(keys.into_iter().zip(ends.map(Until)));
+    put_all(&mut rig, &puts);
+    let snapshot = rig.store.snapshot_at_time(&|| 5).unwrap();
+    for from in 0..keys.len() {
+        for to in from + 1..=keys.len() {
+            let count = snapshot.count(keys[from].as_bytes(), keys.get(to).map(|to| to.as_bytes()));
+            let wanted = ends[from..to].iter().filter(|end| **end > 5).count();
+            assert_eq!(count.unwrap(), wanted as u64, "{from}..{to}");
+        }
+    }
 }

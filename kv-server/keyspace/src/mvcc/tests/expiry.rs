@@ -267,7 +267,10 @@ fn scan_finds_long_values_among_any_number_of_other_versions() {
         let (key, value) = (format!("k\0{n:02}"), "v".repeat([5, 1, 7, 3, 9_000][n % 5]));
         rig.apply(&vec![put(&key, "older"); 1 + n % 7]);
         rig.one(put(&key, &value)).unwrap();
-        assert_eq!(rig.store.value(key.as_bytes()).unwrap().unwrap(), value);
+        assert_eq!(
+            rig.store.value(key.as_bytes(), &|| 0).unwrap().unwrap(),
+            value
+        );
         expected.push((Bytes::from(key), Bytes::from(value)));
     }
     let (snapshot, mut lent) = (rig.store.snapshot(None).unwrap(), Vec::new());

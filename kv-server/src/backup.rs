@@ -132,6 +132,10 @@ impl AllKeyspaces for WholeCluster {
         self.0.has_other_keyspaces()
     }
 
+    fn has_databases(&self) -> bool {
+        self.0.has_databases()
+    }
+
     fn write(&self, out: &mut dyn Write) -> io::Result<Box<dyn FnOnce()>> {
         let backups = self.0.clone();
         let moment = flotilla_backup::write_file(&backups, out, &|| false).map_err(|error| {

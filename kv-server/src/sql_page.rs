@@ -16,7 +16,6 @@ use axum::{Json, Router};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use flotilla_http::Transport;
 use flotilla_postgres::Server;
 use flotilla_sql::store::{DatabaseId, Pending};
 use flotilla_sql::types::{self, Context, Error};
@@ -60,18 +59,14 @@ async fn for_root(
     head: Parts,
     content: impl Future<Output = Result<Value, Status>>,
 ) -> Response {
-    let is_trusted =
-        (head.extensions.get::<Transport>()).is_some_and(|it| it.is_local || it.is_certified);
     let metadata = MetadataMap::from_headers(head.headers);
     let caller = tonic::Request::from_parts(metadata, head.extensions, ());
     let content = async {
         let access = access_of(api, &caller).await?;
-        access.root().map_err(ApiError::from)?;
-        if access.who().is_none() && !is_trusted {
-            return Err(Status::permission_denied(
-                "authentication is disabled, so only local clients can use SQL; run `flotilla auth enable`",
-            ));
-        }
+        access.databases().map_err(|error| match error {
+            flotilla_keyspace::Error::Refused(text) => Status::permission_denied(text),
+            error => ApiError::from(error).into(),
+        })?;
         content.await
     };
     let (status, body) = match content.await {

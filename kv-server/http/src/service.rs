@@ -89,6 +89,14 @@ pub struct Transport {
     pub is_certified: bool,
 }
 
+impl Transport {
+    /// Whether the client gets SQL's data while authentication is disabled.
+    #[must_use]
+    pub fn is_trusted(self) -> bool {
+        self.is_local || self.is_certified
+    }
+}
+
 /// The body of an answer.
 #[derive(Debug)]
 pub enum Content<B> {

@@ -120,7 +120,7 @@ pub(crate) fn permission_name(keyspaces: &impl RangedKeyspaces, keyspace: &str) 
 /// privileges and row security.
 pub(crate) fn check_whole(access: &Access, name: &str) -> Result<(), Error> {
     if name.starts_with(DATABASE) {
-        return access.root();
+        return access.databases();
     }
     // `0` is the byte after the slash.
     let (start, end) = (format!("@{name}/"), format!("@{name}0"));

@@ -211,6 +211,8 @@ impl<R: RangedKeyspaces> Ranged for RangedService<R> {
         let (_place, access, request) = self.admit(request).await?;
         access.root().map_err(denied)?;
         let (keyspaces, name) = (&self.keyspaces, request.keyspace.as_str());
+        request::check_whole(&access, &request::permission_name(keyspaces, name))
+            .map_err(denied)?;
         let changed = match request.change {
             Some(Change::Split(key)) => keyspaces.split(name, key).await,
             Some(Change::Lead(lead)) => {

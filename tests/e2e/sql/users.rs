@@ -429,21 +429,40 @@ fn without_authentication_another_host_gets_neither_sql_nor_its_page() {
     let create = "CREATE TABLE boats (id int PRIMARY KEY); ALTER TABLE boats SPLIT AT VALUES (7); CREATE USER app PASSWORD 'pw'";
     let (select, refusal) = ("SELECT 6 * 7", "only local clients");
     #[rustfmt::skip]
-    let steps: [(&str, &[&str], &str, bool); 9] = [
+    let steps: [(&str, &[&str], &str, bool); 25] = [
         (local, &["sql", "-c", create], "CREATE ROLE", true),
         (remote, &["sql", "-c", select], refusal, true),
         (remote, &["sql", "-c", select, "--user=app:pw"], refusal, true),
         (local, &["ranges", "list"], "public.boats", true),
         (remote, &["ranges", "list"], "public.boats", false),
-        (local, &["user", "add", "root:top"], "added", true),
-        (local, &["auth", "enable", "--json"], "true", true),
+        (local, &["txn", "-k", "sql-1", "scan"], "boats", true),
+        (remote, &["txn", "-k", "sql-1", "scan"], refusal, true),
+        (remote, &["ranges", "backup", "sql:postgres", "copy"], refusal, true),
+        (remote, &["backup", "save", "archive"], refusal, true),
+        (remote, &["snapshot", "save", "file"], refusal, true),
+        (remote, &["user", "add", "root:top"], refusal, true),
+        (remote, &["snapshot", "save", "file", "--keyspace-only"], "rror", false),
+        (remote, &["ranges", "create", "bank"], "rror", false),
+        (remote, &["put", "-k", "bank", "key", "value"], "rror", false),
+        (remote, &["get", "-k", "bank", "key"], "value", true),
+        (local, &["sql", "-c", "ALTER USER postgres PASSWORD 'first'"], "ALTER ROLE", true),
+        (local, &["txn", "-k", "sql-1", "scan"], "no password", true),
+        (local, &["backup", "save", "archive"], "--user postgres", true),
+        (local, &["backup", "save", "archive", "--user=app:pw"], "--user postgres", true),
+        (local, &["backup", "save", "archive", "--user=postgres:first"], "rror", false),
+        (local, &["user", "add", "root:top"], "--user postgres", true),
+        (local, &["user", "add", "root:top", "--user=postgres:first"], "added", true),
+        (local, &["auth", "enable", "--json", "--user=postgres:first"], "true", true),
         (remote, &["sql", "-c", select, "--user=app:pw"], "42", true),
         (remote, &["ranges", "list", "--user=root:top"], "public.boats", true),
     ];
     for (host, words, text, is_expected) in steps {
         let mut command = Command::new("nsenter");
         command.args(["--net", "--target", &server.pid().to_string()]);
-        command.arg(crate::binary()).args(words);
+        command
+            .arg(crate::binary())
+            .args(words)
+            .current_dir(dir.path());
         let output = (command.arg(format!("--endpoint={host}:2379")).output()).unwrap();
         let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
         assert_eq!(

@@ -215,7 +215,7 @@ impl<K, C> EtcdApi<K, C> {
 
 impl<K: LinearKeyspace, C: Cluster> EtcdApi<K, C> {
     /// The keyspace for everybody: for what is not judged, or was before.
-    fn keyspace(&self) -> &K {
+    pub(crate) fn keyspace(&self) -> &K {
         &self.admission.keyspace
     }
 

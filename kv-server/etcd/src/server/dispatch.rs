@@ -316,7 +316,7 @@ impl Service for Dispatch {
             None if path.starts_with("/v3") => ["/cluster/", "/auth/", "/snapshot"]
                 .iter()
                 .any(|part| path.contains(part)),
-            None => path.starts_with("/flotilla.cli.Backup/") || path.starts_with("/v1/sql/"),
+            None => path.starts_with("/flotilla.") || path.starts_with("/v1/"),
         }
     }
 

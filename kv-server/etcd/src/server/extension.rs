@@ -11,6 +11,7 @@ use tonic::{Request, Response, Status};
 use super::grpc::caller_of;
 use super::unary::{self, Answer, Asked};
 use crate::api::EtcdApi;
+use flotilla_http::Transport;
 use flotilla_keyspace::auth::Access;
 use flotilla_keyspace::{Cluster, LinearKeyspace};
 
@@ -51,5 +52,14 @@ pub async fn access_of<K: LinearKeyspace, C: Cluster>(
     let caller = caller_of(request);
     let admission = api.admission();
     admission.catch_up(&caller, PATIENCE).await;
-    Ok(admission.access(&caller)?)
+    let access = admission.access(&caller)?;
+    let users = api.keyspace().users();
+    if users.is_enabled() {
+        return Ok(access);
+    }
+    let transport = request.extensions().get::<Transport>();
+    Ok(Access::anonymous(
+        &users,
+        transport.is_some_and(|it| it.is_trusted()),
+    ))
 }

@@ -11,6 +11,8 @@ use flotilla_proto::command;
 pub struct Access {
     state: Option<Arc<AuthState>>,
     who: Option<Identity>,
+    /// Authentication is disabled, but SQL would not admit the caller as a superuser.
+    is_stranger_to_sql: bool,
 }
 
 impl Access {
@@ -18,7 +20,11 @@ impl Access {
     #[must_use]
     pub fn new(state: Arc<AuthState>, who: Option<Identity>) -> Self {
         let state = Some(state);
-        Self { state, who }
+        Self {
+            state,
+            who,
+            ..Self::default()
+        }
     }
 
     /// A user who was known before, or nobody, by the users and roles of now.
@@ -29,7 +35,33 @@ impl Access {
             user: Arc::clone(user),
             revision,
         });
-        Self { state, who }
+        Self {
+            state,
+            who,
+            ..Self::default()
+        }
+    }
+
+    /// A caller while authentication is disabled. `is_trusted` says that it is local, or has a verified certificate.
+    #[must_use]
+    pub fn anonymous(users: &AuthState, is_trusted: bool) -> Self {
+        Self {
+            is_stranger_to_sql: !is_trusted || users.postgres_has_password(),
+            ..Self::default()
+        }
+    }
+
+    /// Refuses a caller who may not read SQL databases past their privileges.
+    ///
+    /// # Errors
+    /// As [`Self::root`], and [`Error::Refused`] while authentication is disabled.
+    pub fn databases(&self) -> Result<(), Error> {
+        if self.is_stranger_to_sql {
+            let text = "without authentication, only local clients can read a database outside SQL, and only while `postgres` has no \
+                        password; run `flotilla auth enable`, and log in as root";
+            return Err(Error::Refused(text.to_owned()));
+        }
+        self.root()
     }
 
     /// Refuses what `rule` refuses.
@@ -65,7 +97,7 @@ impl Access {
     /// True when no permission is looked at.
     #[must_use]
     pub fn is_free(&self) -> bool {
-        self.root().is_ok()
+        !self.is_stranger_to_sql && self.root().is_ok()
     }
 
     /// True when that is the user.

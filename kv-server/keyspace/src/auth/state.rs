@@ -240,6 +240,15 @@ impl AuthState {
         self.users.get(user).is_some_and(|known| known.has(role))
     }
 
+    /// Whether SQL's first superuser has a password. SQL then has no superuser that admits everybody.
+    #[must_use]
+    pub fn postgres_has_password(&self) -> bool {
+        let has_password = self
+            .user("postgres")
+            .is_some_and(|user| !user.password.is_empty());
+        has_password && self.has_role("postgres", "root")
+    }
+
     /// Refuses who is not known.
     pub fn check_known(&self, who: Option<&Identity>) -> Result<(), Error> {
         if !self.enabled {

@@ -145,6 +145,15 @@ impl Backups {
         !self.registry.keyspaces().is_empty()
     }
 
+    /// Whether a SQL database may exist.
+    #[must_use]
+    pub fn has_databases(&self) -> bool {
+        self.registry
+            .keyspaces()
+            .contains_key(flotilla_keyspace::mvcc::MAP_NAME)
+            && self.ranges.may_have_databases()
+    }
+
     /// Executes a request.
     ///
     /// # Errors

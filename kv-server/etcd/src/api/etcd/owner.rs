@@ -33,7 +33,32 @@ impl<K: LinearKeyspace, C: Cluster> EtcdApi<K, C> {
     /// The refusal, which names the missing credential.
     pub async fn check_owner(&self) -> Result<(), ApiError> {
         self.learn_protections().await?;
-        self.check_known_protections().await
+        self.check_known_protections().await?;
+        self.check_databases().await
+    }
+
+    /// Refuses an anonymous caller whom SQL would not admit as a superuser, if there is a database.
+    async fn check_databases(&self) -> Result<(), ApiError> {
+        let users = self.keyspace().users();
+        if users.is_enabled()
+            || !self
+                .all_keyspaces
+                .as_ref()
+                .is_some_and(|all| all.has_databases())
+        {
+            return Ok(());
+        }
+        if !self.transport.is_trusted() {
+            return Err(refusal(
+                "without authentication only local clients get SQL's data: run it on a member's machine",
+            ));
+        }
+        if users.postgres_has_password() && !self.is_root_of(vec![users]).await? {
+            return Err(refusal(
+                "`postgres` has a password: run `flotilla` with --user postgres",
+            ));
+        }
+        Ok(())
     }
 
     /// Catches up before a decision on an anonymous caller. A new or lagging member would take a protected keyspace for an open one.
@@ -60,8 +85,7 @@ impl<K: LinearKeyspace, C: Cluster> EtcdApi<K, C> {
             return Ok(());
         }
         let on = self.cluster.protections();
-        let missing = if on.certificates && !self.transport.is_local && !self.transport.is_certified
-        {
+        let missing = if on.certificates && !self.transport.is_trusted() {
             "clients need certificates: present one, or connect on a member's machine through a loopback address or a Unix socket"
         } else if on.acls && !self.has_management_token().await {
             "Consul's ACLs are enabled: run `flotilla` with a management token in CONSUL_HTTP_TOKEN, against a member that serves Consul"
@@ -70,8 +94,7 @@ impl<K: LinearKeyspace, C: Cluster> EtcdApi<K, C> {
         } else {
             return Ok(());
         };
-        let text = format!("flotilla: this request gives access to all keyspaces, and {missing}");
-        Err(ApiError::Other(Code::PermissionDenied, text))
+        Err(refusal(missing))
     }
 
     async fn has_management_token(&self) -> bool {
@@ -95,4 +118,9 @@ impl<K: LinearKeyspace, C: Cluster> EtcdApi<K, C> {
         }
         Ok(true)
     }
+}
+
+fn refusal(missing: &str) -> ApiError {
+    let text = format!("flotilla: this request gives access to all keyspaces, and {missing}");
+    ApiError::Other(Code::PermissionDenied, text)
 }

@@ -35,6 +35,9 @@ pub trait AllKeyspaces: Send + Sync {
     /// Whether a backup of the default keyspace alone may leave something out.
     fn has_others(&self) -> bool;
 
+    /// Whether a SQL database may exist.
+    fn has_databases(&self) -> bool;
+
     /// Writes the file, and blocks meanwhile.
     ///
     /// # Errors

@@ -710,7 +710,7 @@ impl<S: StateMachine> HostCore<S> {
         let is_blocked = self.log_is_full && self.log.is_blocked_by_disk();
         self.blocked_since = is_blocked.then(|| self.blocked_since.unwrap_or(now));
         if (self.blocked_since).is_some_and(|since| now >= since + BLOCKED_TICKS_MAX) {
-            let mut lost: Vec<_> = self.proposals.drain().collect();
+            let mut lost: Vec<_> = self.proposals.extract_if(|_, _| true).collect();
             // Dropped, each answers that its outcome is unknown.
             lost.sort_unstable_by_key(|(token, _)| *token);
             (self.retention.shrinks.drain(..))

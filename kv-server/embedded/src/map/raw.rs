@@ -76,6 +76,10 @@ impl Source<'_> {
 
 /// Iterates over stored keys.
 #[derive(Debug)]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "a box would cost each short scan an allocation"
+)]
 pub(super) enum Walker {
     /// Returns the error, if there is one, and ends.
     Over(Option<Error>),

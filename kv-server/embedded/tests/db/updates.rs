@@ -417,7 +417,8 @@ fn transact_refuses_the_write_that_passes_its_limit() {
         .open_in_memory()
         .unwrap();
     let files = BlobMap::<u32>::new("files");
-    let writes: [&dyn Fn(&Txn, u32) -> Result<()>; 4] = [
+    type Write<'a> = &'a dyn Fn(&Txn, u32) -> Result<()>;
+    let writes: [Write<'_>; 4] = [
         &|txn, n| txn.map(ROWS)?.put(n, vec![1; 10_000]),
         &|txn, n| txn.blobs(files)?.put_from(n, repeat(1)).map(drop),
         &|txn, n| {

@@ -130,6 +130,11 @@ fn first_message(code: u32, body: &[u8]) -> Vec<u8> {
     .concat()
 }
 
+/// Whether a ParameterStatus message has the version of another server than Flotilla.
+fn names_another_server(body: &[u8]) -> bool {
+    body.starts_with(b"server_version\0") && !String::from_utf8_lossy(body).contains("Flotilla")
+}
+
 /// Why an endpoint gave no session.
 enum Refusal {
     /// Another member may accept.
@@ -233,12 +238,8 @@ impl Target {
         loop {
             match connection.next_of_login().await? {
                 (b'K', key) => connection.cancel_key = key,
-                (b'S', mut body) if self.must_be_flotilla => {
-                    if take_text(&mut body)? == "server_version"
-                        && !take_text(&mut body)?.contains("Flotilla")
-                    {
-                        return Err(Refusal::Final(NOT_FLOTILLA.to_owned()));
-                    }
+                (b'S', body) if self.must_be_flotilla && names_another_server(&body) => {
+                    return Err(Refusal::Final(NOT_FLOTILLA.to_owned()));
                 }
                 (b'Z', _) => return Ok(connection),
                 _ => {}

@@ -826,7 +826,11 @@ mod tests {
     fn damaged_decision_is_refused() {
         let fs = survivor(1);
         let vfs = fs.shared();
-        let recovery = plan(&vfs, dir(), NEW, RecoverOptions::default()).unwrap();
+        let mut options = RecoverOptions::default();
+        let refusal = plan(&vfs, dir(), NEW, options).unwrap_err().to_string();
+        assert!(refusal.contains("--accept-loss"), "{refusal}");
+        options.accept_loss = true;
+        let recovery = plan(&vfs, dir(), NEW, options).unwrap();
         text::write(vfs.as_ref(), dir(), FILE_NAME, &recovery.encode()).unwrap();
         assert_eq!(Recovery::read(&vfs, dir()).unwrap(), Some(recovery));
         let path = format!("{DIR}/{FILE_NAME}");

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use flotilla::{Db, Map};
+use flotilla::{Db, Keep, Map};
 
 /// Checks the median, because a write may also do the host's periodic work. On a busy machine the host's thread may do most writes, with
 /// five allocations fewer for the caller, so those do not count.
@@ -19,9 +19,14 @@ fn assert_allocations(limit: u64, mut write: impl FnMut(u32)) {
 
 #[test]
 fn small_write_makes_few_allocations() {
-    let db = Db::options().sync_every(Duration::MAX);
-    let db = db.open_temporary().unwrap();
-    let rows = db.map(Map::<u32>::new("rows")).unwrap();
-    assert_allocations(9, |n| _ = db.put(n.to_be_bytes(), [7; 100]).unwrap());
-    assert_allocations(12, |n| rows.put(n, [7; 100]).unwrap());
+    // Without history, the hub keeps each revision's events for a watch that is just opening.
+    for (keep, for_hub) in [(Keep::Revisions(10_000), 0), (Keep::None, 1)] {
+        let db = Db::options().history(keep).sync_every(Duration::MAX);
+        let db = db.open_temporary().unwrap();
+        let rows = db.map(Map::<u32>::new("rows")).unwrap();
+        assert_allocations(9 + for_hub, |n| {
+            _ = db.put(n.to_be_bytes(), [7; 100]).unwrap()
+        });
+        assert_allocations(12 + for_hub, |n| rows.put(n, [7; 100]).unwrap());
+    }
 }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use flotilla_keyspace::Cluster;
 use flotilla_keyspace::mvcc::{CommandOutput, CommandResult, SpaceClaim};
 use flotilla_keyspace::txn::{Claim, Guard, WriteLock};
-use flotilla_keyspace::{Error as Refusal, Replica, reply};
+use flotilla_keyspace::{Error as Refusal, reply};
 use flotilla_node::{GroupReplica, Level, hard_memory_limit};
 use flotilla_proto::command::command::Op;
 use multiraft::HostError;
@@ -190,6 +190,7 @@ impl Db {
         let write = Submitted {
             number: order.next.fetch_add(1, Relaxed),
             order: Arc::clone(order),
+            is_ordered: batch.is_some(),
             gated: (batch.filter(|_| order.needs_gate()))
                 .map(|batch| (Arc::clone(&order.gate), batch.touched())),
             payload,
@@ -274,7 +275,7 @@ impl Db {
 
 /// Keeps the order of a keyspace's submitted writes when another member leads, or its transaction makes the state machine refuse some.
 pub(crate) struct SubmitOrder {
-    replica: GroupReplica,
+    pub(crate) replica: GroupReplica,
     lock: Arc<WriteLock>,
     /// Each write that has to pass it holds a reference.
     gate: Arc<Gate>,
@@ -302,6 +303,7 @@ impl SubmitOrder {
 
 struct Submitted {
     order: Arc<SubmitOrder>,
+    is_ordered: bool,
     gated: Option<(Arc<Gate>, Touched)>,
     number: u64,
     payload: Bytes,
@@ -328,6 +330,8 @@ impl Submitted {
 
     fn propose(self, guard: Guard, pass: Option<Pass>) {
         let (order, payload) = (Arc::clone(&self.order), self.payload.clone());
+        // Without a pass only this member's log keeps the order. Passed on to a new leader, the write could follow a later one.
+        let stays = self.is_ordered && pass.is_none();
         let reply = move |output| {
             if let Ok(Err(Refusal::Locked)) = output {
                 let (lock, claim) = (Arc::clone(&self.order.lock), Claim::Again(self.number));
@@ -337,7 +341,11 @@ impl Submitted {
             drop((guard, pass, self._claim, self.gated));
             self.sender.send(output);
         };
-        order.replica.propose(payload, Box::new(reply));
+        let GroupReplica { handle, group, .. } = &order.replica;
+        match stays {
+            true => handle.propose_here(*group, payload, Box::new(reply)),
+            false => handle.propose(*group, payload, Box::new(reply)),
+        }
     }
 
     /// A later write may have reached the log after the transaction's end, and this one must not overwrite it.

@@ -93,6 +93,45 @@ mod tests {
 
     use super::*;
 
+    #[cfg(feature = "cluster")]
+    #[test]
+    fn writes_to_one_key_keep_their_order_while_the_leader_changes() {
+        use flotilla_keyspace::Replica as _;
+
+        let dir = tempfile::tempdir().unwrap();
+        let first = crate::Db::open(dir.path().join("first")).unwrap();
+        let at = first.cluster().listen("http://127.0.0.1:0").unwrap();
+        let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = format!("http://{}", { free }.local_addr().unwrap());
+        first.cluster().add(&url).unwrap();
+        let options = crate::Db::options().listen(&url).join(&at);
+        let second = options.open(dir.path().join("second")).unwrap();
+        let (all, mut newest) = ([first, second], 0);
+        for round in 0..10 {
+            all[0].put("other", "").unwrap();
+            let leader = usize::from(all[0].cluster().leader() == Some(all[1].cluster().id()));
+            let submit = |n| {
+                if n == 10 {
+                    let to = raft_log::NodeId(all[1 - leader].cluster().id());
+                    all[leader].keyspace_parts().submitted.replica.hand_over(to);
+                }
+                std::thread::yield_now();
+                let mut batch = crate::Batch::new();
+                batch.put("key", "");
+                all[leader].submit(batch)
+            };
+            let pending: Vec<_> = (0..100).map(submit).collect();
+            for revision in pending.into_iter().filter_map(|write| write.wait().ok()) {
+                assert!(
+                    revision > newest,
+                    "round {round}: {revision} after {newest}"
+                );
+                newest = revision;
+            }
+        }
+        assert!(newest > 100);
+    }
+
     #[test]
     fn writes_to_one_key_keep_their_order_in_whatever_order_they_are_applied() {
         for seed in 0..50 {

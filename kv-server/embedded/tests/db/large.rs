@@ -415,6 +415,36 @@ fn savepoints_of_an_update_stay_within_the_budget_and_restore_their_state() {
 }
 
 #[test]
+fn reads_of_an_optimistic_transaction_take_bounded_memory_and_still_conflict() {
+    let Some(dir) = child_dir() else {
+        return in_child(
+            "large::reads_of_an_optimistic_transaction_take_bounded_memory_and_still_conflict",
+        );
+    };
+    let db = Db::open(dir).unwrap();
+    let key = |n: u32| [&n.to_be_bytes()[..], &[0; 20_000]].concat();
+    type Read<'a> = &'a dyn Fn(&flotilla::Txn, &[u8]);
+    let reads: [Read; 3] = [
+        &|txn, key| drop(txn.get(key).unwrap()),
+        &|txn, key| _ = txn.count(prefix(key)).unwrap(),
+        &|txn, key| txn.range(prefix(key)).for_each(drop),
+    ];
+    for read in reads {
+        for changed in [None, Some(0), Some(11_999)] {
+            let mut txn = db.begin().unwrap();
+            (0..12_000).for_each(|n| read(&txn, &key(n)));
+            txn.put("result", "");
+            if let Some(n) = changed {
+                db.put(key(n), "").unwrap();
+            }
+            let failure = txn.commit().err().map(|error| error.kind());
+            assert_eq!(failure, changed.map(|_| ErrorKind::Conflict));
+            assert!(peak() < 120 * MIB, "{} MiB", peak() / MIB);
+        }
+    }
+}
+
+#[test]
 fn databases_in_memory_share_their_limit() {
     if child_dir().is_none() {
         let dir = tempfile::tempdir().unwrap();

@@ -197,9 +197,7 @@ impl Cursor {
 impl Drop for Cursor {
     fn drop(&mut self) {
         for read in self.ends.iter().filter_map(|end| end.read) {
-            if let Some(reads) = &mut lock(&self.txn).reads {
-                reads.close(read);
-            }
+            lock(&self.txn).track(|reads| reads.close(read));
         }
     }
 }

@@ -123,9 +123,7 @@ impl Transaction {
                 false => (before.to, passed.to) = (Some(key), Some(after)),
             }
         }
-        if let Some(reads) = &mut self.reads {
-            reads.ranges.insert(passed.clone());
-        }
+        self.track(|reads| reads.ranges.insert(passed.clone()));
         if has_skipped {
             self.empty.insert(before.clone());
         }

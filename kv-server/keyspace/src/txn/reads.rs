@@ -12,6 +12,11 @@ use crate::state::txn_entry::{Commit, Span, put_span};
 use flotilla_proto::etcdserverpb::Compare;
 use flotilla_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 
+/// The memory for the reads of one transaction. Beyond it, the transaction depends on all keys instead.
+const READS_BYTES_MAX: usize = 64 << 20;
+/// The memory of a tracked key or range, without the bytes of its keys.
+const READ_BYTES: usize = 128;
+
 /// The part of a range that an open cursor has passed.
 struct Open {
     range: Span,
@@ -35,12 +40,24 @@ impl Open {
 #[derive(Default)]
 pub(super) struct Reads {
     /// The mod revision of each key; 0 for one that did not exist.
-    pub(super) keys: BTreeMap<Bytes, i64>,
+    keys: BTreeMap<Bytes, i64>,
+    key_bytes: usize,
     pub(super) ranges: Spans,
     open: BTreeMap<usize, Open>,
 }
 
 impl Reads {
+    pub(super) fn insert_key(&mut self, key: &[u8], changed: i64) {
+        if (self.keys.insert(Bytes::copy_from_slice(key), changed)).is_none() {
+            self.key_bytes += key.len();
+        }
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        let count = self.keys.len() + self.ranges.len;
+        count * READ_BYTES + self.key_bytes + self.ranges.bytes > READS_BYTES_MAX
+    }
+
     /// Notes the progress of a cursor's end, which gets a place at its first step.
     pub(super) fn extend(
         &mut self,

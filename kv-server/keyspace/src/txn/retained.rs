@@ -29,7 +29,7 @@ impl Retained {
         }
     }
 
-    /// What a savepoint would add now.
+    /// The bytes that a savepoint would add now.
     fn next(&self, buffered: usize) -> usize {
         (self.kept.last()).map_or(buffered, |last| {
             buffered.min(self.allocated - last.allocated)

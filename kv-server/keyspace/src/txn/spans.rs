@@ -15,7 +15,7 @@ impl Keyed for Span {
 #[derive(Clone, Debug, Default)]
 pub struct Spans {
     tree: Tree<Span>,
-    len: usize,
+    pub(super) len: usize,
     /// The least that they take in an entry.
     pub(super) bytes: usize,
 }

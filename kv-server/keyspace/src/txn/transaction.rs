@@ -145,11 +145,19 @@ impl Transaction {
         // The commit compares the stored key, also if it is overdue.
         let found = self.view.snapshot.get_stored(key)?;
         let can_exist = (1..=KEY_BYTES_MAX).contains(&key.len());
-        if let Some(reads) = self.reads.as_mut().filter(|_| can_exist) {
+        if can_exist {
             let changed = found.as_ref().map_or(0, |kv| kv.mod_revision);
-            reads.keys.insert(Bytes::copy_from_slice(key), changed);
+            self.track(|reads| reads.insert_key(key, changed));
         }
         self.view.snapshot.unless_overdue(found)
+    }
+
+    /// Records a read. After too many it stops tracking, so that the commit requires that no key has changed.
+    pub(super) fn track(&mut self, read: impl FnOnce(&mut Reads)) {
+        self.reads.take_if(|reads| {
+            read(reads);
+            reads.is_full()
+        });
     }
 
     /// The number of keys in a range. With `maintains`, each later write to the range updates it with one lookup.
@@ -163,9 +171,7 @@ impl Transaction {
         }
         let maintains = maintains && known.is_none() && !range.is_empty();
         range.number = 0;
-        if let Some(reads) = &mut self.reads {
-            reads.ranges.insert(range.clone());
-        }
+        self.track(|reads| reads.ranges.insert(range.clone()));
         let number = self.view.count(&range)?;
         if maintains {
             self.lengths.set(Span { number, ..range });

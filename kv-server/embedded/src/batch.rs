@@ -278,7 +278,7 @@ impl Batch {
             || (sorted.len() > 1 && !is_mixed && db.prefers_commit(may_block))
             || sorted.iter().any(needs_commit)
         {
-            return commit(db, &self.maps, &sorted, &ranges).map(Some);
+            return commit(db, &self.maps, &sorted, &ranges, may_block).map(Some);
         }
         let ends = ranges.into_iter();
         let ends = ends.map(|range| Keys::new(range.from.clone(), range.to.clone()).on_wire());

@@ -211,6 +211,7 @@ pub(crate) fn commit(
     maps: &[Arc<Handle>],
     writes: &[(&[u8], Put<&[u8]>)],
     ranges: &[&Span],
+    may_block: bool,
 ) -> Result<Proposal> {
     db.require_level()?;
     // One buffer holds the three lists.
@@ -224,6 +225,8 @@ pub(crate) fn commit(
         Totals::default(),
     );
     let mut revision = maps.first().map_or(0, |map| map.valid_at.load(Relaxed));
+    let may_ask =
+        || may_block || db.keyspace_parts().is_alone() || db.shared().knows_layouts.load(Relaxed);
     for map in maps {
         if map.keyspace != db.keyspace_parts().id {
             return Err(map.error(
@@ -233,7 +236,10 @@ pub(crate) fn commit(
         }
         // A deletion does not complete the descriptor, because a full disk refuses that.
         if map.seen.load(Relaxed) == 0
-            || (writes.iter().any(|(_, put)| put.is_some()) && map.can_complete(db))
+            || (map.is_incomplete.load(Relaxed)
+                && writes.iter().any(|(_, put)| put.is_some())
+                && (map.layout.is_empty() || may_ask())
+                && map.can_complete(db))
         {
             map.refresh(db)?;
         } else if map.is_incomplete.load(Relaxed) {

@@ -121,7 +121,7 @@ impl<T: Unpin> Future for Pending<T> {
                     Ok(Ok(Err(flotilla_keyspace::Error::Conflict))) if this.is_batch => {
                         Err(Error::new(
                             crate::ErrorKind::Missing,
-                            "a map of the batch was dropped, so nothing was written; open it again",
+                            "a map of the batch was dropped, or another member has just recorded its layout, so nothing was written; open it again",
                         ))
                     }
                     Ok(Ok(output)) => output.map_err(Error::from),

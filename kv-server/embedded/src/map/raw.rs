@@ -327,7 +327,13 @@ impl<'t> Raw<'t> {
                 .and(self.handle.check_never_seen());
         }
         loop {
-            let proposal = commit(db, std::slice::from_ref(&self.handle), &[(key, put)], &[])?;
+            let proposal = commit(
+                db,
+                std::slice::from_ref(&self.handle),
+                &[(key, put)],
+                &[],
+                true,
+            )?;
             match db.execute(&proposal) {
                 Err(error) if error.kind() == ErrorKind::Conflict => self.handle.refresh(db)?,
                 result => {

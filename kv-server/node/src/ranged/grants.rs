@@ -32,8 +32,11 @@ impl Shared {
         Ok(users.auth().grants_on(name))
     }
 
-    pub(super) async fn revoke_grants(&self, name: &str) -> Result<(), RangedError> {
-        for (role, held) in self.grants_on(name).await? {
+    /// Returns whether there were any.
+    pub(super) async fn revoke_grants(&self, name: &str) -> Result<bool, RangedError> {
+        let grants = self.grants_on(name).await?;
+        let has_grants = !grants.is_empty();
+        for (role, held) in grants {
             let request = AuthRoleRevokePermissionRequest {
                 role: role.clone(),
                 key: held.key,
@@ -46,7 +49,7 @@ impl Shared {
                 ))
             })?;
         }
-        Ok(())
+        Ok(has_grants)
     }
 
     /// Gives roles the grants that they had on `from`, on `to`.

@@ -194,24 +194,34 @@ impl Placement {
         creation: Option<u64>,
     ) -> Pending<'a, Result<(), RangedError>> {
         Box::pin(async move {
-            let client = self.shared.client(None);
-            loop {
-                let map = self.shared.fresh().await?;
-                let is_meant = creation.is_none_or(|creation| map.created(creation).is_some());
-                let operations = map.drop_keyspace(name).filter(|_| is_meant);
-                let operations =
-                    operations.ok_or_else(|| RangedError::NoKeyspace(name.to_owned()))?;
-                // The grants wait for the restore that replaces an unfinished one.
-                if let Some(row) = map.keyspaces.get(name).filter(|row| !row.is_closed()) {
-                    let granted = backup_name(name, row.database.as_deref());
-                    self.shared.revoke_grants(&granted).await?;
+            let (client, mut has_revoked) = (self.shared.client(None), false);
+            let removed: Result<(), RangedError> = async {
+                loop {
+                    let map = self.shared.fresh().await?;
+                    let is_meant = creation.is_none_or(|creation| map.created(creation).is_some());
+                    let operations = map.drop_keyspace(name).filter(|_| is_meant);
+                    let operations =
+                        operations.ok_or_else(|| RangedError::NoKeyspace(name.to_owned()))?;
+                    // The grants wait for the restore that replaces an unfinished one.
+                    if let Some(row) = map.keyspaces.get(name).filter(|row| !row.is_closed()) {
+                        let granted = backup_name(name, row.database.as_deref());
+                        has_revoked |= self.shared.revoke_grants(&granted).await?;
+                    }
+                    if self.shared.commit(&client, operations).await? {
+                        return self.shared.fresh().await.map(drop);
+                    }
+                    // A range was split or moved meanwhile.
+                    client.pause_for_map().await?;
                 }
-                if self.shared.commit(&client, operations).await? {
-                    return self.shared.fresh().await.map(drop);
-                }
-                // A range was split or moved meanwhile.
-                client.pause_for_map().await?;
             }
+            .await;
+            // The drop may still take effect, so grants that came back could open the next keyspace of this name.
+            removed.map_err(|error| match has_revoked {
+                true => RangedError::NotReady(format!(
+                    "the drop has revoked the grants of roles, and then failed: {error}; drop again, or run \"flotilla role grant\" again"
+                )),
+                false => error,
+            })
         })
     }
 

@@ -132,8 +132,9 @@ impl AllKeyspaces for WholeCluster {
         self.0.has_other_keyspaces()
     }
 
-    fn has_databases(&self) -> bool {
-        self.0.has_databases()
+    fn has_databases(&self) -> BoxFuture<bool, flotilla_keyspace::ranged::RangedError> {
+        let backups = self.0.clone();
+        Box::pin(async move { backups.has_databases().await })
     }
 
     fn write(&self, out: &mut dyn Write) -> io::Result<Box<dyn FnOnce()>> {

@@ -31,6 +31,7 @@ impl Role {
     fn risk(&self, on: Protections) -> Option<String> {
         let text = match self {
             Self::Client | Self::Sql | Self::Keyspace(..) if on.users => return None,
+            Self::Sql if on.sql_password => return None,
             Self::Consul | Self::Dns if on.users && !on.acls => return None,
             Self::Keyspace(_, store) if store.auth_enabled() => return None,
             Self::Keyspace(name, _) => {
@@ -38,11 +39,14 @@ impl Role {
                     "(keyspace {name}): anybody can read and write its keys; it has its own users, so run `flotilla auth enable` there"
                 ));
             }
+            Self::Client if on.sql_password => {
+                "(etcd): anybody can read and write its keys; run `flotilla auth enable`"
+            }
             Self::Client => {
-                "(etcd and SQL): anybody can read and write its keys and tables; run `flotilla auth enable`"
+                "(etcd and SQL): anybody can read and write its keys, and local clients its tables; run `flotilla auth enable`"
             }
             Self::Sql => {
-                "(SQL): anybody can read and write all tables; run `flotilla auth enable`, or use https with --trusted-ca-file"
+                "(SQL): any local client can read and write all tables; run `flotilla auth enable`, or use https with --trusted-ca-file"
             }
             Self::Consul => {
                 "(Consul): requests need no token; set acl.enabled and acl.default_policy = \"deny\", without acl.tokens.default"

@@ -61,6 +61,9 @@ impl<R: RangedAdmin> Admin for RangedService<R> {
                     return Err(invalid("`finish` takes no keys; send them with `fill`"));
                 }
                 let database = Some(keys.database.as_str()).filter(|name| !name.is_empty());
+                if database.is_some() {
+                    access.databases().map_err(denied)?;
+                }
                 let finished =
                     self.keyspaces
                         .finish_restore(&keys.keyspace, keys.restore, database);
@@ -108,9 +111,10 @@ impl<R: RangedAdmin> Admin for RangedService<R> {
         let (_place, access, request) = self.admit(request).await?;
         access.root().map_err(denied)?;
         let name = request.keyspace.clone();
+        self.check_reader(&access, &name)?;
         self.keyspaces.configure(request).await.map_err(of_error)?;
         let keyspaces = self.keyspaces.list(&name).await.map_err(of_error)?;
-        Ok(self.respond(keyspaces))
+        Ok(self.respond(&access, keyspaces))
     }
 
     async fn merge(
@@ -127,12 +131,13 @@ impl<R: RangedAdmin> Admin for RangedService<R> {
             },
         ) = self.admit(request).await?;
         access.root().map_err(denied)?;
+        self.check_reader(&access, &keyspace)?;
         self.keyspaces
             .merge(&keyspace, Span { start, end })
             .await
             .map_err(of_error)?;
         let keyspaces = self.keyspaces.list(&keyspace).await.map_err(of_error)?;
-        Ok(self.respond(keyspaces))
+        Ok(self.respond(&access, keyspaces))
     }
 
     async fn measure(

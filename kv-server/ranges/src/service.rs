@@ -128,7 +128,34 @@ impl<R: RangedKeyspaces> RangedService<R> {
         Ok(Response::new(Answer { head, outcomes }))
     }
 
-    pub(crate) fn respond(&self, keyspaces: Vec<RangedKeyspace>) -> Response<RangesResponse> {
+    /// Refuses a caller who may not read all keys of a keyspace.
+    pub(crate) fn check_reader(&self, access: &Access, keyspace: &str) -> Result<(), Status> {
+        let name = request::permission_name(&self.keyspaces, keyspace);
+        request::check_whole(access, &name).map_err(denied)
+    }
+
+    /// Every list of ranges passes here, because their boundaries are keys, and those of a database contain values of its rows.
+    pub(crate) fn respond(
+        &self,
+        access: &Access,
+        mut keyspaces: Vec<RangedKeyspace>,
+    ) -> Response<RangesResponse> {
+        keyspaces.retain_mut(|one| {
+            if self.check_reader(access, &one.name).is_ok() {
+                return true;
+            }
+            // A caller who may drain a member has to see which ranges it still holds.
+            if access.root().is_ok() {
+                for range in &mut one.ranges {
+                    range.start.clear();
+                    range.end.clear();
+                }
+                return true;
+            }
+            // A client with a permission on some keys needs the settings of their keyspace.
+            one.ranges.clear();
+            self.keyspaces.database_of(&one.name).is_none()
+        });
         let drained = self.keyspaces.drained().iter().map(|id| id.0).collect();
         Response::new(RangesResponse { keyspaces, drained })
     }
@@ -166,7 +193,7 @@ impl<R: RangedKeyspaces> Ranged for RangedService<R> {
         access.root().map_err(denied)?;
         let created = self.keyspaces.create(request).await.map_err(of_error)?;
         let keyspaces = vec![created];
-        Ok(self.respond(keyspaces))
+        Ok(self.respond(&access, keyspaces))
     }
 
     async fn list(
@@ -176,32 +203,15 @@ impl<R: RangedKeyspaces> Ranged for RangedService<R> {
         let reports_backup = crate::backup::is_report(&request);
         let (_place, access, request) = self.admit(request).await?;
         access.known().map_err(denied)?;
-        let mut keyspaces = self
-            .keyspaces
-            .list(&request.keyspace)
-            .await
-            .map_err(of_error)?;
-        let check_reader = |keyspace: &str| {
-            let name = request::permission_name(&self.keyspaces, keyspace);
-            request::check_whole(&access, &name)
-        };
-        // The boundaries of a database's ranges contain values of its rows.
-        let is_database = |keyspace: &str| self.keyspaces.database_of(keyspace).is_some();
-        if request.keyspace.is_empty() {
-            keyspaces.retain(|one| !is_database(&one.name) || check_reader(&one.name).is_ok());
-        } else if reports_backup || is_database(&request.keyspace) {
-            check_reader(&request.keyspace).map_err(denied)?;
+        let name = request.keyspace.as_str();
+        let keyspaces = self.keyspaces.list(name).await.map_err(of_error)?;
+        if !name.is_empty() && (reports_backup || self.keyspaces.database_of(name).is_some()) {
+            self.check_reader(&access, name)?;
             if reports_backup {
-                self.keyspaces.backup_read(&request.keyspace);
+                self.keyspaces.backup_read(name);
             }
         }
-        // Other keyspaces stay in the list, because a client with a permission on some keys needs their settings.
-        for one in &mut keyspaces {
-            if check_reader(&one.name).is_err() {
-                one.ranges.clear();
-            }
-        }
-        Ok(self.respond(keyspaces))
+        Ok(self.respond(&access, keyspaces))
     }
 
     async fn change(
@@ -211,8 +221,7 @@ impl<R: RangedKeyspaces> Ranged for RangedService<R> {
         let (_place, access, request) = self.admit(request).await?;
         access.root().map_err(denied)?;
         let (keyspaces, name) = (&self.keyspaces, request.keyspace.as_str());
-        request::check_whole(&access, &request::permission_name(keyspaces, name))
-            .map_err(denied)?;
+        self.check_reader(&access, name)?;
         let changed = match request.change {
             Some(Change::Split(key)) => keyspaces.split(name, key).await,
             Some(Change::Lead(lead)) => {
@@ -228,7 +237,7 @@ impl<R: RangedKeyspaces> Ranged for RangedService<R> {
             Some(Change::Undrain(member)) => keyspaces.drain(NodeId(member), false).await,
             Some(Change::Drop(named)) if named == name => {
                 keyspaces.drop_keyspace(name).await.map_err(of_error)?;
-                return Ok(self.respond(Vec::new()));
+                return Ok(self.respond(&access, Vec::new()));
             }
             Some(Change::Drop(_)) => {
                 return Err(invalid("`drop` must repeat the name of the keyspace"));
@@ -237,7 +246,7 @@ impl<R: RangedKeyspaces> Ranged for RangedService<R> {
         };
         changed.map_err(of_error)?;
         let keyspaces = keyspaces.list(name).await.map_err(of_error)?;
-        Ok(self.respond(keyspaces))
+        Ok(self.respond(&access, keyspaces))
     }
 }
 

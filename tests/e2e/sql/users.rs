@@ -429,12 +429,19 @@ fn without_authentication_another_host_gets_neither_sql_nor_its_page() {
     let create = "CREATE TABLE boats (id int PRIMARY KEY); ALTER TABLE boats SPLIT AT VALUES (7); CREATE USER app PASSWORD 'pw'";
     let (select, refusal) = ("SELECT 6 * 7", "only local clients");
     #[rustfmt::skip]
-    let steps: [(&str, &[&str], &str, bool); 25] = [
+    let steps: [(&str, &[&str], &str, bool); _] = [
+        (remote, &["ranges", "create", "gone"], "rror", false),
+        (remote, &["ranges", "drop", "gone", "--yes"], "rror", false),
+        (remote, &["role", "add", "early"], "rror", false),
         (local, &["sql", "-c", create], "CREATE ROLE", true),
+        (local, &["sql", "-c", "CREATE ROLE former SUPERUSER NOLOGIN PASSWORD 'pw'"], "CREATE ROLE", true),
         (remote, &["sql", "-c", select], refusal, true),
         (remote, &["sql", "-c", select, "--user=app:pw"], refusal, true),
         (local, &["ranges", "list"], "public.boats", true),
         (remote, &["ranges", "list"], "public.boats", false),
+        (remote, &["ranges", "list"], "(hidden)", true),
+        (remote, &["ranges", "set", "sql:postgres", "--replicas=1"], refusal, true),
+        (remote, &["ranges", "merge", "sql:postgres"], refusal, true),
         (local, &["txn", "-k", "sql-1", "scan"], "boats", true),
         (remote, &["txn", "-k", "sql-1", "scan"], refusal, true),
         (remote, &["ranges", "backup", "sql:postgres", "copy"], refusal, true),
@@ -449,12 +456,18 @@ fn without_authentication_another_host_gets_neither_sql_nor_its_page() {
         (local, &["txn", "-k", "sql-1", "scan"], "no password", true),
         (local, &["backup", "save", "archive"], "--user postgres", true),
         (local, &["backup", "save", "archive", "--user=app:pw"], "--user postgres", true),
+        (local, &["backup", "save", "archive", "--user=former:pw"], "--user postgres", true),
+        (remote, &["snapshot", "save", "hashes", "--keyspace-only"], refusal, true),
         (local, &["backup", "save", "archive", "--user=postgres:first"], "rror", false),
+        (remote, &["member", "add", "copy", "--peer-urls=http://127.0.0.1:1", "--learner"], "needs credentials", true),
+        (local, &["member", "add", "copy", "--peer-urls=http://127.0.0.1:1", "--learner"], "needs credentials", true),
+        (local, &["ranges", "drop", "sql-1", "--yes"], "no password", true),
         (local, &["user", "add", "root:top"], "--user postgres", true),
         (local, &["user", "add", "root:top", "--user=postgres:first"], "added", true),
         (local, &["auth", "enable", "--json", "--user=postgres:first"], "true", true),
         (remote, &["sql", "-c", select, "--user=app:pw"], "42", true),
         (remote, &["ranges", "list", "--user=root:top"], "public.boats", true),
+        (remote, &["member", "add", "copy", "--peer-urls=http://127.0.0.1:1", "--learner", "--user=root:top"], "rror", false),
     ];
     for (host, words, text, is_expected) in steps {
         let mut command = Command::new("nsenter");

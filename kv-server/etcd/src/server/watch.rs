@@ -188,7 +188,7 @@ impl<K: LinearKeyspace> Shared<K> {
     }
 
     /// Ends the watchers that users and roles do not allow any more, and those of a login whose `password` was changed or locked.
-    fn judge_again(&self, feed: &mut Feed, password: Option<&Bytes>) {
+    fn check_again(&self, feed: &mut Feed, password: Option<&Bytes>) {
         let guardian = self.admission.guardian();
         let keyspace = &guardian.unwrap_or(&self.admission).keyspace;
         let users = keyspace.auth_enabled().then(|| keyspace.users());
@@ -487,7 +487,7 @@ impl<K: LinearKeyspace> Answers<K> {
             if self.judged != changes {
                 self.judged = changes;
                 self.shared
-                    .judge_again(&mut self.feed, self.password.as_ref());
+                    .check_again(&mut self.feed, self.password.as_ref());
             }
             match self.feed.step() {
                 Step::Send(response) => return Ok(Poll::Ready(response)),

@@ -57,7 +57,7 @@ impl Access {
     /// As [`Self::root`], and [`Error::Refused`] while authentication is disabled.
     pub fn databases(&self) -> Result<(), Error> {
         if self.is_stranger_to_sql {
-            let text = "without authentication, only local clients can read a database outside SQL, and only while `postgres` has no \
+            let text = "without authentication, only local clients can use a database outside SQL, and only while `postgres` has no \
                         password; run `flotilla auth enable`, and log in as root";
             return Err(Error::Refused(text.to_owned()));
         }

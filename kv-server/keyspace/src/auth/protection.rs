@@ -31,6 +31,8 @@ pub struct Protections {
     pub acls: bool,
     /// Client certificates.
     pub certificates: bool,
+    /// A password of `postgres`, which closes SQL to those who do not know one.
+    pub sql_password: bool,
 }
 
 /// The strongest proof that a caller has presented.
@@ -66,6 +68,7 @@ impl Protections {
             keyspace_users: others.iter().any(|store| store.auth_enabled()),
             acls: (configured.acls).unwrap_or_else(|| others.iter().any(has_tokens)),
             certificates: configured.certificates,
+            sql_password: default.auth().postgres_has_password(),
         }
     }
 
@@ -82,8 +85,8 @@ impl Protections {
     pub fn permit(self, credential: Credential) -> Result<Permit, String> {
         let is_permitted = match credential {
             Credential::Anonymous => !self.any(),
-            // With users, the certificate may belong to one who is not root.
-            Credential::ClientCertificate => !self.users,
+            // The certificate may belong to one who is not root, or to no superuser of SQL.
+            Credential::ClientCertificate => !self.users && !self.sql_password,
             Credential::Token | Credential::Root | Credential::PeerCertificate => true,
         };
         if is_permitted {
@@ -93,7 +96,7 @@ impl Protections {
         if self.acls {
             ways.push("send a token with operator:write (agent:write to leave) to Consul's API");
         }
-        if self.certificates && !self.users {
+        if self.certificates && !self.users && !self.sql_password {
             ways.push("present a client certificate at an https address");
         }
         ways.push(match self.users {

@@ -145,13 +145,12 @@ impl Backups {
         !self.registry.keyspaces().is_empty()
     }
 
-    /// Whether a SQL database may exist.
-    #[must_use]
-    pub fn has_databases(&self) -> bool {
-        self.registry
-            .keyspaces()
-            .contains_key(flotilla_keyspace::mvcc::MAP_NAME)
-            && self.ranges.may_have_databases()
+    /// Whether a SQL database exists.
+    ///
+    /// # Errors
+    /// The range directory has no leader.
+    pub async fn has_databases(&self) -> std::result::Result<bool, RangedError> {
+        self.ranges.has_databases().await
     }
 
     /// Executes a request.

@@ -171,10 +171,11 @@ impl Ranges {
         self.shared.lacks_restored_keyspaces()
     }
 
-    /// True also for an empty range directory, which this member may not have received yet.
-    pub(crate) fn may_have_databases(&self) -> bool {
-        let map = self.shared.map();
-        map.keyspaces.is_empty() || map.keyspaces.values().any(|one| one.database.is_some())
+    pub(crate) async fn has_databases(
+        &self,
+    ) -> Result<bool, flotilla_keyspace::ranged::RangedError> {
+        let map = self.shared.fresh().await?;
+        Ok(map.keyspaces.values().any(|one| one.database.is_some()))
     }
 
     pub(crate) fn close_feeds(&self) {

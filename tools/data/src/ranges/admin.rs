@@ -266,6 +266,14 @@ pub(super) fn shown(
             continue;
         };
         keyspace.name = name_of(keyspace, databases);
+        // The server hides the boundaries from a caller whom SQL does not admit.
+        if keyspace.ranges.iter().all(|range| range.end.is_empty()) {
+            for at in 1..keyspace.ranges.len() {
+                keyspace.ranges[at - 1].end = "(hidden)".into();
+                keyspace.ranges[at].start = "(hidden)".into();
+            }
+            continue;
+        }
         let tables: &Value = match &tables {
             Some(known) => known,
             None => tables.insert(server.tables()?),

@@ -19,6 +19,10 @@ const LOGIN_TRIES_MAX: u32 = 5;
 
 type Header = Option<pb::ResponseHeader>;
 
+pub(super) fn may_log_in(users: &crate::auth::AuthState, name: &str) -> bool {
+    !users.is_locked(name) && !users.has_expired(name, now_us)
+}
+
 #[expect(
     clippy::disallowed_methods,
     reason = "a password expires at a time of day"
@@ -190,7 +194,7 @@ impl<K: LinearKeyspace, C: Cluster> EtcdApi<K, C> {
             }
             let hash = user.map(|user| user.password.clone());
             let verified = authenticator.passwords().verify(password.clone(), hash);
-            if !verified.await? || state.is_locked(&name) || state.has_expired(&name, now_us) {
+            if !verified.await? || !may_log_in(&state, &name) {
                 tracing::info!(user = name, "refused a login");
                 return Err(ApiError::AuthFailed);
             }

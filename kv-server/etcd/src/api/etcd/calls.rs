@@ -403,6 +403,10 @@ impl<K: LinearKeyspace, C: Cluster> Api for EtcdApi<K, C> {
         is_keyspace_only: bool,
     ) -> Result<(SnapshotParts, Vec<String>), ApiError> {
         self.check_known_protections().await?;
+        // The default keyspace alone has the hashes of SQL's passwords.
+        if self.options.changes_members && self.keyspace().users().postgres_has_password() {
+            self.check_databases().await?;
+        }
         self.keyspace().check_sound()?;
         let all = self.all_keyspaces.clone().filter(|_| !is_keyspace_only);
         if let Some(all) = all.filter(|all| all.has_others()) {

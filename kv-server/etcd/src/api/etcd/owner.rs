@@ -11,6 +11,7 @@ use tokio::time::{sleep, timeout};
 use tonic::Code;
 
 use super::EtcdApi;
+use super::auth::may_log_in;
 use crate::ApiError;
 use crate::auth::AuthState;
 use flotilla_keyspace::{Cluster, LinearKeyspace};
@@ -38,27 +39,26 @@ impl<K: LinearKeyspace, C: Cluster> EtcdApi<K, C> {
     }
 
     /// Refuses an anonymous caller whom SQL would not admit as a superuser, if there is a database.
-    async fn check_databases(&self) -> Result<(), ApiError> {
+    pub(super) async fn check_databases(&self) -> Result<(), ApiError> {
         let users = self.keyspace().users();
-        if users.is_enabled()
-            || !self
-                .all_keyspaces
-                .as_ref()
-                .is_some_and(|all| all.has_databases())
-        {
+        let Some(all) = self.all_keyspaces.as_ref().filter(|_| !users.is_enabled()) else {
             return Ok(());
+        };
+        let missing = if !self.transport.is_trusted() {
+            "without authentication only local clients get SQL's data: run it on a member's machine"
+        } else if users.postgres_has_password() && !self.is_root_of(vec![users]).await? {
+            "`postgres` has a password: run `flotilla` with --user postgres"
+        } else {
+            return Ok(());
+        };
+        match all.has_databases().await {
+            Ok(false) => Ok(()),
+            Ok(true) => Err(refusal(missing)),
+            Err(error) => {
+                let text = format!("flotilla: cannot tell whether a SQL database exists: {error}");
+                Err(ApiError::Other(Code::Unavailable, text))
+            }
         }
-        if !self.transport.is_trusted() {
-            return Err(refusal(
-                "without authentication only local clients get SQL's data: run it on a member's machine",
-            ));
-        }
-        if users.postgres_has_password() && !self.is_root_of(vec![users]).await? {
-            return Err(refusal(
-                "`postgres` has a password: run `flotilla` with --user postgres",
-            ));
-        }
-        Ok(())
     }
 
     /// Catches up before a decision on an anonymous caller. A new or lagging member would take a protected keyspace for an open one.
@@ -112,7 +112,10 @@ impl<K: LinearKeyspace, C: Cluster> EtcdApi<K, C> {
             let hash = users.user(&login.name).map(|user| user.password.clone());
             let passwords = self.authenticator()?.passwords();
             let is_verified = passwords.verify(login.password.clone(), hash).await?;
-            if !is_verified || !users.has_role(&login.name, "root") {
+            if !is_verified
+                || !may_log_in(&users, &login.name)
+                || !users.has_role(&login.name, "root")
+            {
                 return Ok(false);
             }
         }

@@ -12,12 +12,14 @@ use tokio::runtime::Runtime;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
 use tonic::Code;
+use tonic::codegen::BoxFuture;
 
 use super::{STORAGE_VERSION, pb};
 use crate::ApiError;
 use crate::api::SnapshotParts;
 use flotilla_keyspace::Error;
 use flotilla_keyspace::mvcc::{Backup, BackupSource, backup_len};
+use flotilla_keyspace::ranged::RangedError;
 
 /// Bytes of a part, as etcd's.
 const PART_BYTES: usize = 32 << 10;
@@ -35,8 +37,8 @@ pub trait AllKeyspaces: Send + Sync {
     /// Whether a backup of the default keyspace alone may leave something out.
     fn has_others(&self) -> bool;
 
-    /// Whether a SQL database may exist.
-    fn has_databases(&self) -> bool;
+    /// Whether a SQL database exists. It needs the leader of the range directory, if there is one.
+    fn has_databases(&self) -> BoxFuture<bool, RangedError>;
 
     /// Writes the file, and blocks meanwhile.
     ///

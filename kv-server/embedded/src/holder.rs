@@ -55,7 +55,7 @@ impl Drop for Held {
     }
 }
 
-/// What a wait suspends.
+/// The caller that a wait suspends.
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Waits {
     Thread,

@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use ring::hmac;
 
-/// Who may use the peer port, and whom this server connects to. The default restricts nothing.
+/// The restrictions on callers of the peer port, and on the peers that this server connects to. The default restricts nothing.
 #[derive(Clone, Debug, Default)]
 pub struct PeerAccess {
     /// The secret that both ends of each connection prove.

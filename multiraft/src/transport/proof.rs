@@ -29,7 +29,7 @@ const CALLEE: &[u8] = b"flotilla peer callee";
 pub(super) const SECRET_NEEDED: &str =
     "the other side has not proved the same `encrypt` key; give all servers the same one";
 
-/// What a connection has shown about the member at its other end.
+/// The evidence that a connection has given about the member at its other end.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Evidence {
     /// The data directory that it claims to have. A called server of an older version names it only later.
@@ -225,7 +225,7 @@ pub(super) fn lacks_secret(access: &PeerAccess, proof: Option<&Proof>) -> bool {
 }
 
 impl Shared {
-    /// What a connection has shown. `store` counts if it has made no claim.
+    /// The evidence of a connection. `store` counts if it has made no claim.
     pub(super) fn evidence(&self, proof: Option<&Proof>, store: Option<StoreId>) -> Evidence {
         Evidence {
             store: proof.map(|proof| StoreId(proof.claim.store)).or(store),

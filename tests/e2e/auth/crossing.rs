@@ -247,7 +247,7 @@ enum Way {
     Dns,
 }
 
-/// What a way reaches.
+/// The data that a way to read reaches.
 #[derive(Clone, Copy)]
 enum Reach {
     /// The response shows these markers.
@@ -283,7 +283,7 @@ fn ways(scene: &Scene) -> Vec<(u16, Vec<(Way, Reach)>)> {
     let client = vec![
         (Command("backup save FILE"), Holds(ALL)),
         (Command("snapshot save FILE"), Holds(ALL)),
-        // Who adds a user can add root.
+        // A caller who can add a user can add root.
         (Command("user add new:pw"), Holds(ALL)),
         (Command("user delete new"), Holds(ALL)),
         (Command("get -k team k"), Shows(&[KEYSPACE])),

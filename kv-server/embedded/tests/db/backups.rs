@@ -1,4 +1,4 @@
-//! What a backup file holds, and how it fails.
+//! The contents of a backup file, and its failures.
 
 use std::io::{self, Write};
 use std::path::Path;

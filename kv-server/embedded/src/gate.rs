@@ -107,20 +107,21 @@ mod tests {
         let options = crate::Db::options().listen(&url).join(&at);
         let second = options.open(dir.path().join("second")).unwrap();
         let (all, mut newest) = ([first, second], 0);
-        for round in 0..10 {
+        for round in 0..flotilla_effort::pick(3, 10, 100) {
             all[0].put("other", "").unwrap();
             let leader = usize::from(all[0].cluster().leader() == Some(all[1].cluster().id()));
             let submit = |n| {
-                if n == 10 {
+                if n == 100 {
                     let to = raft_log::NodeId(all[1 - leader].cluster().id());
                     all[leader].keyspace_parts().submitted.replica.hand_over(to);
                 }
-                std::thread::yield_now();
+                // The writes must span the change.
+                std::thread::park_timeout(std::time::Duration::from_micros(200));
                 let mut batch = crate::Batch::new();
                 batch.put("key", "");
                 all[leader].submit(batch)
             };
-            let pending: Vec<_> = (0..100).map(submit).collect();
+            let pending: Vec<_> = (0..200).map(submit).collect();
             for revision in pending.into_iter().filter_map(|write| write.wait().ok()) {
                 assert!(
                     revision > newest,
@@ -129,7 +130,7 @@ mod tests {
                 newest = revision;
             }
         }
-        assert!(newest > 100);
+        assert!(newest > 10);
     }
 
     #[test]

@@ -142,7 +142,7 @@ fn help_says_what_each_command_is_for() {
     for wanted in [
         "Inspect, verify or salvage the Raft log",
         "Back up all keyspaces",
-        "Save and restore one etcd keyspace as a file, and inspect Raft snapshots",
+        "Save and restore all keyspaces as one file, and inspect Raft snapshots",
         "Benchmark a server",
     ] {
         assert!(text.contains(wanted), "{text}");

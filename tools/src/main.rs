@@ -82,7 +82,7 @@ fn subcommands() -> impl Iterator<Item = (&'static str, &'static str, Derived)> 
         ),
         (
             "snapshot",
-            "Save and restore one etcd keyspace as a file, and inspect Raft snapshots",
+            "Save and restore all keyspaces as one file, and inspect Raft snapshots",
             derived(|args| snapshot::run(args, config::of_restored_member)),
         ),
         (

@@ -29,10 +29,11 @@ impl Job {
         cluster: &'scope dyn Cluster,
         (tail, keyspace): (u64, Keyspace),
         base: Base,
+        packer: Packer,
     ) -> Result<Self> {
         let ((sender, steps), wanted) = (sync_channel(0), keyspace.clone());
         let work = move || {
-            let end = read(cluster, wanted, base.stream, &sender);
+            let end = read(cluster, wanted, base.stream, packer, &sender);
             // The writer may have given up.
             drop(sender.send(Step::End(end)));
         };
@@ -53,9 +54,10 @@ fn read(
     cluster: &dyn Cluster,
     keyspace: Keyspace,
     stream: u64,
+    mut packer: Packer,
     steps: &SyncSender<Step>,
 ) -> Result<Position> {
-    let (mut packer, mut end) = (Packer::default(), None);
+    let mut end = None;
     cluster.call(Op::Base(keyspace), &mut |mut record| {
         record.stream = stream;
         let mut full = packer.push(&record);

@@ -25,6 +25,8 @@ const HEADER: &[u8; 8] = b"FLOTBAK\x03";
 /// The file without its checksum is a multiple of this, which tells etcd's tools that a checksum follows.
 const BLOCK: u64 = 512;
 const HASH_BYTES: u64 = 32;
+/// Small, because the writer runs beside a database, and an object in a file costs no request.
+const OBJECT_BYTES: usize = 1 << 20;
 /// The bytes of the two lengths before each object.
 const LENGTHS_BYTES: u64 = 5;
 
@@ -161,7 +163,10 @@ pub fn write_file(
     let save = move || {
         let objects = Mutex::default();
         let archive = Archive::new(Arc::new(Stream { sender, objects }));
-        let options = WriteOptions::default();
+        let options = WriteOptions {
+            object_bytes: OBJECT_BYTES,
+            ..WriteOptions::default()
+        };
         crate::write(&archive, &Unreported(cluster), options, is_stopped, &|_| ())
     };
     // `out` cannot leave this thread, so the writer of the archive gets another one.

@@ -79,7 +79,7 @@ fn unpack_all(mut frames: Bytes) -> impl Iterator<Item = Record> {
 fn changed(place: usize, change: &[u8]) -> Result<Archive> {
     let (mut moments, mut objects) = (GOLDEN.moments.clone(), GOLDEN.objects.clone());
     if let Some(place) = place.checked_sub(moments.len()) {
-        let (mut records, mut packer) = (GOLDEN.records.clone(), Packer::default());
+        let (mut records, mut packer) = (GOLDEN.records.clone(), Packer::new(16 << 20));
         let _ = records[place].1.merge(change);
         let name = &records[place].0;
         for (_, record) in records.iter().filter(|(object, _)| object == name) {

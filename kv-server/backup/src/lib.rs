@@ -125,6 +125,11 @@ fn today_ms() -> u64 {
         .unwrap_or_default())
 }
 
+/// The usual size of a buffer, or this part of the process's memory limit if that is less. At least 1 MiB.
+fn share_of_memory(parts: u64, usual: u64) -> u64 {
+    flotilla_node::memory_limit().map_or(usual, |limit| (limit / parts).clamp(1 << 20, usual))
+}
+
 fn ms(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }

@@ -9,11 +9,9 @@ use prost::Message;
 use crate::archive::Archive;
 use crate::pb::record::Is;
 use crate::pb::{Object, Record};
-use crate::{Error, Result};
+use crate::{Error, Result, share_of_memory};
 
 const HEADER: &[u8; 8] = b"FLOTARC\x01";
-/// An object ends with the frame that reaches this size.
-const OBJECT_BYTES: usize = 16 << 20;
 /// The longest record: a log entry of the greatest size, with its framing.
 const RECORD_BYTES_MAX: usize = 80 << 20;
 /// LZ4 cannot expand its input more than this.
@@ -37,13 +35,22 @@ pub(crate) struct Packed {
 }
 
 /// Collects records.
-#[derive(Default)]
 pub(crate) struct Packer {
+    /// An object ends with the frame that reaches this size.
+    object_bytes: usize,
     content: Vec<u8>,
     streams: BTreeSet<u64>,
 }
 
 impl Packer {
+    pub(crate) fn new(object_bytes: usize) -> Self {
+        Self {
+            object_bytes,
+            content: Vec::new(),
+            streams: BTreeSet::new(),
+        }
+    }
+
     /// Returns the object if it is full.
     pub(crate) fn push(&mut self, record: &Record) -> Option<Packed> {
         if self.content.is_empty() {
@@ -57,7 +64,7 @@ impl Packer {
         }
         self.content.extend(compressed);
         self.streams.insert(record.stream);
-        (self.content.len() >= OBJECT_BYTES)
+        (self.content.len() >= self.object_bytes)
             .then(|| self.take())
             .flatten()
     }
@@ -67,7 +74,9 @@ impl Packer {
     }
 
     pub(crate) fn take(&mut self) -> Option<Packed> {
-        let Self { content, streams } = std::mem::take(self);
+        let Self {
+            content, streams, ..
+        } = std::mem::replace(self, Self::new(self.object_bytes));
         (!content.is_empty()).then(|| Packed {
             object: Object {
                 name: String::new(),
@@ -134,9 +143,9 @@ impl Iterator for Fetcher {
 
     fn next(&mut self) -> Option<Self::Item> {
         if self.fetched.is_empty() {
-            let mut bytes = 0;
+            let (mut bytes, bytes_max) = (0, share_of_memory(64, FETCHED_BYTES));
             let fit = self.waiting.iter().take(FETCHED_MAX).take_while(|object| {
-                let fits = bytes < FETCHED_BYTES;
+                let fits = bytes < bytes_max;
                 bytes = object.bytes.saturating_add(bytes);
                 fits
             });
@@ -256,7 +265,7 @@ mod tests {
             stream: 7,
             is: Some(Is::State("abcabcabcabcabcabcabcabcabc".into())),
         };
-        let mut packer = Packer::default();
+        let mut packer = Packer::new(1 << 20);
         assert!(packer.push(&record).is_none());
         let frames = packer.take().unwrap().content.slice(HEADER.len()..);
         assert_eq!(unpack(&mut frames.clone()), Some(record));

@@ -24,6 +24,17 @@ use crate::{Error, News, Observer, Result};
 /// The start of the name of a temporary engine's directory.
 pub(crate) const SCRATCH_PREFIX: &str = "flotilla-replay-";
 
+fn scratch_engine() -> LsmOptions {
+    let usual = LsmOptions::default();
+    let memtable_bytes = crate::share_of_memory(64, usual.memtable_bytes);
+    LsmOptions {
+        memtable_bytes,
+        unpersisted_bytes_max: 4 * memtable_bytes,
+        cache_bytes: 2 * memtable_bytes,
+        ..usual
+    }
+}
+
 pub(crate) fn kind_of(keyspace: &Keyspace) -> KeyspaceKind {
     match keyspace.kind() {
         Kind::Consul => KeyspaceKind::Consul,
@@ -70,7 +81,7 @@ impl Plan {
             .prefix(SCRATCH_PREFIX)
             .tempdir_in(scratch);
         let dir = dir.map_err(Error::io(&doing))?;
-        let engine = LsmEngine::open(dir.path(), LsmOptions::default());
+        let engine = LsmEngine::open(dir.path(), scratch_engine());
         let engine: Arc<dyn Engine> = Arc::new(
             engine.map_err(|error| Error::Io(doing.clone(), std::io::Error::other(error)))?,
         );

@@ -218,7 +218,10 @@ fn fill_in_process(
     };
     let mut node = Node::start_with(
         &config,
-        NodeOptions::default().alone().frozen(),
+        NodeOptions::default()
+            .memory(crate::share_of_memory(12, 144 << 20))
+            .alone()
+            .frozen(),
         report(),
         observers,
     )?;

@@ -45,6 +45,8 @@ pub struct WriteOptions {
     pub keep: Option<Duration>,
     /// Start with new bases, whatever their age.
     pub new_base: bool,
+    /// The size of a data object. The writer holds up to eight times as much. Default 16 MiB, or less under a limit on memory.
+    pub object_bytes: usize,
 }
 
 impl Default for WriteOptions {
@@ -55,6 +57,7 @@ impl Default for WriteOptions {
             base_every: Duration::from_secs(24 * 3_600),
             keep: None,
             new_base: false,
+            object_bytes: crate::share_of_memory(256, 16 << 20) as usize,
         }
     }
 }
@@ -254,7 +257,7 @@ impl<'a> Session<'a> {
             resumed_from: head.as_ref().map_or(0, |head| head.number),
             covered_ms: head.as_ref().map_or(0, Stored::time_ms),
             head,
-            packer: Packer::default(),
+            packer: Packer::new(options.object_bytes),
             objects: Vec::new(),
             patrol: Patrol::new(needed),
             job: None,
@@ -475,7 +478,14 @@ impl<'a> Session<'a> {
                     time_ms: self.time_ms(),
                     ..Base::default()
                 };
-                self.job = Some(Job::start(scope, self.cluster, (stream, keyspace), base)?);
+                let packer = Packer::new(self.options.object_bytes);
+                self.job = Some(Job::start(
+                    scope,
+                    self.cluster,
+                    (stream, keyspace),
+                    base,
+                    packer,
+                )?);
             }
             let job = self.job.as_mut().expect("it was just started");
             match job.steps.recv_timeout(left) {

@@ -129,7 +129,8 @@ impl Db {
             io::copy(&mut backup, &mut kept)?;
             Ok(kept)
         };
-        let kept = kept().map_err(|error| failed("read the backup", &error))?;
+        let kept = kept()
+            .map_err(|error| failed(&format!("copy the backup to {}", parent.display()), &error))?;
         let open = || -> io::Result<Box<dyn Read + Send>> {
             let mut file = kept.try_clone()?;
             file.rewind()?;

@@ -221,6 +221,7 @@ fn write(
         base_every: args.base_every,
         keep: args.keep,
         new_base: args.new_base,
+        ..WriteOptions::default()
     };
     let is_stopped = every.map(|_| background.catch_signals()).transpose()?;
     let observer = |news: News<'_>| match news {

@@ -45,6 +45,44 @@ fn file_holds_every_kind_of_keyspace() {
 }
 
 #[test]
+fn file_and_archive_of_several_keyspaces_are_saved_and_restored_under_a_memory_limit() {
+    const NAME: &str = "backups::file_and_archive_of_several_keyspaces_are_saved_and_restored_under_a_memory_limit";
+    let Some(dir) = super::child_dir() else {
+        let dir = tempfile::tempdir().unwrap();
+        return eprint!(
+            "{}",
+            super::run_limited("ulimit -d 196608", NAME, dir.path())
+        );
+    };
+    let (mut rng, rows) = (
+        raft_log::vfs::sim::Rng::new(1),
+        flotilla_effort::pick(150_u32, 150, 1_500),
+    );
+    let noise: Vec<_> = (0..1 << 19).map(|_| rng.below(256) as u8).collect();
+    let db = Db::options().memory(16 << 20).open(dir.join("db")).unwrap();
+    let other = db.keyspace("other").unwrap();
+    other
+        .load((0..rows).map(|row| (row.to_be_bytes(), &noise)))
+        .unwrap();
+    db.backup(std::fs::File::create(dir.join("file")).unwrap())
+        .unwrap();
+    db.backup_all(dir.join("archive")).unwrap();
+    drop((other, db));
+    Db::restore(
+        std::fs::File::open(dir.join("file")).unwrap(),
+        dir.join("a"),
+    )
+    .unwrap();
+    Db::restore_all(dir.join("archive"), dir.join("b")).unwrap();
+    for copy in ["a", "b"] {
+        let copy = Db::options().memory(16 << 20).open(dir.join(copy)).unwrap();
+        let other = copy.keyspace("other").unwrap();
+        assert_eq!(other.count(..).unwrap(), u64::from(rows));
+        assert!(other.get((rows - 1).to_be_bytes()).unwrap().unwrap() == noise);
+    }
+}
+
+#[test]
 fn file_holds_one_keyspace_only_if_the_caller_names_it() {
     let dir = tempfile::tempdir().unwrap();
     let at = |name| dir.path().join(name);

@@ -189,7 +189,7 @@ fn refuse_interrupted_restore(dir: &Path, top: &[String]) -> Result<(), NodeErro
         return Ok(());
     }
     Err(NodeError::Initial(format!(
-        "{} holds an interrupted restore: remove `log`, `snap` and `{RESTORING}` from it, and restore the backup again",
+        "{} holds an interrupted restore: remove `log`, `snap`, `flotilla-replay-*` and `{RESTORING}` from it, and restore the backup again",
         dir.display()
     )))
 }

@@ -28,8 +28,9 @@ const ROLE_CHANGES_MAX: usize = 16;
 /// The pause between two attempts to settle a level that writes can do without. Each attempt waits for the leader.
 const LEVEL_PAUSE: Duration = Duration::from_secs(5);
 
-/// Logging and applying a write takes several copies of it, and so does its replay. So one write may have only this share of the memory.
-const WRITES_PER_MEMORY: u64 = 8;
+/// Logging and applying a write takes four copies of it, while the engine may still flush and merge earlier ones of the same size. So one
+/// write may have only this share of the memory.
+const WRITES_PER_MEMORY: u64 = 16;
 /// A write of this size is allowed under any limit on memory.
 const SMALL_WRITE_BYTES: usize = 8 << 20;
 

@@ -135,7 +135,7 @@ impl Demand {
         let bytes = call.ordinary_bytes();
         self.bytes += bytes.unwrap_or(0);
         self.is_extreme |=
-            bytes.is_none_or(|bytes| bytes > 39 * MIB) || self.bytes > self.bytes_max;
+            bytes.is_none_or(|bytes| bytes > 20 * MIB) || self.bytes > self.bytes_max;
     }
 
     #[track_caller]
@@ -317,7 +317,7 @@ impl World {
 
     fn value(&mut self) -> Bytes {
         let len = match self.below(100) {
-            0 | 1 => self.one_of(&[15, 16, 17, 39, 63, 64]) * MIB,
+            0 | 1 => self.one_of(&[15, 16, 17, 19, 39, 64]) * MIB,
             2..20 => self.one_of(&[MIB, 2 * MIB, 3 * MIB, 4 * MIB + 1]),
             _ => self.one_of(&[0, 1, 1_024, 1_025, 256 << 10, (256 << 10) + 1]),
         };

@@ -95,11 +95,10 @@ fn followers_get_everything_and_then_what_changes() {
         assert!(!first[name].is_null(), "{name}: {first}");
     }
     assert_eq!(first["members"][0]["name"], "m0");
-    let next = objects.next().unwrap();
-    assert!(
-        next["point"]["end"].as_u64() > first["plots"]["seconds"]["end"].as_u64(),
-        "{next}"
-    );
+    // Times are whole seconds, so a late sample can share one with the next.
+    let began = first["plots"]["seconds"]["end"].as_u64();
+    let is_later = |next: &Value| next["point"]["end"].as_u64() > began;
+    let next = objects.by_ref().take(3).find(is_later).unwrap();
     assert!(
         next["plots"].is_null() && next["voters"].is_null(),
         "{next}"

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 fn main() -> io::Result<()> {
     let mut out = io::stdout().lock();
     for line in io::stdin().lines() {
-        match flotilla_sql_syntax::parse(&line?) {
+        match flotilla_sql_syntax::parse(&line?, || false) {
             Ok(_) => writeln!(out, "ok\t\t"),
             Err(error) => writeln!(out, "{}\t{}\t{error}", error.code, error.offset),
         }?;

@@ -8,11 +8,11 @@
 //! use flotilla_sql_syntax::ast::StatementKind;
 //! use flotilla_sql_syntax::parse;
 //!
-//! let statements = parse("BEGIN; UPDATE accounts SET balance = balance - 10 WHERE id = $1")?;
+//! let statements = parse("BEGIN; UPDATE accounts SET balance = balance - 10 WHERE id = $1", || false)?;
 //! assert!(matches!(statements[1].kind, StatementKind::Update(_)));
 //!
-//! assert_eq!(parse("SELECT 1 +").unwrap_err().code, "42601");
-//! assert_eq!(parse("CREATE ROLE r").unwrap_err().code, "0A000");
+//! assert_eq!(parse("SELECT 1 +", || false).unwrap_err().code, "42601");
+//! assert_eq!(parse("CREATE POLICY p ON t", || false).unwrap_err().code, "0A000");
 //! # Ok::<(), flotilla_sql_syntax::SyntaxError>(())
 //! ```
 //!
@@ -21,14 +21,10 @@
 //! [`MAX_DEPTH`] levels high; a deeper statement is refused with 54001.
 
 pub mod ast;
-#[doc(hidden)]
-pub mod command;
 mod error;
 mod keyword;
 mod lexer;
 mod literal;
-#[doc(hidden)]
-pub mod lowered;
 mod parser;
 #[doc(hidden)]
 pub mod plpgsql;
@@ -49,21 +45,9 @@ pub use text::{declares_no_scroll, is_blank, quote_identifier, rename_column, st
 ///
 /// # Errors
 ///
-/// The first fault or unsupported feature in the text.
-pub fn parse(text: &str) -> Result<Vec<ast::Statement>, SyntaxError> {
-    Parser::run(text, |parser| parser.statements()).map_err(|error| *error)
-}
-
-/// Like [`parse`], but fails with 57014 once `must_stop` returns true. The parser calls it for each expression.
-///
-/// It also accepts the statements of [`command`]. In the list of statements, a `CHECKPOINT` holds the place of each.
-#[doc(hidden)]
-pub fn parse_until(
-    text: &str,
-    must_stop: fn() -> bool,
-) -> Result<(Vec<ast::Statement>, command::Commands), SyntaxError> {
-    Parser::run_until(text, must_stop, |parser| parser.statements_and_commands())
-        .map_err(|error| *error)
+/// The first fault or unsupported feature in the text, or 57014 once `must_stop` returns true. The parser calls it for each expression.
+pub fn parse(text: &str, must_stop: fn() -> bool) -> Result<Vec<ast::Statement>, SyntaxError> {
+    Parser::run_until(text, must_stop, |parser| parser.statements()).map_err(|error| *error)
 }
 
 /// Parses one expression, such as the text of an [`ast::StoredExpr`].

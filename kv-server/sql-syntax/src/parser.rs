@@ -6,12 +6,11 @@
 
 mod alter;
 mod call;
-mod command;
 mod create;
 mod domains;
 mod expression;
 mod from;
-mod lowered;
+mod merge;
 mod objects;
 pub(crate) mod plpgsql;
 mod primary;
@@ -22,10 +21,10 @@ mod session;
 mod statement;
 mod types;
 mod unsupported;
+mod utility;
 mod write;
 
 use crate::ast::{Name, QualifiedName};
-use crate::command::Commands;
 use crate::error::{FEATURE_NOT_SUPPORTED, Result, SYNTAX_ERROR, fail};
 use crate::keyword::{Class, class};
 use crate::lexer::{Kind, Lexer, Token};
@@ -58,10 +57,6 @@ pub(crate) struct Parser<'a> {
     peak: usize,
     /// For each `(` the index of its `)`. Computed when a `((` has to be told apart.
     closers: Vec<usize>,
-    /// `None` if the caller accepts no commands.
-    commands: Option<Commands>,
-    /// The offset of the outermost statement that is being parsed.
-    statement_start: usize,
     /// The token of the one `SELECT` that may have `INTO`, and the table that this names, with its options.
     into_at: Option<usize>,
     into: Option<Box<(crate::ast::QualifiedName, Vec<crate::ast::NamedOption>)>>,
@@ -107,8 +102,6 @@ impl<'a> Parser<'a> {
             depth: 0,
             peak: 0,
             closers: Vec::new(),
-            commands: None,
-            statement_start: 0,
             into_at: None,
             into: None,
             must_stop,

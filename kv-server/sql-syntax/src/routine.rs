@@ -2,7 +2,7 @@
 //!
 //! This module is internal: any release may change it.
 
-use crate::ast::{Call, Expr, ExprKind, Name, QualifiedName, Statement, TypeName};
+use crate::ast::{Expr, ExprKind, Name, QualifiedName, Statement, TypeName};
 
 /// The schema of the calls that stand for syntax which [`ExprKind`] lacks.
 pub(crate) const SYNTAX: &str = "pg_oid";
@@ -80,11 +80,6 @@ pub enum RoutineCommand {
         if_exists: bool,
         is_cascade: bool,
     },
-    Do {
-        language: String,
-        body: String,
-    },
-    Call(Box<Call>),
     CreateTrigger(Box<CreateTrigger>),
     ChangeTrigger {
         name: Name,

@@ -1,20 +1,15 @@
 #![no_main]
 
-use flotilla_sql_syntax::{parse, parse_expression, parse_until, rename_column, statement_length};
+use flotilla_sql_syntax::{parse, parse_expression,  rename_column, statement_length};
 
 libfuzzer_sys::fuzz_target!(|text: &str| {
-    match parse(text) {
+    match parse(text, || false) {
         Ok(statements) => {
             for statement in statements {
-                parse(&text[statement.span]).expect("a statement also parses alone");
+                parse(&text[statement.span], || false).expect("a statement also parses alone");
             }
         }
         Err(error) => assert!(text.is_char_boundary(error.offset)),
-    }
-    if let Ok((statements, commands)) = parse_until(text, || false) {
-        for (start, _) in commands {
-            assert!(statements.iter().any(|it| it.span.start == start));
-        }
     }
     assert!(text.is_char_boundary(statement_length(text).unwrap_or(0)));
     if parse_expression(text).is_ok() {

@@ -291,7 +291,7 @@ impl Session {
 }
 
 fn starts_with_commit(text: &str) -> bool {
-    let statements = syntax::parse(text).unwrap_or_default();
+    let statements = syntax::parse(text, || false).unwrap_or_default();
     (statements.first()).is_some_and(|first| matches!(first.kind, StatementKind::Commit { .. }))
 }
 

@@ -179,6 +179,11 @@ fn commit_of_a_failed_transaction_rolls_back_and_fails() {
     let script = sql.execute_script("END; UPDATE a SET n = 2");
     assert_eq!(script.unwrap_err().sql_state(), Some("25P02"));
     assert_eq!(number(&mut sql, "SELECT n FROM a"), 0);
+    for rest in ["CREATE ROLE r", "SELECT n FROM a GROUP BY ROLLUP (n)"] {
+        fail(&mut sql);
+        let script = sql.execute_script(&format!("COMMIT; {rest}"));
+        assert_eq!(script.unwrap_err().sql_state(), Some("25P02"), "{rest}");
+    }
     fail(&mut sql);
     sql.execute_script("ROLLBACK TO s; COMMIT").unwrap();
     assert_eq!(number(&mut sql, "SELECT n FROM a"), 1);

@@ -128,6 +128,8 @@ pub enum ExprKind {
         value: Box<Expr>,
         name: String,
     },
+    /// `(value).*`.
+    AllFields(Box<Expr>),
     Cast {
         value: Box<Expr>,
         to: Box<TypeName>,
@@ -146,6 +148,8 @@ pub enum ExprKind {
     Greatest(Vec<Expr>),
     Least(Vec<Expr>),
     NullIf(Box<Expr>, Box<Expr>),
+    /// `GROUPING(a, b)`.
+    Grouping(Vec<Expr>),
     Call(Box<Call>),
 }
 
@@ -304,9 +308,30 @@ pub struct Select {
     pub items: Vec<SelectItem>,
     pub from: Vec<FromItem>,
     pub filter: Option<Expr>,
-    pub group_by: Vec<Expr>,
+    pub group_by: Vec<GroupItem>,
+    /// `GROUP BY DISTINCT`.
+    pub has_distinct_sets: bool,
     pub having: Option<Expr>,
     pub windows: Vec<(Name, Window)>,
+}
+
+/// An item of `GROUP BY`. In each variant, a row stands for all its fields, so `()` is the empty grouping set.
+#[derive(Clone, Debug)]
+pub enum GroupItem {
+    Key(Expr),
+    Rollup {
+        keys: Vec<Expr>,
+        offset: usize,
+    },
+    Cube {
+        keys: Vec<Expr>,
+        offset: usize,
+    },
+    /// `GROUPING SETS`.
+    Sets {
+        items: Vec<GroupItem>,
+        offset: usize,
+    },
 }
 
 #[derive(Clone, Debug)]

@@ -1,6 +1,9 @@
 //! Statements that change the schema.
 
-use super::{Expr, Name, QualifiedName, Query, TypeName};
+use super::{Expr, Name, QualifiedName, Query, StatementKind, TypeName};
+
+/// `CREATE UNLOGGED TABLE` is given as a storage parameter of this name, which descriptors store.
+pub const UNLOGGED: &str = "flotilla.unlogged";
 
 /// An expression that a descriptor stores. `parse_expression(&text)` gives it again.
 #[derive(Clone, Debug)]
@@ -280,6 +283,8 @@ pub struct AlterTable {
     pub name: QualifiedName,
     pub if_exists: bool,
     pub actions: Vec<AlterAction>,
+    /// These apply after the actions.
+    pub properties: Vec<PropertyChange>,
 }
 
 #[derive(Clone, Debug)]
@@ -349,4 +354,54 @@ pub struct Truncate {
     pub tables: Vec<QualifiedName>,
     pub restarts_identity: bool,
     pub is_cascade: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reindexed {
+    Index,
+    Table,
+    Schema,
+    Database,
+    System,
+}
+
+#[derive(Clone, Debug)]
+pub struct OtherObject {
+    pub name: QualifiedName,
+    /// The table of a rule or a policy.
+    pub table: Option<QualifiedName>,
+    /// The input parameters of an aggregate.
+    pub parameters: Option<Vec<TypeName>>,
+}
+
+#[derive(Clone, Debug)]
+pub enum PropertyChange {
+    /// `SET (…)` or `RESET (…)`, of the relation or of a column.
+    Options {
+        column: Option<Name>,
+        is_reset: bool,
+        options: Vec<NamedOption>,
+    },
+    Statistics(Name, i64),
+    Storage(Name, Name),
+    Compression(Name, Name),
+    Logged(bool),
+    RowSecurity(bool),
+    /// `ENABLE TRIGGER ALL`, or with `false` `DISABLE TRIGGER ALL`.
+    AllTriggers(bool),
+    /// Sets `tgenabled` of a trigger, or of all that users have created.
+    Trigger(Option<Name>, u8),
+    /// An action that asks for what all tables have, such as `SET WITHOUT OIDS`.
+    None,
+}
+
+/// A statement about a domain or a composite type. A domain is given as a table with the one column `value`.
+#[derive(Clone, Debug)]
+pub enum TypeCommand {
+    CreateDomain(QualifiedName, Box<ColumnDefinition>, Vec<Constraint>),
+    CreateComposite(QualifiedName, Vec<ColumnDefinition>),
+    AlterDomain(AlterTable),
+    AlterComposite(AlterTable),
+    /// `DROP`, `COMMENT` or another `ALTER` of types, which must be domains.
+    OfDomains(Vec<QualifiedName>, StatementKind),
 }

@@ -3,10 +3,12 @@
 use std::ops::Range;
 
 use super::{
-    AlterObject, AlterTable, Commented, CreateIndex, CreateTable, CreateTableAs, CreateView,
-    DropObjects, Expr, FromItem, IndexElement, Name, NamedOption, QualifiedName, Query, SelectItem,
-    Sequence, Truncate, TypeName, With,
+    AlterObject, AlterTable, Call, Commented, CreateIndex, CreateTable, CreateTableAs, CreateView,
+    DropObjects, Expr, FromItem, IndexElement, Name, NamedOption, OtherObject, QualifiedName,
+    Query, Reindexed, SelectItem, Sequence, Truncate, TypeCommand, TypeName, With,
 };
+use crate::roles::RoleCommand;
+use crate::routine::RoutineCommand;
 
 #[derive(Clone, Debug)]
 pub struct Statement {
@@ -21,7 +23,13 @@ pub enum StatementKind {
     Insert(Box<Insert>),
     Update(Box<Update>),
     Delete(Box<Delete>),
+    Merge(Box<Merge>),
     Copy(Box<Copy>),
+    Call(Box<Call>),
+    Do {
+        language: String,
+        body: String,
+    },
 
     CreateTable(Box<CreateTable>),
     CreateTableAs(Box<CreateTableAs>),
@@ -53,7 +61,22 @@ pub enum StatementKind {
         object: Box<Commented>,
         text: Option<String>,
     },
+    Role(Box<RoleCommand>),
+    Type(Box<TypeCommand>),
+    Routine(Box<RoutineCommand>),
     Drop(DropObjects),
+    /// `DROP` of a kind of object that no statement can create. The kind is in lower case.
+    DropOther {
+        kind: &'static str,
+        if_exists: bool,
+        objects: Vec<OtherObject>,
+    },
+    /// `CONCURRENTLY` is given as an option.
+    Reindex {
+        target: Reindexed,
+        name: QualifiedName,
+        options: Vec<NamedOption>,
+    },
     Truncate(Truncate),
     CreateDatabase {
         name: Name,
@@ -63,6 +86,15 @@ pub enum StatementKind {
     SetHistory {
         database: Name,
         value: Option<String>,
+    },
+    RenameDatabase {
+        name: Name,
+        to: Name,
+    },
+    /// `None` is `CURRENT_USER`.
+    SetDatabaseOwner {
+        name: Name,
+        owner: Option<Name>,
     },
     DropDatabase {
         name: Name,
@@ -161,7 +193,7 @@ pub struct Insert {
     pub with: Option<With>,
     pub table: QualifiedName,
     pub alias: Option<Name>,
-    pub columns: Vec<Name>,
+    pub columns: Vec<Target>,
     pub overriding: Option<Overriding>,
     /// `None` is `DEFAULT VALUES`.
     pub source: Option<Query>,
@@ -204,8 +236,33 @@ pub enum ConflictAction {
 /// `SET (a, b) = (1, 2)` is given as two assignments.
 #[derive(Clone, Debug)]
 pub struct Assignment {
-    pub column: Name,
+    pub target: Target,
     pub value: Expr,
+}
+
+/// A column that a statement writes, or a part of it, as in `SET address.lines[1] = 'x'`.
+#[derive(Clone, Debug)]
+pub struct Target {
+    pub column: Name,
+    pub path: Vec<Selector>,
+}
+
+#[derive(Clone, Debug)]
+pub enum Selector {
+    Field(String),
+    Element(Expr),
+    /// The binder refuses these two.
+    Slice,
+    AllFields,
+}
+
+impl Selector {
+    pub fn subscript(&self) -> Option<&Expr> {
+        match self {
+            Self::Element(index) => Some(index),
+            _ => None,
+        }
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -227,6 +284,37 @@ pub struct Delete {
     pub using: Vec<FromItem>,
     pub filter: Option<Expr>,
     pub returning: Vec<SelectItem>,
+}
+
+#[derive(Clone, Debug)]
+pub struct Merge {
+    pub with: Option<With>,
+    pub table: QualifiedName,
+    pub alias: Option<Name>,
+    pub source: FromItem,
+    pub on: Expr,
+    pub clauses: Vec<MergeClause>,
+}
+
+/// `WHEN [NOT] MATCHED [AND condition] THEN action`.
+#[derive(Clone, Debug)]
+pub struct MergeClause {
+    pub is_matched: bool,
+    pub condition: Option<Expr>,
+    pub action: MergeAction,
+}
+
+#[derive(Clone, Debug)]
+pub enum MergeAction {
+    Nothing,
+    Delete,
+    Update(Vec<Assignment>),
+    /// Without values it is `DEFAULT VALUES`.
+    Insert {
+        columns: Vec<Target>,
+        overriding: Option<Overriding>,
+        values: Vec<Expr>,
+    },
 }
 
 /// `COPY ... FROM STDIN` or `TO STDOUT`. The parser refuses files and programs.

@@ -1,6 +1,26 @@
 //! Walks and compares expressions.
 
-use super::{Call, Expr, ExprKind, FrameBound, OrderItem, Window};
+use super::{Call, Expr, ExprKind, FrameBound, GroupItem, OrderItem, Window};
+
+impl GroupItem {
+    pub fn offset(&self) -> usize {
+        match self {
+            Self::Key(Expr { offset, .. })
+            | Self::Rollup { offset, .. }
+            | Self::Cube { offset, .. }
+            | Self::Sets { offset, .. } => *offset,
+        }
+    }
+
+    /// Calls `visit` with each of its keys.
+    pub fn for_each_key<'a>(&'a self, visit: &mut dyn FnMut(&'a Expr)) {
+        match self {
+            Self::Key(key) => visit(key),
+            Self::Rollup { keys, .. } | Self::Cube { keys, .. } => keys.iter().for_each(visit),
+            Self::Sets { items, .. } => items.iter().for_each(|item| item.for_each_key(visit)),
+        }
+    }
+}
 
 impl Expr {
     /// Calls `visit` with each direct operand. It does not enter subqueries.
@@ -11,6 +31,7 @@ impl Expr {
             K::Parameter(_) | K::Default | K::Column(_) | K::Star(_) => {}
             K::Exists(_) | K::Subquery(_) | K::ArrayQuery(_) => {}
             K::Not(value)
+            | K::AllFields(value)
             | K::Is { value, .. }
             | K::AnyQuery { left: value, .. }
             | K::Field { value, .. }
@@ -33,6 +54,7 @@ impl Expr {
             | K::Array(list)
             | K::Row(list)
             | K::Coalesce(list)
+            | K::Grouping(list)
             | K::Greatest(list)
             | K::Least(list) => list.iter().for_each(visit),
             K::Operator { left, right, .. } => {

@@ -5,7 +5,6 @@ use crate::ast::{
     AlterAction, AlterObject, AlterTable, ColumnChange, DropObjects, ObjectKind, Sequence,
     StatementKind, Truncate,
 };
-use crate::command::{Command, PropertyChange};
 use crate::error::Result;
 
 /// The first words of the actions on a table, index or sequence that Flotilla lacks.
@@ -63,10 +62,7 @@ impl Parser<'_> {
         {
             return self.set_history();
         }
-        if self.commands.is_some()
-            && matches!(self.peek(2), "rename" | "owner")
-            && self.eat("database")
-        {
+        if matches!(self.peek(2), "rename" | "owner") && self.eat("database") {
             return self.alter_database();
         }
         let Some(kind) = self.object_kind() else {
@@ -94,15 +90,13 @@ impl Parser<'_> {
             ObjectKind::Table | ObjectKind::Index | ObjectKind::MaterializedView
         ) && let Some(first) = self.property_change()?
         {
-            return self.further_actions(
-                AlterTable {
-                    kind,
-                    name,
-                    if_exists,
-                    actions: Vec::new(),
-                },
-                vec![first],
-            );
+            return self.further_actions(AlterTable {
+                kind,
+                name,
+                if_exists,
+                actions: Vec::new(),
+                properties: vec![first],
+            });
         }
         self.refuse_any(OTHER_ACTIONS, &statement)?;
         let renames_column = matches!(kind, ObjectKind::View | ObjectKind::MaterializedView)
@@ -126,39 +120,31 @@ impl Parser<'_> {
             actions.push(AlterAction::SplitAt(self.values()?));
         } else {
             actions.push(self.alter_action(&name.name)?);
-            return self.further_actions(
-                AlterTable {
-                    kind,
-                    name,
-                    if_exists,
-                    actions,
-                },
-                Vec::new(),
-            );
+            return self.further_actions(AlterTable {
+                kind,
+                name,
+                if_exists,
+                actions,
+                properties: Vec::new(),
+            });
         }
         Ok(StatementKind::AlterTable(Box::new(AlterTable {
             kind,
             name,
             if_exists,
             actions,
+            properties: Vec::new(),
         })))
     }
 
-    fn further_actions(
-        &mut self,
-        mut alter: AlterTable,
-        mut changes: Vec<PropertyChange>,
-    ) -> Result<StatementKind> {
+    fn further_actions(&mut self, mut alter: AlterTable) -> Result<StatementKind> {
         while self.eat(",") {
             match self.property_change()? {
-                Some(change) => changes.push(change),
+                Some(change) => alter.properties.push(change),
                 None => alter.actions.push(self.alter_action(&alter.name.name)?),
             }
         }
-        Ok(match changes.is_empty() {
-            true => StatementKind::AlterTable(Box::new(alter)),
-            false => self.command(Command::Alter(Box::new(alter), changes)),
-        })
+        Ok(StatementKind::AlterTable(Box::new(alter)))
     }
 
     pub(super) fn rename_part(&mut self) -> Result<AlterAction> {

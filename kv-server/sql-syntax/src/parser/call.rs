@@ -149,7 +149,11 @@ impl Parser<'_> {
         match name {
             "collation" => return self.unsupported("COLLATION FOR"),
             "treat" => return self.unsupported("TREAT"),
-            "grouping" => return Ok(self.grouping_call(name, Self::expression)?.kind),
+            "grouping" => {
+                return self
+                    .grouping_list(name, Self::expression)
+                    .map(ExprKind::Grouping);
+            }
             _ if name.starts_with("xml") => return self.unsupported(&name.to_ascii_uppercase()),
             _ if name.starts_with("current_") || name.starts_with("local") => {
                 return self.value_function();

@@ -26,9 +26,7 @@ impl Parser<'_> {
             _ if has_scope && !is_temporary => self.unexpected(),
             _ if self.eat("view") => self.create_view(replaces, is_temporary),
             _ if replaces => self.other_object("CREATE"),
-            _ if has_prefix && !is_temporary && self.commands.is_some() && self.eat("table") => {
-                self.unlogged_table()
-            }
+            _ if has_prefix && !is_temporary && self.eat("table") => self.unlogged_table(),
             _ if self.eat("table") => self.create_table(is_temporary),
             _ if self.eat("sequence") => {
                 let is_conditional = self.if_not_exists()?;

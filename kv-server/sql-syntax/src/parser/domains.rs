@@ -3,9 +3,8 @@
 use super::Parser;
 use crate::ast::{
     AlterAction, AlterObject, AlterTable, ColumnChange, ColumnDefinition, Commented, DropObjects,
-    Name, ObjectKind, QualifiedName, StatementKind,
+    Name, ObjectKind, QualifiedName, StatementKind, TypeCommand,
 };
-use crate::command::{Command, TypeCommand};
 use crate::error::Result;
 
 fn changes(name: QualifiedName, actions: Vec<AlterAction>) -> AlterTable {
@@ -14,12 +13,13 @@ fn changes(name: QualifiedName, actions: Vec<AlterAction>) -> AlterTable {
         name,
         if_exists: false,
         actions,
+        properties: Vec::new(),
     }
 }
 
 impl Parser<'_> {
     /// Takes a statement if it is about a domain or a composite type.
-    pub(super) fn type_statement(&mut self) -> Result<Option<Command>> {
+    pub(super) fn type_statement(&mut self) -> Result<Option<TypeCommand>> {
         if !matches!(self.word, "create" | "alter" | "drop" | "comment") {
             return Ok(None);
         }
@@ -48,7 +48,7 @@ impl Parser<'_> {
         };
         self.advance();
         self.advance();
-        Ok(Some(Command::Type(Box::new(rule(self)?))))
+        rule(self).map(Some)
     }
 
     fn domain_value(&self) -> Name {

@@ -38,13 +38,13 @@ impl Parser<'_> {
     }
 
     pub(super) fn role(&mut self) -> Result<Option<Name>> {
-        if self.commands.is_some() && self.eat("session_user") {
+        if self.eat("session_user") {
             return Ok(Some(Name {
                 text: crate::roles::SESSION_USER.to_owned(),
                 offset: self.offset(),
             }));
         }
-        if self.eat("current_user") || self.eat("current_role") || self.eat("session_user") {
+        if self.eat("current_user") || self.eat("current_role") {
             return Ok(None);
         }
         self.name().map(Some)

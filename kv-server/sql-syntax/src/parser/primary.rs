@@ -87,13 +87,9 @@ impl Parser<'_> {
             let (offset, value) = (expr.offset, Box::new(expr));
             let kind = if self.advance() == "[" {
                 self.subscripts(value)?
-            } else if self.commands.is_some() && self.eat("*") {
-                ExprKind::Field {
-                    value,
-                    name: crate::command::ALL_FIELDS.to_owned(),
-                }
+            } else if self.eat("*") {
+                ExprKind::AllFields(value)
             } else {
-                self.refuse("*", "expanding a composite value")?;
                 ExprKind::Field {
                     value,
                     name: self.label()?.text,

@@ -3,13 +3,13 @@
 use super::Parser;
 use super::expression::negate;
 use crate::ast::{
-    CommonQuery, CommonTable, Expr, ExprKind, FromItem, LockStrength, LockWait, Locking, Name,
-    OrderItem, Query, QueryBody, Select, SelectItem, SetOperator, StatementKind, Window, With,
+    CommonQuery, CommonTable, Expr, ExprKind, FromItem, GroupItem, LockStrength, LockWait, Locking,
+    Name, OrderItem, Query, QueryBody, Select, SelectItem, SetOperator, StatementKind, Window,
+    With,
 };
 use crate::error::{Result, SYNTAX_ERROR, fail};
 use crate::keyword::needs_as;
 use crate::lexer::Kind;
-use crate::lowered::is_merge;
 
 impl Parser<'_> {
     pub(super) fn query(&mut self) -> Result<Box<Query>> {
@@ -90,7 +90,7 @@ impl Parser<'_> {
             _ => CommonQuery::Query(self.query()?),
         };
         if let CommonQuery::Write(write) = &query
-            && matches!(&**write, StatementKind::Update(update) if is_merge(update))
+            && matches!(&**write, StatementKind::Merge(_))
         {
             return self.unsupported("MERGE in a WITH query");
         }
@@ -221,13 +221,51 @@ impl Parser<'_> {
         select.from = self.sources("from")?;
         select.filter = self.after("where", Self::expression)?;
         if self.clause("group", "by")? {
-            select.group_by = self.group_by()?;
+            select.has_distinct_sets = !self.eat("all") && self.eat("distinct");
+            select.group_by = self.list(Self::group_item)?;
         }
         select.having = self.after("having", Self::expression)?;
         if self.eat("window") {
             select.windows = self.list(Self::named_window)?;
         }
         Ok(select)
+    }
+
+    fn group_item(&mut self) -> Result<GroupItem> {
+        let offset = self.offset();
+        Ok(match (self.word, self.peek(1)) {
+            ("(", ")") => {
+                self.expect_all("( )")?;
+                let kind = ExprKind::Row(Vec::new());
+                GroupItem::Key(Expr { kind, offset })
+            }
+            ("rollup", "(") => GroupItem::Rollup {
+                keys: self.grouping_list("rollup", Self::expression)?,
+                offset,
+            },
+            ("cube", "(") => GroupItem::Cube {
+                keys: self.grouping_list("cube", Self::expression)?,
+                offset,
+            },
+            ("grouping", "sets") => GroupItem::Sets {
+                items: self.grouping_list("grouping sets", Self::group_item)?,
+                offset,
+            },
+            _ => GroupItem::Key(self.expression()?),
+        })
+    }
+
+    /// Takes keywords, and the list in parentheses after them.
+    pub(super) fn grouping_list<T>(
+        &mut self,
+        words: &str,
+        item: fn(&mut Self) -> Result<T>,
+    ) -> Result<Vec<T>> {
+        let outer = self.enter(1)?;
+        self.expect_all(words)?;
+        let items = self.list_in_parentheses(item)?;
+        self.leave(outer);
+        Ok(items)
     }
 
     /// Parses the text after `INTO`. Its keywords can also be the table's name.

@@ -4,7 +4,6 @@ use std::mem::discriminant;
 
 use super::Parser;
 use crate::ast::{Name, StatementKind};
-use crate::command::Command;
 use crate::error::{Result, SYNTAX_ERROR, fail};
 use crate::roles::{Class, Grant, RoleCommand, RoleName, RoleOption, Setting, Targets};
 use crate::routine::RoutineName;
@@ -40,7 +39,7 @@ fn flag(word: &str) -> Option<RoleOption> {
 
 impl Parser<'_> {
     /// Takes a statement if it is about roles, owners or privileges.
-    pub(super) fn role_statement(&mut self) -> Result<Option<Command>> {
+    pub(super) fn role_statement(&mut self) -> Result<Option<RoleCommand>> {
         if !matches!(
             self.word,
             "create" | "alter" | "drop" | "comment" | "grant" | "revoke" | "reassign"
@@ -49,9 +48,7 @@ impl Parser<'_> {
         }
         let rule: fn(&mut Self) -> Result<RoleCommand> =
             match (self.word, self.peek(1), self.peek(2), self.peek(3)) {
-                ("grant" | "revoke", ..) => {
-                    return Ok(Some(Command::Role(Box::new(self.grant()?))));
-                }
+                ("grant" | "revoke", ..) => return self.grant().map(Some),
                 (_, "user", "mapping", "for" | "if") => return Ok(None),
                 ("create", "role" | "user" | "group", ..) => Self::create_role,
                 ("alter", "role" | "user" | "group", ..) => Self::alter_role,
@@ -72,7 +69,7 @@ impl Parser<'_> {
                 _ => return Ok(None),
             };
         self.advance();
-        Ok(Some(Command::Role(Box::new(rule(self)?))))
+        rule(self).map(Some)
     }
 
     fn roles(&mut self) -> Result<Vec<RoleName>> {

@@ -62,11 +62,6 @@ impl Parser<'_> {
     /// Parses a statement if it is about routines or triggers.
     pub(super) fn routine_statement(&mut self) -> Result<Option<RoutineCommand>> {
         let (verb, skipped) = match self.word {
-            "do" => return self.do_block().map(Some),
-            "call" => {
-                self.advance();
-                return Ok(Some(RoutineCommand::Call(self.name_and_arguments()?)));
-            }
             "create" if self.sees("create or replace") => (self.word, 3),
             "create" | "alter" | "drop" => (self.word, 1),
             "comment" if self.peek(1) == "on" => (self.word, 2),
@@ -99,14 +94,14 @@ impl Parser<'_> {
         .map(Some)
     }
 
-    fn do_block(&mut self) -> Result<RoutineCommand> {
-        self.advance();
+    /// Parses the text after `DO`.
+    pub(super) fn do_block(&mut self) -> Result<StatementKind> {
         let mut language = self.after("language", Self::word_or_string)?;
         let body = self.string()?;
         if language.is_none() {
             language = self.after("language", Self::word_or_string)?;
         }
-        Ok(RoutineCommand::Do {
+        Ok(StatementKind::Do {
             language: language.unwrap_or_else(|| "plpgsql".to_owned()),
             body,
         })

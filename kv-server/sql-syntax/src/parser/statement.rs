@@ -13,7 +13,6 @@ impl Parser<'_> {
         let mut statements = Vec::new();
         while self.kind() != Kind::End {
             if !self.eat(";") {
-                self.statement_start = self.offset();
                 statements.push(self.spanned(Self::statement)?);
                 if !self.at_statement_end() {
                     return self.unexpected();
@@ -36,21 +35,14 @@ impl Parser<'_> {
     }
 
     fn statement(&mut self) -> Result<StatementKind> {
-        if self.commands.is_some()
-            && let Some(command) = self.role_statement()?
-        {
-            return Ok(self.command(command));
+        if let Some(command) = self.role_statement()? {
+            return Ok(StatementKind::Role(Box::new(command)));
         }
-        if self.commands.is_some()
-            && let Some(command) = self.type_statement()?
-        {
-            return Ok(self.command(command));
+        if let Some(command) = self.type_statement()? {
+            return Ok(StatementKind::Type(Box::new(command)));
         }
-
-        if self.commands.is_some()
-            && let Some(command) = self.routine_statement()?
-        {
-            return Ok(self.command(crate::command::Command::Routine(Box::new(command))));
+        if let Some(command) = self.routine_statement()? {
+            return Ok(StatementKind::Routine(Box::new(command)));
         }
         let rule: fn(&mut Self) -> Result<StatementKind> = match self.word {
             "select" | "insert" | "update" | "delete" | "with" | "values" | "table" | "merge"
@@ -72,6 +64,8 @@ impl Parser<'_> {
             "unlisten" => |parser| parser.name_or("*").map(StatementKind::Unlisten),
             "notify" => Self::notify,
             "copy" => Self::copy,
+            "call" => |parser| parser.name_and_arguments().map(StatementKind::Call),
+            "do" => Self::do_block,
             "create" => Self::create,
             "alter" => Self::alter,
             "drop" => Self::drop_objects,
@@ -88,7 +82,7 @@ impl Parser<'_> {
             "explain" => Self::explain,
             "vacuum" => |parser| parser.maintenance(true),
             "analyze" | "analyse" => |parser| parser.maintenance(false),
-            "reindex" if self.commands.is_some() => Self::reindex,
+            "reindex" => Self::reindex,
             "checkpoint" => |_| Ok(StatementKind::Checkpoint),
             _ => return self.other_statement(),
         };

@@ -4,8 +4,8 @@
 use super::Parser;
 use crate::error::Result;
 
-const STATEMENTS: &str = "call,cluster,commit prepared,do,grant,import foreign schema,\
-    load,reassign owned,reindex,revoke,rollback prepared,security label";
+const STATEMENTS: &str =
+    "cluster,commit prepared,import foreign schema,load,rollback prepared,security label";
 
 /// What `CREATE`, `ALTER` and `DROP` can name. An entry comes before those that it begins with.
 const OBJECTS: &str = "access method,aggregate,assertion,cast,collation,constraint trigger,\

@@ -3,8 +3,8 @@
 use super::Parser;
 use crate::ast::{
     Assignment, ConflictAction, ConflictTarget, Copy, CopySource, Delete, Expr, ExprKind, Insert,
-    Name, NamedOption, OnConflict, OptionValue, Overriding, SelectItem, StatementKind, Update,
-    With,
+    Name, NamedOption, OnConflict, OptionValue, Overriding, SelectItem, Selector, StatementKind,
+    Target, Update, With,
 };
 use crate::error::{FEATURE_NOT_SUPPORTED, Result, SYNTAX_ERROR, fail};
 use crate::lexer::Kind;
@@ -17,7 +17,7 @@ impl Parser<'_> {
 
     /// Like [`Self::plannable`], but gives `SELECT INTO` as `CREATE TABLE AS`.
     pub(super) fn plannable_or_into(&mut self) -> Result<StatementKind> {
-        let kind = self.query_or_write(self.commands.is_some())?;
+        let kind = self.query_or_write(true)?;
         Ok(match (kind, self.into.take()) {
             (StatementKind::Query(query), Some(into)) => {
                 StatementKind::CreateTableAs(Box::new(crate::ast::CreateTableAs {
@@ -47,7 +47,7 @@ impl Parser<'_> {
             "insert" => self.insert(with).map(StatementKind::Insert),
             "update" => self.update(with).map(StatementKind::Update),
             "delete" => self.delete(with).map(StatementKind::Delete),
-            "merge" => self.merge(with).map(StatementKind::Update),
+            "merge" => self.merge(with).map(StatementKind::Merge),
             _ => self.query_after(with).map(StatementKind::Query),
         };
         self.leave(outer);
@@ -97,24 +97,28 @@ impl Parser<'_> {
         }))
     }
 
-    pub(super) fn target_column(&mut self) -> Result<Name> {
-        let mut name = self.name()?;
-        if self.commands.is_some() && matches!(self.word, "[" | ".") {
+    pub(super) fn target_column(&mut self) -> Result<Target> {
+        let (column, mut path) = (self.name()?, Vec::new());
+        if matches!(self.word, "[" | ".") {
             let (offset, outer) = (self.offset(), self.enter(1)?);
-            self.indirection(Expr {
+            let mut part = self.indirection(Expr {
                 kind: ExprKind::Null,
                 offset,
             })?;
             self.leave(outer);
-            name.text.push(crate::command::PATH_MARK);
-            name.text += &self.text[offset..self.previous_end()];
+            loop {
+                let (whole, selector) = match part.kind {
+                    ExprKind::Field { value, name } => (value, Selector::Field(name)),
+                    ExprKind::Subscript { value, index } => (value, Selector::Element(*index)),
+                    ExprKind::Slice { value, .. } => (value, Selector::Slice),
+                    ExprKind::AllFields(value) => (value, Selector::AllFields),
+                    _ => break,
+                };
+                path.insert(0, selector);
+                part = *whole;
+            }
         }
-        self.refuse("[", "assigning to an element of a column")?;
-        self.refuse(
-            ".",
-            "assigning to a field of a column, or a table's name before the column,",
-        )?;
-        Ok(name)
+        Ok(Target { column, path })
     }
 
     fn on_conflict(&mut self) -> Result<Box<OnConflict>> {
@@ -211,10 +215,10 @@ impl Parser<'_> {
             if self.word == "(" {
                 self.row_assignment(&mut assignments)?;
             } else {
-                let column = self.target_column()?;
+                let target = self.target_column()?;
                 self.expect("=")?;
                 assignments.push(Assignment {
-                    column,
+                    target,
                     value: self.expression()?,
                 });
             }
@@ -229,8 +233,8 @@ impl Parser<'_> {
         if let ExprKind::Subquery(_) = kind {
             let count = ExprKind::Integer(columns.len() as i64);
             let mut operands = Vec::from([kind, count].map(|kind| Expr { kind, offset }));
-            assignments.extend(columns.into_iter().map(|column| Assignment {
-                column,
+            assignments.extend(columns.into_iter().map(|target| Assignment {
+                target,
                 value: super::routine::syntax(
                     crate::routine::SELECTED,
                     std::mem::take(&mut operands),
@@ -259,7 +263,7 @@ impl Parser<'_> {
             );
         }
         let pairs = columns.into_iter().zip(values);
-        assignments.extend(pairs.map(|(column, value)| Assignment { column, value }));
+        assignments.extend(pairs.map(|(target, value)| Assignment { target, value }));
         Ok(())
     }
 

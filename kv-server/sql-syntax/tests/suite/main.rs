@@ -1,10 +1,14 @@
 //! Tests of the parser through its public interface.
 
-use flotilla_sql_syntax::ast::{Expr, ExprKind};
-use flotilla_sql_syntax::{parse, parse_expression, rename_column, statement_length};
+use flotilla_sql_syntax::ast::{Expr, ExprKind, Statement};
+use flotilla_sql_syntax::{SyntaxError, parse_expression, rename_column, statement_length};
 
 /// Statements that PostgreSQL 15 parses, one on each line.
 const SUPPORTED: &str = include_str!("../supported.sql");
+
+fn parse(text: &str) -> Result<Vec<Statement>, SyntaxError> {
+    flotilla_sql_syntax::parse(text, || false)
+}
 
 fn code(text: &str) -> Option<&'static str> {
     parse(text).err().map(|error| error.code)
@@ -22,14 +26,11 @@ fn supported_statement_parses_whole() {
 #[test]
 fn valid_statement_that_is_not_implemented_is_0a000() {
     for text in [
-        "CREATE DOMAIN d AS int",
-        "CREATE FUNCTION f() RETURNS int AS 'SELECT 1' LANGUAGE sql",
-        "CREATE TYPE c AS (a int)",
+        "CREATE AGGREGATE a (int) (sfunc = f, stype = int)",
+        "CREATE POLICY p ON t",
         "CREATE TABLE t (a int) PARTITION BY RANGE (a)",
-        "GRANT SELECT ON t TO u",
-        "DO $$ BEGIN END $$",
         "PREPARE TRANSACTION 'a'",
-        "SELECT a FROM t GROUP BY ROLLUP (a)",
+        "WITH m AS (MERGE INTO t USING s ON true WHEN MATCHED THEN DELETE) SELECT 1",
     ] {
         assert_eq!(code(text), Some("0A000"), "{text}");
     }
@@ -99,6 +100,7 @@ fn deep_statement_is_54001_and_overflows_no_stack() {
         ("NOT ", ""),
         ("CASE WHEN a THEN ", " END"),
         ("1 FROM (SELECT ", ") t"),
+        ("1 GROUP BY GROUPING SETS ((SELECT ", "))"),
         ("", " + a"),
         ("", "::int"),
         ("", " UNION SELECT a"),

@@ -18,7 +18,10 @@ pub(super) fn select(table: &Table, positions: &[usize]) -> Result<Box<ast::Quer
     let name = |position: &usize| quote_identifier(&table.columns[*position].name);
     let columns: Vec<_> = positions.iter().map(name).collect();
     let (columns, table) = (columns.join(", "), table.oid);
-    let statements = parse(&format!("SELECT {columns} FROM {BY_OID}.\"{table}\""));
+    let statements = parse(
+        &format!("SELECT {columns} FROM {BY_OID}.\"{table}\""),
+        || false,
+    );
     match statements
         .ok()
         .and_then(|mut all| all.pop())

@@ -3,9 +3,8 @@
 use flotilla_sql_store::Mode;
 use flotilla_sql_syntax::ast::{
     AlterAction, AlterTable, ColumnChange, ColumnDefinition, Constraint, ConstraintKind, Name,
-    ObjectKind, QualifiedName, StatementKind,
+    ObjectKind, QualifiedName, StatementKind, TypeCommand,
 };
-use flotilla_sql_syntax::command::TypeCommand;
 use flotilla_sql_types::{Error, Result, code, reference};
 
 use super::storages::{self, Pages};

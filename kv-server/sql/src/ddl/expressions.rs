@@ -72,7 +72,7 @@ pub(super) fn check_nodes(expr: &ast::Expr, place: &str, allows_columns: bool) -
 fn is_immutable(catalog: &Catalog, types: &types::Context, expr: &Expr, depth: usize) -> bool {
     const DEPTH_MAX: usize = 4;
     let is_inlined = |name: &str, routine: &Routine| {
-        let statements = flotilla_sql_syntax::parse(&routine.body).ok()?;
+        let statements = flotilla_sql_syntax::parse(&routine.body, || false).ok()?;
         let [
             ast::Statement {
                 kind: ast::StatementKind::Query(query),

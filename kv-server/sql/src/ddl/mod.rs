@@ -12,7 +12,6 @@ mod alter;
 pub(crate) mod analyze;
 mod change;
 mod columns;
-pub(crate) mod command;
 mod composites;
 mod concurrent;
 mod create;
@@ -33,6 +32,7 @@ mod maintenance;
 mod names;
 mod objects;
 pub(crate) mod options;
+mod other_objects;
 mod owners;
 mod properties;
 pub(crate) mod recovery;
@@ -62,6 +62,12 @@ pub(crate) fn forbids_block(statement: &Statement) -> Option<&'static str> {
         StatementKind::CreateDatabase { .. } => Some("CREATE DATABASE"),
         StatementKind::DropDatabase { .. } => Some("DROP DATABASE"),
         StatementKind::SetHistory { .. } => Some("ALTER DATABASE SET flotilla.history"),
+        StatementKind::RenameDatabase { .. } => Some("ALTER DATABASE RENAME"),
+        StatementKind::Reindex {
+            target,
+            ref options,
+            ..
+        } => reindex::forbids_block(target, options),
         StatementKind::Vacuum { .. } => Some("VACUUM"),
         StatementKind::CreateIndex(ref create) if create.is_concurrent => {
             Some("CREATE INDEX CONCURRENTLY")
@@ -84,6 +90,9 @@ pub(crate) async fn run(
         Kind::CreateTableAs(create) => {
             return Box::pin(create::table_as(cx, create, parameters)).await;
         }
+        Kind::Role(command) => return Box::pin(roles::run(cx, command)).await,
+        Kind::Type(command) => return Box::pin(domains::run(cx, command)).await,
+        Kind::Routine(command) => return Box::pin(routines::run(cx, command)).await,
         Kind::CreateTable(_) => "CREATE TABLE",
         Kind::CreateIndex(_) => "CREATE INDEX",
         Kind::CreateSequence(_) => "CREATE SEQUENCE",
@@ -99,8 +108,11 @@ pub(crate) async fn run(
         Kind::CreateExtension { .. } => "CREATE EXTENSION",
         Kind::Comment { .. } => "COMMENT",
         Kind::DropDatabase { .. } => "DROP DATABASE",
-        Kind::SetHistory { .. } => "ALTER DATABASE",
-
+        Kind::SetHistory { .. } | Kind::RenameDatabase { .. } | Kind::SetDatabaseOwner { .. } => {
+            "ALTER DATABASE"
+        }
+        Kind::DropOther { kind, .. } => &format!("DROP {}", kind.to_ascii_uppercase()),
+        Kind::Reindex { .. } => "REINDEX",
         other => return maintenance::run(cx, other).await.map(str::to_owned),
     };
     cx.check_writable(tag)?;
@@ -118,7 +130,8 @@ fn start<'a>(cx: &'a mut Context, kind: &'a StatementKind) -> Result<Pending<'a,
         Kind::CreateIndex(create) => Box::pin(create::index(cx, create)),
         Kind::CreateSequence(create) => Box::pin(sequences::create(cx, create)),
         Kind::AlterSequence(alter) => Box::pin(sequences::alter(cx, alter)),
-        Kind::AlterTable(alter) => Box::pin(alter::table(cx, alter)),
+        Kind::AlterTable(alter) if alter.properties.is_empty() => Box::pin(alter::table(cx, alter)),
+        Kind::AlterTable(alter) => Box::pin(properties::alter(cx, alter)),
         Kind::AlterObject(alter) => Box::pin(objects::alter(cx, alter)),
         Kind::CreateView(create) => Box::pin(views::create(cx, create)),
         Kind::Refresh { view, with_data } => Box::pin(views::refresh(cx, view, *with_data)),
@@ -149,7 +162,20 @@ fn start<'a>(cx: &'a mut Context, kind: &'a StatementKind) -> Result<Pending<'a,
             text.clone().filter(|text| !text.is_empty()),
         )),
         Kind::Drop(objects) => Box::pin(drop::objects(cx, objects)),
-
+        Kind::DropOther {
+            kind,
+            if_exists,
+            objects,
+        } => Box::pin(other_objects::drop(cx, kind, objects, *if_exists)),
+        Kind::Reindex {
+            target,
+            name,
+            options,
+        } => Box::pin(reindex::run(cx, *target, name, options)),
+        Kind::RenameDatabase { name, to } => Box::pin(databases::rename(cx, &name.text, &to.text)),
+        Kind::SetDatabaseOwner { name, owner } => {
+            Box::pin(owners::set_of_database(cx, &name.text, owner.as_ref()))
+        }
         Kind::SetHistory { database, value } => {
             Box::pin(databases::set_history(cx, &database.text, value.as_deref()))
         }

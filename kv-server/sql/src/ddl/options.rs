@@ -1,7 +1,6 @@
 //! Options of statements, storage parameters and collations.
 
-use flotilla_sql_syntax::ast::{Name, NamedOption, OptionValue};
-use flotilla_sql_syntax::command::UNLOGGED;
+use flotilla_sql_syntax::ast::{Name, NamedOption, OptionValue, UNLOGGED};
 use flotilla_sql_types::{Category, Error, Result, Type, code};
 
 /// Storage parameters that only tune PostgreSQL's heap and B-trees. They have no effect.

@@ -1,8 +1,9 @@
 //! The actions of `ALTER` that change storage parameters and the other [properties](crate::schema::properties) of a relation.
 
 use flotilla_sql_store::Mode;
-use flotilla_sql_syntax::ast::{AlterTable, Name, NamedOption, ObjectKind, OptionValue};
-use flotilla_sql_syntax::command::{PropertyChange, UNLOGGED};
+use flotilla_sql_syntax::ast::{
+    AlterTable, Name, NamedOption, ObjectKind, OptionValue, PropertyChange, UNLOGGED,
+};
 use flotilla_sql_types::{Error, Result, code};
 
 use super::{alter, gin, names, options, storages};
@@ -16,16 +17,13 @@ fn invalid(message: String) -> Error {
     Error::new(code::INVALID_PARAMETER_VALUE, message)
 }
 
-pub(super) async fn alter(
-    cx: &mut Context,
-    statement: &AlterTable,
-    changes: &[PropertyChange],
-) -> Result<()> {
+pub(super) async fn alter(cx: &mut Context, statement: &AlterTable) -> Result<()> {
     let AlterTable {
         kind,
         name,
         if_exists,
         actions,
+        properties: changes,
     } = statement;
     let modes = changes.iter().map(|change| match change {
         PropertyChange::Options { .. } | PropertyChange::Statistics(..) | PropertyChange::None => {
@@ -149,7 +147,6 @@ fn apply(cx: &mut Context, table: &mut Table, change: &PropertyChange) -> Result
             table.triggers.iter_mut().for_each(|it| it.state = *state);
             Ok(())
         }
-        _ => Err(Error::unsupported("this change of a table")),
     }
 }
 

@@ -5,8 +5,7 @@
 use std::mem::swap;
 
 use flotilla_sql_store::Mode;
-use flotilla_sql_syntax::ast::{NamedOption, ObjectKind, QualifiedName};
-use flotilla_sql_syntax::command::Reindexed;
+use flotilla_sql_syntax::ast::{NamedOption, ObjectKind, QualifiedName, Reindexed};
 use flotilla_sql_types::{Error, Result, code};
 
 use super::change::Change;
@@ -90,6 +89,17 @@ pub(super) async fn run(
         }
     }
     Ok(())
+}
+
+/// The name of the statement, if it cannot run in a transaction block.
+pub(super) fn forbids_block(target: Reindexed, options: &[NamedOption]) -> Option<&'static str> {
+    match target {
+        _ if matches!(is_set(options, "concurrently"), Ok(true)) => Some("REINDEX CONCURRENTLY"),
+        Reindexed::Index | Reindexed::Table => None,
+        Reindexed::Schema => Some("REINDEX SCHEMA"),
+        Reindexed::Database => Some("REINDEX DATABASE"),
+        Reindexed::System => Some("REINDEX SYSTEM"),
+    }
 }
 
 /// The oids of the indexes that a statement names.

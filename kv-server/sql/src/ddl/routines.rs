@@ -53,7 +53,7 @@ pub(super) async fn run(cx: &mut Context, command: &RoutineCommand) -> Result<St
             change: TriggerChange::Rename(_),
             ..
         } => "alter trigger".to_owned(),
-        _ => "drop trigger".to_owned(),
+        C::ChangeTrigger { .. } => "drop trigger".to_owned(),
     }
     .to_ascii_uppercase();
     cx.check_writable(&tag)?;
@@ -71,9 +71,6 @@ pub(super) async fn run(cx: &mut Context, command: &RoutineCommand) -> Result<St
             table,
             change,
         } => Box::pin(triggers::change(cx, &name.text, table, change)).await?,
-        C::Do { .. } | C::Call(_) => {
-            return Err(Error::internal("the statement does not change the schema"));
-        }
     }
     Ok(tag)
 }
@@ -484,7 +481,8 @@ async fn remove(
             Ok(oid) => roots.push(Item::Object(lock(cx, Need::Removal, oid).await?.0.oid)),
             Err(mut error) => {
                 if error.code == code::FEATURE_NOT_SUPPORTED {
-                    error = super::command::built_in_obstacle(cx, name, if_exists).unwrap_or(error);
+                    error = super::other_objects::built_in_obstacle(cx, name, if_exists)
+                        .unwrap_or(error);
                 } else if if_exists && error.code == code::UNDEFINED_FUNCTION {
                     let bare = || format!("{} {}() does not exist", name.kind, name.name.name);
                     error.message = name

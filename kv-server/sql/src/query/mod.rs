@@ -17,7 +17,7 @@ mod planner;
 mod rewrite;
 pub(crate) mod stored;
 
-pub(crate) use bind::{Binder, Point, Scope, TargetRows, Typed, load_samples, split_target};
+pub(crate) use bind::{Binder, Point, Scope, TargetRows, Typed, load_samples};
 
 pub(crate) use describe::bind_body;
 pub(crate) use estimate::Premises;

@@ -1,7 +1,7 @@
 //! The properties of a table that have no field in its descriptor. Each is an entry `NAME=VALUE` of [`Table::options`] whose name has a
 //! dot, so members that do not know a property still read and preserve it.
 
-use flotilla_sql_syntax::command::UNLOGGED;
+use flotilla_sql_syntax::ast::UNLOGGED;
 
 use super::{Index, Table};
 

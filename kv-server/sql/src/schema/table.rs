@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use flotilla_sql_store::{KEY_BYTES_MAX, Span};
-use flotilla_sql_syntax::{ast, parse_expression, parse_until};
+use flotilla_sql_syntax::{ast, parse, parse_expression};
 use flotilla_sql_types::composite::Composite;
 use flotilla_sql_types::key::{self, Order};
 use flotilla_sql_types::row::{self, Row};
@@ -460,10 +460,9 @@ impl Table {
 
     /// The query of a view.
     pub(crate) fn query(&self) -> Result<Box<ast::Query>> {
-        let statements = parse_until(self.view.as_ref().map_or("", |view| &view.text), || false);
+        let statements = parse(self.view.as_ref().map_or("", |view| &view.text), || false);
         match statements
             .map_err(|error| Error::new(error.code, error.message))?
-            .0
             .pop()
             .map(|statement| statement.kind)
         {

@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use flotilla_sql_store::Pending;
 use flotilla_sql_syntax::ast::StatementKind;
-use flotilla_sql_syntax::routine::RoutineCommand;
 use flotilla_sql_types::{Error, Result, Value, budget, code};
 
 use super::commands;
@@ -120,7 +119,7 @@ impl Nested {
         cx: &mut Context,
     ) -> Result<Outcome> {
         use StatementKind as S;
-        let call = if let Some(RoutineCommand::Call(call)) = self.prepared.routine_command() {
+        let call = if let S::Call(call) = kind {
             Some(call)
         } else {
             None

@@ -3,9 +3,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use flotilla_sql_syntax::ast::{self, CommonQuery, StatementKind};
-use flotilla_sql_syntax::command::{Command, Commands};
-use flotilla_sql_syntax::routine::RoutineCommand;
-use flotilla_sql_syntax::{parse_until, token_sizes};
+use flotilla_sql_syntax::{parse, token_sizes};
 use flotilla_sql_types::{Error, NO_MODIFIER, Result, Type, budget, code};
 
 use super::explain::Explain;
@@ -62,7 +60,7 @@ pub(super) struct Prepared {
     described_for: Weak<Catalog>,
     plans: Arc<Plans>,
     /// Counts the syntax trees of all statements of its text.
-    memory: Arc<Source>,
+    memory: Arc<Charge>,
 }
 
 #[derive(Default)]
@@ -116,18 +114,11 @@ pub(super) enum Action {
     Explain(Box<Explain>),
 }
 
-/// What the statements of one text share.
-pub(super) struct Source {
-    /// Counts their syntax trees.
-    charge: Charge,
-    commands: Commands,
-}
-
 /// The statements of a text, and the charge for their syntax trees.
 pub(super) async fn parse_statements(
     text: &str,
     cx: &Context,
-) -> Result<(Vec<ast::Statement>, Arc<Source>)> {
+) -> Result<(Vec<ast::Statement>, Arc<Charge>)> {
     if text.len() > STATEMENT_BYTES_MAX {
         let text = format!(
             "a statement can have at most {} MiB",
@@ -151,22 +142,16 @@ pub(super) async fn parse_statements(
         ..=COMMAND_BYTES_MAX => memory.force(trees)?,
         _ => memory.resize(trees + tokens)?,
     }
-    let parsed = parse_until(text, || budget::spend(budget::STEP).is_err());
+    let parsed = parse(text, || budget::spend(budget::STEP).is_err());
     budget::take_failure()?;
-    let (statements, commands) =
+    let statements =
         parsed.map_err(|error| Error::new(error.code, error.message).at(error.offset))?;
     if text.len() > COMMAND_BYTES_MAX {
         // A routine prepares all of them at once.
         trees += statements.len().saturating_sub(1) * 4 * size_of::<Prepared>();
     }
     memory.resize(trees)?;
-    Ok((
-        statements,
-        Arc::new(Source {
-            charge: memory,
-            commands,
-        }),
-    ))
+    Ok((statements, Arc::new(memory)))
 }
 
 pub(super) fn text_columns(names: &[&str]) -> Arc<[Column]> {
@@ -189,12 +174,12 @@ pub(super) fn show_columns(name: Option<&str>) -> Arc<[Column]> {
 }
 
 pub(super) fn has_plan(statement: &StatementKind) -> bool {
-    use StatementKind::{Declare, Delete, Execute, Explain, Insert, Query, Update};
+    use StatementKind::{Declare, Delete, Execute, Explain, Insert, Merge, Query, Update};
     match statement {
         Explain { statement, .. } => !matches!(statement.kind, Execute { .. }),
         other => matches!(
             other,
-            Query(_) | Insert(_) | Update(_) | Delete(_) | Declare(_)
+            Query(_) | Insert(_) | Update(_) | Delete(_) | Merge(_) | Declare(_)
         ),
     }
 }
@@ -205,7 +190,7 @@ fn shortened(text: &str) -> Arc<str> {
 
 impl Prepared {
     /// A statement without parameters, which gets its plan when it runs.
-    pub(super) fn unplanned(statement: ast::Statement, text: &str, memory: Arc<Source>) -> Self {
+    pub(super) fn unplanned(statement: ast::Statement, text: &str, memory: Arc<Charge>) -> Self {
         Self {
             text: shortened(&text[statement.span.clone()]),
             statement: Some(statement),
@@ -222,21 +207,11 @@ impl Prepared {
     pub(super) async fn new(
         statement: Option<ast::Statement>,
         text: &str,
-        memory: Arc<Source>,
+        memory: Arc<Charge>,
         types: Vec<Option<Type>>,
         cx: &mut Context,
     ) -> Result<Self> {
         let mut plan = None;
-        let call = match &memory.commands[..] {
-            [(_, Command::Routine(command))] => {
-                if let RoutineCommand::Call(call) = &**command {
-                    Some(call)
-                } else {
-                    None
-                }
-            }
-            _ => None,
-        };
         let (parameters, columns) = match statement.as_ref().map(|statement| &statement.kind) {
             Some(kind) if has_plan(kind) => {
                 cx.check_access(Access::Read)?;
@@ -255,7 +230,7 @@ impl Prepared {
                 plan = planned.denial.is_none().then_some(planned);
                 (parameters, columns)
             }
-            _ if call.is_some() => {
+            Some(StatementKind::Call(call)) => {
                 cx.check_access(Access::Read)?;
                 cx.catalog_for_parse().await?;
                 let describe = || {
@@ -263,10 +238,10 @@ impl Prepared {
                         budget::frame(),
                         Binder::new(cx.catalog(), &cx.types, types.clone()),
                     );
-                    let bound = call.map(|call| binder.procedure_call(call)).transpose()?;
+                    let bound = binder.procedure_call(call)?;
                     Ok((
                         binder.parameter_types()?,
-                        bound.and_then(|it| super::call::output_columns(&it.call)),
+                        super::call::output_columns(&bound.call),
                     ))
                 };
                 cx.cancel.compute(describe).await?
@@ -382,31 +357,10 @@ impl Prepared {
         self.statement.as_ref().map(|statement| &statement.kind)
     }
 
-    /// The command whose place the statement holds.
-    pub(super) fn command(&self) -> Option<&Command> {
-        let (all, start) = (&self.memory.commands, self.statement.as_ref()?.span.start);
-        Some(&all[all.binary_search_by_key(&start, |command| command.0).ok()?].1)
-    }
-
-    pub(super) fn routine_command(&self) -> Option<&RoutineCommand> {
-        if let Command::Routine(command) = self.command()? {
-            Some(command)
-        } else {
-            None
-        }
-    }
-
     /// Counts a copy of its syntax tree.
-    pub(super) fn charge_for_copy(&self, cx: &Context) -> Result<Arc<Source>> {
-        let bytes = self
-            .memory
-            .charge
-            .bytes()
-            .min(2 * TREE_FACTOR * self.text_bytes());
-        Ok(Arc::new(Source {
-            charge: cx.cancel.charge(bytes)?,
-            commands: Vec::new(),
-        }))
+    pub(super) fn charge_for_copy(&self, cx: &Context) -> Result<Arc<Charge>> {
+        let bytes = self.memory.bytes().min(2 * TREE_FACTOR * self.text_bytes());
+        cx.cancel.charge(bytes).map(Arc::new)
     }
 
     pub(super) fn text_bytes(&self) -> usize {
@@ -581,6 +535,7 @@ fn bind_steps(
         StatementKind::Insert(s) => &s.with,
         StatementKind::Update(s) => &s.with,
         StatementKind::Delete(s) => &s.with,
+        StatementKind::Merge(s) => &s.with,
         _ => &None,
     };
     let Some(with) = with.as_ref().filter(|with| {
@@ -609,6 +564,7 @@ fn bind_steps(
         StatementKind::Insert(s) => s.with = None,
         StatementKind::Update(s) => s.with = None,
         StatementKind::Delete(s) => s.with = None,
+        StatementKind::Merge(s) => s.with = None,
         _ => {}
     }
     Ok((steps, Some(rest)))

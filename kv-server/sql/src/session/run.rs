@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use flotilla_sql_syntax::ast::{Discard, StatementKind};
-use flotilla_sql_syntax::routine::RoutineCommand;
 use flotilla_sql_types::{Error, Result, Value, budget, code, names_to_numbers, numbers_to_names};
 
 use super::block::{Block, require_block};
@@ -37,9 +36,6 @@ pub(super) enum Outcome {
 
 /// The name of a statement that must be alone in its transaction.
 pub(super) fn runs_alone(prepared: &Prepared) -> Option<&'static str> {
-    if let Some(command) = prepared.command() {
-        return ddl::command::forbids_block(command);
-    }
     let statement = prepared.statement.as_ref()?;
     match statement.kind {
         StatementKind::Discard(Discard::All) => Some("DISCARD ALL"),
@@ -425,29 +421,26 @@ pub(super) fn utility<'a>(
         else {
             return Ok(Outcome::Done(String::new()));
         };
-        match (&statement.kind, prepared.routine_command()) {
-            (_, Some(RoutineCommand::Do { language, body })) => {
+        match &statement.kind {
+            StatementKind::Do { language, body } => {
                 cx.open_view().await?;
                 return super::call::run_block(cx, language, body, may_commit).await;
             }
-            (_, Some(RoutineCommand::Call(call))) => {
+            StatementKind::Call(call) => {
                 cx.open_view().await?;
                 return super::call::run_procedure(cx, call, prepared, may_commit).await;
             }
             // `LOCK TABLE` takes no snapshot, so that a later one includes the work of the transactions that it waited for.
-            (StatementKind::Lock { .. }, _) => require_block(cx, "LOCK TABLE")?,
+            StatementKind::Lock { .. } => require_block(cx, "LOCK TABLE")?,
             _ => {
                 cx.cancel.leave_shared_thread().await?;
                 cx.open_view().await?;
             }
         }
-        Ok(Outcome::Done(match (&statement.kind, prepared.command()) {
-            (_, Some(command)) => Box::pin(ddl::command::run(cx, command)).await?,
-            (StatementKind::Truncate(truncate), _) => {
-                Box::pin(write::triggers::truncate(cx, truncate))
-                    .await
-                    .map(|()| "TRUNCATE TABLE".to_owned())?
-            }
+        Ok(Outcome::Done(match &statement.kind {
+            StatementKind::Truncate(truncate) => Box::pin(write::triggers::truncate(cx, truncate))
+                .await
+                .map(|()| "TRUNCATE TABLE".to_owned())?,
             _ => Box::pin(ddl::run(cx, statement, types)).await?,
         }))
     })

@@ -54,7 +54,10 @@ pub(super) async fn open(
 ) -> Result<EarlyRows> {
     let parameters = &prepared.description.parameters;
     let is_worth_a_guess = match kind {
-        StatementKind::Insert(_) | StatementKind::Update(_) | StatementKind::Delete(_) => true,
+        StatementKind::Insert(_)
+        | StatementKind::Update(_)
+        | StatementKind::Delete(_)
+        | StatementKind::Merge(_) => true,
         _ if parameters.is_empty() && is_constant(kind) && cx.can_skip_view() => {
             return Ok(EarlyRows::default());
         }

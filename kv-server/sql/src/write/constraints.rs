@@ -708,7 +708,9 @@ impl Children {
     }
 
     fn statement(text: &str) -> Result<StatementKind> {
-        let statement = parse(text).ok().and_then(|mut statements| statements.pop());
+        let statement = parse(text, || false)
+            .ok()
+            .and_then(|mut statements| statements.pop());
         statement
             .map(|statement| statement.kind)
             .ok_or_else(Self::not_parsed)

@@ -1,7 +1,6 @@
 //! `INSERT`: its columns, and its rows from `VALUES` or a query.
 
-use flotilla_sql_syntax::ast::{self, ExprKind, Overriding, QueryBody};
-use flotilla_sql_syntax::command::ALL_FIELDS;
+use flotilla_sql_syntax::ast::{self, ExprKind, Overriding, QueryBody, Selector};
 use flotilla_sql_types::{Error, Result, Type, Value, budget, code};
 
 use super::edit::Edit;
@@ -9,7 +8,7 @@ use super::upsert::Upsert;
 use super::{BATCH_ROWS, Output, Row, bind_value, text_of, why_generated};
 use crate::ddl::Load;
 use crate::query::stored::TableRules;
-use crate::query::{Binder, Expr, Plan, Scope, StateUse, Typed, split_target};
+use crate::query::{Binder, Expr, Plan, Scope, StateUse, Typed};
 use crate::schema::{Catalog, Privileges, Table};
 use crate::txn::Context;
 
@@ -27,23 +26,23 @@ pub(super) struct Insert {
 
 /// The columns that a statement names.
 pub(super) struct Targets<'a> {
-    columns: &'a [ast::Name],
+    columns: &'a [ast::Target],
     overriding: Option<Overriding>,
     table: &'a Table,
     positions: Vec<usize>,
     /// The fields and subscripts after each name. The list is empty unless a name has any.
-    paths: Vec<&'a str>,
+    paths: Vec<&'a [Selector]>,
 }
 
 impl<'a> Targets<'a> {
     pub(super) fn new(
-        columns: &'a [ast::Name],
+        columns: &'a [ast::Target],
         overriding: Option<Overriding>,
         table: &'a Table,
     ) -> Result<Self> {
-        let (mut positions, mut paths) = (Vec::new(), Vec::<&str>::new());
-        for name in columns {
-            let (column, path) = split_target(&name.text);
+        let (mut positions, mut paths) = (Vec::new(), Vec::<&[Selector]>::new());
+        for ast::Target { column: name, path } in columns {
+            let column = &name.text;
             let position = table.find_column(column).map_err(|e| e.at(name.offset))?;
             let earlier = positions.iter().position(|it| *it == position);
             paths.push(path);
@@ -81,7 +80,7 @@ impl<'a> Targets<'a> {
             );
             columns[at] = match (value, *path) {
                 (None, _) => None,
-                (Some(value), "") => Some(binder.assign(value, column)?),
+                (Some(value), []) => Some(binder.assign(value, column)?),
                 (Some(value), _) => {
                     Some(binder.assign_part(whole, column, path, value, &Scope::empty())?)
                 }
@@ -105,9 +104,9 @@ impl<'a> Targets<'a> {
             return Err(error);
         }
         match self.columns.get(count) {
-            Some(name) => {
+            Some(target) => {
                 let text = "INSERT has more target columns than expressions";
-                Err(Error::new(code::SYNTAX_ERROR, text).at(name.offset))
+                Err(Error::new(code::SYNTAX_ERROR, text).at(target.column.offset))
             }
             None => Ok(()),
         }
@@ -178,7 +177,7 @@ impl<'a> Targets<'a> {
                 row.iter()
                     .zip(&self.paths)
                     .map(|(value, path)| match (&value.kind, *path) {
-                        (ExprKind::Default, "") => Ok(None),
+                        (ExprKind::Default, []) => Ok(None),
                         _ => binder.part_value(value, scope, "VALUES").map(Some),
                     });
             return self.assemble(values.collect::<Result<_>>()?, binder);
@@ -245,10 +244,7 @@ fn plain_values(query: &ast::Query) -> Option<&[Vec<ast::Expr>]> {
 
 /// Whether a value stands for all fields of a record, as `NEW.*` does.
 fn is_star(expr: &ast::Expr) -> bool {
-    match &expr.kind {
-        ExprKind::Field { name, .. } => name == ALL_FIELDS,
-        kind => matches!(kind, ExprKind::Star(_)),
-    }
+    matches!(expr.kind, ExprKind::Star(_) | ExprKind::AllFields(_))
 }
 
 fn returns_set(expr: &ast::Expr, binder: &Binder<'_>) -> bool {

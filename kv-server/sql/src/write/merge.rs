@@ -7,8 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use flotilla_sql_store::{Mode, Wait};
-use flotilla_sql_syntax::ast;
-use flotilla_sql_syntax::lowered::{MergeAction, merge_clauses};
+use flotilla_sql_syntax::ast::{self, MergeAction};
 use flotilla_sql_types::{Error, Result, Value, code};
 
 use super::edit::{self, Edit};
@@ -57,18 +56,18 @@ fn key_of(row: &Row, table: &Table) -> Option<Bytes> {
 
 impl Merge {
     pub(super) fn plan(
-        statement: &ast::Update,
+        statement: &ast::Merge,
         table: &Arc<Table>,
         binder: &mut Binder<'_>,
     ) -> Result<Self> {
         let rows = binder.merged_rows(
             table,
             text_of(&statement.alias),
-            &statement.from,
-            statement.filter.as_ref(),
+            &statement.source,
+            &statement.on,
         )?;
         let (mut clauses, mut is_exhausted) = (Vec::new(), [false; 2]);
-        for clause in merge_clauses(statement) {
+        for clause in &statement.clauses {
             let is_matched = clause.is_matched;
             if std::mem::replace(
                 &mut is_exhausted[usize::from(is_matched)],
@@ -84,9 +83,10 @@ impl Merge {
             };
             let condition = clause
                 .condition
+                .as_ref()
                 .map(|it| binder.condition(it, scope, "WHEN"))
                 .transpose()?;
-            let action = match clause.action {
+            let action = match &clause.action {
                 MergeAction::Nothing => {
                     binder.require(table.oid, Privileges::SELECT, &[]);
                     Action::Nothing
@@ -103,7 +103,7 @@ impl Merge {
                     overriding,
                     values,
                 } => Action::Insert(
-                    Targets::new(&columns, overriding, table)?.row(values, scope, binder)?,
+                    Targets::new(columns, *overriding, table)?.row(values, scope, binder)?,
                 ),
             };
             clauses.push(Clause {

@@ -19,7 +19,6 @@ use std::sync::Arc;
 use flotilla_sql_store::testing::{Bug, bug};
 use flotilla_sql_store::{Confirmation, Mode, Wait};
 use flotilla_sql_syntax::ast::{self, ExprKind, StatementKind};
-use flotilla_sql_syntax::lowered::is_merge;
 use flotilla_sql_syntax::routine::fires::{BEFORE, DELETE, INSERT, INSTEAD, ROW, UPDATE};
 use flotilla_sql_syntax::routine::{SELECTED, operands_of};
 use flotilla_sql_types::{Error, Result, Value, budget, code};
@@ -30,7 +29,7 @@ pub(crate) use events::enforce;
 use crate::client::Column;
 use crate::query::explain::Subject;
 use crate::query::stored::TableRules;
-use crate::query::{Binder, Expr, Plan, Scope, StateUse, split_target};
+use crate::query::{Binder, Expr, Plan, Scope, StateUse};
 use crate::schema::{self, Catalog, Identity, Kind, Privileges, Relation, Table};
 use crate::txn::{Context, Isolation, LockName, RowQueue};
 
@@ -115,6 +114,7 @@ impl Write {
         types: &flotilla_sql_types::Context,
     ) -> Result<Option<Self>> {
         let (with, name, returning) = match statement {
+            StatementKind::Merge(s) => (&s.with, &s.table, &Vec::new()),
             StatementKind::Insert(s) => (&s.with, &s.table, &s.returning),
             StatementKind::Update(s) => (&s.with, &s.table, &s.returning),
             StatementKind::Delete(s) => (&s.with, &s.table, &s.returning),
@@ -146,9 +146,7 @@ impl Write {
                 bind_returning(binder, &scope)?;
                 Action::Insert(plan)
             }
-            StatementKind::Update(s) if is_merge(s) => {
-                Action::Merge(merge::Merge::plan(s, table, binder)?)
-            }
+            StatementKind::Merge(s) => Action::Merge(merge::Merge::plan(s, table, binder)?),
             StatementKind::Update(s) => {
                 let rows =
                     binder.target_rows(table, text_of(&s.alias), &s.from, s.filter.as_ref())?;
@@ -394,7 +392,7 @@ fn target<'a>(
     catalog.check_database(name)?;
     let event = match statement {
         StatementKind::Insert(_) => INSERT,
-        StatementKind::Update(s) if is_merge(s) => 0,
+        StatementKind::Merge(_) => 0,
         StatementKind::Update(_) => UPDATE,
         _ => DELETE,
     };
@@ -500,12 +498,9 @@ impl Assignments {
     ) -> Result<Self> {
         let mut bound: Vec<(usize, Option<Expr>)> = Vec::with_capacity(list.len());
         let (mut partial, mut selected) = (Vec::new(), Vec::new().into_iter());
-        for ast::Assignment {
-            column: name,
-            value,
-        } in list
-        {
-            let (offset, (name, path)) = (name.offset, split_target(&name.text));
+        for ast::Assignment { target, value } in list {
+            let (name, offset, path) =
+                (&target.column.text, target.column.offset, &target.path[..]);
             let position = table.find_column(name).map_err(|e| e.at(offset))?;
             binder.require(table.oid, Privileges::UPDATE, &[position]);
             let column = &table.columns[position];
@@ -518,8 +513,8 @@ impl Assignments {
                     .into_iter();
             }
             let expr = match (path, selected.next()) {
-                ("", Some(value)) => Some(binder.assign(value, column)?),
-                ("", None) => bind_value(value, column, scope, "UPDATE", binder)?,
+                ([], Some(value)) => Some(binder.assign(value, column)?),
+                ([], None) => bind_value(value, column, scope, "UPDATE", binder)?,
                 (_, selected) => {
                     let earlier = bound
                         .iter()

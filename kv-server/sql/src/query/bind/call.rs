@@ -1,7 +1,6 @@
 //! Calls of functions, aggregates and set-returning functions.
 
 use flotilla_sql_syntax::ast::{self, ExprKind};
-use flotilla_sql_syntax::lowered::grouping_keyword;
 use flotilla_sql_types::cast::{self, Coercion};
 use flotilla_sql_types::functions::{self, Function, Volatility};
 use flotilla_sql_types::key::Order;
@@ -77,8 +76,6 @@ impl Binder<'_> {
                 ),
                 offset,
             )
-        } else if grouping_keyword(call) == Some("grouping") {
-            self.grouping_call(call, offset)
         } else if call.name.schema.as_deref() == Some(BY_OID) {
             self.stored_label(call, offset)
         } else if let Some(window) = &call.over {

@@ -142,10 +142,14 @@ impl Binder<'_> {
             K::Greatest(values) => self.choice("GREATEST", Some(Ordering::Greater), values, at),
             K::Least(values) => self.choice("LEAST", Some(Ordering::Less), values, at),
             K::NullIf(left, right) => self.null_if(left, right, at),
+            K::Grouping(keys) => self.grouping_call(keys, at),
             K::Call(call) => self.call(call, at),
             K::Row(fields) => self.row(fields, at),
             K::Star(names) => self.whole_row(names, at),
             K::Field { value, name } => self.field(value, name),
+            K::AllFields(value) => {
+                unsupported("row expansion via \"*\" in this place", value.offset)
+            }
             leaf => self.leaf(leaf, at),
         }
     }

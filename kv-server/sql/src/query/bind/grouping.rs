@@ -6,8 +6,7 @@
 use std::collections::BTreeSet;
 use std::mem::{replace, take};
 
-use flotilla_sql_syntax::ast::{self, ExprKind};
-use flotilla_sql_syntax::lowered::grouping_construct;
+use flotilla_sql_syntax::ast::{self, ExprKind, GroupItem};
 use flotilla_sql_types::{Result, Type, Value, budget, code};
 
 use super::call::place;
@@ -56,75 +55,94 @@ fn product(left: &[BTreeSet<usize>], right: &[BTreeSet<usize>], offset: usize) -
     Ok(sets)
 }
 
+fn append(sets: &mut Sets, mut more: Sets, offset: usize) -> Result<()> {
+    budget::allocate(2 * size_of::<usize>() * more.iter().map(BTreeSet::len).sum::<usize>())?;
+    sets.append(&mut more);
+    check_count(sets.len(), offset)
+}
+
 impl Binder<'_> {
-    /// The sets of a list of items. This also adds their keys to `plan.grouping`.
+    /// The sets of `GROUP BY`. This also adds their keys to `plan.grouping`.
     pub(super) fn grouping_sets(
         &mut self,
-        items: &[ast::Expr],
+        select: &ast::Select,
         targets: &mut Targets,
         plan: &mut Clauses,
     ) -> Result<Sets> {
         let mut sets = vec![BTreeSet::new()];
-        for item in items {
-            sets = product(&sets, &self.sets_of(item, targets, plan)?, item.offset)?;
+        for item in &select.group_by {
+            sets = product(&sets, &self.sets_of(item, targets, plan)?, item.offset())?;
+        }
+        if select.has_distinct_sets {
+            let mut seen = BTreeSet::new();
+            sets.retain(|set| seen.insert(set.clone()));
         }
         Ok(sets)
     }
 
     fn sets_of(
         &mut self,
-        item: &ast::Expr,
+        item: &GroupItem,
         targets: &mut Targets,
         plan: &mut Clauses,
     ) -> Result<Sets> {
-        let (word, items) = match (&item.kind, grouping_construct(item)) {
-            (_, Some(("distinct", items))) => {
-                let (mut sets, mut seen) =
-                    (self.grouping_sets(items, targets, plan)?, BTreeSet::new());
-                sets.retain(|set| seen.insert(set.clone()));
-                return Ok(sets);
-            }
-            (_, Some(("cube", items))) if items.len() > CUBE_ELEMENTS_MAX => {
+        let (mut sets, offset) = (Vec::new(), item.offset());
+        match item {
+            GroupItem::Key(key) => sets.push(self.set_of(key, targets, plan)?),
+            GroupItem::Cube { keys, .. } if keys.len() > CUBE_ELEMENTS_MAX => {
                 return fail(
                     code::TOO_MANY_COLUMNS,
                     format!("CUBE is limited to {CUBE_ELEMENTS_MAX} elements"),
-                    item.offset,
+                    offset,
                 );
             }
-            (_, Some(construct)) => construct,
-            (ExprKind::Row(fields), _)
-                if self.has_legacy_rules
-                    || !fields.iter().any(|it| matches!(it.kind, ExprKind::Star(_))) =>
-            {
-                return self.grouping_sets(fields, targets, plan);
+            GroupItem::Rollup { keys, .. } | GroupItem::Cube { keys, .. } => {
+                sets.push(BTreeSet::new());
+                for key in keys {
+                    let extended = match item {
+                        GroupItem::Rollup { .. } => &sets[sets.len() - 1..],
+                        _ => &sets[..],
+                    };
+                    let more = product(extended, &[self.set_of(key, targets, plan)?], offset)?;
+                    append(&mut sets, more, offset)?;
+                }
+                // Totals follow their details.
+                sets.reverse();
             }
-            _ => return Ok(vec![[self.grouping_key(item, targets, plan)?].into()]),
-        };
-        let mut sets =
-            vec![BTreeSet::new(); usize::from(word != "grouping sets" || items.is_empty())];
-        for inner in items {
-            let own = self.sets_of(inner, targets, plan)?;
-            let mut more = match word {
-                "rollup" => product(&sets[sets.len() - 1..], &own, item.offset)?,
-                "cube" => product(&sets, &own, item.offset)?,
-                _ => own,
-            };
-            budget::allocate(
-                2 * size_of::<usize>() * more.iter().map(BTreeSet::len).sum::<usize>(),
-            )?;
-            sets.append(&mut more);
-            check_count(sets.len(), item.offset)?;
-        }
-        // Totals follow their details.
-        if word != "grouping sets" {
-            sets.reverse();
+            GroupItem::Sets { items, .. } => {
+                for inner in items {
+                    append(&mut sets, self.sets_of(inner, targets, plan)?, offset)?;
+                }
+            }
         }
         Ok(sets)
     }
 
+    /// The set of one key, or of the fields of a row.
+    fn set_of(
+        &mut self,
+        key: &ast::Expr,
+        targets: &mut Targets,
+        plan: &mut Clauses,
+    ) -> Result<BTreeSet<usize>> {
+        match &key.kind {
+            ExprKind::Row(fields)
+                if self.has_legacy_rules
+                    || !fields.iter().any(|it| matches!(it.kind, ExprKind::Star(_))) =>
+            {
+                let mut set = BTreeSet::new();
+                for field in fields {
+                    set.extend(self.set_of(field, targets, plan)?);
+                }
+                Ok(set)
+            }
+            _ => Ok([self.grouping_key(key, targets, plan)?].into()),
+        }
+    }
+
     /// Adds a call of `GROUPING` to the innermost level whose columns it reads.
-    pub(super) fn grouping_call(&mut self, call: &ast::Call, offset: usize) -> Result<Typed> {
-        if call.arguments.len() > ARGUMENTS_MAX {
+    pub(super) fn grouping_call(&mut self, keys: &[ast::Expr], offset: usize) -> Result<Typed> {
+        if keys.len() > ARGUMENTS_MAX {
             return fail(
                 code::TOO_MANY_ARGUMENTS,
                 "GROUPING must have fewer than 32 arguments",
@@ -136,7 +154,7 @@ impl Binder<'_> {
             .iter()
             .map(|level| (level.reads, level.captures.len()))
             .collect();
-        let (mut arguments, current) = (self.bind_all(&call.arguments)?, self.levels.len() - 1);
+        let (mut arguments, current) = (self.bind_all(keys)?, self.levels.len() - 1);
         let depth = (0..=current)
             .rfind(|depth| self.levels[*depth].reads > before[*depth].0)
             .unwrap_or(current);

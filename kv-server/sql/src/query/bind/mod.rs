@@ -52,7 +52,6 @@ use collation::Collation;
 use common::CommonTable;
 pub(super) use names::column_name;
 pub(super) use notes::{ColumnNote, NodeId, Notes, node_id};
-pub(crate) use paths::split_target;
 pub(super) use records::{FIELD_MARK, field_name};
 use records::{RowType, WrittenField};
 pub(super) use routines::COLLATED;

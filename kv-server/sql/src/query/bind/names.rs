@@ -31,6 +31,7 @@ fn name(expr: &Expr) -> Option<(&str, bool)> {
         }
         K::Subquery(query) => first_name(query),
         K::Exists(_) => "exists",
+        K::Grouping(_) => "grouping",
         K::Row(_) => "row",
         K::Array(_) | K::ArrayQuery(_) => "array",
         K::Coalesce(_) => "coalesce",

@@ -1,8 +1,6 @@
 //! Assignments to a field or an element of a column, as in `SET address.lines[1] = 'x'`.
 
-use flotilla_sql_syntax::ast::{self, ExprKind};
-use flotilla_sql_syntax::command::PATH_MARK;
-use flotilla_sql_syntax::parse_expression;
+use flotilla_sql_syntax::ast::{self, ExprKind, Selector};
 use flotilla_sql_types::cast::Coercion;
 use flotilla_sql_types::{Error, Modifier, Result, Type, code};
 
@@ -14,89 +12,70 @@ use crate::schema::Column;
 /// The most assignments to parts of one column. Each nests the expression one level deeper.
 const PARTS_MAX: usize = 100;
 
-/// Splits the target of an assignment into the column's name and the text of its path, which may be empty.
-pub(crate) fn split_target(target: &str) -> (&str, &str) {
-    target.split_once(PATH_MARK).unwrap_or((target, ""))
-}
-
 /// A part of a column.
 struct Part {
     ty: Type,
     modifier: Modifier,
     steps: Vec<PathStep>,
-    subscripts: Vec<ast::Expr>,
 }
 
 impl Binder<'_> {
-    fn part(&self, column: &Column, path: &str) -> Result<Part> {
-        let target = parse_expression(&format!("(x){path}"))
-            .map_err(|error| Error::new(error.code, error.message))?;
-        self.follow(column, &target)
-            .map_err(Error::without_position)
-    }
-
-    fn follow(&self, column: &Column, target: &ast::Expr) -> Result<Part> {
-        let mut part = match &target.kind {
-            ExprKind::Field { value, .. } | ExprKind::Subscript { value, .. } => {
-                self.follow(column, value)?
-            }
-            ExprKind::Slice { .. } => {
-                return Err(Error::unsupported("assigning to a slice of an array"));
-            }
-            _ => {
-                return Ok(Part {
-                    ty: column.ty,
-                    modifier: column.modifier,
-                    steps: Vec::new(),
-                    subscripts: Vec::new(),
-                });
-            }
+    fn part(&self, column: &Column, path: &[Selector]) -> Result<Part> {
+        let mut part = Part {
+            ty: column.ty,
+            modifier: column.modifier,
+            steps: Vec::new(),
         };
-        let whole = Typed::column(0, part.ty, part.modifier);
-        match &target.kind {
-            ExprKind::Field { name, .. } if !part.ty.is_record() => {
-                let text = format!(
-                    "cannot assign to field \"{name}\" of column \"{}\" because its type {} is not a composite type",
-                    column.name, part.ty
-                );
-                return Err(Error::new(code::DATATYPE_MISMATCH, text));
-            }
-            ExprKind::Field { name, .. } => {
-                let (row, position) = self.find_field(&whole, name)?;
-                let field = row.select(whole, position);
-                (part.ty, part.modifier) = (field.ty, field.modifier);
-                part.steps
-                    .push(PathStep::Field(row.shape.clone(), position));
-            }
-            _ if part.ty == Type::JSONB => {
-                return Err(
-                    Error::unsupported("assigning to a subscript of jsonb").hint("Use jsonb_set.")
-                );
-            }
-            ExprKind::Subscript { index, .. }
-                if part.steps.last() != Some(&PathStep::Element) && !part.ty.is_vector() =>
-            {
-                (part.ty, part.modifier) = (
-                    element_type(&whole)?,
-                    self.catalog.without_domain(part.ty, part.modifier),
-                );
-                part.steps.push(PathStep::Element);
-                part.subscripts.push((**index).clone());
-            }
-            ExprKind::Subscript { index, .. } if !part.ty.is_vector() => {
-                part.steps.push(PathStep::Element);
-                part.subscripts.push((**index).clone());
-            }
-            _ => {
-                return Err(Error::unsupported(
-                    "assigning to a slice or to an element of a vector",
-                ));
+        for selector in path {
+            let whole = Typed::column(0, part.ty, part.modifier);
+            match selector {
+                Selector::Slice => {
+                    return Err(Error::unsupported("assigning to a slice of an array"));
+                }
+                Selector::AllFields => {
+                    return Err(Error::unsupported("row expansion via \"*\" in this place"));
+                }
+                Selector::Field(name) if !part.ty.is_record() => {
+                    let text = format!(
+                        "cannot assign to field \"{name}\" of column \"{}\" because its type {} is not a composite type",
+                        column.name, part.ty
+                    );
+                    return Err(Error::new(code::DATATYPE_MISMATCH, text));
+                }
+                Selector::Field(name) => {
+                    let (row, position) = self
+                        .find_field(&whole, name)
+                        .map_err(Error::without_position)?;
+                    let field = row.select(whole, position);
+                    (part.ty, part.modifier) = (field.ty, field.modifier);
+                    part.steps
+                        .push(PathStep::Field(row.shape.clone(), position));
+                }
+                Selector::Element(_) if part.ty == Type::JSONB => {
+                    return Err(Error::unsupported("assigning to a subscript of jsonb")
+                        .hint("Use jsonb_set."));
+                }
+                Selector::Element(_) if part.ty.is_vector() => {
+                    return Err(Error::unsupported(
+                        "assigning to a slice or to an element of a vector",
+                    ));
+                }
+                Selector::Element(_) => {
+                    // Further subscripts select from further dimensions of the same array.
+                    if part.steps.last() != Some(&PathStep::Element) {
+                        (part.ty, part.modifier) = (
+                            element_type(&whole).map_err(Error::without_position)?,
+                            self.catalog.without_domain(part.ty, part.modifier),
+                        );
+                    }
+                    part.steps.push(PathStep::Element);
+                }
             }
         }
         Ok(part)
     }
 
-    pub(crate) fn part_type(&self, column: &Column, path: &str) -> Result<Type> {
+    pub(crate) fn part_type(&self, column: &Column, path: &[Selector]) -> Result<Type> {
         self.part(column, path).map(|part| part.ty)
     }
 
@@ -119,7 +98,7 @@ impl Binder<'_> {
         &mut self,
         whole: Expr,
         column: &Column,
-        path: &str,
+        path: &[Selector],
         value: Typed,
         scope: &Scope,
     ) -> Result<Expr> {
@@ -134,18 +113,16 @@ impl Binder<'_> {
             self.convert_and_fit(value, (part.ty, part.modifier), Coercion::Assignment)?
         else {
             let text = format!(
-                "assignment to {}{path} requires type {} but expression is of type {from}",
+                "assignment to a part of column \"{}\" requires type {} but expression is of type {from}",
                 column.name, part.ty
             );
             return Err(Error::new(code::DATATYPE_MISMATCH, text)
                 .hint("You will need to rewrite or cast the expression."));
         };
         let mut operands = vec![whole, value];
-        for subscript in &part.subscripts {
-            let index = self
-                .expression(subscript, scope, "UPDATE")
-                .and_then(|index| self.array_index(index));
-            operands.push(index.map_err(Error::without_position)?);
+        for subscript in path.iter().filter_map(Selector::subscript) {
+            let index = self.expression(subscript, scope, "UPDATE")?;
+            operands.push(self.array_index(index)?);
         }
         Ok(TypeOp::Replace(part.steps).on(operands))
     }

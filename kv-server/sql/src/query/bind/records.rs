@@ -4,7 +4,6 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use flotilla_sql_syntax::ast::{self, ExprKind};
-use flotilla_sql_syntax::command::ALL_FIELDS;
 use flotilla_sql_types::cast::Coercion;
 use flotilla_sql_types::composite::record;
 use flotilla_sql_types::{Error, Modifier, NO_MODIFIER, Result, Shape, Type, Value, budget, code};
@@ -199,9 +198,8 @@ impl Binder<'_> {
         values: &mut Vec<Typed>,
         columns: &mut Vec<OutputColumn>,
     ) -> Result<bool> {
-        let source = match &expr.kind {
-            ExprKind::Field { value, name } if name == ALL_FIELDS => value,
-            _ => return Ok(false),
+        let ExprKind::AllFields(source) = &expr.kind else {
+            return Ok(false);
         };
         let value = self.bind(source)?;
         if !value.ty.is_record() {
@@ -428,9 +426,6 @@ impl Binder<'_> {
     }
 
     pub(super) fn field(&mut self, source: &ast::Expr, name: &str) -> Result<Typed> {
-        if name == ALL_FIELDS {
-            return unsupported("row expansion via \"*\" in this place", source.offset);
-        }
         let value = self.bind(source)?;
         let (row, position) = self.find_field(&value, name)?;
         self.note_selection(source, &value, &row, position..position + 1);

@@ -133,7 +133,10 @@ impl<'a> References<'a> {
         match &query.body {
             QueryBody::Select(select) => {
                 self.lists(&select.items, &select.from, obstacle);
-                exprs.extend(select.distinct.iter().flatten().chain(&select.group_by));
+                exprs.extend(select.distinct.iter().flatten());
+                for item in &select.group_by {
+                    item.for_each_key(&mut |key| exprs.push(key));
+                }
                 exprs.extend(select.filter.iter().chain(&select.having));
                 for (_, window) in &select.windows {
                     exprs.extend(&window.partition_by);

@@ -57,7 +57,7 @@ impl Binder<'_> {
         }
         self.order_by(&query.order_by, &mut targets, &mut plan)?;
         if !select.group_by.is_empty() {
-            plan.sets = self.grouping_sets(&select.group_by, &mut targets, &mut plan)?;
+            plan.sets = self.grouping_sets(select, &mut targets, &mut plan)?;
         }
         if let Some(on) = &select.distinct {
             self.distinct_on(on, &mut targets, &mut plan)?;

@@ -130,12 +130,12 @@ impl Binder<'_> {
         &mut self,
         table: &Arc<Table>,
         alias: Option<&str>,
-        from: &[ast::FromItem],
-        on: Option<&ast::Expr>,
+        from: &ast::FromItem,
+        on: &ast::Expr,
     ) -> Result<MergedRows> {
         self.enter(Scope::empty(), "FROM");
         let target = self.add_table(table, alias)?;
-        let source = self.sources(Sources::default(), from)?;
+        let source = self.sources(Sources::default(), std::slice::from_ref(from))?;
         let (source_scope, name) = (self.level().scope.clone(), alias.unwrap_or(&table.name));
         if source_scope
             .entries
@@ -149,7 +149,7 @@ impl Binder<'_> {
             .detail("The name is used both as MERGE target table and data source."));
         }
         self.level().scope.entries.extend(target.entries);
-        let on = on.map_or(Ok(Expr::bool(true)), |on| self.clause(on, "JOIN/ON"))?;
+        let on = self.clause(on, "JOIN/ON")?;
         Ok(MergedRows {
             scope: self.leave().scope,
             source_scope,

@@ -497,6 +497,7 @@ impl Printer<'_> {
                     | ExprKind::Integer(_)
                     | ExprKind::Numeric(_)
                     | ExprKind::Cast { .. }
+                    | ExprKind::Grouping(_)
                     | ExprKind::Call(_)
             )
         };
@@ -613,10 +614,8 @@ impl Printer<'_> {
                 }
                 text
             }
-            K::Field { value, name } => {
-                let (texts, _): (Vec<_>, Vec<_>) = self.fields(value, name).into_iter().unzip();
-                texts.join(", ")
-            }
+            K::Field { value, name } => self.field_list(value, name),
+            K::AllFields(value) => self.field_list(value, "*"),
             K::Cast { value, to } => self.cast(value, to, place),
             K::Case {
                 operand,
@@ -638,6 +637,7 @@ impl Printer<'_> {
             K::NullIf(left, right) => {
                 format!("NULLIF({}, {})", self.argument(left), self.argument(right))
             }
+            K::Grouping(keys) => format!("GROUPING({})", self.arguments(keys)),
             K::Call(call) => self.call(call),
             // The binder has refused the rest.
             _ => "DEFAULT".to_owned(),
@@ -666,6 +666,11 @@ impl Printer<'_> {
             )
         };
         selected.iter().map(print).collect()
+    }
+
+    fn field_list(&mut self, value: &Expr, name: &str) -> String {
+        let (texts, _): (Vec<_>, Vec<_>) = self.fields(value, name).into_iter().unzip();
+        texts.join(", ")
     }
 
     fn container(&mut self, value: &Expr, is_slice: bool) -> String {
@@ -709,9 +714,6 @@ impl Printer<'_> {
             return self.user_call(call, named);
         }
         let (schema, name) = (call.name.schema.as_deref(), &*call.name.name);
-        if (schema, name) == (Some(BY_OID), "grouping") {
-            return format!("GROUPING({})", self.arguments(&call.arguments));
-        }
         if let (Some(BY_OID), Ok(ty)) = (schema, name.parse().map(Type)) {
             return self.constant(ty, &labels_of(call, ty));
         }

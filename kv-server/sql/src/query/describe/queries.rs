@@ -1,10 +1,9 @@
 //! Prints queries, in the layout of `pg_get_viewdef`.
 
 use flotilla_sql_syntax::ast::{
-    self, CommonQuery, ExprKind, FromItem, JoinCondition, JoinKind, Query, QueryBody, SelectItem,
+    self, CommonQuery, ExprKind, FromItem, GroupItem, JoinCondition, JoinKind, Query, QueryBody,
+    SelectItem,
 };
-use flotilla_sql_syntax::command::ALL_FIELDS;
-use flotilla_sql_syntax::lowered::grouping_construct;
 use flotilla_sql_syntax::quote_identifier;
 
 use super::expressions::direction;
@@ -231,11 +230,11 @@ impl Printer<'_> {
                 SelectItem::Expr {
                     expr:
                         ast::Expr {
-                            kind: ExprKind::Field { value, name },
+                            kind: ExprKind::AllFields(value),
                             ..
                         },
                     ..
-                } if name == ALL_FIELDS => outputs.extend(self.fields(value, name)),
+                } => outputs.extend(self.fields(value, "*")),
                 SelectItem::Expr { expr, alias } => {
                     let extra = if matches!(expr.kind, ExprKind::Case { .. }) {
                         8
@@ -278,35 +277,38 @@ impl Printer<'_> {
         text
     }
 
-    fn group_items(&mut self, keys: &[ast::Expr], items: &[SelectItem]) -> String {
-        let texts = keys
+    fn group_item(&mut self, item: &GroupItem, outputs: &[SelectItem]) -> String {
+        match item {
+            GroupItem::Key(key) => self.group_key(key, outputs),
+            GroupItem::Rollup { keys, .. } => format!("ROLLUP{}", self.group_keys(keys, outputs)),
+            GroupItem::Cube { keys, .. } => format!("CUBE{}", self.group_keys(keys, outputs)),
+            GroupItem::Sets { items, .. } => {
+                let sets = items.iter().map(|set| match set {
+                    GroupItem::Key(key) if !matches!(key.kind, ExprKind::Row(_)) => {
+                        format!("({})", self.group_key(key, outputs))
+                    }
+                    _ => self.group_item(set, outputs),
+                });
+                format!("GROUPING SETS ({})", sets.collect::<Vec<_>>().join(", "))
+            }
+        }
+    }
+
+    fn group_key(&mut self, key: &ast::Expr, outputs: &[SelectItem]) -> String {
+        match &key.kind {
+            ExprKind::Row(keys) if !keys.iter().any(|it| matches!(it.kind, ExprKind::Star(_))) => {
+                self.group_keys(keys, outputs)
+            }
+            _ => self.output_key(key, outputs, true),
+        }
+    }
+
+    fn group_keys(&mut self, keys: &[ast::Expr], outputs: &[SelectItem]) -> String {
+        let texts: Vec<_> = keys
             .iter()
-            .map(|key| match (&key.kind, grouping_construct(key)) {
-                (_, Some(("distinct", keys))) => {
-                    format!("DISTINCT {}", self.group_items(keys, items))
-                }
-                (_, Some(("grouping sets", keys))) => {
-                    let sets = keys.chunks(1).map(|set| {
-                        match (&set[0].kind, grouping_construct(&set[0])) {
-                            (ExprKind::Row(_), _) | (_, Some(_)) => self.group_items(set, items),
-                            _ => format!("({})", self.group_items(set, items)),
-                        }
-                    });
-                    format!("GROUPING SETS ({})", sets.collect::<Vec<_>>().join(", "))
-                }
-                (_, Some((word, keys))) => format!(
-                    "{}({})",
-                    word.to_ascii_uppercase(),
-                    self.group_items(keys, items)
-                ),
-                (ExprKind::Row(keys), _)
-                    if !keys.iter().any(|it| matches!(it.kind, ExprKind::Star(_))) =>
-                {
-                    format!("({})", self.group_items(keys, items))
-                }
-                _ => self.output_key(key, items, true),
-            });
-        texts.collect::<Vec<_>>().join(", ")
+            .map(|key| self.group_key(key, outputs))
+            .collect();
+        format!("({})", texts.join(", "))
     }
 
     fn select(&mut self, select: &ast::Select, renamed: &[&str]) -> String {
@@ -336,11 +338,19 @@ impl Printer<'_> {
                 .map(|filter| format!("{}WHERE {}", self.line(2), self.top(filter))),
         );
         if !select.group_by.is_empty() {
-            text += &format!(
-                "{}GROUP BY {}",
-                self.line(2),
-                self.group_items(&select.group_by, &select.items)
-            );
+            let items = select.group_by.iter();
+            let is_distinct = select.has_distinct_sets
+                && items.clone().any(|item| !matches!(item, GroupItem::Key(_)));
+            text += &self.line(2);
+            text += if is_distinct {
+                "GROUP BY DISTINCT "
+            } else {
+                "GROUP BY "
+            };
+            let texts: Vec<_> = items
+                .map(|item| self.group_item(item, &select.items))
+                .collect();
+            text += &texts.join(", ");
         }
         text.extend(
             select

@@ -2,7 +2,7 @@
 
 use flotilla_sql_syntax::ast::{self, ExprKind, QueryBody, SelectItem, StatementKind};
 use flotilla_sql_syntax::routine::{Argument, DEFINED, Mode, fires, operands_of};
-use flotilla_sql_syntax::{parse_until, quote_identifier};
+use flotilla_sql_syntax::{parse, quote_identifier};
 use flotilla_sql_types::{Error, Result, Value, reference};
 
 use super::expressions::quoted;
@@ -245,9 +245,8 @@ pub(super) fn stored_body(
         return Ok(None);
     }
     let mut text = "BEGIN ATOMIC\n".to_owned();
-    for statement in parse_until(&routine.body, || false)
-        .map_err(|error| Error::new(error.code, error.message))?
-        .0
+    for statement in
+        parse(&routine.body, || false).map_err(|error| Error::new(error.code, error.message))?
     {
         let StatementKind::Query(query) = statement.kind else {
             continue;

@@ -6,7 +6,6 @@ use flotilla_sql_syntax::ast::{self, FetchDirection, StatementKind};
 use flotilla_sql_syntax::plpgsql::{
     Conflict, Fetch, FragmentId, Namespace, Query, Selector, Slot, Target,
 };
-use flotilla_sql_syntax::routine::RoutineCommand;
 use flotilla_sql_types::{Error, NO_MODIFIER, Result, Type, Value, code, to_text};
 
 use super::control::State;
@@ -106,11 +105,11 @@ impl Frame {
                 return Box::pin(self.run_dynamic(*text, using, usage, cx)).await;
             }
         };
-        let outcome = match statement.prepared.routine_command() {
-            Some(RoutineCommand::Call(call)) => {
+        let outcome = match statement.prepared.kind() {
+            Some(StatementKind::Call(call)) => {
                 Box::pin(self.call_procedure(&statement, Some(call), cx)).await?
             }
-            Some(RoutineCommand::Do { .. }) => {
+            Some(StatementKind::Do { .. }) => {
                 Box::pin(self.call_procedure(&statement, None, cx)).await?
             }
             _ => {
@@ -259,6 +258,7 @@ impl Frame {
                                 StatementKind::Insert(_)
                                     | StatementKind::Update(_)
                                     | StatementKind::Delete(_)
+                                    | StatementKind::Merge(_)
                             )
                         ));
                 let row = rows.next(1 + usize::from(wants_one), cx).await?;

@@ -1,79 +1,35 @@
-//! Runs the statements that the parser gives as a [`Command`].
+//! `DROP` of objects that no statement can create, such as policies and built-in functions. It always fails, or skips them.
 
-use flotilla_sql_syntax::command::{Command, OtherObject, Reindexed};
+use flotilla_sql_syntax::ast::OtherObject;
 use flotilla_sql_syntax::routine::{Parameter, RoutineName, TypeReference};
 use flotilla_sql_types::{Error, Result, code, reference};
 
-use super::{databases, names, properties, reindex};
+use super::names;
 use crate::schema::wrong_kind;
 use crate::txn::Context;
 
-/// The name of a command that cannot run in a transaction block.
-pub(crate) fn forbids_block(command: &Command) -> Option<&'static str> {
-    match command {
-        Command::Reindex {
-            target, options, ..
-        } => match target {
-            _ if matches!(reindex::is_set(options, "concurrently"), Ok(true)) => {
-                Some("REINDEX CONCURRENTLY")
-            }
-            Reindexed::Index | Reindexed::Table => None,
-            Reindexed::Schema => Some("REINDEX SCHEMA"),
-            Reindexed::Database => Some("REINDEX DATABASE"),
-            Reindexed::System => Some("REINDEX SYSTEM"),
-        },
-        Command::RenameDatabase { .. } => Some("ALTER DATABASE RENAME"),
-        _ => None,
+pub(super) async fn drop(
+    cx: &mut Context,
+    kind: &str,
+    objects: &[OtherObject],
+    if_exists: bool,
+) -> Result<()> {
+    const MISSING: [&str; 4] = [
+        code::UNDEFINED_OBJECT,
+        code::UNDEFINED_FUNCTION,
+        code::UNDEFINED_TABLE,
+        code::INVALID_SCHEMA_NAME,
+    ];
+    for object in objects {
+        cx.checkpoint().await?;
+        let (Ok(error) | Err(error)) = obstacle(cx, kind, object, if_exists);
+        names::skip_missing(
+            cx,
+            if_exists && MISSING.contains(&error.code),
+            error.without_position(),
+        )?;
     }
-}
-
-/// Returns the command tag.
-pub(crate) async fn run(cx: &mut Context, command: &Command) -> Result<String> {
-    let tag = match command {
-        Command::Role(command) => return Box::pin(super::roles::run(cx, command)).await,
-        Command::Type(command) => return Box::pin(super::domains::run(cx, command)).await,
-        Command::Routine(command) => return Box::pin(super::routines::run(cx, command)).await,
-        Command::Reindex { .. } => "REINDEX".to_owned(),
-        Command::Alter(alter, _) => format!("ALTER {}", alter.kind.words().to_ascii_uppercase()),
-        Command::DropOther { kind, .. } => format!("DROP {}", kind.to_ascii_uppercase()),
-        _ => "ALTER DATABASE".to_owned(),
-    };
-    cx.check_writable(&tag)?;
-    match command {
-        Command::Reindex {
-            target,
-            name,
-            options,
-        } => reindex::run(cx, *target, name, options).await?,
-        Command::Alter(alter, changes) => properties::alter(cx, alter, changes).await?,
-        Command::RenameDatabase { name, to } => databases::rename(cx, &name.text, &to.text).await?,
-        Command::SetDatabaseOwner { name, owner } => {
-            super::owners::set_of_database(cx, &name.text, owner.as_ref()).await?;
-        }
-        Command::DropOther {
-            kind,
-            if_exists,
-            objects,
-        } => {
-            const MISSING: [&str; 4] = [
-                code::UNDEFINED_OBJECT,
-                code::UNDEFINED_FUNCTION,
-                code::UNDEFINED_TABLE,
-                code::INVALID_SCHEMA_NAME,
-            ];
-            for object in objects {
-                cx.checkpoint().await?;
-                let (Ok(error) | Err(error)) = obstacle(cx, kind, object, *if_exists);
-                names::skip_missing(
-                    cx,
-                    *if_exists && MISSING.contains(&error.code),
-                    error.without_position(),
-                )?;
-            }
-        }
-        _ => return Err(Error::unsupported("this statement")),
-    }
-    Ok(tag)
+    Ok(())
 }
 
 /// The reason why an object of a kind that users cannot create cannot be dropped. It fails if a part of the object's name is missing.

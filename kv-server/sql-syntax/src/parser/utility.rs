@@ -1,8 +1,10 @@
-//! The statements of [`crate::command`].
+//! `REINDEX`, `ALTER DATABASE`, the properties of relations, and `DROP` of objects that no statement can create.
 
 use super::Parser;
-use crate::ast::{Name, NamedOption, OptionValue, Statement, StatementKind, TypeName};
-use crate::command::{Command, Commands, OtherObject, PropertyChange, Reindexed, UNLOGGED};
+use crate::ast::{
+    Name, NamedOption, OptionValue, OtherObject, PropertyChange, Reindexed, StatementKind,
+    TypeName, UNLOGGED,
+};
 use crate::error::Result;
 use crate::routine::TypeReference;
 
@@ -19,18 +21,6 @@ const WITHOUT_EFFECT: &str = "set access method heap,set tablespace pg_default,\
     set without cluster,set without oids,no force row level security,replica identity default";
 
 impl Parser<'_> {
-    pub(crate) fn statements_and_commands(&mut self) -> Result<(Vec<Statement>, Commands)> {
-        self.commands = Some(Vec::new());
-        Ok((self.statements()?, self.commands.take().unwrap_or_default()))
-    }
-
-    /// Records the command whose tokens the parser has just passed, and returns its placeholder.
-    pub(super) fn command(&mut self, command: Command) -> StatementKind {
-        let start = self.statement_start;
-        self.commands.get_or_insert_default().push((start, command));
-        StatementKind::Checkpoint
-    }
-
     pub(super) fn unlogged_option(&self) -> NamedOption {
         let name = Name {
             text: UNLOGGED.to_owned(),
@@ -71,35 +61,31 @@ impl Parser<'_> {
             return self.unexpected();
         }
         let name = self.qualified_name()?;
-        Ok(self.command(Command::Reindex {
+        Ok(StatementKind::Reindex {
             target,
             name,
             options,
-        }))
+        })
     }
 
     pub(super) fn alter_database(&mut self) -> Result<StatementKind> {
         let name = self.name()?;
-        let command = if self.clause("rename", "to")? {
-            Command::RenameDatabase {
+        Ok(if self.clause("rename", "to")? {
+            StatementKind::RenameDatabase {
                 name,
                 to: self.name()?,
             }
         } else {
             self.expect_all("owner to")?;
-            Command::SetDatabaseOwner {
+            StatementKind::SetDatabaseOwner {
                 name,
                 owner: self.role()?,
             }
-        };
-        Ok(self.command(command))
+        })
     }
 
     pub(super) fn drop_other(&mut self) -> Result<StatementKind> {
-        let Some(kind) = OTHER_OBJECTS
-            .split(',')
-            .find(|kind| self.commands.is_some() && self.eat_all(kind))
-        else {
+        let Some(kind) = OTHER_OBJECTS.split(',').find(|kind| self.eat_all(kind)) else {
             return self.other_object("DROP");
         };
         let (if_exists, mut objects) = (self.eat_all("if exists"), Vec::new());
@@ -125,11 +111,11 @@ impl Parser<'_> {
             objects.push(object);
         }
         self.is_cascade();
-        Ok(self.command(Command::DropOther {
+        Ok(StatementKind::DropOther {
             kind,
             if_exists,
             objects,
-        }))
+        })
     }
 
     /// The type, unless the parameter is only for output.
@@ -145,9 +131,6 @@ impl Parser<'_> {
 
     /// Takes an action of `ALTER` if it changes a property.
     pub(super) fn property_change(&mut self) -> Result<Option<PropertyChange>> {
-        if self.commands.is_none() {
-            return Ok(None);
-        }
         let after_column = 2 + usize::from(self.peek(1) == "column");
         let is_of_column = self.word == "alter"
             && matches!(

@@ -191,8 +191,8 @@ impl Cast {
         let is_number = to.category() == Category::Numeric;
         Ok(match (value, to) {
             (Value::Array(values), _) if to.element().is_some() => {
-                let (cast, elements) = (self.of_elements(), crate::shape::split(values).0);
-                let flat = array::collect(&mut elements.iter().map(|v| cast.apply(v.clone(), cx)))?;
+                let cast = self.of_elements();
+                let flat = array::collect(&mut values.iter().map(|v| cast.apply(v.clone(), cx)))?;
                 match flat.as_array().filter(|_| self.starts_at_zero()) {
                     Some(all) => crate::shape::bounded(all.to_vec(), &[all.len()], &[0])?,
                     None => crate::shape::like(flat, value)?,

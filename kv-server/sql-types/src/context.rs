@@ -126,7 +126,7 @@ pub fn names_to_numbers(ty: Type, value: &mut Value, cx: &Context) -> Result<()>
             *value = composite::from_binary(ty, bytes, cx)?
         }
         (Value::Array(elements), Some(ty)) if ty.needs_catalog() => {
-            for element in Arc::make_mut(elements) {
+            for element in elements.make_mut() {
                 names_to_numbers(ty, element, cx)?;
             }
         }
@@ -140,8 +140,7 @@ pub fn numbers_to_names(ty: Type, value: &mut Value, cx: &Context) {
     match value {
         Value::Int(number) if ty.is_enum() => *value = Value::text(&cx.name(ty, *number)),
         Value::Array(elements) if ty.is_user_defined() || ty.element() == Some(Type::RECORD) => {
-            let count = crate::shape::split(elements).0.len();
-            for element in &mut Arc::make_mut(elements)[..count] {
+            for element in elements.make_mut() {
                 numbers_to_names(ty.element().unwrap_or(ty), element, cx);
             }
         }

@@ -61,16 +61,11 @@ pub fn fit(ty: Type, modifier: Modifier, value: Value, is_explicit: bool) -> Res
         Value::Array(values) => {
             let element = ty.element().unwrap_or(ty);
             let _frame = budget::frame();
-            let (elements, lengths) = crate::shape::split(&values);
-            let fitted = elements.iter().map(|v| {
+            let fitted = values.iter().map(|v| {
                 let v = fit(element, modifier, v.clone(), is_explicit)?;
                 budget::allocate(2 * size_of::<Value>() + v.memory_size()).map(|()| v)
             });
-            Value::Array(
-                fitted
-                    .chain(lengths.iter().cloned().map(Ok))
-                    .collect::<Result<_>>()?,
-            )
+            Value::Array(values.with_elements(fitted.collect::<Result<_>>()?))
         }
         _ => value,
     })

@@ -209,12 +209,12 @@ fn write_value(form: Form, ty: Type, value: &Value, out: &mut Vec<u8>) {
         }
         Value::Array(values) => {
             let element = ty.element().unwrap_or(ty);
-            let (elements, lengths) = shape::split(values);
-            out.extend((form == Form::Stored && !lengths.is_empty()).then_some(NESTED));
-            (elements.iter())
+            out.extend((form == Form::Stored && values.is_shaped()).then_some(NESTED));
+            values
+                .iter()
                 .for_each(|value| write_as(form, element, value, Order::ASCENDING, out));
             out.push(ARRAY_END);
-            if form == Form::Sorted || !lengths.is_empty() {
+            if form == Form::Sorted || values.is_shaped() {
                 shape::write_dimensions(value, out);
             }
         }

@@ -72,6 +72,7 @@ pub use interval::Interval;
 pub use jsonb::Jsonb;
 pub use numeric::Numeric;
 pub use record::{Record, Shape};
+pub use shape::Array;
 pub use text::{from_text, to_text, utf8, write_text};
 pub use types::{Category, ENUM_PREFIX, Modifier, NO_MODIFIER, Type};
 pub use value::{Value, compare};

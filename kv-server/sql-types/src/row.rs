@@ -77,11 +77,11 @@ fn write_value(ty: Type, value: &Value, out: &mut Vec<u8>) {
             out.extend_from_slice(bytes)
         }
         Value::Array(values) => {
-            if shape::is_nested(value) {
+            if values.is_shaped() {
                 out.push(NESTED);
                 shape::write_dimensions(value, out);
             }
-            write_columns(&|_| ty.element().unwrap_or(ty), shape::split(values).0, out);
+            write_columns(&|_| ty.element().unwrap_or(ty), values, out);
         }
         Value::Record(record) => write_record(record, out),
         _ => binary::write_binary(ty, value, out),

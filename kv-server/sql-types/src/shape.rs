@@ -1,74 +1,145 @@
-//! Arrays with several dimensions or other lower bounds than 1. This module is internal: any release may change it.
-//!
-//! Such an array is a [`Value::Array`] of all its elements, in the order of their subscripts, followed by one value that holds the lengths of
-//! its dimensions and then their lower bounds. [`Value::as_array`] leaves that value out, so whatever ignores dimensions in PostgreSQL ignores
-//! them here.
+//! Arrays: their elements, and the lengths and lower bounds of their dimensions.
+
+use std::ops::Deref;
+use std::sync::Arc;
 
 use crate::{Error, Result, Value, budget, code};
 
 /// As in PostgreSQL.
 pub const DIMENSIONS_MAX: usize = 6;
-/// Precedes the lengths. No SQL value is a negative time.
-const MARK: i64 = -1;
 
-/// The elements, and the value with the lengths if there is one.
-#[inline]
-pub fn split(all: &[Value]) -> (&[Value], &[Value]) {
-    match all.last() {
-        Some(Value::Array(last)) if matches!(last.first(), Some(Value::Time(MARK))) => {
-            all.split_at(all.len() - 1)
+/// An SQL array. It dereferences to the elements of all its dimensions, in the order of their subscripts. A clone copies no content.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Array {
+    elements: Arc<[Value]>,
+    /// `None` exactly if the array is empty, or has one dimension that starts at 1.
+    dimensions: Option<Arc<Dimensions>>,
+}
+
+#[derive(Debug, PartialEq)]
+struct Dimensions {
+    lengths: Vec<usize>,
+    lower_bounds: Vec<i64>,
+}
+
+impl Array {
+    /// Whether it has several dimensions, or another lower bound than 1.
+    #[inline]
+    pub fn is_shaped(&self) -> bool {
+        self.dimensions.is_some()
+    }
+
+    /// The first subscript, unless it has several dimensions.
+    #[inline]
+    pub fn first_subscript(&self) -> Option<i64> {
+        match self.dimensions.as_deref() {
+            None => Some(1),
+            Some(Dimensions { lower_bounds, .. }) => {
+                (lower_bounds.len() == 1).then(|| lower_bounds[0])
+            }
         }
-        _ => (all, &[]),
+    }
+
+    /// The elements. It first copies them if another value shares them.
+    pub fn make_mut(&mut self) -> &mut [Value] {
+        Arc::make_mut(&mut self.elements)
+    }
+
+    /// An array with the same dimensions, and as many other elements.
+    pub fn with_elements(&self, elements: Arc<[Value]>) -> Self {
+        assert_eq!(elements.len(), self.len(), "the dimensions must fit");
+        Self {
+            elements,
+            dimensions: self.dimensions.clone(),
+        }
+    }
+
+    pub(crate) fn is_sole_owner(&self) -> bool {
+        Arc::strong_count(&self.elements) == 1
+    }
+
+    /// The bytes of memory that its dimensions take.
+    pub(crate) fn dimensions_size(&self) -> usize {
+        self.dimensions.as_deref().map_or(0, |it| {
+            size_of::<Dimensions>() + size_of_val(&*it.lengths) + size_of_val(&*it.lower_bounds)
+        })
+    }
+
+    /// An upper estimate of the bytes that bounds and inner braces add to its text.
+    pub(crate) fn dimensions_text_size(&self) -> usize {
+        const BOUNDS_BYTES: usize = "[-2147483648:-2147483648]=".len();
+        self.dimensions.as_deref().map_or(0, |it| {
+            it.lengths.len() * BOUNDS_BYTES + 2 * (it.lengths.len() - 1) * self.len()
+        })
     }
 }
 
-/// Whether a value is an array that has such a last value.
+impl Deref for Array {
+    type Target = [Value];
+
+    #[inline]
+    fn deref(&self) -> &[Value] {
+        &self.elements
+    }
+}
+
+/// An array of one dimension that starts at 1.
+impl<T: Into<Arc<[Value]>>> From<T> for Array {
+    fn from(elements: T) -> Self {
+        Self {
+            elements: elements.into(),
+            dimensions: None,
+        }
+    }
+}
+
+impl FromIterator<Value> for Array {
+    fn from_iter<I: IntoIterator<Item = Value>>(elements: I) -> Self {
+        Arc::<[Value]>::from_iter(elements).into()
+    }
+}
+
+/// Whether a value is an array that [is shaped](Array::is_shaped).
 #[inline]
-pub fn is_nested(value: &Value) -> bool {
-    matches!(value, Value::Array(all) if !split(all).1.is_empty())
+pub fn is_shaped(value: &Value) -> bool {
+    matches!(value, Value::Array(array) if array.is_shaped())
 }
 
 /// The lengths, and then the lower bounds.
 fn numbers(array: &Value) -> Vec<i64> {
-    let Value::Array(all) = array else {
-        return Vec::new();
-    };
-    match split(all) {
-        (_, [Value::Array(numbers)]) => numbers.iter().filter_map(Value::as_int).collect(),
-        ([], _) => Vec::new(),
-        (elements, _) => vec![elements.len() as i64, 1],
-    }
-}
-
-/// The first subscript and the length of the array with this content, unless it has several dimensions.
-#[inline]
-pub fn only_dimension(all: &[Value]) -> Option<(i64, usize)> {
-    match split(all) {
-        (elements, [Value::Array(numbers)]) => match &numbers[..] {
-            [_, _, Value::Int(first)] => Some((*first, elements.len())),
-            _ => None,
-        },
-        (elements, _) => Some((1, elements.len())),
-    }
+    let lengths = lengths(array).into_iter().map(|it| it as i64);
+    lengths.chain(lower_bounds(array)).collect()
 }
 
 /// Appends to an array with at most one dimension. The caller checks that the last subscript fits.
 pub fn extended(array: &Value, mut rest: Vec<Value>) -> Value {
     rest.splice(..0, array.as_array().unwrap_or_default().iter().cloned());
     let lengths = [rest.len()];
-    marked(rest, &lengths, &lower_bounds(array))
+    build(rest, &lengths, &lower_bounds(array))
 }
 
 /// The length of each dimension. Null and an empty array have none.
 pub fn lengths(array: &Value) -> Vec<usize> {
-    let all = numbers(array);
-    all[..all.len() / 2].iter().map(|it| *it as usize).collect()
+    match array {
+        Value::Array(Array {
+            dimensions: Some(it),
+            ..
+        }) => it.lengths.clone(),
+        Value::Array(array) if !array.is_empty() => vec![array.len()],
+        _ => Vec::new(),
+    }
 }
 
 /// The first subscript of each dimension.
 pub fn lower_bounds(array: &Value) -> Vec<i64> {
-    let mut all = numbers(array);
-    all.split_off(all.len() / 2)
+    match array {
+        Value::Array(Array {
+            dimensions: Some(it),
+            ..
+        }) => it.lower_bounds.clone(),
+        Value::Array(array) if !array.is_empty() => vec![1],
+        _ => Vec::new(),
+    }
 }
 
 /// The bounds as text, such as `[0:1][1:3]`. `shift` is added to each.
@@ -94,7 +165,7 @@ pub(crate) fn count(lengths: &[usize]) -> Option<usize> {
 
 /// Builds an array whose subscripts start at 1. The product of `lengths` must be the number of elements.
 pub fn shaped(elements: Vec<Value>, lengths: &[usize]) -> Value {
-    marked(elements, lengths, &[])
+    build(elements, lengths, &[])
 }
 
 /// The same with lower bounds. Missing ones are 1.
@@ -103,7 +174,7 @@ pub fn bounded(elements: Vec<Value>, lengths: &[usize], lower: &[i64]) -> Result
         *lower >= i32::MIN.into() && lower + *length as i64 <= i32::MAX.into()
     };
     match lengths.iter().zip(lower).find(|it| !is_valid(*it)) {
-        None => Ok(marked(elements, lengths, lower)),
+        None => Ok(build(elements, lengths, lower)),
         Some((_, lower)) => Err(Error::new(
             code::PROGRAM_LIMIT_EXCEEDED,
             format!("array lower bound is too large: {lower}"),
@@ -111,28 +182,25 @@ pub fn bounded(elements: Vec<Value>, lengths: &[usize], lower: &[i64]) -> Result
     }
 }
 
-fn marked(mut elements: Vec<Value>, lengths: &[usize], lower: &[i64]) -> Value {
-    if (lengths.len() > 1 || lower.iter().any(|it| *it != 1)) && !elements.is_empty() {
-        let lower = lower
-            .iter()
-            .copied()
-            .chain(std::iter::repeat(1))
-            .take(lengths.len());
-        let numbers = lengths
-            .iter()
-            .map(|it| *it as i64)
-            .chain(lower)
-            .map(Value::Int);
-        elements.push(Value::Array(
-            [Value::Time(MARK)].into_iter().chain(numbers).collect(),
-        ));
-    }
-    Value::Array(elements.into())
+fn build(elements: Vec<Value>, lengths: &[usize], lower: &[i64]) -> Value {
+    let is_shaped = (lengths.len() > 1 || lower.iter().any(|it| *it != 1)) && !elements.is_empty();
+    let dimensions = is_shaped.then(|| {
+        let mut lower_bounds = lower.to_vec();
+        lower_bounds.resize(lengths.len(), 1);
+        Arc::new(Dimensions {
+            lengths: lengths.to_vec(),
+            lower_bounds,
+        })
+    });
+    Value::Array(Array {
+        elements: elements.into(),
+        dimensions,
+    })
 }
 
 /// Gives the elements of `flat` the dimensions of `model`. Their numbers of elements may differ only if that has one dimension.
 pub(crate) fn like(flat: Value, model: &Value) -> Result<Value> {
-    let Some(elements) = flat.as_array().filter(|_| is_nested(model)) else {
+    let Some(elements) = flat.as_array().filter(|_| is_shaped(model)) else {
         return Ok(flat);
     };
     let mut lengths = lengths(model);
@@ -162,7 +230,7 @@ pub fn parts(array: &Value, dimensions: usize) -> Vec<Value> {
         .chunks(inner.iter().product());
     let lower = lower_bounds(array).split_off(all.len() - inner.len());
     parts
-        .map(|part| marked(part.to_vec(), inner, &lower))
+        .map(|part| build(part.to_vec(), inner, &lower))
         .collect()
 }
 
@@ -201,7 +269,7 @@ pub fn stack(rows: &[Value], accumulates: bool) -> Result<Value> {
         budget::reserve(3 * size_of::<Value>() * (elements.len() + more.len()))?;
         elements.extend_from_slice(more);
     }
-    Ok(marked(
+    Ok(build(
         elements,
         &[&[rows.len()], &inner[..]].concat(),
         &[&[1], &lower[..]].concat(),
@@ -245,7 +313,7 @@ pub(crate) fn compare_dimensions(a: &Value, b: &Value) -> std::cmp::Ordering {
 }
 
 /// Appends the number of dimensions, their lengths and their lower bounds, in a form that sorts as they do.
-pub(crate) fn write_dimensions(array: &Value, out: &mut Vec<u8>) {
+pub fn write_dimensions(array: &Value, out: &mut Vec<u8>) {
     let numbers = numbers(array);
     out.push((numbers.len() / 2) as u8);
     out.extend(
@@ -256,7 +324,7 @@ pub(crate) fn write_dimensions(array: &Value, out: &mut Vec<u8>) {
 }
 
 /// Takes what [`write_dimensions`] wrote.
-pub(crate) fn read_dimensions(next: &mut dyn FnMut() -> Option<u8>) -> Option<Vec<i64>> {
+pub fn read_dimensions(next: &mut dyn FnMut() -> Option<u8>) -> Option<Vec<i64>> {
     let count = 2 * usize::from(next()?);
     let number =
         |_| Some((i32::from_be_bytes([next()?, next()?, next()?, next()?]) ^ i32::MIN).into());
@@ -264,12 +332,12 @@ pub(crate) fn read_dimensions(next: &mut dyn FnMut() -> Option<u8>) -> Option<Ve
 }
 
 /// An array with dimensions that were stored; none if they do not fit the elements.
-pub(crate) fn restored(elements: Vec<Value>, dimensions: &[i64]) -> Option<Value> {
+pub fn restored(elements: Vec<Value>, dimensions: &[i64]) -> Option<Value> {
     let (lengths, lower) = dimensions.split_at(dimensions.len() / 2);
     let lengths: Vec<_> = lengths
         .iter()
         .map(|it| usize::try_from(*it).ok())
         .collect::<Option<_>>()?;
     (lengths.is_empty() || count(&lengths) == Some(elements.len()))
-        .then(|| marked(elements, &lengths, lower))
+        .then(|| build(elements, &lengths, lower))
 }

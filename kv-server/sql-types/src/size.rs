@@ -24,7 +24,7 @@ impl Value {
             Self::Bytes(bytes) => bytes.len(),
             Self::Jsonb(Jsonb::Array(all)) => size_of_val(&**all),
             Self::Jsonb(Jsonb::Object(all)) => size_of_val(&**all),
-            Self::Array(all) => size_of_val(&**all),
+            Self::Array(all) => size_of_val(&**all) + all.dimensions_size(),
             Self::Record(record) => size_of_val(&*record.values),
             _ => 0,
         }
@@ -57,7 +57,7 @@ impl Value {
             Self::Text(text) => Arc::strong_count(text) == 1,
             Self::Bytes(bytes) => Arc::strong_count(bytes) == 1,
             Self::Jsonb(json) => json.is_sole_owner(),
-            Self::Array(all) => Arc::strong_count(all) == 1,
+            Self::Array(all) => all.is_sole_owner(),
             Self::Record(record) => Arc::strong_count(record) == 1,
             _ => false,
         }
@@ -96,9 +96,9 @@ impl Value {
 
     /// The ordinary bytes of the text, and the quotes and backslashes, which double with each enclosing array or record.
     fn text_parts(&self) -> (usize, usize) {
-        let parts = match self {
-            Self::Array(all) => &**all,
-            Self::Record(record) => &record.values,
+        let (parts, frame) = match self {
+            Self::Array(all) => (&**all, 2 + all.dimensions_text_size()),
+            Self::Record(record) => (&record.values[..], 2),
             Self::Jsonb(json) => return json.text_parts(),
             Self::Text(text) => return (text.len(), 0),
             Self::Bytes(_) | Self::Numeric(_) => return (32 + 2 * self.shallow_size(), 1),
@@ -107,7 +107,7 @@ impl Value {
             }
             _ => return (SCALAR_TEXT_BYTES, 0),
         };
-        parts.iter().fold((2, 0), |(bytes, quotes), part| {
+        parts.iter().fold((frame, 0), |(bytes, quotes), part| {
             let (more, inner) = part.text_parts();
             let inner = part.as_str().map_or(inner, escapes);
             // With `bytea_output = escape`, each byte can have a backslash.

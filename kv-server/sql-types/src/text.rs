@@ -193,7 +193,7 @@ pub fn write_text(ty: Type, value: &Value, cx: &Context, out: &mut Vec<u8>) {
                 value.as_array().unwrap_or_default(),
                 crate::shape::lengths(value),
             );
-            if crate::shape::is_nested(value)
+            if crate::shape::is_shaped(value)
                 && crate::shape::lower_bounds(value).iter().any(|it| *it != 1)
             {
                 out.extend(crate::shape::bounds_text(value, 0).bytes().chain([b'=']));

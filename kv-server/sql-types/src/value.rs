@@ -10,7 +10,7 @@ use crate::jsonb::Jsonb;
 use crate::numeric::Numeric;
 use crate::record::Record;
 use crate::search::query::sort_key;
-use crate::shape;
+use crate::shape::{self, Array};
 use crate::types::Type;
 
 /// An SQL value. A clone copies no content. For SQL's equality use [`compare`], not `==`.
@@ -44,9 +44,8 @@ pub enum Value {
     Interval(Interval),
     /// `jsonb`.
     Jsonb(Jsonb),
-    /// An array whose subscripts start at 1. With several dimensions, a value that describes them follows the elements: use
-    /// [`Value::as_array`].
-    Array(Arc<[Value]>),
+    /// Any array type.
+    Array(Array),
     /// `record`.
     Record(Arc<Record>),
 }
@@ -122,7 +121,7 @@ impl Value {
     /// Returns the elements of an `Array`, of all its dimensions.
     pub fn as_array(&self) -> Option<&[Value]> {
         if let Self::Array(value) = self {
-            Some(shape::split(value).0)
+            Some(value)
         } else {
             None
         }
@@ -136,7 +135,9 @@ impl Value {
                 Self::Text(text) => text.len(),
                 Self::Bytes(bytes) => bytes.len(),
                 Self::Jsonb(json) => json.heap_size(),
-                Self::Array(elements) => elements.iter().map(Self::memory_size).sum(),
+                Self::Array(array) => {
+                    array.dimensions_size() + array.iter().map(Self::memory_size).sum::<usize>()
+                }
                 Self::Record(record) => record.values.iter().map(Self::memory_size).sum(),
                 _ => 0,
             }
@@ -167,11 +168,10 @@ pub fn compare(ty: Type, a: &Value, b: &Value) -> Ordering {
         (Value::Jsonb(a), Value::Jsonb(b)) => a.cmp(b),
         (Value::Array(x), Value::Array(y)) => {
             let element = ty.element().unwrap_or(ty);
-            let [ours, theirs] = [x, y].map(|all| shape::split(all));
-            let mut orders = (ours.0.iter().zip(theirs.0)).map(|(a, b)| compare(element, a, b));
+            let mut orders = (x.iter().zip(y.iter())).map(|(a, b)| compare(element, a, b));
             let order = orders.find(|order| order.is_ne());
-            match order.unwrap_or_else(|| ours.0.len().cmp(&theirs.0.len())) {
-                Ordering::Equal if !(ours.1.is_empty() && theirs.1.is_empty()) => {
+            match order.unwrap_or_else(|| x.len().cmp(&y.len())) {
+                Ordering::Equal if x.is_shaped() || y.is_shaped() => {
                     shape::compare_dimensions(a, b)
                 }
                 order => order,

@@ -205,7 +205,7 @@ const REMOVE: Refusal = (
 );
 
 fn flat<'a>(c: &Call<'a>, at: usize, (code, message): Refusal) -> Result<&'a [Value]> {
-    match shape::is_nested(&c.values[at]) && shape::lengths(&c.values[at]).len() > 1 {
+    match shape::is_shaped(&c.values[at]) && shape::lengths(&c.values[at]).len() > 1 {
         true => Err(Error::new(code, message)),
         false => Ok(elements(c, at)),
     }
@@ -214,7 +214,7 @@ fn flat<'a>(c: &Call<'a>, at: usize, (code, message): Refusal) -> Result<&'a [Va
 /// An array with one dimension less than the other becomes a row of it.
 fn concatenate(c: &Call<'_>) -> Result<Value> {
     let joined = array(&mut elements(c, 0).iter().chain(elements(c, 1)).cloned())?;
-    if !c.values.iter().any(shape::is_nested) {
+    if !c.values.iter().any(shape::is_shaped) {
         return Ok(joined);
     }
     // The first of those with the most dimensions gives the lower bounds.

@@ -142,7 +142,7 @@ impl<'a> Call<'a> {
         micros: Value::Time(value) | Value::Timestamp(value) => *value, i64;
         interval: Value::Interval(value) => *value, Interval;
         jsonb: Value::Jsonb(value) => value, &'a Jsonb;
-        array: Value::Array(value) => crate::shape::split(value).0, &'a [Value];
+        array: Value::Array(value) => value, &'a [Value];
     }
 
     /// Whether the call follows the [legacy rules](super::legacy).

@@ -601,12 +601,7 @@ fn write(ty: Type, value: &Value, context: &Context, out: &mut String) -> Result
             let rows = crate::shape::rows(value);
             let inner = ty.element().filter(|_| rows.is_none()).unwrap_or(ty);
             out.push('[');
-            for (at, element) in rows
-                .as_deref()
-                .unwrap_or(crate::shape::split(all).0)
-                .iter()
-                .enumerate()
-            {
+            for (at, element) in rows.as_deref().unwrap_or(all).iter().enumerate() {
                 out.extend((at > 0).then_some(','));
                 write(inner, element, context, out)?;
             }

@@ -168,7 +168,9 @@ fn address_text(value: &Value) -> Value {
         Value::Bytes(bytes) => {
             Value::text(&format!("{}/{}", host(bytes), Network::of(bytes).mask_bits))
         }
-        Value::Array(all) => Value::Array(all.iter().map(address_text).collect()),
+        Value::Array(all) => {
+            Value::Array(all.with_elements(all.iter().map(address_text).collect()))
+        }
         other => other.clone(),
     }
 }

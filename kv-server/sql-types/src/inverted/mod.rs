@@ -69,7 +69,7 @@ impl Class {
         match (self, value) {
             (_, Value::Null) => {}
             (Self::Array, Value::Array(all)) if all.is_empty() => add(vec![EMPTY])?,
-            (Self::Array, Value::Array(all)) => (crate::shape::split(all).0)
+            (Self::Array, Value::Array(all)) => all
                 .iter()
                 .try_for_each(|it| add(encoded(ty.element().unwrap_or(ty), it)?))?,
             (_, Value::Jsonb(json)) => json::terms(json, self == Self::Json, add)?,
@@ -92,11 +92,9 @@ impl Class {
     pub fn search(self, ty: Type, operator: &str, operand: &Value, cx: &Context) -> Result<Search> {
         let search = match (self, operand) {
             (_, Value::Null) => Search::any(Vec::new()),
-            (Self::Array, Value::Array(all)) => of_array(
-                ty.element().unwrap_or(ty),
-                operator,
-                crate::shape::split(all).0,
-            )?,
+            (Self::Array, Value::Array(all)) => {
+                of_array(ty.element().unwrap_or(ty), operator, all)?
+            }
             (Self::Json | Self::JsonPaths, _) => {
                 json::search(operator, operand, self == Self::Json)?
             }

@@ -112,7 +112,7 @@ fn keys_sort_as_values_and_read_back() {
                 let found = if is_descending { q.cmp(&p) } else { p.cmp(&q) };
                 assert_eq!(found, compare(ty, a, b), "{ty} {a:?} {b:?}");
                 assert_eq!(x == y, p == q, "{ty} {a:?} {b:?}");
-                if key::keeps_order(ty) || !(shape::is_nested(a) || shape::is_nested(b)) {
+                if key::keeps_order(ty) || !(shape::is_shaped(a) || shape::is_shaped(b)) {
                     assert_eq!(x.cmp(&y), p.cmp(&q), "{ty} {a:?} {b:?}");
                 }
                 let both = [&x[..], &y].concat();

@@ -332,7 +332,7 @@ impl Context {
 
     /// Refuses values that an older member could not decode.
     pub(crate) async fn check_storable(&self, values: &[Value]) -> Result<()> {
-        if values.iter().any(shape::is_nested) {
+        if values.iter().any(shape::is_shaped) {
             let feature = "storing an array with several dimensions or a lower bound";
             Box::pin(self.require_upgrade(feature)).await?;
         }

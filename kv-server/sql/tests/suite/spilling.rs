@@ -31,6 +31,7 @@ fn spilled_statements_give_the_rows_of_those_in_memory() {
     // Of a query with `order by`, the order counts too.
     for query in [
         "select s, row(i, k / 3.0, array[i > 5], to_jsonb(k), interval '1 day' * i, '::1'::inet, date 'infinity', i::float8) from t order by k desc, i",
+        "select s, array[[i, k], [k, i]], array_fill(k, array[2], array[-i]), time '24:00' from t order by k desc, i",
         "select s, count(*), sum(k) from t group by s",
         "select string_agg(s, ','), array_agg(distinct k), json_agg(k order by -i), count(*) from t group by i % 100 order by i % 100",
         "select distinct s from t order by s desc",

@@ -220,7 +220,7 @@ impl Printer<'_> {
                     .collect();
                 format!("ROW({})::{name}", fields.join(", "))
             }
-            _ if shape::is_nested(value) => self.constant(ty, value),
+            _ if shape::is_shaped(value) => self.constant(ty, value),
             (Value::Array(all), Some(element))
                 if element.is_composite() || element.is_oid_alias() =>
             {

@@ -67,9 +67,7 @@ impl Selection {
                 }
                 (Test::AnyOf(_), Some(Value::Array(all))) if all.len() <= SEARCHED_ELEMENTS_MAX => {
                     let mut found = Vec::with_capacity(all.len());
-                    for equal in (flotilla_sql_types::shape::split(&all).0.iter())
-                        .map(|value| column.ranks_of(value))
-                    {
+                    for equal in all.iter().map(|value| column.ranks_of(value)) {
                         if equal.is_empty() || !found.contains(&equal) {
                             found.push(equal);
                         }

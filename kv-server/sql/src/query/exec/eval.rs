@@ -462,9 +462,7 @@ pub(super) fn compute(op: &Op, values: &[Value], types: &types::Context) -> Resu
         }
         (Op::Stack(false), _) => shape::stack(values, false)?,
         (Op::Stack(true), [Value::Array(rows)]) => shape::stack(rows, true)?,
-        (Op::Subscript, [array @ Value::Array(elements), Value::Int(index)])
-            if !shape::is_nested(array) =>
-        {
+        (Op::Subscript, [Value::Array(elements), Value::Int(index)]) if !elements.is_shaped() => {
             let element = usize::try_from(index - 1)
                 .ok()
                 .and_then(|at| elements.get(at));

@@ -55,7 +55,7 @@ fn arithmetic(op: &Op, operands: &[Expr], row: &[Value]) -> Option<i64> {
         }
         (Op::Cast(cast), [a]) if cast.from.is_integer() => within(cast.to, a.quick_integer(row)?),
         (Op::Subscript, [Expr::Column(slot, _), at])
-            if !flotilla_sql_types::shape::is_nested(&row[*slot]) =>
+            if !flotilla_sql_types::shape::is_shaped(&row[*slot]) =>
         {
             row[*slot]
                 .as_array()?

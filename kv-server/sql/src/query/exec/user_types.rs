@@ -58,7 +58,8 @@ impl TypeOp {
                 record(old.shape.clone(), values.collect())
             }
             (_, Value::Array(all), Some(element)) => {
-                Value::Array(all.iter().map(|it| self.reshape(element, it)).collect())
+                let elements = all.iter().map(|it| self.reshape(element, it));
+                Value::Array(all.with_elements(elements.collect()))
             }
             _ => value.clone(),
         }

@@ -17,7 +17,7 @@ impl Frame {
         let Value::Array(all) = &self.values[slot] else {
             return None;
         };
-        let (first, length) = shape::only_dimension(all)?;
+        let (first, length) = (all.first_subscript()?, all.len());
         let next = first + (length + self.appended.get(&slot).map_or(0, Vec::len)) as i64;
         (self.declared[slot].1 == NO_MODIFIER
             && next < i32::MAX.into()

@@ -1,7 +1,6 @@
 //! The interpreter's main loop, jumps, and the loops of a routine.
 
 use std::ops::Range;
-use std::sync::Arc;
 
 use flotilla_sql_store::Pending;
 use flotilla_sql_syntax::ast::FetchDirection;
@@ -9,7 +8,7 @@ use flotilla_sql_syntax::plpgsql::{
     Address, FragmentId, Instruction, Iteration, Program, Slot, Target,
 };
 use flotilla_sql_types::shape;
-use flotilla_sql_types::{Error, NO_MODIFIER, Result, Shape, Type, Value, budget, code};
+use flotilla_sql_types::{Array, Error, NO_MODIFIER, Result, Shape, Type, Value, budget, code};
 
 use super::frame::{Frame, position};
 use crate::session::cursors;
@@ -39,7 +38,7 @@ pub(super) enum State {
     Rows(Box<Rows>, Shape),
     Cursor(String),
     Array {
-        elements: Arc<[Value]>,
+        elements: Array,
         next: usize,
         ty: Type,
     },
@@ -337,10 +336,7 @@ impl Frame {
             (Value::Array(elements), Some(element)) => match (slice, takes_array) {
                 (0, false) => {
                     return Ok(State::Array {
-                        elements: match shape::split(&elements) {
-                            (_, []) => elements,
-                            (only, _) => only.into(),
-                        },
+                        elements,
                         next: 0,
                         ty: element,
                     });

@@ -6,7 +6,7 @@ use flotilla_sql_store::Pending;
 use flotilla_sql_syntax::plpgsql::{FragmentId, Selector, Slot, Target};
 use flotilla_sql_types::composite::record;
 use flotilla_sql_types::{
-    Error, Modifier, NO_MODIFIER, Record, Result, Shape, Type, Value, budget, code, shape,
+    Error, Modifier, NO_MODIFIER, Record, Result, Shape, Type, Value, budget, code,
 };
 
 use super::frame::Frame;
@@ -58,7 +58,7 @@ pub(super) fn checked_record(shape: &Shape, values: Vec<Value>) -> Result<Value>
 fn refit(value: &mut Value, ty: Type, [old, new]: [&Catalog; 2]) {
     match (value, ty.element()) {
         (Value::Array(all), Some(element)) if element.is_record() => {
-            Arc::make_mut(all)
+            all.make_mut()
                 .iter_mut()
                 .for_each(|it| refit(it, element, [old, new]));
         }
@@ -110,9 +110,10 @@ impl Place {
                     Arc::make_mut(record).values.get_mut(*at)?
                 }
                 (PathStep::Element, Value::Array(all)) => {
-                    let (first, length) = shape::only_dimension(all)?;
+                    let first = all.first_subscript()?;
                     let at = usize::try_from(subscripts.next()?.as_int()? - first).ok();
-                    &mut Arc::make_mut(all)[at.filter(|at| *at < length)?]
+                    let at = at.filter(|at| *at < all.len())?;
+                    &mut all.make_mut()[at]
                 }
                 _ => return None,
             };

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use flotilla_sql_types::{Record, Result, Type, Value, from_binary, write_binary};
+use flotilla_sql_types::{Record, Result, Type, Value, from_binary, shape, write_binary};
 
 use super::file::damaged;
 
@@ -38,10 +38,14 @@ const TYPES: [Type; 12] = [
     Type::JSONB,
 ];
 
+/// The tag of an array whose dimensions precede its elements.
+const SHAPED_ARRAY: u8 = 15;
+
 /// Appends bytes from which exactly this value can be read.
 pub(crate) fn write_value(value: &Value, out: &mut Vec<u8>) {
     let tag = match value {
         Value::Null => return out.push(0),
+        Value::Array(array) if array.is_shaped() => SHAPED_ARRAY,
         Value::Array(_) => 1,
         Value::Record(_) => 2,
         Value::Bool(_) => 3,
@@ -59,9 +63,12 @@ pub(crate) fn write_value(value: &Value, out: &mut Vec<u8>) {
     };
     out.push(tag);
     framed(out, &mut |out| match value {
-        Value::Array(elements) => elements
-            .iter()
-            .for_each(|element| write_value(element, out)),
+        Value::Array(array) => {
+            if array.is_shaped() {
+                shape::write_dimensions(value, out);
+            }
+            array.iter().for_each(|element| write_value(element, out));
+        }
         Value::Record(record) => {
             for ((name, ty), value) in record.shape.iter().zip(&record.values) {
                 [&Value::text(name), &Value::Int(ty.0.into()), value]
@@ -76,7 +83,7 @@ pub(crate) fn write_value(value: &Value, out: &mut Vec<u8>) {
 pub(crate) fn read_values(mut input: &[u8]) -> Result<Vec<Value>> {
     let mut values = Vec::new();
     while let Some(&tag) = input.split_off_first() {
-        let content = if tag == 0 {
+        let mut content = if tag == 0 {
             &[]
         } else {
             frame(&mut input).ok_or_else(damaged)?
@@ -101,10 +108,11 @@ pub(crate) fn read_values(mut input: &[u8]) -> Result<Vec<Value>> {
                 );
                 Value::Record(Arc::new(Record { shape, values }))
             }
-            // The mark of an array's dimensions is outside the range of `time`.
-            11 => Value::Time(i64::from_be_bytes(
-                content.try_into().map_err(|_| damaged())?,
-            )),
+            SHAPED_ARRAY => {
+                let dimensions = shape::read_dimensions(&mut || content.split_off_first().copied())
+                    .ok_or_else(damaged)?;
+                shape::restored(read_values(content)?, &dimensions).ok_or_else(damaged)?
+            }
             _ => from_binary(
                 *TYPES.get(usize::from(tag) - 3).ok_or_else(damaged)?,
                 content,

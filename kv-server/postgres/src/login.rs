@@ -138,7 +138,7 @@ impl Logins {
                 let text = format!(
                     "user \"{user}\" has no SCRAM verifier, and a password in clear text requires TLS"
                 );
-                let hint = "Connect with TLS, or run `flotilla upgrade finish` and set the password again, in ASCII.";
+                let hint = "Connect with TLS, or set the password again, in ASCII.";
                 return Err(Error::new(code::INVALID_AUTHORIZATION_SPECIFICATION, text).hint(hint));
             }
         };

@@ -63,7 +63,6 @@ struct State {
     failure: Option<(usize, StoreErrorKind)>,
     counts: Counts,
     read_calls: usize,
-    has_uploads: bool,
 }
 
 /// A [`Store`] in memory. Its clones share the data.
@@ -220,7 +219,6 @@ impl MemoryStore {
             failure: None,
             counts: Counts::default(),
             read_calls: 0,
-            has_uploads: true,
         })))
     }
 
@@ -257,12 +255,6 @@ impl MemoryStore {
         self.state().read_calls
     }
 
-    /// Makes it refuse or accept uploads and online changes of schema, as a cluster does during and after a rolling upgrade.
-    #[doc(hidden)]
-    pub fn set_uploads(&self, has_uploads: bool) {
-        self.state().has_uploads = has_uploads;
-    }
-
     /// The figures so far.
     pub fn counts(&self) -> Counts {
         let state = self.state();
@@ -290,10 +282,6 @@ impl Store for MemoryStore {
     ) -> Reply<'_, Vec<crate::ConnectionId>> {
         let blockers = self.state().locks.blockers(waiter);
         done(Ok(blockers.into_iter().map(|id| (member, id)).collect()))
-    }
-
-    fn has_online_changes(&self) -> Pending<'_, bool> {
-        done(self.state().has_uploads)
     }
 
     fn may_have_databases(&self) -> bool {
@@ -598,10 +586,8 @@ impl Connection for MemoryConnection {
         done(self.store.state().commit(database, commit))
     }
 
-    fn upload(&self, database: DatabaseId) -> Reply<'_, Option<Box<dyn Upload + '_>>> {
-        let upload: Box<dyn Upload> =
-            Box::new(MemoryUpload(self.store.clone(), database, Vec::new()));
-        done(Ok(self.store.state().has_uploads.then_some(upload)))
+    fn upload(&self, database: DatabaseId) -> Box<dyn Upload + '_> {
+        Box::new(MemoryUpload(self.store.clone(), database, Vec::new()))
     }
 
     fn lock(&self, request: LockRequest) -> Reply<'_, Grant> {

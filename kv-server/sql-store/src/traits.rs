@@ -83,25 +83,6 @@ pub trait Store: Send + Sync {
         })
     }
 
-    /// Fails with `NotReady` unless all members know the types and the rules of this version. Afterwards the cluster refuses older members.
-    #[doc(hidden)]
-    fn require_upgrade(&self) -> Reply<'_, ()> {
-        Box::pin(async { Ok(()) })
-    }
-
-    /// Like [`Self::require_upgrade`], for roles, routines, triggers, domains, composite types and inverted indexes.
-    #[doc(hidden)]
-    fn require_objects_level(&self) -> Reply<'_, ()> {
-        Box::pin(async { Ok(()) })
-    }
-
-    /// Whether all members know [barriers](PlacedRequest::barrier), the locks of descriptors, and indexes from which writers only delete.
-    /// After `true` the cluster refuses older members.
-    #[doc(hidden)]
-    fn has_online_changes(&self) -> Pending<'_, bool> {
-        Box::pin(ready(false))
-    }
-
     /// The cluster's users, if the store has any.
     #[doc(hidden)]
     fn directory(&self) -> Option<&dyn crate::accounts::Directory> {
@@ -291,11 +272,8 @@ pub trait Connection: Send + Sync {
     /// `LocksLost`. It releases no lock. After silence the store resends the same attempt, which takes effect once.
     fn commit(&self, database: DatabaseId, commit: Commit) -> Reply<'_, Committed>;
 
-    /// Starts a commit of any size. `None` while a member does not know uploads, so that the limits of [`Self::commit`] apply.
-    #[doc(hidden)]
-    fn upload(&self, _database: DatabaseId) -> Reply<'_, Option<Box<dyn Upload + '_>>> {
-        Box::pin(ready(Ok(None)))
-    }
+    /// Starts a commit of any size. This sends nothing.
+    fn upload(&self, database: DatabaseId) -> Box<dyn Upload + '_>;
 
     /// Takes locks. If the request fails, or the caller drops the future, the connection keeps none of the request's locks. Fails with
     /// `LocksLost` if the connection has lost earlier locks of its transaction, until `finish`.

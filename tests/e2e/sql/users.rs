@@ -129,14 +129,14 @@ fn expect_login(port: u16, user: &str, password: &str, expected: &str) {
 }
 
 #[test]
-fn passwords_set_after_the_first_database_use_scram_and_older_ones_clear_text() {
+fn ascii_passwords_use_scram_and_others_clear_text() {
     let Alone {
         server,
         setup,
         _dir,
     } = alone(&["--bcrypt-cost=4"]);
     let (url, port) = (&setup.url(), setup.port);
-    add_user(url, "early", "old");
+    add_user(url, "early", "öld");
     grant(url, "early", Type::Read);
     let mut anonymous = Client::connect(port);
     anonymous.run("CREATE TABLE t (id int)");
@@ -154,8 +154,8 @@ fn passwords_set_after_the_first_database_use_scram_and_older_ones_clear_text() 
     expect_login(port, "root", "top", "scram ok");
     expect_login(port, "root", "wrong", "scram 28P01");
     expect_login(port, "nobody", "top", "scram 28P01");
-    expect_login(port, "early", "old", "clear ok");
-    expect_login(port, "early", "old", "clear ok");
+    expect_login(port, "early", "öld", "clear ok");
+    expect_login(port, "early", "öld", "clear ok");
     expect_login(port, "early", "wrong", "clear 28P01");
 
     let change = |password: &str| {
@@ -172,11 +172,11 @@ fn passwords_set_after_the_first_database_use_scram_and_older_ones_clear_text() 
     };
     change("new");
     expect_login(port, "early", "new", "scram ok");
-    expect_login(port, "early", "old", "scram 28P01");
+    expect_login(port, "early", "öld", "scram 28P01");
     change("nëw");
     expect_login(port, "early", "nëw", "clear ok");
     expect_login(port, "early", "new", "clear 28P01");
-    expect_login(port, "early", "old", "clear 28P01");
+    expect_login(port, "early", "öld", "clear 28P01");
 }
 
 #[test]

@@ -3,7 +3,6 @@
 import os
 import re
 import signal
-import subprocess
 import threading
 import time
 from collections.abc import Iterator
@@ -121,10 +120,8 @@ class Load:
 
 
 def check_upgrade(work: Path) -> str:
-    """Replaces the release in FLOTILLA_OLD member by member. If it limits a transaction, that ends with the last old member."""
+    """Replaces the release in FLOTILLA_OLD member by member."""
     old = Path(os.environ["FLOTILLA_OLD"]).resolve()
-    # The flag came with the release that lifted the limit.
-    has_limit = b"--compression" not in subprocess.run([old, "server", "--help"], capture_output=True, check=True).stdout
     with flotilla(work, 3, ["--corrupt-check-time=1s"], binary=old) as members:
         members[0].psql("CREATE TABLE counters (id int PRIMARY KEY, n int); INSERT INTO counters SELECT generate_series(1, 3000), 0")
         members[0].psql("ALTER TABLE counters SPLIT AT VALUES (1500)")
@@ -142,11 +139,10 @@ def check_upgrade(work: Path) -> str:
                     session.run("DROP TABLE IF EXISTS wide; CREATE TABLE wide (id int PRIMARY KEY, n int, pad text)")
                     session.run("INSERT INTO wide SELECT i, i, repeat('x', 6000) FROM generate_series(1, 3000) i")
                     session.run("CREATE UNIQUE INDEX ON wide (n); ALTER TABLE wide ALTER n TYPE bigint")
-                    fits = member is members[-1] or not has_limit
-                    run(session, "UPDATE wide SET n = -n", 0, "UPDATE 3000" if fits else "54000")
+                    run(session, "UPDATE wide SET n = -n", 0, "UPDATE 3000")
                 for reader in members:
                     found = reader.psql("SELECT count(*), count(*) FILTER (WHERE n < 0) FROM wide")
-                    expect(f"the wide rows at {reader.name}", found, f"3000|{3000 * fits}")
+                    expect(f"the wide rows at {reader.name}", found, "3000|3000")
             load.advance()
         value, committed = int(members[0].psql("SELECT DISTINCT n FROM counters")), sum(load.committed.values())
         expect(f"{value} increments after {committed} commits", 0 <= value - committed <= sum(load.unknown.values()), True)

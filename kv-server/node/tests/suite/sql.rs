@@ -513,6 +513,5 @@ fn renamed_database_keeps_its_id_and_can_be_dropped() {
         );
         block_on(last.drop_database(a)).unwrap();
         members.database("c", &[]);
-        block_on(last.require_upgrade()).unwrap();
     });
 }

@@ -361,7 +361,7 @@ impl Request {
         input.0.is_empty().then_some(request)
     }
 
-    /// The extents of its locks. They travel beside the encoding, where an older oracle ignores them.
+    /// The extents of its locks. They travel beside the encoding.
     #[doc(hidden)]
     pub fn encode_extents(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
@@ -378,11 +378,11 @@ impl Request {
         bytes
     }
 
-    /// Adds the result of [`Self::encode_extents`] to a decoded request. An older member sends no bytes.
+    /// Adds the result of [`Self::encode_extents`] to a decoded request.
     #[doc(hidden)]
     pub fn with_extents(mut self, bytes: &[u8]) -> Option<Self> {
         let mut input = Reader(bytes);
-        for (_, command) in self.commands.iter_mut().filter(|_| !bytes.is_empty()) {
+        for (_, command) in &mut self.commands {
             match command {
                 Command::Declare(grants) => {
                     for grant in grants {

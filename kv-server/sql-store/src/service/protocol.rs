@@ -125,7 +125,7 @@ pub(super) enum Command {
     NextNumber {
         call: u64,
         counter: Name,
-        /// 0 only reads the next number. An older oracle takes one at most.
+        /// 0 only reads the next number.
         count: u32,
     },
     SetCounter {

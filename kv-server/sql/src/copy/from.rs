@@ -17,10 +17,10 @@ use super::input::Input;
 use super::options::{Format, Header, Options};
 use super::{bad_format, without_restart};
 use crate::client::Client;
-use crate::ddl::Load;
+use crate::ddl::Pages;
 use crate::query::stored::TableRules;
 use crate::query::{Binder, Expr, StateUse};
-use crate::schema::Table;
+use crate::schema::{Table, is_temporary};
 use crate::txn::{Context, Savepoint};
 use crate::write::{enforce, insert_rows, triggers};
 
@@ -277,10 +277,15 @@ impl Reader<'_> {
     }
 }
 
+/// The keys and bytes that a part leaves to the rest of its commit.
+const RESERVED_KEYS: usize = 256;
+const RESERVED_BYTES: usize = 256 << 10;
+
 /// Inserts batches.
 struct Writer<'a> {
     rules: &'a TableRules,
-    load: Load<'a>,
+    /// The result of [`Self::has_stored_rows`], once it is known.
+    has_stored_rows: Option<bool>,
     /// The transaction before the first row, if the statement may commit in parts.
     start: Option<Savepoint>,
     /// The rows so far, and those of them that parts have committed.
@@ -291,20 +296,43 @@ struct Writer<'a> {
 impl Writer<'_> {
     async fn write(&mut self, cx: &mut Context, batch: &mut Batch) -> Result<()> {
         let rows = std::mem::take(&mut batch.rows);
-        if self.rules.table.triggers.is_empty() {
-            Box::pin(self.load.make_room(cx, &rows)).await?;
-        }
-        if self.start.is_some()
-            && !self.load.has_room(cx, &rows)
-            && self.load.has_stored_rows(cx).await?
-        {
+        if self.start.is_some() && !self.has_room(cx, &rows) && self.has_stored_rows(cx).await? {
             self.commit_part(cx).await?;
         }
-        let inserted = Box::pin(insert_rows(cx, self.load.rules(), rows)).await;
+        let inserted = Box::pin(insert_rows(cx, self.rules, rows)).await;
         self.count +=
             inserted.map_err(|(row, error)| batch.locate(&self.rules.table, row, error))?;
 
         Ok(())
+    }
+
+    /// Whether the commit is likely to need no more than a single request with these rows, too.
+    fn has_room(&self, cx: &Context, rows: &[Vec<Value>]) -> bool {
+        let (table, (keys, bytes)) = (&self.rules.table, cx.room());
+        let copies = 1 + table.indexes.len();
+        let size = || rows.iter().flatten().map(Value::memory_size).sum::<usize>();
+        is_temporary(table.storage)
+            || cx.is_new_storage(table.storage)
+            || (rows.len() * copies + RESERVED_KEYS <= keys
+                && size() * copies + RESERVED_BYTES <= bytes)
+    }
+
+    /// Whether the store has a row of the table that the transaction has not deleted.
+    async fn has_stored_rows(&mut self, cx: &mut Context) -> Result<bool> {
+        if let Some(known) = self.has_stored_rows {
+            return Ok(known);
+        }
+        let (view, mut pages, mut found) =
+            (cx.view.clone(), Pages::new(self.rules.table.storage), false);
+        cx.advance().await?;
+        cx.view.hide_own_writes();
+        while !found && let Some(pairs) = pages.next(cx).await? {
+            for (key, _) in pairs {
+                found |= cx.written(&key)? != Some(None);
+            }
+        }
+        cx.view = view;
+        Ok(*self.has_stored_rows.insert(found))
     }
 
     /// Commits the rows so far, if the statement may, and releases their locks.
@@ -396,7 +424,7 @@ pub(super) async fn run(
     let is_first_write = !cx.has_writes() && table.triggers.is_empty();
     let mut writer = Writer {
         rules: &rules,
-        load: Load::new(&rules),
+        has_stored_rows: None,
         start: (cx.settings().copy_in_parts && is_first_write).then(|| cx.savepoint()),
         count: 0,
         committed: 0,

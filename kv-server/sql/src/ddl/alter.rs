@@ -277,8 +277,6 @@ async fn add_column(
         None => {}
     }
     let column = &table.columns[position];
-    cx.check_storable(std::slice::from_ref(&column.missing))
-        .await?;
     change.validates |= column.is_not_null && column.missing.is_null();
     Ok(true)
 }

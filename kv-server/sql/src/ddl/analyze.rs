@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use flotilla_sql_store::{COMMIT_BYTES_MAX, Mode, Wait};
+use flotilla_sql_store::{Mode, Wait};
 use flotilla_sql_types::row::Row;
 use flotilla_sql_types::{Jsonb, Result, Type, Value, from_binary};
 use xxhash_rust::xxh3::xxh3_64;
@@ -172,7 +172,7 @@ async fn measure(cx: &mut Context, table: &Table) -> Result<(Statistics, Bytes)>
 async fn save(
     cx: &mut Context,
     oid: u32,
-    (mut statistics, sample): (Statistics, Bytes),
+    (statistics, sample): (Statistics, Bytes),
     wait: Wait,
 ) -> Result<()> {
     if cx
@@ -184,13 +184,7 @@ async fn save(
     {
         cx.advance().await?;
         if cx.catalog().table_by_oid(oid).is_some() {
-            // Samples must not fill the transaction. The automatic `ANALYZE` adds a missing one when a plan needs it.
-            let has_room =
-                cx.room().1 >= COMMIT_BYTES_MAX / 4 + sample.len() || cx.accepts_any_size().await?;
-            if !has_room {
-                statistics.sample = 0;
-            }
-            cx.write(keys::sample(oid), has_room.then_some(sample))?;
+            cx.write(keys::sample(oid), Some(sample))?;
             cx.write_statistics(oid, &statistics)?;
         }
     }

@@ -56,24 +56,17 @@ impl State {
     }
 }
 
-/// The lock under which a statement changes the state of an index. During a rolling upgrade it has to keep writers out.
-pub(super) async fn lock_mode(cx: &Context) -> Result<Mode> {
-    Ok(match cx.has_online_changes().await? {
-        true => Mode::ShareUpdateExclusive,
-        false => Mode::ShareRowExclusive,
-    })
-}
+/// The lock under which a statement changes the state of an index.
+pub(super) const LOCK_MODE: Mode = Mode::ShareUpdateExclusive;
 
-/// Commits a table that is locked in the given mode, and waits for the transactions whose locks conflict with `awaited`. A new
+/// Commits a locked table, and waits for the transactions whose locks conflict with `awaited`. A new
 /// transaction is open afterwards.
-async fn publish(cx: &mut Context, table: &Table, mode: Mode, awaited: Mode) -> Result<()> {
+async fn publish(cx: &mut Context, table: &Table, awaited: Mode) -> Result<()> {
     storages::save(cx, table).await?;
     cx.commit().await?;
     begin(cx)?;
-    if mode == Mode::ShareUpdateExclusive {
-        cx.wait_for_holders(LockName::Relation(table.oid), awaited)
-            .await?;
-    }
+    cx.wait_for_holders(LockName::Relation(table.oid), awaited)
+        .await?;
     cx.open_view().await
 }
 
@@ -88,18 +81,17 @@ pub(super) async fn lock(cx: &mut Context, oid: u32, mode: Mode) -> Result<Optio
 }
 
 pub(super) async fn index(cx: &mut Context, create: &CreateIndex) -> Result<()> {
-    let mode = lock_mode(cx).await?;
-    let mut table = Table::clone(&*names::lock_stored(cx, &create.table, mode).await?);
+    let mut table = Table::clone(&*names::lock_stored(cx, &create.table, LOCK_MODE).await?);
     if !indexes::add_index(cx, &mut table, create).await? {
         return Ok(());
     }
-    let (mut table, position) = fill_last(cx, table, mode).await?;
+    let (mut table, position) = fill_last(cx, table).await?;
     State::Ready.set(&mut table, position);
     storages::save(cx, &table).await.map(drop)
 }
 
-/// Takes an index out of use, and drops it in a transaction that stays open. The descriptor of its table is locked in the given mode.
-pub(super) async fn remove(cx: &mut Context, oid: u32, mode: Mode) -> Result<()> {
+/// Takes an index out of use, and drops it in a transaction that stays open. Its table is locked in [`LOCK_MODE`].
+pub(super) async fn remove(cx: &mut Context, oid: u32) -> Result<()> {
     let mut found = find(cx, oid)
         .ok()
         .map(|(table, position)| (Table::clone(&table), position));
@@ -117,28 +109,24 @@ pub(super) async fn remove(cx: &mut Context, oid: u32, mode: Mode) -> Result<()>
         };
         settled.insert(next).set(&mut table, position);
         // The check of a foreign key may read the index while it holds only `RowShare`.
-        publish(cx, &table, mode, Mode::Exclusive).await?;
-        found = lock(cx, oid, mode).await?;
+        publish(cx, &table, Mode::Exclusive).await?;
+        found = lock(cx, oid, LOCK_MODE).await?;
     }
     Ok(())
 }
 
 /// Commits a table whose last index is new, and fills that. In a new transaction it then locks the table again, and returns it with the
 /// position of the index.
-pub(super) async fn fill_last(
-    cx: &mut Context,
-    mut table: Table,
-    mode: Mode,
-) -> Result<(Table, usize)> {
+pub(super) async fn fill_last(cx: &mut Context, mut table: Table) -> Result<(Table, usize)> {
     let position = table.indexes.len() - 1;
     let oid = table.indexes[position].oid;
     State::DeleteOnly.set(&mut table, position);
-    publish(cx, &table, mode, Mode::Share).await?;
-    let (mut table, position) = lock(cx, oid, mode).await?.ok_or_else(dropped)?;
+    publish(cx, &table, Mode::Share).await?;
+    let (mut table, position) = lock(cx, oid, LOCK_MODE).await?.ok_or_else(dropped)?;
     if State::of(&table, position) == State::DeleteOnly {
         State::Filling.set(&mut table, position);
     }
-    publish(cx, &table, mode, Mode::Share).await?;
+    publish(cx, &table, Mode::Share).await?;
     cx.commit().await?;
     let (mut rest, mut rows, mut retries) = (Some(table.span()), CHUNK_ROWS, 0);
     while let Some(span) = rest.clone() {
@@ -166,7 +154,7 @@ pub(super) async fn fill_last(
     }
     begin(cx)?;
     cx.open_view().await?;
-    let found = lock(cx, oid, mode).await?;
+    let found = lock(cx, oid, LOCK_MODE).await?;
     // Another statement may have begun to drop it.
     let is_complete =
         |(table, position): &(Table, usize)| State::of(table, *position) != State::DeleteOnly;

@@ -106,7 +106,7 @@ pub(super) async fn create(cx: &mut Context, name: &str, options: &[NamedOption]
     };
     let owner = given("owner").map_or(Ok(creator), |name| cx.catalog().role(name))?;
     owners::check_member(cx, owner)?;
-    let owner = cx.recorded_owner(owner).await?;
+    let owner = cx.recorded_owner(owner)?;
     // This takes effect with the commit, so only if the database was created.
     cx.stage_database(
         name,

@@ -49,7 +49,7 @@ pub(super) async fn objects(cx: &mut Context, objects: &DropObjects) -> Result<(
             let text = format!("DROP INDEX CONCURRENTLY does not support {feature}");
             return Err(Error::new(code::FEATURE_NOT_SUPPORTED, text));
         }
-        true => concurrent::lock_mode(cx).await?,
+        true => concurrent::LOCK_MODE,
     };
     let mut roots = Vec::new();
     for name in &objects.names {
@@ -83,7 +83,7 @@ pub(super) async fn objects(cx: &mut Context, objects: &DropObjects) -> Result<(
     match roots[..] {
         [item @ Item::Part(_, index)] if objects.is_concurrent => {
             dependencies::check_unused(cx, item)?;
-            Box::pin(concurrent::remove(cx, index, mode)).await
+            Box::pin(concurrent::remove(cx, index)).await
         }
         _ => dependencies::remove(cx, &roots, objects.is_cascade).await,
     }

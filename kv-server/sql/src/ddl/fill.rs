@@ -56,7 +56,6 @@ impl Filler {
         stored: Option<&[u8]>,
     ) -> Result<()> {
         let table = &self.rules.table;
-        cx.check_storable(row).await?;
         Value::reserve_copies(row)?;
         let key = match table.row_key(row)? {
             Some(key) if cx.is_written(&key)? => return Box::pin(self.refuse(cx, None, row)).await,

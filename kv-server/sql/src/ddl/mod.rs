@@ -27,7 +27,6 @@ mod grants;
 mod indexes;
 pub(crate) mod janitor;
 mod like;
-mod load;
 mod maintenance;
 mod names;
 mod objects;
@@ -51,7 +50,6 @@ use flotilla_sql_syntax::ast::{ObjectKind, Statement, StatementKind};
 use flotilla_sql_types::{Error, Result, Type};
 
 pub(crate) use drop::{before_commit, discard_temporary, lock_truncated, truncate};
-pub(crate) use load::Load;
 pub(crate) use storages::Pages;
 
 use crate::txn::Context;

@@ -7,7 +7,7 @@ use flotilla_sql_syntax::ast::{ObjectKind, QualifiedName};
 use flotilla_sql_types::{Error, Result, code};
 
 use crate::schema::keys::{FIRST_OID, TEMPORARY};
-use crate::schema::{Catalog, Object, Privileges, Space, Table, is_temporary, system, wrong_kind};
+use crate::schema::{Catalog, Object, Privileges, Space, Table, system, wrong_kind};
 use crate::txn::{Context, LockName, Severity};
 
 const NAME_BYTES_MAX: usize = 63;
@@ -79,10 +79,6 @@ pub(super) async fn lock_all(cx: &mut Context, oids: &[u32], mode: Mode) -> Resu
 
 /// Locks only the descriptor of an object, for a change that does not concern the readers and writers of its rows.
 pub(super) async fn lock_descriptor(cx: &mut Context, oid: u32) -> Result<()> {
-    if !is_temporary(oid) && !cx.has_online_changes().await? {
-        // Older members know no lock of a descriptor.
-        return lock_oid(cx, oid, Mode::ShareUpdateExclusive).await;
-    }
     cx.lock(&[descriptor(oid)], Wait::Queue).await?;
     cx.advance().await
 }
@@ -109,12 +105,7 @@ async fn lock_pairs(cx: &mut Context, pairs: &[[Lock; 2]]) -> Result<()> {
         while !cx.lock(&[descriptor], wait).await?[0] {
             cx.unlock(&[table]);
             // Sessions that queued for each lock and released it again could take turns for ever.
-            if cx.has_online_changes().await? {
-                cx.wait_for_holders(descriptor.0, descriptor.1).await?;
-            } else {
-                // Older members know no barrier. To keep the descriptor stalls no writer.
-                cx.lock(&[descriptor], Wait::Queue).await?;
-            }
+            cx.wait_for_holders(descriptor.0, descriptor.1).await?;
             cx.lock(&[table], Wait::Queue).await?;
         }
     }

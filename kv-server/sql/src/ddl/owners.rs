@@ -70,7 +70,7 @@ pub(super) async fn set(cx: &mut Context, object: &Object, name: Option<&Name>) 
             catalog.require_columns(&catalog.actor_of(owner), schema, Privileges::CREATE, &[])?
         }
     }
-    let owner = cx.recorded_owner(owner).await?;
+    let owner = cx.recorded_owner(owner)?;
     let sequences = cx
         .catalog()
         .owned_sequences(object.oid())
@@ -157,7 +157,7 @@ pub(super) async fn set_of_database(
         check_of_database(cx, name)?;
         check_member(cx, owner)?;
         check_creates_databases(cx)?;
-        let (owner, mut security) = (cx.recorded_owner(owner).await?, of_database(cx, name));
+        let (owner, mut security) = (cx.recorded_owner(owner)?, of_database(cx, name));
         security.set_owner(owner);
         stage_database(cx, name, security);
     }

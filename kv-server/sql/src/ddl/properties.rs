@@ -32,11 +32,6 @@ pub(super) async fn alter(cx: &mut Context, statement: &AlterTable) -> Result<()
         PropertyChange::RowSecurity(_) => Mode::AccessExclusive,
         _ => Mode::ShareRowExclusive,
     });
-    let enables = |it: &PropertyChange| matches!(it, PropertyChange::RowSecurity(true));
-    // An older member would show the rows.
-    if changes.iter().any(enables) {
-        cx.require_upgrade("row security").await?;
-    }
     let mode = modes.fold(alter::lock_mode(actions), Mode::max);
     let Some(found) = names::lock_existing(cx, *kind, name, mode, *if_exists).await? else {
         return Ok(());

@@ -10,10 +10,7 @@ use flotilla_sql_types::Result;
 
 use super::{concurrent, expressions, reindex, templates};
 use crate::schema::Expression;
-use crate::txn::{Context, LockName, Shared, UNFINISHED_PREFIX, store_error};
-
-/// During a rolling upgrade, the writers of a table queue behind the rebuild while it waits for its lock.
-const LOCK_TIMEOUT: &str = "2s";
+use crate::txn::{Context, LockName, Shared, UNFINISHED_PREFIX};
 
 /// Returns whether it may have left storages for the janitor.
 pub(crate) async fn run(shared: &Arc<Shared>, database: DatabaseId, name: &str) -> Result<bool> {
@@ -89,26 +86,22 @@ async fn drop_copy(cx: &mut Context, oid: u32) -> Result<()> {
     let copy = indexes
         .find(|index| index.is_filling && index.name == copy_name(oid))
         .map(|index| index.oid);
-    let mode = concurrent::lock_mode(cx).await?;
     if let Some(copy) = copy
-        && concurrent::lock(cx, copy, mode).await?.is_some()
+        && concurrent::lock(cx, copy, concurrent::LOCK_MODE)
+            .await?
+            .is_some()
     {
-        concurrent::remove(cx, copy, mode).await?;
+        concurrent::remove(cx, copy).await?;
     }
     Ok(())
 }
 
 async fn rebuild(cx: &mut Context, oid: u32) -> Result<()> {
-    cx.store().require_upgrade().await.map_err(store_error)?;
-    let mode = concurrent::lock_mode(cx).await?;
-    if mode != Mode::ShareUpdateExclusive {
-        cx.set("lock_timeout", Some(LOCK_TIMEOUT), false)?;
-    }
     drop_copy(cx, oid).await?;
-    if let Some((table, position)) = concurrent::lock(cx, oid, mode).await?
+    if let Some((table, position)) = concurrent::lock(cx, oid, concurrent::LOCK_MODE).await?
         && is_outdated(cx, oid)
     {
-        reindex::concurrently(cx, table, position, copy_name(oid), mode).await?;
+        reindex::concurrently(cx, table, position, copy_name(oid)).await?;
     }
     cx.commit().await
 }

@@ -53,7 +53,7 @@ pub(super) async fn run(
         ));
     }
     let mode = match is_concurrent {
-        true => concurrent::lock_mode(cx).await?,
+        true => concurrent::LOCK_MODE,
         false => Mode::Share,
     };
     for oid in select(cx, target, name)? {
@@ -73,7 +73,7 @@ pub(super) async fn run(
             cx.notice(Severity::Warning, code::FEATURE_NOT_SUPPORTED, text);
         } else {
             let label = names::generate(cx, &table, "", "ccnew").await?;
-            Box::pin(concurrently(cx, table, position, label, mode)).await?;
+            Box::pin(concurrently(cx, table, position, label)).await?;
         }
         if is_verbose {
             cx.notice(
@@ -182,13 +182,12 @@ async fn successor(cx: &mut Context, table: &Table, position: usize) -> Result<I
 }
 
 /// Fills a second index of the given name while writers continue. It then swaps their entries, and drops the second in a
-/// transaction that stays open. The table is locked in the given mode.
+/// transaction that stays open. The table is locked in [`concurrent::LOCK_MODE`].
 pub(super) async fn concurrently(
     cx: &mut Context,
     mut table: Table,
     position: usize,
     name: String,
-    mode: Mode,
 ) -> Result<()> {
     let new = successor(cx, &table, position).await?;
     let (original, oid) = (new.oid, storages::new_id(cx, table.schema).await?);
@@ -199,7 +198,7 @@ pub(super) async fn concurrently(
         timing: Timing::NotDeferrable,
         ..new
     });
-    let (mut table, position) = concurrent::fill_last(cx, table, mode).await?;
+    let (mut table, position) = concurrent::fill_last(cx, table).await?;
     let at = table.indexes.iter().position(|old| old.oid == original);
     if let Some(at) = at
         && let Ok([old, new]) = table.indexes.get_disjoint_mut([at, position])
@@ -210,5 +209,5 @@ pub(super) async fn concurrently(
         (old.is_filling, new.is_filling) = (false, true);
         storages::save(cx, &table).await?;
     }
-    concurrent::remove(cx, oid, mode).await
+    concurrent::remove(cx, oid).await
 }

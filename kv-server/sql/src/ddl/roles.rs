@@ -51,7 +51,7 @@ pub(super) async fn run(cx: &mut Context, command: &RoleCommand) -> Result<Strin
     use RoleCommand as C;
     cx.refresh_roles().await?;
     cx.check_writable(tag(command))?;
-    cx.start_using_roles().await?;
+    cx.start_using_roles()?;
     match command {
         C::Create(name, options) => create(cx, &name.text, options)?,
         C::Alter(name, options) => alter(cx, name, options)?,

@@ -10,7 +10,7 @@ use super::names;
 use crate::schema::{
     CONSTRAINT, Kind, Object, Sequence, Table, is_temporary, keys, properties, storage_span,
 };
-use crate::txn::{Context, LockName, store_error};
+use crate::txn::{Context, LockName};
 
 const PAGE_KEYS: usize = 2048;
 
@@ -57,23 +57,6 @@ pub(super) fn retire(cx: &mut Context, storage: u32) -> Result<()> {
     cx.put(keys::garbage(storage), Bytes::new())
 }
 
-/// Whether a descriptor has a type that would keep an older member from reading the schema.
-fn needs_upgrade(table: &Table) -> bool {
-    let parts = table
-        .indexes
-        .iter()
-        .flat_map(|index| &index.parts)
-        .map(|part| part.ty);
-    let mut types = table.columns.iter().map(|column| column.ty).chain(parts);
-    !is_temporary(table.oid)
-        && types.any(|ty| {
-            matches!(
-                ty.element().unwrap_or(ty),
-                Type::BIT | Type::VARBIT | Type::TIMETZ | Type::JSONPATH | Type::TID
-            )
-        })
-}
-
 /// Writes the descriptor of a locked table, and retires the storages that it no longer names.
 pub(super) async fn save(cx: &mut Context, table: &Table) -> Result<Arc<Table>> {
     if let Some(old) = cx.catalog().table_by_oid(table.oid).cloned() {
@@ -95,10 +78,6 @@ pub(super) async fn save(cx: &mut Context, table: &Table) -> Result<Arc<Table>> 
                 "A dump could not restore it. Use a temporary table, or store the primary key.",
             ),
         );
-    }
-    let known = cx.catalog().table_by_oid(table.oid);
-    if needs_upgrade(table) && !known.is_some_and(|old| needs_upgrade(old)) {
-        cx.store().require_upgrade().await.map_err(store_error)?;
     }
     let mut saved = table.clone();
     for column in &mut saved.columns {

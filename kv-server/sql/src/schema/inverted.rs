@@ -4,11 +4,10 @@
 
 use bytes::Bytes;
 use flotilla_sql_types::inverted::Class;
-use flotilla_sql_types::{Context, Result, Type, Value, budget};
+use flotilla_sql_types::{Context, Result, Value, budget};
 
 use super::extensions::{self, GinClass};
 use super::keys::PREFIX_BYTES;
-use super::objects::Object;
 use super::table::{Index, KEY_IN_KEY, Part};
 
 impl Part {
@@ -90,27 +89,5 @@ impl Index {
             }
         }
         Ok(postings)
-    }
-}
-
-impl Object {
-    /// Whether it has a GIN index or a type of text search, or is one of the extensions for those.
-    pub(super) fn needs_search(&self) -> bool {
-        let Self::Table(table) = self else {
-            return (extensions::FIRST..=extensions::UNACCENT).contains(&self.oid());
-        };
-        let parts = table
-            .indexes
-            .iter()
-            .flat_map(|index| &index.parts)
-            .map(|part| part.ty);
-        let mut types = table.columns.iter().map(|column| column.ty).chain(parts);
-        table.indexes.iter().any(Index::is_inverted)
-            || types.any(|ty| {
-                matches!(
-                    ty.element().unwrap_or(ty),
-                    Type::TSVECTOR | Type::TSQUERY | Type::REGCONFIG | Type::REGDICTIONARY
-                )
-            })
     }
 }

@@ -14,7 +14,6 @@ pub(crate) mod extensions;
 mod format_1;
 mod inverted;
 pub(crate) mod keys;
-mod level;
 mod locale;
 mod named;
 mod objects;

@@ -541,25 +541,16 @@ impl Context {
                     .is_ok_and(|role| !role.account.is_root))
     }
 
-    /// The owner to store for a new object. Until all members can store one, the objects of existing users belong to the superuser.
-    pub(crate) async fn recorded_owner(&mut self, role: u32) -> Result<u32> {
+    /// The owner to store for a new object.
+    pub(crate) fn recorded_owner(&mut self, role: u32) -> Result<u32> {
         if stored_oid(role) == BOOTSTRAP {
             return Ok(BOOTSTRAP);
         }
-        match self.start_using_roles().await {
-            Err(error)
-                if error.code == code::CANNOT_CONNECT_NOW
-                    && role == self.catalog.actor.oid
-                    && !self.catalog.roles.is_native(role) =>
-            {
-                Ok(BOOTSTRAP)
-            }
-            started => started.map(|()| role),
-        }
+        self.start_using_roles().map(|()| role)
     }
 
     /// Checks that the current role may put an object into its schema and use its types. Returns what to store with the descriptor.
-    pub(super) async fn security_for(&mut self, object: &Object) -> Result<Security> {
+    pub(super) fn security_for(&mut self, object: &Object) -> Result<Security> {
         let (catalog, oid, schema) = (self.catalog.clone(), object.oid(), object.schema());
         let old = catalog.object(oid);
         if object.is_dropped() {
@@ -599,16 +590,10 @@ impl Context {
         }
         let owner = match catalog.table_of_sequence(object) {
             Some(table) => catalog.owner_of(table),
-            None => self.recorded_owner(catalog.actor.oid).await?,
+            None => self.recorded_owner(catalog.actor.oid)?,
         };
         Ok(match object.space() {
             Space::Extensions => Security::new(owner, None),
-            Space::Routines if owner != catalog.actor.stored_oid() => {
-                return Err(Error::new(
-                    code::CANNOT_CONNECT_NOW,
-                    "upgrade all members first",
-                ));
-            }
             _ => catalog.new_security(owner, Class::of(object), schema),
         })
     }

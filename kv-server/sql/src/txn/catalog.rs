@@ -253,15 +253,6 @@ impl Context {
         Ok(())
     }
 
-    /// Fails unless all members have the protocol level `SQL_OBJECTS`. Afterwards the cluster refuses older members.
-    pub(crate) async fn require_objects_level(&self) -> Result<()> {
-        let reply = self.store().require_objects_level();
-        self.cancel
-            .interruptible(reply, 0)
-            .await?
-            .map_err(store_error)
-    }
-
     /// Writes or deletes a descriptor, and makes the commit a change of schema. It also advances the view.
     pub(crate) async fn write_descriptor(
         &mut self,
@@ -269,12 +260,9 @@ impl Context {
         object: Option<&Object>,
     ) -> Result<()> {
         self.check_not_busy(oid)?;
-        if !keys::is_temporary(oid) && object.is_some_and(Object::needs_objects_level) {
-            self.require_objects_level().await?;
-        }
         self.advance().await?;
         let bytes = match object {
-            Some(object) => Some(Box::pin(self.security_for(object)).await?.wrap(object)),
+            Some(object) => Some(self.security_for(object)?.wrap(object)),
             None => None,
         };
         self.store_descriptor(oid, bytes).await
@@ -285,7 +273,7 @@ impl Context {
         if security == self.catalog.security(oid) {
             return Ok(());
         }
-        self.start_using_roles().await?;
+        self.start_using_roles()?;
         let bytes = security.wrap(self.catalog.object(oid).ok_or_else(|| self.restart())?);
         self.store_descriptor(oid, Some(bytes)).await
     }

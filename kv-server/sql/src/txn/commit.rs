@@ -321,7 +321,7 @@ impl Context {
         if !txn.checks.is_empty() {
             txn.checks = Checks::default();
         }
-        (txn.is_size_limited, txn.is_imported) = (false, false);
+        txn.is_imported = false;
         if std::mem::take(&mut txn.has_exported) {
             self.listed_locks.lists().exported.clear();
         }

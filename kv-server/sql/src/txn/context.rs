@@ -139,8 +139,6 @@ pub(super) struct Transaction {
     pub(super) held: Held,
     /// The storages that it has created.
     pub(super) new_storages: BTreeSet<u32>,
-    /// The store has said that it has no uploads.
-    pub(super) is_size_limited: bool,
     pub(super) savepoint_memory: Option<Reservation>,
     pub(super) mark: u32,
     /// The result of `txid_current`.
@@ -329,7 +327,6 @@ impl Context {
                 checks: Checks::default(),
                 held: Held::default(),
                 new_storages: BTreeSet::new(),
-                is_size_limited: false,
                 savepoint_memory: None,
                 mark: 0,
                 id: None,

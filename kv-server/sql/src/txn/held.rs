@@ -263,9 +263,6 @@ impl Context {
 
     /// Tries to cover the keys of a request with intervals. Returns whether nothing is left of the request.
     pub(super) async fn escalate(&mut self, request: &PlacedRequest) -> Result<bool> {
-        if !self.accepts_any_size().await? {
-            return self.check_size().map(|()| false);
-        }
         let mut groups: Vec<((u32, Mode), Vec<Place>)> = Vec::new();
         for ((_, mode), extent) in request.locks.iter().zip(&request.extents) {
             let Extent::Key(place) = extent else { continue };

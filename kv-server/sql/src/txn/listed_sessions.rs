@@ -201,9 +201,8 @@ impl Context {
                 .and_then(|response| decode_all(member, &response, &mut sessions))
                 .is_none()
             {
-                let text = format!(
-                    "the sessions of member {member:x} are missing: it does not respond, or the cluster is being upgraded"
-                );
+                let text =
+                    format!("the sessions of member {member:x} are missing: it does not respond");
                 if !self.notices.iter().any(|it| it.fields.message == text) {
                     self.notice(Severity::Warning, code::WARNING, text);
                 }

@@ -1,7 +1,6 @@
 //! Locks on tables, rows and keys, and the second read of a row after its lock.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use flotilla_sql_store::batch::Spans;
@@ -10,7 +9,7 @@ use flotilla_sql_store::testing::{Bug, bug};
 use flotilla_sql_store::{
     DatabaseId, Direction, Grant, LockRequest, Mode, Name, Pending, Scope, StoreErrorKind, Wait,
 };
-use flotilla_sql_types::{Error, Result, Value, code, shape};
+use flotilla_sql_types::{Error, Result, Value, code};
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use super::context::{Context, Isolation};
@@ -181,7 +180,7 @@ impl Context {
                 continue;
             }
             // In a crowded table only an interval would do, and another transaction is in its way.
-            let is_taken = is_crowded && wait != Wait::Queue && !self.txn.is_size_limited;
+            let is_taken = is_crowded && wait != Wait::Queue;
             if !is_taken && let Some(grant) = reply? {
                 self.note_grant(locks, &request, &grant, &mut has);
                 self.count_locks()?;
@@ -310,37 +309,7 @@ impl Context {
         Ok(())
     }
 
-    /// As [`Store::has_online_changes`](flotilla_sql_store::Store::has_online_changes). During a rolling upgrade it is false.
-    pub(crate) async fn has_online_changes(&self) -> Result<bool> {
-        let known = &self.shared.has_online_changes;
-        if !known.load(Relaxed) {
-            let reply = self.store().has_online_changes();
-            known.fetch_or(self.cancel.interruptible(reply, 0).await?, Relaxed);
-        }
-        Ok(known.load(Relaxed))
-    }
-
-    /// Refuses to store or enable a `feature` that an older member would misread.
-    pub(crate) async fn require_upgrade(&self, feature: &str) -> Result<()> {
-        match self.has_online_changes().await? {
-            true => Ok(()),
-            false => Err(Error::unsupported(format!(
-                "{feature} before all members are upgraded"
-            ))),
-        }
-    }
-
-    /// Refuses values that an older member could not decode.
-    pub(crate) async fn check_storable(&self, values: &[Value]) -> Result<()> {
-        if values.iter().any(shape::is_shaped) {
-            let feature = "storing an array with several dimensions or a lower bound";
-            Box::pin(self.require_upgrade(feature)).await?;
-        }
-        Ok(())
-    }
-
     /// Waits for the transactions whose present locks on an object conflict with a mode. Later ones do not wait for this session.
-    /// It needs [`Self::has_online_changes`].
     pub(crate) async fn wait_for_holders(&mut self, name: LockName<'_>, mode: Mode) -> Result<()> {
         let request = PlacedRequest::barrier(self.hash(name), mode);
         self.listed_locks.lists().awaited = Some(match name {

@@ -96,11 +96,10 @@ impl RoleChanges {
 
 impl Context {
     /// Precedes the first reference to a role. From then on the cluster tells a new user from a deleted one of the same name.
-    pub(crate) async fn start_using_roles(&mut self) -> Result<()> {
+    pub(crate) fn start_using_roles(&mut self) -> Result<()> {
         if self.store().directory().is_none() {
             return Err(Error::unsupported("a role or a privilege in this store"));
         }
-        self.require_objects_level().await?;
         self.stage_database(
             ALL_DATABASES,
             self.catalog.roles.database(ALL_DATABASES).clone(),

@@ -4,7 +4,6 @@
 //! out as commits of their own. Those storages are on the janitor's list until the last commit.
 
 use std::collections::VecDeque;
-use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use flotilla_sql_store::testing::{Bug, bug};
@@ -13,7 +12,7 @@ use flotilla_sql_store::{
     COMMIT_BYTES_MAX, COMMIT_KEYS_MAX, Commit, Committed, DatabaseId, Direction, StoreError,
     StoreErrorKind, Wait,
 };
-use flotilla_sql_types::{Error, Result, code};
+use flotilla_sql_types::{Error, Result};
 
 use super::background::Background;
 use super::context::Context;
@@ -109,15 +108,6 @@ impl<'a> Reader<'a> {
     }
 }
 
-fn too_large() -> Error {
-    Error::new(code::PROGRAM_LIMIT_EXCEEDED, "transaction is too large")
-        .detail(format!(
-            "Until all members are upgraded, a transaction can write {COMMIT_KEYS_MAX} rows and index entries, and {} MiB.",
-            COMMIT_BYTES_MAX >> 20
-        ))
-        .hint("Finish the upgrade, or divide the work. After SET flotilla.copy_in_parts = on, a COPY that is the first write of its transaction commits in parts.")
-}
-
 /// The error of a commit that is only a part of the client's transaction, which has not committed whatever became of the part.
 pub(super) fn part_error(mut error: StoreError) -> Error {
     if error.kind == StoreErrorKind::OutcomeUnknown {
@@ -127,48 +117,6 @@ pub(super) fn part_error(mut error: StoreError) -> Error {
 }
 
 impl Context {
-    /// Whether the store has uploads and interval locks. During a rolling upgrade it does not.
-    pub(crate) async fn accepts_any_size(&mut self) -> Result<bool> {
-        if !self.shared.accepts_any_size.load(Relaxed) && !self.txn.is_size_limited {
-            let database = self.ensure_database().await?;
-            let upload = self
-                .cancel
-                .interruptible(self.connection.upload(database), 0)
-                .await?;
-            match upload.map_err(store_error)? {
-                Some(_) => self.shared.accepts_any_size.store(true, Relaxed),
-                None => self.txn.is_size_limited = true,
-            }
-        }
-        Ok(!self.txn.is_size_limited)
-    }
-
-    /// Fails with 54000 if the transaction is known to need an upload that the store will refuse.
-    pub(crate) fn check_size(&mut self) -> Result<()> {
-        if self.txn.is_size_limited
-            && self.txn.state.writes.size.exceeds(REQUEST_MAX)
-            && !self.fits_one_request()?
-        {
-            return Err(too_large());
-        }
-        Ok(())
-    }
-
-    /// Measures the writes to storages that others see, and corrects [`Self::room`].
-    pub(crate) fn fits_one_request(&mut self) -> Result<bool> {
-        let (mut writes, mut size) = (self.sorted_writes(), Size::default());
-        (self.txn.new_storages.iter()).for_each(|storage| writes.discarded.insert_mut(*storage));
-        let exceeds = Reader::new(&self.buffers[PERMANENT], &writes, None).read(&mut |entry| {
-            size.keys += 1;
-            size.bytes += entry.key.len() + entry.value.map_or(0, <[u8]>::len);
-            Ok(!size.exceeds(REQUEST_MAX))
-        })?;
-        if !exceeds {
-            self.txn.state.writes.size = size;
-        }
-        Ok(!exceeds)
-    }
-
     fn sorted_writes(&mut self) -> Writes {
         self.buffers[PERMANENT].sort(&self.txn.state.writes.snapshots[PERMANENT]);
         self.save_writes()
@@ -220,8 +168,10 @@ impl Context {
         }
         let writes = match self.collect_writes(small)? {
             Some(writes) => writes,
-            None if Box::pin(self.upload(database)).await? => return Ok(()),
-            None => self.collect_writes(REQUEST_MAX)?.ok_or_else(too_large)?,
+            None => match Box::pin(self.upload(database)).await? {
+                Some(writes) => writes,
+                None => return Ok(()),
+            },
         };
         writes.iter().for_each(|write| self.count_written(&write.0));
         let checks = match self.txn.checks.is_empty() {
@@ -247,16 +197,10 @@ impl Context {
         Ok(())
     }
 
-    /// Returns false if the commit has to be a single request.
-    async fn upload(&mut self, database: DatabaseId) -> Result<bool> {
+    /// Commits the writes as an upload, or returns them if a single request is better.
+    async fn upload(&mut self, database: DatabaseId) -> Result<Option<Pairs>> {
         let connection = self.connection.clone();
-        let upload = self
-            .cancel
-            .interruptible(connection.upload(database), 0)
-            .await?;
-        let Some(mut upload) = upload.map_err(store_error)? else {
-            return Ok(false);
-        };
+        let mut upload = connection.upload(database);
         let (writes, buffer) = (
             self.sorted_writes(),
             std::mem::take(&mut self.buffers[PERMANENT]),
@@ -270,15 +214,17 @@ impl Context {
         if self.txn.checks.keys() > self.spill.count(UPLOAD_KEYS)
             && !self.verify_reads(database, Wait::Never).await?
         {
-            if !self.txn.checks.has_spilled() && self.collect_writes(REQUEST_MAX)?.is_some() {
-                return Ok(false);
+            if !self.txn.checks.has_spilled()
+                && let Some(writes) = self.collect_writes(REQUEST_MAX)?
+            {
+                return Ok(Some(writes));
             }
             self.verify_reads(database, Wait::Queue).await?;
         }
         let checks = self.take_checks(database).await?;
         let committed = upload.commit(checks, self.changes_schema()).await;
         self.trace(&committed.map_err(store_error)?);
-        Ok(true)
+        Ok(None)
     }
 
     /// Passes writes to an upload until they exceed a size, and tells whether they do.
@@ -326,8 +272,6 @@ impl Context {
             .copied()
             .filter(has_keys)
             .collect();
-        // At the same protocol level, the store writes sorted chunks more cheaply.
-        self.accepts_any_size().await?;
         self.request_janitor();
         // No key may be written before its storage is listed.
         for storages in storages.chunks(UPLOAD_KEYS) {
@@ -340,7 +284,7 @@ impl Context {
         let reader = Reader::new(&buffer, &writes, Some(&storages));
         let Size { keys, bytes } = writes.new_size;
         let sent = match keys > 8 * chunk.keys && bytes / keys < SHORT_WRITE_BYTES {
-            true => self.send_parts(database, reader, chunk).await,
+            true => self.send_parts(database, reader).await,
             false => self.send_chunks(database, reader, chunk).await,
         };
         self.buffers[PERMANENT] = buffer;
@@ -353,26 +297,15 @@ impl Context {
         Ok(())
     }
 
-    /// Like [`Self::send_chunks`], with uploads if the store has them.
-    async fn send_parts(
-        &mut self,
-        database: DatabaseId,
-        mut reader: Reader<'_>,
-        chunk: Size,
-    ) -> Result<()> {
+    /// Like [`Self::send_chunks`], with uploads.
+    async fn send_parts(&mut self, database: DatabaseId, mut reader: Reader<'_>) -> Result<()> {
         let (connection, keys) = (self.connection.clone(), self.spill.count(usize::MAX));
         let part = Some(Size {
             keys,
             bytes: PART_BYTES,
         });
         loop {
-            let upload = self
-                .cancel
-                .interruptible(connection.upload(database), 0)
-                .await?;
-            let Some(mut upload) = upload.map_err(store_error)? else {
-                return Box::pin(self.send_chunks(database, reader, chunk)).await;
-            };
+            let mut upload = connection.upload(database);
             let has_more = self.push(&mut reader, upload.as_mut(), part).await?;
             // Its outcome does not matter after a cancel: the janitor erases the storages.
             let committed = self

@@ -1,7 +1,7 @@
 //! The state that all sessions of a member share.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use flotilla_sql_store::{DatabaseId, Name, Store, StoreError, StoreErrorKind};
@@ -18,10 +18,6 @@ pub(crate) struct Shared {
     pub(crate) interpreter: Option<super::routines::Interpreter>,
     pub(crate) store: Arc<dyn Store>,
     pub(super) limits: Limits,
-    /// The store is known to have uploads and interval locks.
-    pub(super) accepts_any_size: AtomicBool,
-    /// The store is known to allow online changes of schema.
-    pub(super) has_online_changes: AtomicBool,
     /// The limit that the server enforces, for `max_connections`.
     pub(crate) sessions_max: AtomicUsize,
     /// In microseconds since 1970.
@@ -66,8 +62,6 @@ impl Shared {
         Self {
             open_spill: None,
             interpreter: None,
-            accepts_any_size: AtomicBool::new(false),
-            has_online_changes: AtomicBool::new(false),
             sessions_max: AtomicUsize::new(i32::MAX as usize),
             start_us: store.clock_us(),
             store,

@@ -76,7 +76,6 @@ impl Edit {
         }
         if let Some(mut row) = new {
             rules.complete(&mut row, cx).await?;
-            cx.check_storable(&row).await?;
             Value::reserve_copies(&row)?;
             edit.key = match table.row_key(&row)? {
                 Some(key) if old_key == Some(&key) => key,

@@ -6,7 +6,6 @@ use flotilla_sql_types::{Error, Result, Type, Value, budget, code};
 use super::edit::Edit;
 use super::upsert::Upsert;
 use super::{BATCH_ROWS, Output, Row, bind_value, text_of, why_generated};
-use crate::ddl::Load;
 use crate::query::stored::TableRules;
 use crate::query::{Binder, Expr, Plan, Scope, StateUse, Typed};
 use crate::schema::{Catalog, Privileges, Table};
@@ -408,16 +407,13 @@ impl Insert {
             }
             return Ok(());
         };
-        let (mut cursor, mut load) = (query.start(), Load::new(rules));
+        let mut cursor = query.start();
         while let Some(mut rows) = cursor.next_at_most(cx, rules.batch(usize::MAX)).await? {
             cx.expect_numbers(&self.sequences(rules, cx), rows.len());
             for row in &mut rows {
                 *row = new_row(&self.templates[0], row, rules, cx).await?;
             }
-            if self.upsert.is_none() && rules.table.triggers.is_empty() {
-                Box::pin(load.make_room(cx, &rows)).await?;
-            }
-            self.write(rows, load.rules(), output, cx).await?;
+            self.write(rows, rules, output, cx).await?;
         }
         Ok(())
     }

@@ -1,13 +1,11 @@
 //! `COPY` with data that a script cannot hold: binary, other encodings, any message boundaries, and more than one commit.
 
 use std::future::ready;
-use std::pin::pin;
 
 use bytes::Bytes;
 use flotilla_sql::store::{Pending, StoreErrorKind};
 use flotilla_sql::types::{Context, Error, Result, Value};
 use flotilla_sql::{Client, Column, Notice, Session};
-use futures_lite::future::{block_on, poll_once};
 
 use crate::harness::Member;
 
@@ -236,66 +234,25 @@ fn binary_data_has_the_layout_of_postgresql_and_damage_is_refused() {
 }
 
 #[test]
-fn large_copy_into_an_empty_table_is_atomic_during_an_upgrade() {
-    let mut copier = Copier::new(WIDE_TABLE);
-    copier.member.store.set_uploads(false);
-    let keys = copier.member.store.counts().keys;
-    for duplicate in [1, 200, 299] {
-        let error = copier.load((1..300).chain([duplicate])).unwrap_err();
-        assert_eq!(place(&error), "23505 COPY t, line 300");
-        copier.member.sweep();
-        assert_eq!(copier.member.store.counts().keys, keys);
-    }
-    copier.query("BEGIN; INSERT INTO t VALUES (1000)");
-    copier.load((1..300).rev()).unwrap();
-    let mut other = copier.member.connect();
+fn copy_in_parts_is_atomic_for_an_empty_table_and_after_another_write() {
+    let mut copier = Copier::new(&format!("{WIDE_TABLE}; SET flotilla.copy_in_parts = on"));
     assert_eq!(
-        copier.member.query(&mut other, "SELECT count(*) FROM t"),
-        "0"
+        place(&copier.load((1..300).chain([1])).unwrap_err()),
+        "23505 COPY t, line 300"
     );
-    // Nobody else sees the table's new storage, so it takes a second load.
-    copier.load(300..600).unwrap();
-    assert_eq!(copier.query("COMMIT; SELECT count(*) FROM t"), "600");
-    copier.member.sweep();
-    // The rows, their index entries, the statistics and the sample.
-    assert_eq!(copier.member.store.counts().keys, keys + 1202);
-    assert_eq!(
-        copier.query("INSERT INTO t VALUES (0, currval('t_b_seq'))"),
-        "23505"
-    );
-}
-
-#[test]
-fn large_copy_during_an_upgrade_waits_for_a_writer_and_does_not_replace_its_row() {
-    let mut copier = Copier::new(WIDE_TABLE);
-    copier.member.store.set_uploads(false);
-    let (member, mut other) = (&copier.member, copier.member.connect());
-    member.run(&mut other, "BEGIN; INSERT INTO t VALUES (0)");
-    let mut pipe = Pipe::new(&lines(1..300), 100);
-    let mut copy = pin!(copier.session.simple(WIDE_COPY, &mut pipe));
-    for _ in 0..1000 {
-        assert!(block_on(poll_once(&mut copy)).is_none());
-    }
-    member.run(&mut other, "COMMIT");
-    assert_eq!(member.finish(copy).unwrap_err().code, "54000");
-    assert_eq!(member.query(&mut other, "SELECT a FROM t"), "0");
-}
-
-#[test]
-fn large_copy_into_a_table_with_rows_needs_parts_during_an_upgrade() {
-    let mut copier = Copier::new(&format!("{WIDE_TABLE}; INSERT INTO t VALUES (0)"));
-    copier.member.store.set_uploads(false);
-    let hint = |error: Error| format!("{} {}", error.code, error.hint.as_deref().unwrap());
-    let refused = hint(copier.load(1..400).unwrap_err());
-    assert!(refused.starts_with("54000") && refused.contains("SET flotilla.copy_in_parts = on"));
-    copier.query("SET flotilla.copy_in_parts = on");
+    copier.query("INSERT INTO t VALUES (0)");
     copier.query("BEGIN; INSERT INTO t VALUES (1000)");
-    assert!(hint(copier.load(1..400).unwrap_err()).contains("first write"));
+    copier.load(1..400).unwrap();
     assert_eq!(copier.query("ROLLBACK; SELECT count(*) FROM t"), "1");
+}
 
+#[test]
+fn failed_copy_in_parts_reports_the_rows_that_remain() {
+    let mut copier = Copier::new(&format!("{WIDE_TABLE}; INSERT INTO t VALUES (0)"));
+    let hint = |error: Error| format!("{} {}", error.code, error.hint.as_deref().unwrap());
+    copier.query("SET flotilla.copy_in_parts = on");
     copier.load(1..400).unwrap();
     assert_eq!(copier.query("SELECT count(*) FROM t WHERE b > 0"), "400");
-    copier.member.store.set_uploads(true);
     let failed = hint(copier.load((400..800).chain([0])).unwrap_err());
     let kept = copier.query("SELECT count(*) FROM t WHERE a >= 400");
     assert!(failed.contains(&format!("the first {kept} rows are committed")));

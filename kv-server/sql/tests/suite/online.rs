@@ -96,20 +96,18 @@ fn two_changes_of_a_descriptor_both_take_effect_and_stall_no_writer() {
     for (first, second) in changes
         .iter()
         .flat_map(|a| changes.iter().map(move |b| (a, b)))
+        .filter(|(a, b)| a != b)
     {
-        for is_upgraded in [true, false].into_iter().filter(|_| first != second) {
-            let member = Member::new();
-            member.store.set_uploads(is_upgraded);
-            let [mut a, mut b] = [(); 2].map(|()| member.connect());
-            member.run(&mut a, &format!("{SETUP}; COMMIT; BEGIN; {}", first.0));
-            let mut waiting = pin!(query(&mut b, second.0));
-            assert!(waits(waiting.as_mut()), "{first:?} {second:?}");
-            member.run(&mut a, "INSERT INTO t VALUES (2); COMMIT");
-            member.finish(waiting);
-            for (_, test) in [first, second] {
-                let found = member.query(&mut a, &format!("SELECT {test}"));
-                assert_eq!(found, "t", "{first:?} {second:?}");
-            }
+        let member = Member::new();
+        let [mut a, mut b] = [(); 2].map(|()| member.connect());
+        member.run(&mut a, &format!("{SETUP}; COMMIT; BEGIN; {}", first.0));
+        let mut waiting = pin!(query(&mut b, second.0));
+        assert!(waits(waiting.as_mut()), "{first:?} {second:?}");
+        member.run(&mut a, "INSERT INTO t VALUES (2); COMMIT");
+        member.finish(waiting);
+        for (_, test) in [first, second] {
+            let found = member.query(&mut a, &format!("SELECT {test}"));
+            assert_eq!(found, "t", "{first:?} {second:?}");
         }
     }
 }
@@ -135,45 +133,6 @@ fn concurrent_statement_waits_for_an_open_writer_and_nobody_waits_for_it() {
                 "{statement}"
             );
         }
-    }
-}
-
-#[test]
-fn nothing_that_an_older_member_would_misread_is_stored_during_a_rolling_upgrade() {
-    for statement in [
-        "INSERT INTO a VALUES ('{{1},{2}}')",
-        "UPDATE a SET v[0] = 1",
-        "CREATE TABLE b AS SELECT array_agg(v) FROM a",
-        "CREATE MATERIALIZED VIEW b AS SELECT ARRAY[v] FROM a",
-        "ALTER TABLE a ADD w int[] DEFAULT '{{1}}'",
-        "ALTER TABLE a ALTER v TYPE int[] USING ARRAY[v]",
-        "ALTER TABLE a ENABLE ROW LEVEL SECURITY",
-    ] {
-        let member = Member::new();
-        member.store.set_uploads(false);
-        let mut session = member.connect();
-        member.run(&mut session, "CREATE TABLE a AS SELECT ARRAY[1] AS v");
-        assert_eq!(member.query(&mut session, statement), "0A000");
-        member.store.set_uploads(true);
-        member.run(&mut session, statement);
-    }
-}
-
-#[test]
-fn concurrent_statement_keeps_writers_out_during_a_rolling_upgrade() {
-    for statement in CONCURRENT {
-        let (member, [mut a, mut b, mut c]) = sessions();
-        member.store.set_uploads(false);
-        member.run(&mut a, "BEGIN; UPDATE t SET n = 2");
-        let mut migration = pin!(query(&mut b, statement));
-        assert!(waits(migration.as_mut()), "{statement}");
-        let probe = "BEGIN; LOCK t IN ROW EXCLUSIVE MODE NOWAIT";
-        assert_eq!(member.query(&mut c, probe), "55P03");
-        member.run(&mut a, "COMMIT");
-        assert!(
-            statement.starts_with(&member.finish(migration)),
-            "{statement}"
-        );
     }
 }
 

@@ -98,7 +98,7 @@ impl RangedAdmin for Ranges {
         database: Option<&str>,
     ) -> Result<(), RangedError> {
         if let Some(database) = database {
-            self.prepare_database(database).await?;
+            self.check_new_database(database)?;
         }
         let client = self.shared.client(None);
         loop {

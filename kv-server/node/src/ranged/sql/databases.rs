@@ -1,17 +1,15 @@
 //! Creates and renames SQL databases, which are keyspaces with a mark in the range directory.
 //!
 //! The mark has the SQL name, because the name of a keyspace allows only a few characters. One transaction on the directory writes the mark
-//! with the keyspace, or with the end of its restore. All members have the level `SQL` before that, so none takes other writes for it.
+//! with the keyspace, or with the end of its restore.
 
-use flotilla_sql_store::{Pending, StoreError, StoreErrorKind};
+use flotilla_sql_store::{StoreError, StoreErrorKind};
 use multiraft::ranged::{Refusal, Surroundings as _};
 use raft_log::GroupId;
 
 use super::errors::{no_database, of_error};
-use crate::membership::levels::Level;
 use crate::ranged::Ranges;
 use crate::ranged::keyspaces::create::Purpose;
-use crate::ranged::upgrade::Confirmers;
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
 use flotilla_keyspace::ranged::RangedError;
 use flotilla_proto::v1::CreateRequest;
@@ -22,34 +20,14 @@ const NAME_BYTES_MAX: usize = 63;
 const UNFINISHED_PREFIX: &str = "pg_unfinished_";
 
 impl Ranges {
-    /// Checks the name of a new database, and makes all members record the level `SQL`.
-    #[inline(never)]
-    pub(in crate::ranged) fn prepare_database<'a>(
-        &'a self,
-        name: &'a str,
-    ) -> Pending<'a, Result<(), RangedError>> {
-        Box::pin(async move {
-            if name.is_empty() || name.len() > NAME_BYTES_MAX || name.contains(['/', '\0']) {
-                return Err(RangedError::Invalid(format!(
-                    "the name of a database must have 1 to {NAME_BYTES_MAX} bytes, and no \"/\""
-                )));
-            }
-            self.shared.check_usable(true)?;
-            let client = self.shared.client(None);
-            // Members that have just started may not have told their levels yet.
-            while let Err(reason) = self
-                .shared
-                .settle_level(Level::SQL, Confirmers::Reachable)
-                .await
-            {
-                if !client.pause().await {
-                    return Err(RangedError::NotReady(format!(
-                        "all members must support SQL before the first database is created: {reason}"
-                    )));
-                }
-            }
-            Ok(())
-        })
+    /// Checks the name of a new database, and that this member may create one.
+    pub(in crate::ranged) fn check_new_database(&self, name: &str) -> Result<(), RangedError> {
+        if name.is_empty() || name.len() > NAME_BYTES_MAX || name.contains(['/', '\0']) {
+            return Err(RangedError::Invalid(format!(
+                "the name of a database must have 1 to {NAME_BYTES_MAX} bytes, and no \"/\""
+            )));
+        }
+        self.shared.check_usable(true)
     }
 
     pub(super) async fn rename_database(
@@ -58,7 +36,7 @@ impl Ranges {
         from: &str,
         to: &str,
     ) -> Result<(), StoreError> {
-        self.prepare_database(to).await.map_err(of_error)?;
+        self.check_new_database(to).map_err(of_error)?;
         if from.starts_with(UNFINISHED_PREFIX) {
             return self.change_name(creation, from, to, &[]).await;
         }
@@ -123,19 +101,9 @@ impl Ranges {
         }
     }
 
-    pub(super) async fn require_sql_level(&self, level: Level) -> Result<(), StoreError> {
-        let settled = self.shared.settle_level(level, Confirmers::Reachable).await;
-        settled.map(drop).map_err(|reason| {
-            StoreError::new(
-                StoreErrorKind::NotReady,
-                format!("upgrade all members first: {reason}"),
-            )
-        })
-    }
-
     /// Returns the creation of the new keyspace; none if a database has that name.
     pub(super) async fn add_database(&self, name: &str) -> Result<Option<u64>, RangedError> {
-        self.prepare_database(name).await?;
+        self.check_new_database(name)?;
         let client = self.shared.client(None);
         loop {
             let map = self.shared.fresh().await?;

@@ -25,7 +25,6 @@ use super::locks::{self, LockSession};
 use super::placement::split;
 use super::routing::Fence;
 use super::{Ranges, Shared, history};
-use crate::membership::levels::Level;
 use data::Data;
 use errors::{no_database, of_error};
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
@@ -123,19 +122,6 @@ impl Store for RangedStore {
         to: &'a str,
     ) -> Reply<'a, ()> {
         Box::pin(self.0.ranges.rename_database(database.0, from, to))
-    }
-
-    fn require_upgrade(&self) -> Reply<'_, ()> {
-        Box::pin(self.0.ranges.require_sql_level(Level::SQL_RULES))
-    }
-
-    fn require_objects_level(&self) -> Reply<'_, ()> {
-        Box::pin(self.0.ranges.require_sql_level(Level::SQL_OBJECTS))
-    }
-
-    fn has_online_changes(&self) -> Pending<'_, bool> {
-        let level = Level::SQL_ONLINE;
-        Box::pin(async move { self.0.ranges.require_sql_level(level).await.is_ok() })
     }
 
     fn ranges(&self, database: DatabaseId) -> Reply<'_, Vec<Range>> {
@@ -236,12 +222,8 @@ impl Store for RangedStore {
     }
 
     fn blockers(&self, waiter: ConnectionId) -> Reply<'_, Vec<ConnectionId>> {
-        let silence = || {
-            StoreError::new(
-                Kind::Unavailable,
-                "the timestamp oracle does not respond, or runs an older version",
-            )
-        };
+        let silence =
+            || StoreError::new(Kind::Unavailable, "the timestamp oracle does not respond");
         Box::pin(async move { self.shared().blockers(waiter).await.ok_or_else(silence) })
     }
 
@@ -439,8 +421,8 @@ impl Connection for RangedConnection {
         Box::pin(async move { self.data.commit(database, commit, &fence).await })
     }
 
-    fn upload(&self, database: DatabaseId) -> Reply<'_, Option<Box<dyn Upload + '_>>> {
-        Box::pin(self.start_upload(database))
+    fn upload(&self, database: DatabaseId) -> Box<dyn Upload + '_> {
+        Box::new(upload::SessionUpload::new(self, database))
     }
 
     fn lock(&self, request: LockRequest) -> Reply<'_, Grant> {

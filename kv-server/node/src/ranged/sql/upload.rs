@@ -8,8 +8,6 @@ use multiraft::ranged::{Full, Refusal};
 use super::RangedConnection;
 use super::data::{check_lengths, disordered, of_check};
 use super::errors::{of_error, of_refusal, stalled};
-use crate::membership::levels::Level;
-use crate::ranged::upgrade::Confirmers;
 use crate::ranged::uploads::sender::Sender;
 use flotilla_keyspace::ranged::RangedError;
 use flotilla_sql_store::upload::Upload;
@@ -18,7 +16,7 @@ use flotilla_sql_store::{
     StoreErrorKind as Kind,
 };
 
-struct SessionUpload<'a> {
+pub(super) struct SessionUpload<'a> {
     connection: &'a RangedConnection,
     database: DatabaseId,
     sender: Sender,
@@ -28,39 +26,18 @@ struct SessionUpload<'a> {
     has_checked_quota: bool,
 }
 
-impl RangedConnection {
-    pub(super) async fn start_upload(
-        &self,
-        database: DatabaseId,
-    ) -> Result<Option<Box<dyn Upload + '_>>, StoreError> {
-        let (ranges, level) = (&self.data.ranges, Level::UPLOADS);
-        let member = &ranges.shared.disk.member;
-        if !member.has_level(level) {
-            ranges.shared.check_usable(true).map_err(of_error)?;
-            if member.member_below(level).is_some() {
-                return Ok(None);
-            }
-            if let Err(reason) = ranges
-                .shared
-                .settle_level(level, Confirmers::Reachable)
-                .await
-            {
-                tracing::warn!(reason, "cannot enable large transactions yet");
-                return Ok(None);
-            }
-        }
-        Ok(Some(Box::new(SessionUpload {
-            connection: self,
+impl<'a> SessionUpload<'a> {
+    pub(super) fn new(connection: &'a RangedConnection, database: DatabaseId) -> Self {
+        Self {
+            connection,
             database,
-            sender: Sender::new(&ranges.shared, database.0),
+            sender: Sender::new(&connection.data.ranges.shared, database.0),
             last_key: Vec::new(),
             put_bytes: 0,
             has_checked_quota: false,
-        })))
+        }
     }
-}
 
-impl SessionUpload<'_> {
     async fn send(&mut self, is_last: bool) -> Result<(), StoreError> {
         let (data, database) = (&self.connection.data, self.database);
         data.ranges.shared.check_usable(true).map_err(of_error)?;

@@ -27,14 +27,6 @@ impl Table {
         self.live_columns()
             .filter_map(|(_, it)| type_object(it.ty, it.modifier).or(extensions::of_type(it.ty)))
     }
-
-    /// Whether it is, or stores, a domain or a composite type.
-    pub(crate) fn has_user_types(&self) -> bool {
-        let mut parts = self.indexes.iter().flat_map(|index| &index.parts);
-        self.is_type()
-            || self.column_types().any(|oid| !Type(oid).is_enum())
-            || parts.any(|part| part.ty.is_composite())
-    }
 }
 
 fn type_of(object: &Object) -> Option<(Type, Modifier)> {

@@ -20,7 +20,7 @@ pub struct Read<'a> {
     pub at: Timestamp,
     /// The most keys to read, including those that the filter rejects; at least 1.
     pub keys_max: usize,
-    /// As in [`Connection::scan_filtered`].
+    /// As in [`Connection::scan`].
     pub filter: &'a Bytes,
     /// Whether to fill [`Rows::checks`].
     pub is_checked: bool,
@@ -380,7 +380,7 @@ pub async fn read_singly(
         if next.is_key() {
             let keys = spans.unread().take(room).take_while(|next| next.is_key());
             let keys: Vec<_> = keys.map(|key| Bytes::copy_from_slice(key.start)).collect();
-            let found = connection.get_some(database, &keys, at, PAGE_BYTES).await?;
+            let found = connection.get(database, &keys, at, PAGE_BYTES).await?;
             for (key, found) in keys.into_iter().zip(found) {
                 if rows.bytes.len() >= PAGE_BYTES {
                     break;
@@ -396,7 +396,7 @@ pub async fn read_singly(
         }
         let (direction, filter) = (spans.direction, read.filter.clone());
         let room = room.min(spans.each_max);
-        let page = connection.scan_filtered(database, next.to_span(), direction, room, at, filter);
+        let page = connection.scan(database, next.to_span(), direction, room, at, filter);
         let page = page.await?;
         for (key, value) in &page.pairs {
             rows.push(next.number, key, value);

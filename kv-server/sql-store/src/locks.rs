@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use crate::error::StoreErrorKind;
 use crate::extents::{Extent, PlacedRequest};
-use crate::messages::{LockRequest, Mode, Name, Scope, Wait};
+use crate::messages::{Mode, Name, Scope, Wait};
 use overlaps::Overlaps;
 
 mod overlaps;
@@ -213,11 +213,7 @@ impl<O: Ord + Copy> Table<O> {
     }
 
     /// Takes locks in their order. Fails with `Invalid` if the owner is waiting already.
-    pub fn request(&mut self, owner: O, request: LockRequest) -> Outcome {
-        self.request_placed(owner, Arc::new(request.into()))
-    }
-
-    pub(crate) fn request_placed(&mut self, owner: O, request: Arc<PlacedRequest>) -> Outcome {
+    pub(crate) fn request(&mut self, owner: O, request: Arc<PlacedRequest>) -> Outcome {
         if self.waiters.contains_key(&owner) || self.barriers.contains_key(&owner) {
             return Outcome::Failed(StoreErrorKind::Invalid);
         }

@@ -16,7 +16,7 @@ use crate::error::{StoreError, StoreErrorKind};
 use crate::extents::PlacedRequest;
 use crate::locks::{CAPACITY, Outcome, Table};
 use crate::messages::*;
-use crate::traits::{Connection, Pending, Reply, Store};
+use crate::traits::{Confirmation, Connection, Pending, Reply, Responder, Store};
 use crate::upload::{UPLOAD_KEYS, Upload};
 
 /// The versions of each key, oldest first.
@@ -301,10 +301,6 @@ impl Store for MemoryStore {
         done(Ok(id))
     }
 
-    fn renames_databases(&self) -> bool {
-        true
-    }
-
     fn rename_database<'a>(
         &'a self,
         database: DatabaseId,
@@ -368,7 +364,27 @@ impl Store for MemoryStore {
         Box::new(MemoryConnection { store, id })
     }
 
-    fn forward_cancel(&self, _: u64) {}
+    fn is_short_of_space(&self) -> bool {
+        false
+    }
+
+    fn spare_bytes(&self) -> Option<u64> {
+        None
+    }
+
+    fn is_pinned(&self, _: DatabaseId, _: Timestamp) -> bool {
+        true
+    }
+
+    fn deliver_cancel(&self, _: u64) -> Pending<'_, ()> {
+        done(())
+    }
+
+    fn ask_members(&self, _: Bytes) -> Pending<'_, Vec<(u64, Option<Bytes>)>> {
+        done(Vec::new())
+    }
+
+    fn respond_with(&self, _: Responder) {}
 
     fn decode_filters_with(&self, decode: crate::DecodeFilter) {
         self.state().decode_filter = Some(decode);
@@ -458,11 +474,20 @@ impl Connection for MemoryConnection {
         done(Ok(self.store.state().draw()))
     }
 
+    fn now_unconfirmed(&self) -> Reply<'_, Moment> {
+        self.now()
+    }
+
+    fn set_confirmation(&self, _: Confirmation) {}
+
+    fn pin(&self, _: Option<(DatabaseId, Timestamp)>) {}
+
     fn get<'a>(
         &'a self,
         database: DatabaseId,
         keys: &'a [Bytes],
         at: Timestamp,
+        _: usize,
     ) -> Reply<'a, Vec<Found>> {
         let mut state = self.store.state();
         state.counts.keys_read += keys.len();
@@ -480,7 +505,7 @@ impl Connection for MemoryConnection {
         Some(get(&state.database(database).ok()?.0, key, Timestamp::MAX).value)
     }
 
-    fn scan_filtered(
+    fn scan(
         &self,
         database: DatabaseId,
         mut span: Span,
@@ -590,13 +615,9 @@ impl Connection for MemoryConnection {
         Box::new(MemoryUpload(self.store.clone(), database, Vec::new()))
     }
 
-    fn lock(&self, request: LockRequest) -> Reply<'_, Grant> {
-        self.lock_placed(Arc::new(request.into()))
-    }
-
-    fn lock_placed(&self, request: Arc<PlacedRequest>) -> Reply<'_, Grant> {
+    fn lock(&self, request: Arc<PlacedRequest>) -> Reply<'_, Grant> {
         let mut state = self.store.state();
-        match state.locks.request_placed(self.id, request.clone()) {
+        match state.locks.request(self.id, request.clone()) {
             Outcome::Waiting => {}
             outcome => state.owner(self.id).outcome = Some(outcome),
         }
@@ -652,11 +673,6 @@ impl Connection for MemoryConnection {
 
     fn id(&self) -> crate::ConnectionId {
         (0, self.id)
-    }
-
-    fn next_number(&self, counter: Name, takes: bool) -> Reply<'_, Option<i64>> {
-        let taken = self.next_numbers(counter, takes.into());
-        Box::pin(async { Ok(taken.await?.map(|(first, _)| first)) })
     }
 
     fn next_numbers(&self, counter: Name, count: u32) -> Reply<'_, Option<(i64, u32)>> {

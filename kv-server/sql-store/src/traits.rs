@@ -1,6 +1,5 @@
 //! The traits of a store and of a session's connection to it.
 
-use std::future::ready;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -9,11 +8,11 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::batch::{Read, Rows, Spans};
-use crate::error::{StoreError, StoreErrorKind};
+use crate::error::StoreError;
 use crate::extents::PlacedRequest;
 use crate::messages::{
-    Block, Commit, Committed, DatabaseId, Direction, Event, Found, Grant, LockRequest, Mode,
-    Moment, Name, Notification, Page, Range, Scope, Span, Timestamp,
+    Block, Commit, Committed, DatabaseId, Direction, Event, Found, Grant, Mode, Moment, Name,
+    Notification, Page, Range, Scope, Span, Timestamp,
 };
 use crate::upload::Upload;
 
@@ -25,7 +24,7 @@ pub type Reply<'a, T> = Pending<'a, Result<T, StoreError>>;
 /// Decides by its value whether a scan returns a key. It appends the value to return, which may be shorter.
 pub type Filter = Box<dyn Fn(&[u8], &mut Vec<u8>) -> bool + Send + Sync>;
 
-/// Reads the filter of [`Connection::scan_filtered`]; `None` if it does not understand it.
+/// Reads the filter of [`Connection::scan`]; `None` if it does not understand it.
 pub type DecodeFilter = fn(&[u8]) -> Option<Filter>;
 
 /// A connection in the cluster: the id of its member, and its number there.
@@ -61,33 +60,16 @@ pub trait Store: Send + Sync {
     /// Deletes a database with all its keys.
     fn drop_database(&self, database: DatabaseId) -> Reply<'_, ()>;
 
-    /// Whether the store implements [`Self::rename_database`].
-    #[doc(hidden)]
-    fn renames_databases(&self) -> bool {
-        false
-    }
-
     /// Renames a database atomically. Fails with `NoDatabase` unless it has the first name, and with `Exists` if another has the second.
-    #[doc(hidden)]
     fn rename_database<'a>(
         &'a self,
-        _database: DatabaseId,
-        _from: &'a str,
-        _to: &'a str,
-    ) -> Reply<'a, ()> {
-        Box::pin(async {
-            Err(StoreError::new(
-                StoreErrorKind::Invalid,
-                "this store cannot rename a database",
-            ))
-        })
-    }
+        database: DatabaseId,
+        from: &'a str,
+        to: &'a str,
+    ) -> Reply<'a, ()>;
 
     /// The cluster's users, if the store has any.
-    #[doc(hidden)]
-    fn directory(&self) -> Option<&dyn crate::accounts::Directory> {
-        None
-    }
+    fn directory(&self) -> Option<&dyn crate::accounts::Directory>;
 
     /// The ranges of a database, in key order.
     fn ranges(&self, database: DatabaseId) -> Reply<'_, Vec<Range>>;
@@ -103,54 +85,32 @@ pub trait Store: Send + Sync {
     fn erase(&self, database: DatabaseId, span: Span, floor: Timestamp) -> Reply<'_, ()>;
 
     /// Whether a disk is full or nearly, so that dropped data should not wait for the history to pass.
-    #[doc(hidden)]
-    fn is_short_of_space(&self) -> bool {
-        false
-    }
+    fn is_short_of_space(&self) -> bool;
 
     /// The bytes of this member's disk that the store does not need itself; `None` if that is unknown.
-    #[doc(hidden)]
-    fn spare_bytes(&self) -> Option<u64> {
-        None
-    }
+    fn spare_bytes(&self) -> Option<u64>;
 
     /// Whether an open snapshot or a backup is known to read a database at or below a timestamp.
-    #[doc(hidden)]
-    fn is_pinned(&self, _database: DatabaseId, _at: Timestamp) -> bool {
-        true
-    }
+    fn is_pinned(&self, database: DatabaseId, at: Timestamp) -> bool;
 
     /// A connection for a new session. This sends nothing. The session may use it once a database exists.
     fn connect(&self) -> Box<dyn Connection>;
 
-    /// Passes the key of a cancel request to the other members, without a guarantee of delivery.
-    fn forward_cancel(&self, key: u64);
-
-    /// As [`Self::forward_cancel`]. The result is ready once those members have handled the key, or have not responded in time.
-    #[doc(hidden)]
-    fn deliver_cancel(&self, key: u64) -> Pending<'_, ()> {
-        self.forward_cancel(key);
-        Box::pin(ready(()))
-    }
+    /// Passes the key of a cancel request to the other members. The result is ready once they have handled the key, or have not
+    /// responded in time.
+    fn deliver_cancel(&self, key: u64) -> Pending<'_, ()>;
 
     /// Registers the receiver of the cancel keys that other members forward. It must not block.
     fn on_cancel(&self, receiver: Box<dyn Fn(u64) + Send + Sync>);
 
     /// Sends a request to the responders of all other members. Returns each member's id, and its response unless it gives none in time.
-    #[doc(hidden)]
-    fn ask_members(&self, _request: Bytes) -> Pending<'_, Vec<(u64, Option<Bytes>)>> {
-        Box::pin(ready(Vec::new()))
-    }
+    fn ask_members(&self, request: Bytes) -> Pending<'_, Vec<(u64, Option<Bytes>)>>;
 
     /// Registers a responder. A member concatenates the responses of all of them.
-    #[doc(hidden)]
-    fn respond_with(&self, _responder: Responder) {}
+    fn respond_with(&self, responder: Responder);
 
     /// The connections that hold, or are ahead in the queue of, the lock for which one waits.
-    #[doc(hidden)]
-    fn blockers(&self, _waiter: ConnectionId) -> Reply<'_, Vec<ConnectionId>> {
-        Box::pin(ready(Ok(Vec::new())))
-    }
+    fn blockers(&self, waiter: ConnectionId) -> Reply<'_, Vec<ConnectionId>>;
 
     /// Lets this member apply the filters of scans to the ranges that it leads.
     fn decode_filters_with(&self, decode: DecodeFilter);
@@ -175,40 +135,23 @@ pub trait Connection: Send + Sync {
     fn now(&self) -> Reply<'_, Moment>;
 
     /// Like [`Self::now`], but the oracle may be a deposed one. This is for a statement that reads no stored row.
-    #[doc(hidden)]
-    fn now_unconfirmed(&self) -> Reply<'_, Moment> {
-        self.now()
-    }
+    fn now_unconfirmed(&self) -> Reply<'_, Moment>;
 
     /// Applies to the calls from now on.
-    #[doc(hidden)]
-    fn set_confirmation(&self, _confirmation: Confirmation) {}
+    fn set_confirmation(&self, confirmation: Confirmation);
 
     /// Its name in [`Store::blockers`].
-    #[doc(hidden)]
-    fn id(&self) -> ConnectionId {
-        (0, 0)
-    }
+    fn id(&self) -> ConnectionId;
 
-    /// Reads any number of keys, in their order. Fails with `Invalid` for a timestamp in the future.
+    /// Reads keys in their order. It may stop after the first, once the values have `bytes` bytes. Fails with `Invalid` for a
+    /// timestamp in the future.
     fn get<'a>(
         &'a self,
         database: DatabaseId,
         keys: &'a [Bytes],
         at: Timestamp,
+        bytes: usize,
     ) -> Reply<'a, Vec<Found>>;
-
-    /// Like [`Self::get`], but it may stop once the values have `_bytes` bytes. It reads at least one key.
-    #[doc(hidden)]
-    fn get_some<'a>(
-        &'a self,
-        database: DatabaseId,
-        keys: &'a [Bytes],
-        at: Timestamp,
-        _bytes: usize,
-    ) -> Reply<'a, Vec<Found>> {
-        self.get(database, keys, at)
-    }
 
     /// The stamp that [`Self::now`] would return, if the store knows it without waiting.
     fn stamp_now(&self) -> Option<Timestamp>;
@@ -217,20 +160,9 @@ pub trait Connection: Send + Sync {
     /// have completed, and no commit waits for it or conflicts with it.
     fn get_now(&self, database: DatabaseId, key: &Bytes) -> Option<Option<Bytes>>;
 
-    /// Reads the first page of a span that is not empty: at most `keys_max` keys, and about 1 MiB.
+    /// Reads the first page of a span that is not empty: at most `keys_max` keys, and about 1 MiB. The range's leader may apply the
+    /// filter, unless it is empty. The check covers the rejected keys too.
     fn scan(
-        &self,
-        database: DatabaseId,
-        span: Span,
-        direction: Direction,
-        keys_max: usize,
-        at: Timestamp,
-    ) -> Reply<'_, Page> {
-        self.scan_filtered(database, span, direction, keys_max, at, Bytes::new())
-    }
-
-    /// Reads the same keys as [`Self::scan`], with the same check. The range's leader may apply the filter, unless it is empty.
-    fn scan_filtered(
         &self,
         database: DatabaseId,
         span: Span,
@@ -240,33 +172,25 @@ pub trait Connection: Send + Sync {
         filter: Bytes,
     ) -> Reply<'_, Page>;
 
-    /// Reads the next page of `_spans` into `_rows`, which is empty. False says that it has done nothing, and that the caller has to use
+    /// Reads the next page of `spans` into `rows`, which is empty. False says that it has done nothing, and that the caller has to use
     /// [`read_singly`](crate::batch::read_singly).
-    #[doc(hidden)]
     fn read_spans<'a>(
         &'a self,
-        _read: Read<'a>,
-        _spans: &'a mut Spans,
-        _rows: &'a mut Rows,
-    ) -> Reply<'a, bool> {
-        Box::pin(ready(Ok(false)))
-    }
+        read: Read<'a>,
+        spans: &'a mut Spans,
+        rows: &'a mut Rows,
+    ) -> Reply<'a, bool>;
 
     /// The keys of the schema in which reads at an earlier and a later timestamp may differ. `None` if the store cannot tell cheaply.
-    #[doc(hidden)]
     fn schema_writes(
         &self,
-        _database: DatabaseId,
-        _span: Span,
-        _between: [Timestamp; 2],
-    ) -> Pending<'_, Option<Vec<Bytes>>> {
-        Box::pin(ready(None))
-    }
+        database: DatabaseId,
+        span: Span,
+        between: [Timestamp; 2],
+    ) -> Pending<'_, Option<Vec<Bytes>>>;
 
     /// Keeps a timestamp readable beyond the database's history, for a day at most. It replaces the previous pin, and sends nothing.
-    fn pin(&self, snapshot: Option<(DatabaseId, Timestamp)>) {
-        let _ = snapshot;
-    }
+    fn pin(&self, snapshot: Option<(DatabaseId, Timestamp)>);
 
     /// Writes atomically and durably, but only while the connection still holds all locks that it was granted: otherwise it fails with
     /// `LocksLost`. It releases no lock. After silence the store resends the same attempt, which takes effect once.
@@ -277,13 +201,7 @@ pub trait Connection: Send + Sync {
 
     /// Takes locks. If the request fails, or the caller drops the future, the connection keeps none of the request's locks. Fails with
     /// `LocksLost` if the connection has lost earlier locks of its transaction, until `finish`.
-    fn lock(&self, request: LockRequest) -> Reply<'_, Grant>;
-
-    /// Like [`Self::lock`], with the keys that the locks cover. Only a store that accepts large transactions receives intervals.
-    #[doc(hidden)]
-    fn lock_placed(&self, request: Arc<PlacedRequest>) -> Reply<'_, Grant> {
-        self.lock(request.request.clone())
-    }
+    fn lock(&self, request: Arc<PlacedRequest>) -> Reply<'_, Grant>;
 
     /// Undoes the newest grant of each lock in a scope. The mark of a transaction scope is ignored.
     fn unlock(&self, locks: Vec<(Name, Mode)>, scope: Scope);
@@ -296,19 +214,9 @@ pub trait Connection: Send + Sync {
     /// unknown outcome were dropped, so all listeners receive [`Event::Lost`].
     fn finish(&self, notifications: Option<Vec<Notification>>) -> Pending<'_, ()>;
 
-    /// The next number of a counter, which only a call that `takes` it uses up; `None` if the counter is empty.
-    fn next_number(&self, counter: Name, takes: bool) -> Reply<'_, Option<i64>>;
-
-    /// Takes between one and `_count` consecutive numbers, and returns the first with their count; `None` if the counter is empty.
-    #[doc(hidden)]
-    fn next_numbers(&self, counter: Name, _count: u32) -> Reply<'_, Option<(i64, u32)>> {
-        Box::pin(async move {
-            Ok(self
-                .next_number(counter, true)
-                .await?
-                .map(|first| (first, 1)))
-        })
-    }
+    /// Takes between one and `count` consecutive numbers, and returns the first with their count; `None` if the counter is empty.
+    /// A count of 0 only reads the next number.
+    fn next_numbers(&self, counter: Name, count: u32) -> Reply<'_, Option<(i64, u32)>>;
 
     /// Replaces the numbers of a counter; `None` empties it. The caller holds the sequence's lock.
     fn set_counter(&self, counter: Name, block: Option<Block>) -> Reply<'_, ()>;

@@ -344,12 +344,6 @@ impl Program {
     }
 }
 
-/// The names of the functions that a body may call. `None` if it may read or write a table itself.
-pub fn called_functions(body: &str) -> Option<Vec<String>> {
-    let summary = summarize(body);
-    (!summary.uses_tables).then_some(summary.calls)
-}
-
 /// The possible direct effects of a body, derived from its keywords.
 #[doc(hidden)]
 #[derive(Clone, Debug, Default)]

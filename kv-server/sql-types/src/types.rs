@@ -186,7 +186,6 @@ impl Type {
     pub const ACLITEM_ARRAY: Self = Self(1034);
     pub const INT4_ARRAY: Self = Self(1007);
     pub const TEXT_ARRAY: Self = Self(1009);
-    pub const INT8_ARRAY: Self = Self(1016);
 }
 
 impl Type {

@@ -142,9 +142,8 @@ impl LockSession {
 
     pub(super) async fn lock(&self, request: Arc<PlacedRequest>) -> Result<Grant, StoreError> {
         let is_waived = self.has_round() && !request.is_advisory;
-        let (call, started) = self.start(|client, id| {
-            client.waiving(is_waived, |client| client.lock_placed(id, request))
-        });
+        let (call, started) =
+            self.start(|client, id| client.waiving(is_waived, |client| client.lock(id, request)));
         let (owner, call) = (&*self.0, Some(call));
         let mut guard = CancelOnDrop { owner, call };
         let completion = outcome(started).await;

@@ -288,7 +288,7 @@ impl Shared {
             return None;
         }
         server.set_rows(&map.epochs);
-        server.serve_next(request, follows, |count| {
+        server.serve(request, follows, |count| {
             let (first, is_low) = oracle.allocate(term, count)?;
             effects.extend(is_low.then_some(Effect::Reserve));
             Some(first.0)

@@ -142,7 +142,7 @@ impl Session {
     }
 
     fn get(&self, keys: &[Bytes], at: u64) -> Result<Vec<Option<Bytes>>, Kind> {
-        let found = block_on(self.0.get(self.1, keys, at)).map_err(kind)?;
+        let found = block_on(self.0.get(self.1, keys, at, usize::MAX)).map_err(kind)?;
         Ok(found.into_iter().map(|found| found.value).collect())
     }
 
@@ -156,7 +156,10 @@ impl Session {
     ) -> (Writes, Vec<Check>) {
         let (mut pairs, mut checks, mut rest) = (Vec::new(), Vec::new(), Some(span));
         while let Some(span) = rest {
-            let page = block_on(self.0.scan(self.1, span, direction, keys_max, at));
+            let page = block_on(
+                self.0
+                    .scan(self.1, span, direction, keys_max, at, Bytes::new()),
+            );
             let page = page.expect("the page is read");
             assert!(page.pairs.len() <= keys_max);
             pairs.extend(
@@ -361,7 +364,7 @@ fn commit_takes_effect_only_if_its_checks_hold() {
             assert_eq!(written, Ok(vec![Some("b".into()); 2]));
         }
         for number in [1, 2] {
-            let found = block_on(one.0.get(one.1, &[key(number)], one.now())).unwrap();
+            let found = block_on(one.0.get(one.1, &[key(number)], one.now(), usize::MAX)).unwrap();
             let checks = vec![Check::Key(key(number), found[0].digest)];
             assert!(one.commit(puts([number], "c"), checks.clone()).is_ok());
             assert_eq!(one.commit(puts([number], "d"), checks), Err(Kind::Conflict));
@@ -428,7 +431,10 @@ fn counter_under_a_lock_loses_no_update_while_its_range_splits() {
                 wait: Wait::Queue,
                 is_advisory: false,
             };
-            let at = block_on(session.0.lock(request)).unwrap().moment.timestamp;
+            let at = block_on(session.0.lock(Arc::new(request.into())))
+                .unwrap()
+                .moment
+                .timestamp;
             let values = session.get(&[key(1), key(9)], at).unwrap();
             assert_eq!(values[0], values[1]);
             let next = Some(Bytes::from(vec![0; values[0].as_ref().unwrap().len() + 1]));

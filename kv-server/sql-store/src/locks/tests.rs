@@ -3,6 +3,7 @@
 use super::Outcome::{Failed, Granted, Waiting};
 use super::*;
 use crate::extents::Place;
+use crate::messages::LockRequest;
 use crate::messages::Mode::{AccessExclusive, AccessShare, Exclusive, RowShare, Share};
 
 const GRANTED: Outcome = Granted(Vec::new());
@@ -27,7 +28,10 @@ fn request(locks: &[(Name, Mode)], wait: Wait) -> LockRequest {
 }
 
 fn queue(table: &mut Table<u8>, owner: u8, name: Name, mode: Mode) -> Outcome {
-    table.request(owner, request(&[(name, mode)], Wait::Queue))
+    table.request(
+        owner,
+        Arc::new(request(&[(name, mode)], Wait::Queue).into()),
+    )
 }
 
 /// A request for intervals, and for keys where the bounds are equal.
@@ -48,7 +52,7 @@ fn placed(locks: &[([u64; 2], Mode)], wait: Wait) -> Arc<PlacedRequest> {
 }
 
 fn queue_keys(table: &mut Table<u8>, owner: u8, bounds: [u64; 2]) -> Outcome {
-    table.request_placed(owner, placed(&[(bounds, Exclusive)], Wait::Queue))
+    table.request(owner, placed(&[(bounds, Exclusive)], Wait::Queue))
 }
 
 fn resolved(table: &mut Table<u8>) -> Vec<(u8, Outcome)> {
@@ -92,12 +96,15 @@ fn request_that_closes_a_cycle_fails_and_keeps_nothing() {
     queue(&mut table, 2, 2, Exclusive);
     assert_eq!(queue(&mut table, 1, 2, Exclusive), Waiting);
     let both = request(&[(3, Exclusive), (1, Exclusive)], Wait::Queue);
-    assert_eq!(table.request(2, both), Failed(StoreErrorKind::Deadlock));
+    assert_eq!(
+        table.request(2, Arc::new(both.into())),
+        Failed(StoreErrorKind::Deadlock)
+    );
     assert_eq!(queue(&mut table, 3, 3, Exclusive), GRANTED);
 }
 
 fn barrier(table: &mut Table<u8>, owner: u8, name: Name) -> Outcome {
-    table.request_placed(owner, PlacedRequest::barrier(name, Share).into())
+    table.request(owner, PlacedRequest::barrier(name, Share).into())
 }
 
 #[test]
@@ -150,7 +157,7 @@ fn cancel_frees_earlier_locks_and_later_waiters() {
     let mut table = Table::new(10);
     queue(&mut table, 1, 2, Share);
     let both = request(&[(1, Exclusive), (2, Exclusive)], Wait::Queue);
-    assert_eq!(table.request(2, both), Waiting);
+    assert_eq!(table.request(2, Arc::new(both.into())), Waiting);
     assert_eq!(queue(&mut table, 3, 1, Exclusive), Waiting);
     assert_eq!(queue(&mut table, 4, 2, Share), Waiting);
     assert!(table.cancel(2));
@@ -162,9 +169,12 @@ fn skip_takes_the_first_free_locks_and_never_fails_at_once() {
     let mut table = Table::new(10);
     queue(&mut table, 1, 1, Exclusive);
     let locks = [0, 1, 2, 3].map(|name| (name, Exclusive));
-    let outcome = table.request(2, request(&locks, Wait::Skip(2)));
+    let outcome = table.request(2, Arc::new(request(&locks, Wait::Skip(2)).into()));
     assert_eq!(outcome, Granted(vec![0, 2]));
-    let outcome = table.request(3, request(&[locks[3], locks[2]], Wait::Never));
+    let outcome = table.request(
+        3,
+        Arc::new(request(&[locks[3], locks[2]], Wait::Never).into()),
+    );
     assert_eq!(outcome, Failed(StoreErrorKind::LockTaken));
     assert_eq!(queue(&mut table, 4, 3, Exclusive), GRANTED);
 }
@@ -176,7 +186,7 @@ fn each_grant_lasts_as_long_as_its_scope() {
     for scope in [Scope::Session, Scope::Transaction(1), Scope::Transaction(2)] {
         let mut request = request(&lock, Wait::Queue);
         request.scope = scope;
-        assert_eq!(table.request(1, request), GRANTED);
+        assert_eq!(table.request(1, Arc::new(request.into())), GRANTED);
     }
     assert_eq!(queue(&mut table, 2, 1, Exclusive), Waiting);
     table.release_since(1, 2);
@@ -192,10 +202,13 @@ fn full_table_refuses_and_recovers() {
     let mut table = Table::new(100_000);
     let locks: Vec<_> = (0..100_001).map(|name| (name, Exclusive)).collect();
     for wait in [Wait::Queue, Wait::Skip(usize::MAX)] {
-        let outcome = table.request(1, request(&locks, wait));
+        let outcome = table.request(1, Arc::new(request(&locks, wait).into()));
         assert_eq!(outcome, Failed(StoreErrorKind::TooManyLocks));
     }
-    assert_eq!(table.request(2, request(&locks[1..], Wait::Queue)), GRANTED);
+    assert_eq!(
+        table.request(2, Arc::new(request(&locks[1..], Wait::Queue).into())),
+        GRANTED
+    );
 }
 
 #[test]
@@ -253,7 +266,7 @@ fn random_requests_never_share_a_conflicting_lock_or_wait_for_ever() {
                             MODES[below(8) as usize],
                         )
                     });
-                    table.request_placed(owner, placed(&locks, Wait::Queue));
+                    table.request(owner, placed(&locks, Wait::Queue));
                 }
             }
             let bounds = (0..4).flat_map(|first| (first..first + 4).map(move |last| (first, last)));

@@ -13,9 +13,7 @@ use super::protocol::{
 };
 use crate::error::{StoreError, StoreErrorKind as Kind};
 use crate::extents::PlacedRequest;
-use crate::messages::{
-    Block, DatabaseId, Event, LockRequest, Mode, Moment, Name, Notification, Scope,
-};
+use crate::messages::{Block, DatabaseId, Event, Mode, Moment, Name, Notification, Scope};
 use crate::testing::{Bug, bug};
 use session::Session;
 
@@ -224,13 +222,8 @@ impl Client {
     }
 
     /// As [`Connection::lock`](crate::Connection::lock).
-    pub fn lock(&mut self, session: u64, request: LockRequest) -> u64 {
-        self.lock_placed(session, Arc::new(request.into()))
-    }
-
-    /// As [`Connection::lock_placed`](crate::Connection::lock_placed).
     #[doc(hidden)]
-    pub fn lock_placed(&mut self, session: u64, request: Arc<PlacedRequest>) -> u64 {
+    pub fn lock(&mut self, session: u64, request: Arc<PlacedRequest>) -> u64 {
         self.interrupt(session);
         if self.session(session).is_lost {
             return self.complete_at_once(Err(error(Kind::LocksLost)));
@@ -288,11 +281,6 @@ impl Client {
             client.queue(id, call, command);
             call
         })
-    }
-
-    /// As [`Connection::next_number`](crate::Connection::next_number).
-    pub fn next_number(&mut self, session: u64, counter: Name, takes: bool) -> u64 {
-        self.next_numbers(session, counter, takes.into())
     }
 
     /// As [`Connection::next_numbers`](crate::Connection::next_numbers).

@@ -276,18 +276,8 @@ impl Server {
     }
 
     /// Applies a request. `allocate` returns the first of so many new timestamps of this term; without them there is no response, and
-    /// the request may be served again.
+    /// the request may be served again. `follows` is [`Delivery::follows`](super::Delivery::follows).
     pub fn serve(
-        &mut self,
-        request: &Request,
-        allocate: impl FnOnce(u32) -> Option<Timestamp>,
-    ) -> Option<Response> {
-        self.serve_next(request, false, allocate)
-    }
-
-    /// Like [`Self::serve`], given [`Delivery::follows`](super::Delivery::follows).
-    #[doc(hidden)]
-    pub fn serve_next(
         &mut self,
         request: &Request,
         follows: bool,
@@ -480,7 +470,7 @@ impl Server {
     }
 
     fn request(&mut self, owner: Owner, request: &Arc<PlacedRequest>) {
-        let outcome = self.table.request_placed(owner, request.clone());
+        let outcome = self.table.request(owner, request.clone());
         self.deliver(owner, outcome);
     }
 
@@ -580,7 +570,7 @@ mod tests {
             panic!("the client does not declare its locks")
         };
         let ticks = (0..100).position(|_| {
-            server.serve(&request, |_| Some(1)).unwrap();
+            server.serve(&request, false, |_| Some(1)).unwrap();
             !server.tick(|_| false).is_empty()
         });
         assert_eq!(ticks, Some(SILENCE_TICKS as usize));

@@ -194,7 +194,10 @@ pub(super) fn length(c: &Call<'_>) -> Result<Option<usize>> {
 
 /// The code and the message for an array of several dimensions.
 type Refusal = (&'static str, &'static str);
-const APPEND: Refusal = ("22000", "argument must be empty or one-dimensional array");
+const APPEND: Refusal = (
+    code::DATA_EXCEPTION,
+    "argument must be empty or one-dimensional array",
+);
 const SEARCH: Refusal = (
     code::FEATURE_NOT_SUPPORTED,
     "searching for elements in multidimensional arrays is not supported",

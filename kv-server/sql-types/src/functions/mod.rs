@@ -198,13 +198,9 @@ impl TableFunction {
 /// Resolves an operator; a prefix operator has no `left`. `LIKE` is `~~`, `ILIKE` is `~~*`, and a
 /// `!` in front negates them. `ESCAPE` is the function `like_escape(pattern, escape)`, and
 /// `SIMILAR TO` is `~` with `similar_to_escape(pattern [, escape])`.
-pub fn operator(name: &str, left: Option<Type>, right: Type) -> Result<Function> {
-    operator_among(name, left, right, false)
-}
-
-/// Like [`operator`], optionally with those of `pg_trgm`.
-#[doc(hidden)]
-pub fn operator_among(
+///
+/// `has_trigrams` adds the operators of `pg_trgm`.
+pub fn operator(
     name: &str,
     left: Option<Type>,
     right: Type,

@@ -37,8 +37,8 @@ fn call(name: &str, types: &[Type], texts: &[&str], cx: &Context) -> Result<(Typ
     }
     let function = match *types {
         _ if name.starts_with(char::is_alphabetic) => functions::function(name, types)?,
-        [left, right] => functions::operator(name, Some(left), right)?,
-        _ => functions::operator(name, None, types[0])?,
+        [left, right] => functions::operator(name, Some(left), right, false)?,
+        _ => functions::operator(name, None, types[0], false)?,
     };
     let result = function.call(&values(texts, types, &function.arguments, cx)?, cx)?;
     Ok((function.result, vec![result]))

@@ -21,7 +21,7 @@ fn argument(parameter: Type) -> Type {
 fn result(name: &str, arguments: &[Type]) -> Result<Type> {
     if !name.contains(char::is_alphabetic) {
         let (right, left) = arguments.split_last().expect("an operator has an operand");
-        Ok(functions::operator(name, left.first().copied(), *right)?.result)
+        Ok(functions::operator(name, left.first().copied(), *right, false)?.result)
     } else if functions::is_aggregate(name) {
         Ok(functions::aggregate(name, arguments)?.result)
     } else if functions::is_table_function(name) {

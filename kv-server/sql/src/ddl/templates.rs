@@ -35,12 +35,10 @@ fn hidden_name(store: &dyn Store) -> String {
 /// The rename fails if the creator's own has taken effect, and otherwise prevents that one.
 async fn discard(shared: &Shared, database: DatabaseId, name: &str) -> Result<()> {
     let store = &*shared.store;
-    if store.renames_databases() {
-        store
-            .rename_database(database, name, &hidden_name(store))
-            .await
-            .map_err(store_error)?;
-    }
+    store
+        .rename_database(database, name, &hidden_name(store))
+        .await
+        .map_err(store_error)?;
     shared.forget_database(database);
     store.drop_database(database).await.map_err(store_error)
 }
@@ -68,11 +66,7 @@ pub(super) async fn create(
 ) -> Result<()> {
     let shared = cx.shared.clone();
     let store = &*shared.store;
-    let hidden = if store.renames_databases() {
-        hidden_name(store)
-    } else {
-        name.to_owned()
-    };
+    let hidden = hidden_name(store);
     let database = store.create_database(&hidden).await.map_err(store_error)?;
     let filled: Result<()> = async {
         let mut target = enter(&shared, database, name).await?;
@@ -93,13 +87,10 @@ pub(super) async fn create(
             .commit(database, commit)
             .await
             .map_err(store_error)?;
-        if hidden != name {
-            store
-                .rename_database(database, &hidden, name)
-                .await
-                .map_err(store_error)?;
-        }
-        Ok(())
+        store
+            .rename_database(database, &hidden, name)
+            .await
+            .map_err(store_error)
     }
     .await;
     match filled {

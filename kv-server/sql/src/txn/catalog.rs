@@ -210,9 +210,14 @@ impl Context {
     async fn read_all_objects(&self, at: Timestamp, own: &Writes) -> Result<Vec<(Bytes, Bytes)>> {
         let (mut all, mut rest) = (BTreeMap::new(), Some(Objects::span()));
         while let Some((database, span)) = self.database.zip(rest) {
-            let reply = self
-                .connection
-                .scan(database, span, Direction::Forward, PAGE_KEYS, at);
+            let reply = self.connection.scan(
+                database,
+                span,
+                Direction::Forward,
+                PAGE_KEYS,
+                at,
+                Bytes::new(),
+            );
             let page = self
                 .cancel
                 .interruptible(reply, 0)
@@ -359,9 +364,12 @@ impl Context {
         };
         let keys = [keys::descriptor(Locale::OID)];
         let now = self.cancel.interruptible(self.connection.now(), 0).await?;
-        let reply = self
-            .connection
-            .get(database, &keys, now.map_err(store_error)?.timestamp);
+        let reply = self.connection.get(
+            database,
+            &keys,
+            now.map_err(store_error)?.timestamp,
+            usize::MAX,
+        );
         match self.cancel.interruptible(reply, 0).await? {
             Ok(found) => Locale::decode(found[0].value.as_deref()),
             Err(error)

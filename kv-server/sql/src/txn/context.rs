@@ -10,7 +10,7 @@ use flotilla_sql_store::{
     Connection, DatabaseId, Mode, Moment, Name, Notification, Store, StoreErrorKind, Timestamp,
 };
 use flotilla_sql_types::calendar::UNIX_EPOCH_US;
-use flotilla_sql_types::{self as types, Error, Result, Value, budget};
+use flotilla_sql_types::{self as types, Error, Result, Value, budget, code};
 
 use super::account::{Account, Charge, Ledger, Shareable};
 use super::authority::Authority;
@@ -478,7 +478,7 @@ impl Context {
     pub(crate) fn check_not_read_only(&self, command: &str) -> Result<()> {
         if self.txn.state.is_read_only {
             let text = format!("cannot execute {command} in a read-only transaction");
-            return Err(Error::new("25006", text));
+            return Err(Error::new(code::READ_ONLY_SQL_TRANSACTION, text));
         }
         Ok(())
     }

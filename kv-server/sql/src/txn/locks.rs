@@ -128,7 +128,7 @@ impl Context {
         if request.locks.iter().any(|lock| lock.1 != Mode::AccessShare) {
             self.cancel.set_blocks_others(true);
         }
-        let reply = self.connection.lock_placed(request);
+        let reply = self.connection.lock(request);
         let timeout_ms = self.settings().lock_timeout_ms;
         match self.cancel.interruptible(reply, timeout_ms).await? {
             Ok(grant) => {

@@ -264,7 +264,7 @@ impl Context {
         loop {
             let reply = self
                 .connection
-                .get_some(database, &keys[found.len()..], at, READ_BYTES);
+                .get(database, &keys[found.len()..], at, READ_BYTES);
             let part = self
                 .cancel
                 .interruptible(reply, 0)
@@ -319,8 +319,14 @@ impl Context {
             let (mut digest, mut rest) = (Box::new(Xxh3::new()), Some(storage_span(storage)));
             while let Some(span) = rest {
                 self.checkpoint().await?;
-                let reply =
-                    (self.connection).scan(database, span, Direction::Forward, COMPARED_KEYS, at);
+                let reply = (self.connection).scan(
+                    database,
+                    span,
+                    Direction::Forward,
+                    COMPARED_KEYS,
+                    at,
+                    Bytes::new(),
+                );
                 let page = (self.cancel.interruptible(reply, 0).await?).map_err(store_error)?;
                 for bytes in page.pairs.iter().flat_map(|(key, value)| [key, value]) {
                     digest.update(&bytes.len().to_be_bytes());

@@ -230,9 +230,9 @@ impl Context {
     async fn peek_number(&self, key: &[u8]) -> Result<Option<i64>> {
         let reply = self
             .connection
-            .next_number(self.hash(LockName::Key(key)), false);
+            .next_numbers(self.hash(LockName::Key(key)), 0);
         let reply = self.cancel.interruptible(reply, 0).await?;
-        reply.map_err(store_error)
+        Ok(reply.map_err(store_error)?.map(|(next, _)| next))
     }
 
     async fn lock_state(&mut self, key: &[u8]) -> Result<()> {

@@ -300,7 +300,14 @@ impl Context {
                 Some((database, at)) => {
                     let page = self
                         .connection
-                        .scan(database, span, Direction::Forward, PAGE_KEYS, at)
+                        .scan(
+                            database,
+                            span,
+                            Direction::Forward,
+                            PAGE_KEYS,
+                            at,
+                            Bytes::new(),
+                        )
                         .await;
                     page.map(|page| (page.pairs, page.rest))
                         .map_err(store_error)?

@@ -66,7 +66,15 @@ pub(crate) fn patch_descriptors(member: &Member, from: &str, to: &str) {
         end: vec![0, 0, 0, 2].into(),
     };
     let now = block_on(connection.now()).unwrap().timestamp;
-    let page = block_on(connection.scan(database, span, Direction::Forward, 100, now)).unwrap();
+    let page = connection.scan(
+        database,
+        span,
+        Direction::Forward,
+        100,
+        now,
+        bytes::Bytes::new(),
+    );
+    let page = block_on(page).unwrap();
     let mut commit = Commit {
         changes_schema: true,
         ..Commit::default()

@@ -35,8 +35,8 @@ use flotilla_sql_store::extents::PlacedRequest;
 use flotilla_sql_store::upload::Upload;
 use flotilla_sql_store::{
     Block, Commit, Committed, Confirmation, Connection, ConnectionId, DatabaseId, DecodeFilter,
-    Direction, Event, Found, Grant, LockRequest, Mode, Moment, Name, Notification, Page, Pending,
-    Range, Reply, Responder, Scope, Span, Store, StoreError, StoreErrorKind as Kind, Timestamp,
+    Direction, Event, Found, Grant, Mode, Moment, Name, Notification, Page, Pending, Range, Reply,
+    Responder, Scope, Span, Store, StoreError, StoreErrorKind as Kind, Timestamp,
 };
 use last_grant::LastGrant;
 
@@ -109,10 +109,6 @@ impl Store for RangedStore {
 
     fn directory(&self) -> Option<&dyn flotilla_sql_store::accounts::Directory> {
         self.users().map(|_| self as _)
-    }
-
-    fn renames_databases(&self) -> bool {
-        true
     }
 
     fn rename_database<'a>(
@@ -199,10 +195,6 @@ impl Store for RangedStore {
             pin,
             last_grant: LastGrant::default(),
         })
-    }
-
-    fn forward_cancel(&self, key: u64) {
-        drop(self.deliver_cancel(key));
     }
 
     fn deliver_cancel(&self, key: u64) -> Pending<'_, ()> {
@@ -349,15 +341,6 @@ impl Connection for RangedConnection {
         database: DatabaseId,
         keys: &'a [Bytes],
         at: Timestamp,
-    ) -> Reply<'a, Vec<Found>> {
-        self.get_some(database, keys, at, usize::MAX)
-    }
-
-    fn get_some<'a>(
-        &'a self,
-        database: DatabaseId,
-        keys: &'a [Bytes],
-        at: Timestamp,
         bytes: usize,
     ) -> Reply<'a, Vec<Found>> {
         Box::pin(self.data.get(database, keys, at, bytes))
@@ -371,7 +354,7 @@ impl Connection for RangedConnection {
         self.data.get_now(database, key)
     }
 
-    fn scan_filtered(
+    fn scan(
         &self,
         database: DatabaseId,
         span: Span,
@@ -425,11 +408,7 @@ impl Connection for RangedConnection {
         Box::new(upload::SessionUpload::new(self, database))
     }
 
-    fn lock(&self, request: LockRequest) -> Reply<'_, Grant> {
-        self.lock_placed(Arc::new(request.into()))
-    }
-
-    fn lock_placed(&self, request: Arc<PlacedRequest>) -> Reply<'_, Grant> {
+    fn lock(&self, request: Arc<PlacedRequest>) -> Reply<'_, Grant> {
         let granted = self.locks.lock(request);
         Box::pin(async {
             let grant = granted.await?;
@@ -450,15 +429,6 @@ impl Connection for RangedConnection {
 
     fn finish(&self, notifications: Option<Vec<Notification>>) -> Pending<'_, ()> {
         Box::pin(self.locks.finish(notifications))
-    }
-
-    fn next_number(&self, counter: Name, takes: bool) -> Reply<'_, Option<i64>> {
-        Box::pin(async move {
-            Ok(self
-                .next_numbers(counter, takes.into())
-                .await?
-                .map(|(first, _)| first))
-        })
     }
 
     fn next_numbers(&self, counter: Name, count: u32) -> Reply<'_, Option<(i64, u32)>> {

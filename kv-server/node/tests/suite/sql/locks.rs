@@ -1,22 +1,25 @@
 //! The lock service as SQL sessions use it.
 
 use std::future::poll_fn;
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use flotilla_sql_store::StoreErrorKind as Kind;
+use flotilla_sql_store::extents::PlacedRequest;
 use flotilla_sql_store::{
     Block, Event, LockRequest, Mode, Name, Notification, Pending, Scope, Wait,
 };
 
 use super::{Members, Session, block_on, kind, on_clusters};
 
-fn request(name: Name, wait: Wait) -> LockRequest {
-    LockRequest {
+fn request(name: Name, wait: Wait) -> Arc<PlacedRequest> {
+    let request = LockRequest {
         locks: vec![(name, Mode::Exclusive)],
         scope: Scope::Transaction(0),
         wait,
         is_advisory: false,
-    }
+    };
+    Arc::new(request.into())
 }
 
 fn lock(session: &Session, name: Name, wait: Wait) -> Result<u64, Kind> {
@@ -81,8 +84,8 @@ fn members_share_counters_and_notifications() {
             term,
         };
         block_on(sender.set_counter(7, Some(block))).expect("the oracle responds");
-        let numbers = [&listener, &sender, &listener].map(|one| block_on(one.next_number(7, true)));
-        assert_eq!(numbers, [Ok(Some(10)), Ok(Some(7)), Ok(None)]);
+        let numbers = [&listener, &sender, &listener].map(|one| block_on(one.next_numbers(7, 1)));
+        assert_eq!(numbers, [Ok(Some((10, 1))), Ok(Some((7, 1))), Ok(None)]);
 
         block_on(listener.listen(database, vec!["jobs".to_owned()])).expect("the oracle responds");
         let notification = |channel: &str| Notification {

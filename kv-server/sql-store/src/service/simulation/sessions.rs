@@ -4,6 +4,7 @@ use std::cell::{RefCell, RefMut};
 use std::collections::BTreeSet;
 use std::future::poll_fn;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::task::Poll;
 
 use super::world::{Faults, Process, STEPS_PER_TICK, World};
@@ -150,7 +151,7 @@ impl Session {
             _ => u64::MAX,
         };
         let request = request(keys, scope, wait);
-        self.timed(end, |client| client.lock(self.id, request))
+        self.timed(end, |client| client.lock(self.id, Arc::new(request.into())))
             .await
     }
 
@@ -401,7 +402,9 @@ impl Session {
             Scope::Transaction(0),
             Wait::Never,
         );
-        let granted = self.call(|client| client.lock(self.id, all)).await;
+        let granted = self
+            .call(|client| client.lock(self.id, Arc::new(all.into())))
+            .await;
         self.require(granted.is_ok(), "a lock is never released");
         self.finish(None).await;
     }

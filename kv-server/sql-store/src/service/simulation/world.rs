@@ -322,7 +322,7 @@ impl World {
     fn serve(&mut self, term: usize, flight: &Flight) -> Vec<u8> {
         let Oracle { server, next } = &mut self.oracles[term - 1];
         let allocate = |count| Some(std::mem::replace(next, *next + u64::from(count)));
-        let response = server.serve_next(
+        let response = server.serve(
             &Request::decode(&flight.request).unwrap(),
             flight.delivery.follows,
             allocate,

@@ -203,7 +203,12 @@ impl Binder<'_> {
             } else {
                 left
             };
-            function = functions::operator(function.name.trim_end_matches('*'), Some(left), right)?;
+            function = functions::operator(
+                function.name.trim_end_matches('*'),
+                Some(left),
+                right,
+                false,
+            )?;
         }
         Ok(Op::AsciiCall(Callee(Arc::new(function))))
     }

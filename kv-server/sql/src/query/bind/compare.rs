@@ -17,7 +17,8 @@ use crate::schema::extensions;
 impl Binder<'_> {
     pub(super) fn prefix(&mut self, name: &str, value: &ast::Expr, offset: usize) -> Result<Typed> {
         let value = self.bind(value)?;
-        let function = functions::operator(name, None, value.ty).map_err(|e| e.at(offset))?;
+        let function =
+            functions::operator(name, None, value.ty, false).map_err(|e| e.at(offset))?;
         self.call_function(function, vec![value], offset)
     }
 
@@ -97,7 +98,7 @@ impl Binder<'_> {
             .rsplit_once('.')
             .map_or((None, name), |it| (Some(it.0), it.1));
         let has_trigrams = self.catalog.object(extensions::TRIGRAMS).is_some();
-        let function = functions::operator_among(bare, Some(left), right, has_trigrams)?;
+        let function = functions::operator(bare, Some(left), right, has_trigrams)?;
         match (extensions::of_overload(bare, function.arguments[0]), schema) {
             (_, None) => Ok(function),
             (Some(oid), _) if self.catalog.has_extension(oid, schema) => Ok(function),

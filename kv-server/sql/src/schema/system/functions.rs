@@ -97,7 +97,9 @@ fn generated() -> Vec<(u32, String)> {
             .copied();
         let right = it.operands[it.operands.len() - 1];
         let is_known = |ty: &Type| Type::from_oid(ty.0).is_some();
-        if it.operands.iter().all(is_known) && functions::operator(it.name, left, right).is_ok() {
+        if it.operands.iter().all(is_known)
+            && functions::operator(it.name, left, right, false).is_ok()
+        {
             let body = left.map_or(format!("{} $1", it.name), |_| format!("$1 {} $2", it.name));
             all.push((it.function, body));
         }

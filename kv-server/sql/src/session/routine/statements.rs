@@ -42,7 +42,7 @@ fn with_rows(executed: Option<Executed>) -> Result<(Nested, Box<Rows>)> {
             ..
         }) => Ok((statement, rows)),
         _ => Err(Error::new(
-            "42P11",
+            code::INVALID_CURSOR_DEFINITION,
             "cannot open a statement that returns no rows as a cursor",
         )),
     }
@@ -433,10 +433,13 @@ impl Frame {
         cx: &mut Context,
     ) -> Result<()> {
         if !self.may_commit {
-            return Err(Error::new("2D000", "invalid transaction termination"));
+            return Err(Error::new(
+                code::INVALID_TRANSACTION_TERMINATION,
+                "invalid transaction termination",
+            ));
         } else if self.is_protected() {
             return Err(Error::new(
-                "2D000",
+                code::INVALID_TRANSACTION_TERMINATION,
                 format!(
                     "cannot {} while a subtransaction is active",
                     if is_commit { "commit" } else { "roll back" }

@@ -1,8 +1,6 @@
 //! The fuzz target for the bodies of routines.
 
-use flotilla_sql_syntax::plpgsql::{
-    Conflict, Namespace, Program, Returns, Signature, called_functions,
-};
+use flotilla_sql_syntax::plpgsql::{Conflict, Namespace, Program, Returns, Signature, summarize};
 
 /// Returns whether the body is valid PL/pgSQL for some signature.
 pub(crate) fn run(body: &str) -> bool {
@@ -32,6 +30,6 @@ pub(crate) fn run(body: &str) -> bool {
         0,
         true,
     );
-    called_functions(body);
+    summarize(body);
     is_valid
 }

@@ -336,7 +336,14 @@ async fn first_keys(store: &dyn Store) -> Vec<Bytes> {
         let (at, mut keys) = (connection.now().await?.timestamp, Vec::new());
         for range in store.ranges(database).await? {
             let (start, end) = (range.start, range.end.unwrap_or(vec![u8::MAX].into()));
-            let page = connection.scan(database, Span { start, end }, Direction::Forward, 20, at);
+            let page = connection.scan(
+                database,
+                Span { start, end },
+                Direction::Forward,
+                20,
+                at,
+                Bytes::new(),
+            );
             keys.extend(page.await?.pairs.into_iter().map(|(key, _)| key));
         }
         Ok::<_, flotilla_sql::store::StoreError>(keys)

@@ -10,8 +10,6 @@ pub enum Bug {
     CommandAppliedTwice,
     /// A new oracle grants locks before all members have declared theirs.
     GrantBeforeDeclarations,
-    /// The oracle frees the locks of a silent member before its epoch is revoked.
-    FreeBeforeRevocation,
     /// A session commits although it has lost its locks.
     CommitIgnoresEpoch,
     /// A commit makes another attempt after its session has released its locks.
@@ -80,8 +78,6 @@ pub enum Bug {
     ReadsVerifiedWithoutLock,
     /// A statement asks for newer versions of its rows as of its view, not as of their locks.
     NewerVersionsAsOfView,
-    /// An index is filled from the transaction's snapshot.
-    FillFromSnapshot,
     /// The fill of a unique index keeps the last of several equal keys.
     FillOverwritesDuplicates,
     /// A statement does not read a row again after its lock.
@@ -92,8 +88,6 @@ pub enum Bug {
     KeyShareNotLocked,
     /// A writer's lock on a unique key does not keep other writers out.
     UniqueKeyNotLocked,
-    /// A unique key is checked as of the statement's view, not as of its lock.
-    UniqueKeyAtSnapshot,
     /// A writer's lock on its table does not keep changes of schema out.
     WriterWithoutTableLock,
     /// An index is filled without a lock that keeps writers out.

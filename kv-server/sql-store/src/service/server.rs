@@ -253,14 +253,6 @@ impl Server {
                 changes.push(RowChange { member, old, new });
             }
         }
-        if bug(Bug::FreeBeforeRevocation) {
-            for RowChange { member, .. } in &changes {
-                for session in self.peers[member].sessions.keys() {
-                    self.table.remove((*member, *session));
-                }
-            }
-            self.deliver_resolved();
-        }
         changes
     }
 

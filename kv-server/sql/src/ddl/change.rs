@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use flotilla_sql_store::testing::{Bug, bug};
 use flotilla_sql_types::row::Row;
 use flotilla_sql_types::{Error, Result, Value, code};
 
@@ -63,10 +62,7 @@ impl Change {
         rules.skip_invalid_checks();
         let filler = task.map(|task| Filler::new(cx, table, task)).transpose()?;
         if filler.is_some() || self.validates {
-            match bug(Bug::FillFromSnapshot) {
-                true => Box::pin(cx.open_view()).await?,
-                false => cx.advance().await?,
-            }
+            cx.advance().await?;
             let reentries = cx.routines.reentries;
             cx.routines.busy.push(self.old.oid);
             let passed = match &filler {

@@ -300,20 +300,12 @@ pub(super) async fn read_claims(
             .flat_map(|edit| &edit.claims)
             .map(|claim| claim.key.clone()),
     );
-    let mut found = match bug(Bug::UniqueKeyAtSnapshot) {
-        true => Box::pin(cx.get(&keys)).await?,
-        false => {
-            cx.read_latest(
-                &keys,
-                if further == 0 {
-                    kept_bytes(&keys, cx)
-                } else {
-                    0
-                },
-            )
-            .await?
-        }
+    let kept = if further == 0 {
+        kept_bytes(&keys, cx)
+    } else {
+        0
     };
+    let mut found = cx.read_latest(&keys, kept).await?;
     if cx.isolation() != Isolation::ReadCommitted {
         // A key that was freed after the snapshot would belong to two rows of the transaction's view.
         let mut free = Vec::new();

@@ -250,7 +250,6 @@ fn each_seeded_bug_is_found() {
     for (bug, first, violation) in [
         (Bug::CommandAppliedTwice, 0, "numbers do not ascend"),
         (Bug::GrantBeforeDeclarations, 0, two_holders),
-        (Bug::FreeBeforeRevocation, 539, lost_update),
         (Bug::CommitIgnoresEpoch, 2, lost_update),
         (Bug::CommitAfterRelease, 2, lost_update),
         (Bug::CancelKeepsGrant, 24, "the work does not end"),

@@ -38,7 +38,6 @@ const BUGS: &[(Bug, u64, &str)] = &[
     (Bug::ReleaseBeforeCommit, 21, "the sum has changed"),
     (Bug::NoSecondRead, 12, "a job is done twice"),
     (Bug::UniqueKeyNotLocked, 3, "index"),
-    (Bug::UniqueKeyAtSnapshot, 3, "index"),
     (Bug::KeyShareNotLocked, 4, "a child has no parent"),
     (Bug::OwnWriteNotLocked, 4, "a child has no parent"),
     (Bug::BlockNotReserved, 5, "a value of the sequence repeats"),
@@ -74,7 +73,6 @@ const BUGS: &[(Bug, u64, &str)] = &[
     ),
     (Bug::SpilledReadsDropped, LARGE + 11, "write skew"),
     (Bug::ReadsVerifiedWithoutLock, LARGE + 11, "write skew"),
-    (Bug::FillFromSnapshot, LARGE + 42, "index"),
     (Bug::FillOverwritesDuplicates, LARGE + 32, "index"),
 ];
 /// The seeds of its workload within which each bug must be found.

@@ -24,7 +24,6 @@ pub mod key_readers;
 mod keyspace;
 pub mod lease;
 mod local;
-mod mistakes;
 pub mod mvcc;
 #[cfg(any(feature = "sharding", not(feature = "lean")))]
 pub mod ranged;

@@ -25,8 +25,6 @@ pub enum Bug {
     SkipCompacted,
     /// A snapshot leaves the table of duplicates as it was.
     InstallKeepsDuplicates,
-    /// Has no effect: the state machine has no cache of keys.
-    InstallKeepsCache,
     /// What ranges find in memory stays when it changes.
     RangesKeepStale,
     /// With a new leader keys can be taken whose lock-delay is not over.

@@ -47,3 +47,11 @@ fn architecture_stays_a_map() {
     let words = text.split_whitespace().count();
     assert!(words <= 1_600, "{words} words: move details to the modules");
 }
+
+#[test]
+fn each_mutation_still_applies() {
+    let mut check = std::process::Command::new(workspace().join("tests/mutations/run"));
+    let output = check.arg("--check").output().unwrap();
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{errors}");
+}

@@ -109,7 +109,7 @@ mod table {
         (kv::Bug::FeedIndexStartsEarly, 1),
     ];
 
-    /// The same for merges. The tests of the state machine and of `ranged::growth` find the other variants.
+    /// The same for merges. The tests of `ranged::growth` find the other variants.
     const OF_MERGES: &[(MergeBug, u64)] = &[(MergeBug::MergeRetiresNothing, 1)];
 
     /// The same for uploads, with the seed to try first. The scenarios in `ranged::upload_rules` and `ranged::sql` find the others.

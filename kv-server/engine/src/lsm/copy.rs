@@ -5,7 +5,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::bugs::{Bug, bug};
 use super::cursor::Cursor;
 use super::files::Files;
 use super::older::{Charged, Older};
@@ -123,21 +122,18 @@ impl Copier {
                 .zip(number)
                 .is_some_and(|(floor, number)| number <= floor.floor);
             if has_expired || value.is_none() {
-                let includes_history = has_expired || !bug(Bug::TombstoneIgnoresHistory);
                 let charged = match (&self.purpose, floor) {
                     (Purpose::Flush, Some(_)) => Charged::Main,
                     (Purpose::Flush, None) => Charged::All,
                     _ => Charged::None,
                 };
-                let hides = self.older.may_have(key, includes_history, charged)?;
-                if !hides || (has_expired && bug(Bug::ExpiredRowHidesNothing)) {
+                if !self.older.may_have(key, true, charged)? {
                     continue;
                 }
             }
             let is_history = match &self.purpose {
                 Purpose::Flush if number.is_some() => {
                     !self.older.may_have(key, false, Charged::None)?
-                        || bug(Bug::HistoryBelowOlderRow)
                 }
                 Purpose::Flush | Purpose::MainMerge => false,
                 Purpose::HistoryMerge(main) if floor.is_none() && has(main, key)? => continue,

@@ -11,7 +11,6 @@ use std::sync::atomic::Ordering::Relaxed;
 use raft_log::vfs::{OpenMode, Vfs};
 use tracing::{info, warn};
 
-use super::bugs::{Bug, bug};
 use super::cursor::Cursor;
 use super::files::{
     Files, MANIFEST_SUFFIX, SUSPECT_SUFFIX, TABLE_SUFFIX, damaged, failed, id_of, remove, sync_dir,
@@ -204,9 +203,6 @@ fn create(files: &Arc<Files>, dir: &Path, claim: Claim<'_>) -> Result<(), Engine
     let bytes = source.bytes();
     info!(dir = %dir.display(), bytes, "migrating the storage engine to its file format {FORMAT}; older versions cannot open it afterwards");
     let copied = copy(files, &source).and_then(|()| compare(files, &source));
-    if bug(Bug::OldFilesRemovedEarly) {
-        legacy::remove(vfs, dir).map_err(failed("clear", dir))?;
-    }
     let Err(error) = copied.and_then(|()| switch()) else {
         info!("migrated the storage engine");
         return Ok(());

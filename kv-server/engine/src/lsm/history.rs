@@ -12,8 +12,6 @@
 
 use std::sync::Arc;
 
-use super::bugs::{Bug, bug};
-use super::keys::successor;
 use super::tree::{Extent, Run, Runs, overlaps};
 use crate::expiry::Floors;
 
@@ -28,20 +26,11 @@ pub(super) fn without_expired(runs: &Runs, floors: &Floors) -> Option<Vec<Arc<Ru
     let (mut kept, mut has_changed) = (Vec::new(), false);
     for run in history.iter().rev() {
         let stays = |extent: &&Arc<Extent>| {
-            let has_expired = extent.numbers.is_some_and(|(least, greatest)| {
-                let last = if bug(Bug::HistoryExpiresByLeast) {
-                    least
-                } else {
-                    greatest
-                };
-                let to = match bug(Bug::HistorySpansFloors) {
-                    true => &successor(&extent.from),
-                    false => &extent.to,
-                };
-                let floors = floors.overlapping(&extent.from, to);
-                !floors.is_empty() && floors.iter().all(|floor| last <= floor.floor)
+            let has_expired = extent.numbers.is_some_and(|(_, greatest)| {
+                let floors = floors.overlapping(&extent.from, &extent.to);
+                !floors.is_empty() && floors.iter().all(|floor| greatest <= floor.floor)
             });
-            !has_expired || (overlaps(&kept, extent) && !bug(Bug::NewerHistoryExpiresFirst))
+            !has_expired || overlaps(&kept, extent)
         };
         if run.extents.iter().all(|extent| stays(&extent)) {
             kept.push(Arc::clone(run));
@@ -56,16 +45,8 @@ pub(super) fn without_expired(runs: &Runs, floors: &Floors) -> Option<Vec<Arc<Ru
 
 /// How many of the newest runs a reader of an interval needs if it ignores the numbers up to `until`; none if that spares it no extent.
 pub(super) fn needed(runs: &Runs, from: &[u8], to: &[u8], until: u64) -> Option<usize> {
-    let is_needed = |extent: &Arc<Extent>| {
-        extent.numbers.is_none_or(|(least, greatest)| {
-            until
-                < if bug(Bug::ReaderSkipsByLeast) {
-                    least
-                } else {
-                    greatest
-                }
-        })
-    };
+    let is_needed =
+        |extent: &Arc<Extent>| extent.numbers.is_none_or(|(_, greatest)| until < greatest);
     let mut count = None;
     for at in (split(runs).0.len()..runs.len()).rev() {
         match runs[at].overlapping(from, to) {

@@ -360,9 +360,6 @@ impl Manifest {
     /// Makes the edit to a new state durable, whose tables are durable already. After an error the former state still counts.
     /// `new` has all runs, but only the marks that have changed.
     pub(super) fn stage(&mut self, new: Contents, next_id: &mut u64) -> Result<(), EngineError> {
-        if bug(Bug::DurableAfterOneBlock) {
-            self.publish()?;
-        }
         assert!(self.unpublished.is_empty(), "one commit at a time");
         let table_bytes = Size::sum(new.runs.iter().map(|run| run.size)).bytes;
         let spare = (table_bytes / 32).clamp(SPARE_BYTES.0, SPARE_BYTES.1);

@@ -12,7 +12,6 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use bytes::{Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::bugs::{Bug, bug};
 use super::digest::{Digest, Lesson, Spaces, space_of};
 use super::files::Files;
 use super::filter::GrowingFilter;
@@ -308,9 +307,7 @@ impl Active {
 
     /// Starts an empty memtable, and returns the former one. `view` is the number of the next view.
     pub(super) fn seal(&mut self, view: u64) -> Memtable {
-        if !bug(Bug::SealWithoutTail) {
-            self.fold(view);
-        }
+        self.fold(view);
         let next = Self::with(&self.memtable.rows.files, self.lesson.spaces());
         std::mem::replace(self, next).memtable
     }

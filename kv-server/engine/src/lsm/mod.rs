@@ -95,7 +95,6 @@ pub use self::cache::BulkRead;
 pub use self::options::{FlushObserver, LsmOptions};
 pub use self::reserve::RESERVE;
 
-use self::bugs::{Bug, bug};
 use self::directory::{Claim, FORMAT};
 use self::files::{Files, lock};
 use self::pacing::Pacer;
@@ -461,8 +460,8 @@ impl Engine for LsmEngine {
     fn request_persist(&self) -> Result<(), EngineError> {
         let mut state = self.shared.lock();
         state.check()?;
-        let is_lost = bug(Bug::RequestLostBehindFlush) && !state.sealed.is_empty();
-        if state.is_dirty() && !is_lost && !std::mem::replace(&mut state.wants_flush, true) {
+
+        if state.is_dirty() && !std::mem::replace(&mut state.wants_flush, true) {
             self.shared.files.signal.notify();
         }
         Ok(())

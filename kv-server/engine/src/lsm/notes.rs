@@ -11,7 +11,6 @@ use std::sync::Arc;
 use arc_swap::{ArcSwapOption, Guard};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::bugs::{Bug, bug};
 use super::keys::compare;
 
 pub(super) const DEAD_ROWS_NOTED: u64 = 16;
@@ -53,12 +52,6 @@ impl Note {
 
     /// Where a scan in `view` may start to read the sources whose rows were all written by the view `written`.
     pub(super) fn skip(&self, written: u64, view: u64) -> Option<&[u8]> {
-        let written = if bug(Bug::NoteHidesNewer) { 0 } else { written };
-        let view = if bug(Bug::NoteFromLaterView) {
-            u64::MAX
-        } else {
-            view
-        };
         let mut gaps = self.gaps.iter().rev();
         let gap = gaps.find(|gap| (written..=view).contains(&gap.view))?;
         Some(&gap.end)

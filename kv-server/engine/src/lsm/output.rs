@@ -353,11 +353,7 @@ impl Output {
         next_id: &mut u64,
     ) -> Result<(), EngineError> {
         let table = self.table_for(key, next_id)?;
-        if table
-            .parts
-            .last()
-            .is_none_or(|part| part.floor != floor && !bug(Bug::HistorySpansFloors))
-        {
+        if table.parts.last().is_none_or(|part| part.floor != floor) {
             if let Some(part) = table.parts.last_mut() {
                 part.to = table.page.last_key().map(successor);
             }

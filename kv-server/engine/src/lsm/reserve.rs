@@ -17,7 +17,6 @@ use std::sync::Arc;
 use raft_log::vfs::{OpenMode, VfsFile};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::bugs::{Bug, bug};
 use super::files::Files;
 use crate::Trouble;
 
@@ -161,7 +160,6 @@ impl Reserve {
 
     /// Grows a reserve for a burst of writes, or shrinks it to the share of the tables.
     pub(super) fn fit(&mut self, tables_bytes: u64, is_burst: bool) {
-        let is_burst = is_burst && !bug(Bug::ReserveIgnoresBurst);
         let options = &self.files.options;
         let for_burst =
             (options.memtable_bytes.saturating_add(options.table_bytes)).saturating_mul(2);

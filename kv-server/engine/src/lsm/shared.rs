@@ -11,7 +11,6 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use raft_log::{GroupId, Index};
 
-use super::bugs::{Bug, bug};
 use super::files::{Files, lock};
 use super::manifest::{Contents, Marks};
 use super::memtable::{Active, Memtable};
@@ -349,10 +348,7 @@ impl Shared {
 
     fn seal_with(&self, state: &mut State, dropped: Option<(Bytes, Bytes)>, staged: Vec<Arc<Run>>) {
         let sealed = Sealed {
-            memtable: match bug(Bug::DropWithoutFlush) && dropped.is_some() {
-                true => Active::new(&self.files).memtable,
-                false => state.active.seal(state.view_number + 1),
-            },
+            memtable: state.active.seal(state.view_number + 1),
             marks: self.active_marks(state),
             dropped,
             staged,

@@ -21,7 +21,6 @@ use bytes::Bytes;
 use raft_log::vfs::{OpenMode, VfsFile, is_out_of_files};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::bugs::{Bug, bug};
 use super::codec::Reader;
 use super::compression::{decompress, decompressed_len};
 use super::correction::Corrections;
@@ -258,9 +257,7 @@ impl Table {
     ) -> Result<Range<usize>, EngineError> {
         let place = start..start + block.len as usize;
         let stored = &mut buffer.bytes_mut()[place.clone()];
-        if !bug(Bug::PageNotVerified) {
-            self.verify(PAGE, block, stored)?;
-        }
+        self.verify(PAGE, block, stored)?;
         let page = match decompressed_len(stored) {
             None => Page::is_valid(stored).then_some(place),
             Some(len) => {

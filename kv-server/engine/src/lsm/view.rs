@@ -8,7 +8,6 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::bugs::{Bug, bug};
 use super::cursor::Cursor;
 use super::history;
 use super::keys::compare;
@@ -205,12 +204,11 @@ impl LsmSnapshot {
     pub(super) fn sorted(&self) -> &Arc<View> {
         let view = &self.view;
         touch(&view.tail.is_scanned);
-        if self.tail_rows == 0 || bug(Bug::ScanWithoutTail) {
+        if self.tail_rows == 0 {
             return view;
         }
         self.sorted.get_or_init(|| {
-            let number =
-                view.number + self.tail_rows as u64 * u64::from(!bug(Bug::TailSharesNumber));
+            let number = view.number + self.tail_rows as u64;
             Arc::new(View {
                 number,
                 active: view.active.with_tail(&view.tail, self.tail_rows, number),

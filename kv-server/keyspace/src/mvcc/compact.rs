@@ -13,7 +13,6 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::read::Read;
-use crate::mistakes::{Mistake, is_made};
 use crate::state::codec::{
     Keys, REVISION, RevisionChange, Superseded, VERSION_BYTES, version_key_bytes,
 };
@@ -99,7 +98,7 @@ impl Compactor {
         // Nobody reads these records again.
         let _bulk = BulkRead::start();
         let expiring = expiry.map_or(i64::MAX, |expiry| expiry.since);
-        if let Some(expiry) = expiry.filter(|_| !is_made(Mistake::WalkRepeatsExpired)) {
+        if let Some(expiry) = expiry {
             self.next = self.next.max(first_record(expiry.floor));
         }
         let wanted = usize::try_from((self.floor - self.next) / STEPS_WANTED).unwrap_or(0);
@@ -160,7 +159,7 @@ impl Compactor {
         if let Some(old) = change.superseded
             && revision > self.former
         {
-            let has_header = is_inline(old.bytes) || is_made(Mistake::LongValuesExpire);
+            let has_header = is_inline(old.bytes);
             step.remove_version(keys, &change.key, old, expires && has_header);
         }
         let is_tombstone = change.kind == EventKind::Delete;

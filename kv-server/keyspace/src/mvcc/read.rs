@@ -10,7 +10,6 @@ use super::compare::matches;
 use super::order::Plan;
 use super::walk::Walk;
 use crate::Error;
-use crate::mistakes::{Mistake, is_made};
 use crate::mvcc::cache::cached::{Blocks, is_behind};
 use crate::mvcc::cache::range_cache::{CONTENT_BYTES_MAX, Content};
 use crate::state::codec::{self, Keys, LIVE, Latest, PREFIX, REVISION, damaged};
@@ -781,9 +780,7 @@ pub(crate) fn stored_value(
     revision: i64,
 ) -> Result<Option<KeyValue>, EngineError> {
     // The version that counts at a revision is never superseded by then, unless it is a deletion.
-    if expiry::has_expired(&record, expiry::superseded_at(revision))
-        && !is_made(Mistake::ReadFindsExpired)
-    {
+    if expiry::has_expired(&record, expiry::superseded_at(revision)) {
         return Ok(None);
     }
     key_value(key, modified, record)

@@ -11,8 +11,6 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use bytes::Bytes;
 use multiraft::ranged::{Span, Timestamp};
 
-use crate::mistakes::{Mistake, is_made};
-
 /// The limit of the keys' bytes, with [`KEY_OVERHEAD`] each.
 const BYTES_MAX: usize = if cfg!(test) { 150 } else { 256 << 10 };
 const KEY_OVERHEAD: usize = 40;
@@ -52,9 +50,7 @@ impl Deletions {
 
     /// Forgets the deletions up to a timestamp.
     pub(super) fn forget(&mut self, up_to: Timestamp) {
-        if !is_made(Mistake::ForgottenDeletionsCount) {
-            self.forgotten = self.forgotten.max(up_to);
-        }
+        self.forgotten = self.forgotten.max(up_to);
         let count = self.keys.partition_point(|(at, _)| *at <= up_to);
         let freed = self.keys.drain(..count);
         let freed = (freed.map(|(_, key)| key.len() + KEY_OVERHEAD)).sum::<usize>();

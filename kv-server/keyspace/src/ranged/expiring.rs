@@ -12,7 +12,6 @@ use bytes::Bytes;
 use flotilla_engine::expiry::{split_short_header, until};
 use multiraft::ranged::Timestamp;
 
-use crate::mistakes::{Mistake, is_made};
 use crate::mvcc::read::Pairs;
 use crate::state::codec::are_of_one_key;
 
@@ -37,11 +36,7 @@ pub(super) fn copied(past: Pairs<'_>, floor: Timestamp) -> Pairs<'_> {
             expired = row;
             None
         }
-        Ok((row, _))
-            if are_of_one_key(&row, &expired) && !is_made(Mistake::CopyKeepsOlderThanExpired) =>
-        {
-            None
-        }
+        Ok((row, _)) if are_of_one_key(&row, &expired) => None,
         pair => Some(pair.map(|(row, record)| (row, without_header(record)))),
     }))
 }

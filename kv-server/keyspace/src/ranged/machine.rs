@@ -32,7 +32,6 @@ use super::store::RangeStore;
 use super::versions::{self, Live, Versions};
 use super::{AFTER_SPLIT, MAP_GROUP};
 use crate::key_readers::KeyReaders;
-use crate::mistakes::{Mistake, is_made};
 use crate::mvcc::read::Read as _;
 use crate::state::buffer::RowBuffer as Changes;
 use crate::state::codec::{FORMAT, RANGE_LIVE, RANGE_PAST, RANGE_WRITTEN, damaged};
@@ -292,11 +291,6 @@ impl RangeMachine {
                 let floor = Timestamp(trim.floor).min(self.attempts.uploads.floor_max());
                 standing.floor = standing.floor.max(floor);
                 standing.forgotten = standing.forgotten.max(Timestamp(trim.forgotten));
-                if let Some(headers) = &mut self.meta.headers
-                    && is_made(Mistake::RangeExpiresBeforeWalk)
-                {
-                    headers.expired = standing.floor;
-                }
                 self.store.deletions().forget(standing.floor);
                 self.trimming.get_or_insert_default();
             }

@@ -192,9 +192,7 @@ impl Reader<'_> {
             let (first, end) = self.meta.rows().of(table);
             for pair in self.snapshot.scan(&first.max(from.clone()), &end) {
                 let (row, record) = pair?;
-                if self.outlives_trimming(&row, &record)?
-                    || MergeBug::MergeCopiesTrimmedRows.is_on()
-                {
+                if self.outlives_trimming(&row, &record)? {
                     let key = [&[table], &row[PREFIX..]].concat().into();
                     let record = match table {
                         RANGE_PAST => without_header(record),
@@ -240,32 +238,16 @@ impl Reader<'_> {
     }
 }
 
-/// A violation of one rule of merges, which the tests must find.
+/// A violation of one rule of merges, which the simulator must find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum MergeBug {
-    /// The seal of a cancelled merge replaces that of a later one.
-    LateSealCounts,
-    /// The `Unseal` of a cancelled merge ends the seal of a later one.
-    LateUnsealCounts,
-    /// A repeated page overwrites rows of a range that already serves.
-    LateLoadCounts,
-    /// A range with write intents or transaction records is sealed.
-    SealOverIntents,
-    /// A range with other bounds or an open split is sealed.
-    SealOverSplit,
-    /// A sealed range applies writes.
-    SealedRangeWrites,
     /// A sealed range responds to clients.
     SealedRangeReads,
     /// A source ends its seal without cancelling the merge in the directory.
     UnsealWithoutCancel,
     /// The new range does not take over the newest timestamp.
     MergeForgetsNewest,
-    /// The new range does not take over the GC threshold.
-    MergeForgetsFloor,
-    /// Pages include rows that other replicas may have trimmed.
-    MergeCopiesTrimmedRows,
     /// The directory does not keep the numbers of merged ranges.
     MergeRetiresNothing,
 }

@@ -17,7 +17,6 @@ use super::expiring::has_expired;
 use super::gaps::Gaps;
 use super::home::Rows;
 use super::versions::Live;
-use crate::mistakes::{Mistake, is_made};
 use crate::mvcc::read::{Pairs, Read as _};
 use crate::state::codec::{
     Keys, PREFIX, RANGE_LIVE, RANGE_PAST, RANGE_WRITTEN, are_of_one_key, damaged, read_numbered,
@@ -206,7 +205,7 @@ impl<'a> Reading<'a> {
         let Some((row, record)) = self.snapshot.scan(&from, &to).next().transpose()? else {
             return Ok(None);
         };
-        if has_expired(&record, self.at.before()) && !is_made(Mistake::RangeReadIgnoresHeader) {
+        if has_expired(&record, self.at.before()) {
             return Ok(None);
         }
         let (_, at) = codec::read_version(&row)?;

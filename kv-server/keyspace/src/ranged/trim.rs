@@ -13,7 +13,6 @@ use super::expiring::has_expired;
 use super::extents::Extent;
 use super::home::Rows;
 use super::versions::Live;
-use crate::mistakes::{Mistake, is_made};
 use crate::mvcc::read::Read as _;
 use crate::state::buffer::RowBuffer as Changes;
 use crate::state::codec::{
@@ -176,10 +175,6 @@ fn hidden_by(
     for pair in snapshot.scan(&from, &to) {
         let (version, record) = pair?;
         let is_hidden = version != from || codec::decode_value(&record)?.is_none();
-        if is_hidden && version == from && is_made(Mistake::DeletionTrimmedAlone) {
-            deletes.set((&version, None));
-            break;
-        }
         if is_hidden && deletes.get(&version).is_some() {
             // So are all older ones.
             break;

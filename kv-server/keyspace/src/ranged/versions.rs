@@ -13,7 +13,6 @@ use multiraft::ranged::Timestamp;
 
 use super::home::Rows;
 use super::{codec, expiring};
-use crate::mistakes::{Mistake, is_made};
 use crate::mvcc::read::{Pairs, Read};
 use crate::state::buffer::RowBuffer as Changes;
 use crate::state::canonical::write_converted;
@@ -142,12 +141,10 @@ impl Versions<'_> {
     ) -> Result<(), EngineError> {
         let newest = match former {
             Some(former) => Some(former.at),
-            None if may_be_deleted() && !is_made(Mistake::AbsentKeyIsNew) => {
-                self.newest_past(key)?.map(|(at, _)| at)
-            }
+            None if may_be_deleted() => self.newest_past(key)?.map(|(at, _)| at),
             None => None,
         };
-        if newest > Some(at) && !is_made(Mistake::LateWriteBecomesLive) {
+        if newest > Some(at) {
             self.put_past(key, at, value, None);
             return Ok(());
         }
@@ -181,9 +178,7 @@ impl Versions<'_> {
         }
         if let Some((at, record)) = self.newest_past(key)?
             && let Some(value) = codec::decode_value(&record)?
-            && (!expiring::has_expired(&record, Timestamp::MAX)
-                || is_made(Mistake::AbortRestoresSuperseded))
-            && !is_made(Mistake::AbortRestoresNothing)
+            && !expiring::has_expired(&record, Timestamp::MAX)
         {
             let live = Live::of(at, value);
             self.set_live(key, Some(live));
@@ -253,7 +248,7 @@ impl Splitter {
         let newer = snapshot.scan(&past[..past.len() - 8], &past).next();
         let live = Read::get(snapshot, &in_table(RANGE_LIVE, row, &key))?;
         let is_begun = newer.transpose()?.is_some() || live.is_some();
-        let last = match is_begun && !is_made(Mistake::ConversionForgetsKey) {
+        let last = match is_begun {
             true => [&row[..row.len() - 8], &[0; 8]].concat(),
             false => Vec::new(),
         };

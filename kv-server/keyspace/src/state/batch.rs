@@ -17,7 +17,6 @@ use super::live::{self, Live};
 use super::lookups::{Lookups, Stored};
 use super::spill::{Limits, Spill};
 use crate::key_readers::KeyReaders;
-use crate::mistakes::{Mistake, is_made};
 use crate::mvcc::read::{Pairs, Read};
 use flotilla_engine::{Change, Engine, EngineError, Pair, Snapshot};
 
@@ -170,13 +169,7 @@ impl<'a> Batch<'a> {
 
     /// The live row of a user key.
     pub(crate) fn live(&self, key: &[u8], stored: Stored) -> Result<Option<Live>, EngineError> {
-        let record = match stored {
-            Stored::Known(record) if is_made(Mistake::LookupIgnoresBatch) => record,
-            _ => self
-                .rows
-                .keys
-                .with_live(key, |row| self.get_over(row, stored))?,
-        };
+        let record = (self.rows.keys).with_live(key, |row| self.get_over(row, stored))?;
         record.map(Live::decode).transpose()
     }
 

@@ -16,7 +16,6 @@ use super::codec::{
 use super::draft::{DraftKeys, Lock};
 use super::expiry;
 use super::live::{self, Live, is_inline};
-use crate::mistakes::{Mistake, is_made};
 use crate::mvcc::read::{Pairs, Read};
 use flotilla_engine::{Change, Engine, EngineBatch, EngineError, Pair, Trouble};
 
@@ -38,7 +37,7 @@ pub(crate) fn rows(read: &dyn Read, keys: Keys, expired: u64, table: u8) -> Pair
             &keys.end(table),
         );
     }
-    if table == DRAFT && !is_made(Mistake::GarbageIsState) {
+    if table == DRAFT {
         return match Lock::read(read, keys) {
             Ok(Some(lock)) => read.scan(&DraftKeys(keys, lock.index).of(&[]), &keys.end(DRAFT)),
             none => Box::new(none.err().map(Err).into_iter()),
@@ -67,11 +66,6 @@ pub(crate) fn rows(read: &dyn Read, keys: Keys, expired: u64, table: u8) -> Pair
     if table == LATEST {
         return Box::new(newest);
     }
-    let expired = if is_made(Mistake::SnapshotHasExpired) {
-        0
-    } else {
-        expired
-    };
     let mut room = BytesMut::with_capacity(ROOM_BYTES);
     let others = stored(VERSION).filter_map(move |pair| match pair {
         Ok((_, record)) if expiry::has_expired(&record, expired) => None,

@@ -46,7 +46,6 @@ use raft_node::core::Membership;
 pub(crate) use super::meta::{ConsulMeta, Meta};
 use super::types::{EventKind, LeaseInfo, RevisionEvents};
 use crate::consul::end_of_prefix;
-use crate::mistakes::{Mistake, is_made};
 use flotilla_engine::EngineError;
 
 pub(crate) const VERSION: u8 = 1;
@@ -153,8 +152,7 @@ impl TableKind {
     pub(crate) fn is_restored(self) -> bool {
         match self {
             Self::History | Self::Data | Self::Access => true,
-            Self::Cluster => false,
-            Self::Transient => is_made(Mistake::RestoreKeepsDraft),
+            Self::Cluster | Self::Transient => false,
         }
     }
 

@@ -13,7 +13,6 @@ use raft_log::{Index, NodeId};
 
 use super::codec::{self, DRAFT, FORMAT, Fields, Keys, LOCK, PREFIX, damaged};
 use super::txn_entry::{Piece, Put, is_undone, put_change, take_change};
-use crate::mistakes::{Mistake, is_made};
 use crate::mvcc::read::Read;
 use flotilla_engine::EngineError;
 
@@ -181,12 +180,8 @@ pub(crate) fn put_record(
 
 /// The versions of a former row that the savepoints of a piece can see.
 pub(crate) fn kept<'a>(former: &'a [u8], piece: &Piece) -> Result<Vec<Version<'a>>, EngineError> {
-    let undone = match is_made(Mistake::UndoneVersionHidesOlder) {
-        true => &[][..],
-        false => &piece.undone,
-    };
     let (mut kept, mut newer) = (Vec::new(), piece.number);
-    for version in versions(former, undone) {
+    for version in versions(former, &piece.undone) {
         let (number, put) = version?;
         if (piece.savepoints.iter()).any(|before| number < *before && *before <= newer) {
             kept.push((number, put));

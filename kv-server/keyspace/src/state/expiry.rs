@@ -17,7 +17,6 @@ use prost::encoding::{decode_varint, encode_varint};
 
 use super::codec::{self, Keys, Meta, REVISION, VERSION, Version, damaged};
 use super::live;
-use crate::mistakes::{Mistake, is_made};
 use flotilla_engine::expiry::{
     HEADER_BYTES, Interval, NumberIn, put_short_header, split_short_header, until,
 };
@@ -49,7 +48,7 @@ pub(crate) fn superseded_at(revision: i64) -> u64 {
 
 /// The number of a deletion, which a compaction to its own revision keeps. No change of that revision has a greater one.
 pub(crate) fn deleted_at(revision: i64) -> u64 {
-    superseded_at(revision) + u64::from(!is_made(Mistake::DeletionExpiresEarly))
+    superseded_at(revision) + 1
 }
 
 /// Revision records that end before this revision have expired at the floor.
@@ -114,16 +113,9 @@ pub(crate) fn canonical(record: Bytes, room: &mut BytesMut) -> Result<Bytes, Eng
     let Some((_, rest)) = split_short_header(&record) else {
         return Ok(without_header(record));
     };
-    let sub_of = |sub| {
-        if is_made(Mistake::ShortVersionLosesPlace) {
-            0
-        } else {
-            sub
-        }
-    };
     Ok(match Short::decode(rest)? {
-        Short::Deletion(sub) => codec::encode_tombstone(room, sub_of(sub)),
-        Short::Put(latest, sub, value) => codec::encode_version(room, latest, sub_of(sub), value),
+        Short::Deletion(sub) => codec::encode_tombstone(room, sub),
+        Short::Put(latest, sub, value) => codec::encode_version(room, latest, sub, value),
     })
 }
 
@@ -149,14 +141,13 @@ pub(crate) fn decode(record: Bytes) -> Result<Option<Version>, EngineError> {
 
 /// Whether a version says by itself until when it counts. If not, a read that has skipped history may have missed its deletion.
 pub(crate) fn is_conclusive(record: &[u8]) -> bool {
-    until(record).is_some() || is_made(Mistake::SkippedDeletionRevives)
+    until(record).is_some()
 }
 
 /// For the engine. The mark is not that of a range.
 pub(crate) fn floor_of(mark: &Mark) -> Vec<Interval> {
     let Ok(Meta {
         generation,
-        compact,
         expiry: Some(Expiry { floor, .. }),
         ..
     }) = Meta::decode(mark.record.clone())
@@ -167,11 +158,7 @@ pub(crate) fn floor_of(mark: &Mark) -> Vec<Interval> {
         group: mark.group,
         generation,
     };
-    let first = if is_made(Mistake::RecordsExpireBeforeWalk) {
-        compact
-    } else {
-        first_record(floor)
-    };
+    let first = first_record(floor);
     let of = |table, floor, number_in| Interval {
         from: keys.first(table),
         to: keys.end(table),

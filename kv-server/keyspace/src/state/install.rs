@@ -20,7 +20,6 @@ use super::size;
 use super::snapshot::{Content, Generation};
 use crate::consul::Catalog;
 use crate::consul::apply::add_row;
-use crate::mistakes::{Mistake, is_made};
 use crate::mvcc::read::Read;
 use crate::testing::{Bug, bug};
 use flotilla_engine::{Change, Engine, EngineBatch, EngineError};
@@ -79,12 +78,8 @@ impl Install {
             consul.gone = 0;
         }
         (meta.generation, meta.bytes) = (generation, Some(0));
-        let since = if is_made(Mistake::InstalledVersionsExpire) {
-            0
-        } else {
-            meta.revision
-        };
-        meta.expiry = applied.expiry.map(|_| Expiry::after(since));
+
+        meta.expiry = applied.expiry.map(|_| Expiry::after(meta.revision));
         let keys = Keys { generation, ..keys };
         Ok(Self {
             content,

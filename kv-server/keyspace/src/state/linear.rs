@@ -34,7 +34,6 @@ use super::tables::Tables;
 use super::types::{CommandOutput, CommandResult, Sinks};
 use crate::auth::TokenSink;
 use crate::key_readers::KeyReaders;
-use crate::mistakes::{Mistake, is_made};
 use crate::mvcc::cache::ahead::read_ahead;
 use crate::mvcc::compact::Compactor;
 use crate::mvcc::read::Fail;
@@ -425,7 +424,7 @@ impl LinearMachine {
             changes,
             is_cut,
             notes,
-            mut revisions,
+            revisions,
             superseded,
             history_bytes,
             has_parts,
@@ -436,9 +435,6 @@ impl LinearMachine {
         self.trimmer.added += history_bytes;
         if self.compactor.is_some() {
             self.compaction_debt += revisions.iter().map(|one| one.events.len()).sum::<usize>();
-        }
-        if is_made(Mistake::EventsOnlyForWatchers) && !self.audience.sinks.events.has_watchers() {
-            revisions.clear();
         }
         self.audience.store.counters().add_all(&counted);
         // Where history is kept, compaction gives the space back.

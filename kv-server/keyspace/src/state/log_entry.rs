@@ -14,7 +14,6 @@ use super::flat_txn::{self, FlatTxn, split_field};
 use super::old_roles;
 use super::txn_entry::{Summary, TxnOp, deletion};
 use crate::auth::sql::Change;
-use crate::mistakes::{Mistake, is_made};
 use flotilla_proto::command::{self, Called, Caller, Forwarded, MemberChange, command::Op};
 use flotilla_proto::etcdserverpb::{LeaseRevokeRequest, PutRequest};
 
@@ -160,9 +159,7 @@ impl Action {
         match self {
             Self::Op(op) => Box::new(std::iter::once(op)),
             Self::FlatTxn(txn) => Box::new(txn.parts().map(Op::Txn)),
-            Self::Txn(TxnOp::Commit(commit), _)
-                if commit.pieces == 0 || is_made(Mistake::FootprintLacksDraft) =>
-            {
+            Self::Txn(TxnOp::Commit(commit), _) if commit.pieces == 0 => {
                 Box::new(commit.into_parts())
             }
             Self::Txn(TxnOp::Commit(_), _) => {

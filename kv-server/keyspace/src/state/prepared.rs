@@ -9,7 +9,6 @@ use super::codec::Meta;
 use super::log_entry::{Action, Content, Decoded, Proposed};
 use super::txn_entry::TxnOp;
 use super::types::CommandOutput;
-use crate::mistakes::{Mistake, is_made};
 use crate::mvcc::write::Written;
 use flotilla_engine::{Encoded, Engine, EngineError, Mark};
 use flotilla_proto::command::command::Op;
@@ -65,9 +64,6 @@ impl Prepared {
             return;
         }
         self.base.clone_from(after);
-        if is_made(Mistake::PreparedUndoesCompaction) {
-            return;
-        }
         let meta = &mut self.written.meta;
         meta.shrink((before.bytes.unwrap_or(0) - after.bytes.unwrap_or(0)) as usize);
         (meta.expiry, meta.compact_finished) = (after.expiry, after.compact_finished);
@@ -84,7 +80,7 @@ impl Prepared {
         let (own, rest) = entries.split_at_checked(self.outputs.len())?;
         let (last, after) = (own.last()?, &self.written.meta);
         let fits = (last.index, last.term) == (after.index, after.term) && *state == self.base;
-        (fits || is_made(Mistake::StaleBatchApplies)).then_some(rest)
+        fits.then_some(rest)
     }
 
     pub(super) fn write(

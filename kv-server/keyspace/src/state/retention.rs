@@ -20,7 +20,6 @@ use super::revisions::Record;
 use super::store::{Retention, Store};
 use super::types::EventSink;
 use crate::Error;
-use crate::mistakes::{Mistake, is_made};
 use crate::mvcc::read::{Fail, Read};
 use crate::upkeep::{AutoCompaction, CompactionSchedule};
 use flotilla_engine::{EngineError, lsm::BulkRead};
@@ -69,7 +68,7 @@ fn has_surplus(store: &Store, kept: i64, added: u64) -> bool {
 }
 
 fn byte_limit(bytes: u64, events: &dyn EventSink) -> u64 {
-    match events.has_watchers() && !is_made(Mistake::TrimIgnoresWatches) {
+    match events.has_watchers() {
         true => bytes.max(WATCHED_BYTES),
         false => bytes,
     }
@@ -356,7 +355,6 @@ impl Trimmer {
         let floor = match store.retention() {
             Retention::All => self.scheduled.as_mut()?.tick(now, leads, store)?,
             _ if !leads => return None,
-            Retention::Revisions(_) if is_made(Mistake::BytesCutIntoRevisions) => store.revision(),
             Retention::Revisions(kept) => store.revision() - kept,
             Retention::Bytes(bytes) => {
                 self.has_backlog = false;

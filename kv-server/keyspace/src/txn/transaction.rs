@@ -12,7 +12,6 @@ use super::spans::Spans;
 use super::tree::{Keyed, Tree};
 use super::view::{Draft, Row, View};
 use crate::Error;
-use crate::mistakes::{Mistake, is_made};
 use crate::mvcc::check::KEY_BYTES_MAX;
 use crate::mvcc::entries::StoreSnapshot;
 use crate::mvcc::read::{Fail, behind};
@@ -125,7 +124,7 @@ impl Transaction {
     }
 
     pub(super) fn is_at(&self, changes: u64) -> bool {
-        self.changes == changes || is_made(Mistake::OldCursorMarksEmpty)
+        self.changes == changes
     }
 
     /// The current state. Reads through it are not tracked.
@@ -189,7 +188,7 @@ impl Transaction {
             return;
         }
         let contains = |range: &Span| range.from <= key && range.reaches(key);
-        (self.parked).take_if(|it| contains(&it.range) && !is_made(Mistake::PopMissesWrite));
+        (self.parked).take_if(|it| contains(&it.range));
         if let Some(mut length) = self.lengths.find(key).cloned() {
             let existed = self.view.own(key).and_then(|own| match own {
                 Some(own) => Ok(own.is_some()),
@@ -203,7 +202,7 @@ impl Transaction {
                 Err(_) => self.lengths.remove(&length),
             }
         }
-        if put.is_some() && self.empty.find(key).is_some() && !is_made(Mistake::PutStaysEmpty) {
+        if put.is_some() && self.empty.find(key).is_some() {
             let (from, to) = (Bytes::copy_from_slice(key), Some(behind(key)));
             self.empty.cut(&Span {
                 from,
@@ -335,11 +334,9 @@ impl Transaction {
         self.buffered = to.buffered;
         // Later savepoints share this buffer, and not that of the savepoint before them.
         self.retained.note_allocation(|| to.buffered.memory());
-        if !is_made(Mistake::RollbackKeepsNotes) {
-            (self.empty, self.lengths) = to.notes.clone();
-            self.parked = None;
-            (self.ends).retain(|_| is_same_below);
-        }
+        (self.empty, self.lengths) = to.notes.clone();
+        self.parked = None;
+        (self.ends).retain(|_| is_same_below);
         self.changes += 1;
         true
     }
@@ -423,7 +420,7 @@ impl Transaction {
             number: 0,
         });
         (self.pieces, self.buffered, self.parked) = (self.pieces + 1, Buffered::default(), None);
-        self.ends.retain(|_| is_made(Mistake::SpillKeepsEnds));
+        self.ends.clear();
         self.restored = 0;
         self.changes += 1;
         piece
@@ -450,9 +447,8 @@ impl Transaction {
         let opened = store.open().map_err(Fail::Engine)?;
         let lock = Lock::read(&opened.snapshot, opened.keys).map_err(Fail::Engine)?;
         let lock = lock.filter(|lock| lock.nonce == nonce && lock.pieces == self.pieces);
-        let lock = lock.map(|lock| lock.index);
-        let lock = lock.or(is_made(Mistake::DiscardedDraftReads).then_some(opened.meta.index));
-        let keys = DraftKeys(opened.keys, lock.ok_or(Error::Conflict)?);
+
+        let keys = DraftKeys(opened.keys, lock.ok_or(Error::Conflict)?.index);
         let mut extent = self.sealed.take().expect("a piece is sealed");
         if let Some(former) = &self.view.draft {
             extent.from = extent.from.min(former.extent.from.clone());

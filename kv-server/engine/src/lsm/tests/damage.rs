@@ -71,7 +71,7 @@ fn is_noticed(fs: &SimFs, damaged: &[&PathBuf], case: &str) -> bool {
 }
 
 #[test]
-pub(super) fn flipped_byte_gives_an_error_or_the_right_answer() {
+fn flipped_byte_gives_an_error_or_the_right_answer() {
     let mut noticed = 0;
     for (path, bytes) in all_files(&closed()) {
         for offset in sampled(bytes.len(), 8, 150) {

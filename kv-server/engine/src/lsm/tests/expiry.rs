@@ -75,7 +75,7 @@ fn any_crash_keeps_the_rows_above_its_floor_and_revives_no_replaced_row() {
 }
 
 /// Each key is first written without a header. That row must not come back when the one that replaced it expires.
-pub(super) fn check_seed(seed: u64) {
+fn check_seed(seed: u64) {
     let (fs, mut random) = (SimFs::new(seed), StdRng::seed_from_u64(seed));
     let (mut engine, mut now) = (opened(&fs), Duration::ZERO);
     let mut states = vec![(0, BTreeMap::<Bytes, Bytes>::new())];

@@ -318,7 +318,7 @@ fn reclaim_of_many_runs_needs_the_room_of_a_few_tables_and_takes_the_reserve_for
 }
 
 #[test]
-pub(super) fn reserve_holds_both_memtables_when_the_disk_fills_during_a_burst() {
+fn reserve_holds_both_memtables_when_the_disk_fills_during_a_burst() {
     let fs = SimFs::new(1);
     fs.set_allocates(true);
     let engine = open(&fs, LsmOptions::default()).unwrap();
@@ -412,7 +412,7 @@ fn drop_range_on_a_full_disk_works_and_frees_space() {
 }
 
 #[test]
-pub(super) fn drop_range_at_any_step_of_a_merge_removes_its_keys_for_good() {
+fn drop_range_at_any_step_of_a_merge_removes_its_keys_for_good() {
     for steps in 0..pick(4, 40, 40) {
         let (_fs, engine) = unmerged();
         let mut expected = contents(&*engine.snapshot()).unwrap();

@@ -101,7 +101,7 @@ impl Model {
 }
 
 /// Any row may replace any other. The power fails within each kind of background work.
-pub(super) fn check_seed(seed: u64) {
+fn check_seed(seed: u64) {
     println!("seed {seed}");
     let (fs, mut rng) = (SimFs::new(seed), Rng::new(seed));
     let (mut engine, mut now, mut states) = (opened(&fs), Duration::ZERO, vec![Model::default()]);

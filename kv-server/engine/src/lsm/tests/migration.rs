@@ -226,7 +226,7 @@ fn claim_comes_once_between_the_copy_and_the_version() {
 }
 
 #[test]
-pub(super) fn claim_that_fails_leaves_the_old_files_and_their_later_changes_are_copied() {
+fn claim_that_fails_leaves_the_old_files_and_their_later_changes_are_copied() {
     let fs = installed(&OLD);
     let error = open_claiming(&fs, refuse).unwrap_err();
     assert!(error.to_string().contains("refused"), "{error}");

@@ -560,10 +560,6 @@ fn run(seed: u64, coverage: &mut Coverage) {
     simulation.reopen();
 }
 
-pub(super) fn check_seed(seed: u64) {
-    run(seed, &mut Coverage::default());
-}
-
 #[test]
 fn random_operations_match_the_model() {
     let only = flotilla_effort::number("FLOTILLA_SEED");

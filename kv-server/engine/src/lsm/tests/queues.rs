@@ -154,7 +154,7 @@ fn view_before_a_dropped_range_ignores_later_notes() {
 }
 
 #[test]
-pub(super) fn snapshot_ignores_what_a_scan_of_the_later_tail_has_found_empty() {
+fn snapshot_ignores_what_a_scan_of_the_later_tail_has_found_empty() {
     let queues = Queues::new(1 << 20);
     queues.put(1, 0..100);
     queues.write((0..20).map(|job| (key(1, job), Change::Delete)));
@@ -166,7 +166,7 @@ pub(super) fn snapshot_ignores_what_a_scan_of_the_later_tail_has_found_empty() {
 }
 
 /// Jobs are added anywhere and taken from both ends, while the worker runs and older views are read.
-pub(super) fn check_seed(seed: u64) {
+fn check_seed(seed: u64) {
     println!("FLOTILLA_SEED={seed}");
     let (mut rng, queues) = (Rng::new(seed), Queues::new(2048 << (seed % 3 * 2)));
     let mut model = std::collections::BTreeSet::new();

@@ -7,7 +7,6 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::{Clock, RUNS_CROWDED, Worker};
-use crate::lsm::bugs::{Bug, bug};
 use crate::lsm::copy::{Copier, Progress, Purpose};
 use crate::lsm::cursor::Cursor;
 use crate::lsm::history;
@@ -94,9 +93,7 @@ impl Worker {
             Action::Rewrite(start) => {
                 let target = step.runs.last().expect("a step has a target");
                 let older = self.runs.rsplit(|run| run.id == target.id).next();
-                let older = older
-                    .filter(|_| !bug(Bug::TombstoneDroppedAbove))
-                    .unwrap_or_default();
+                let older = older.unwrap_or_default();
                 let purpose = match target.is_history() {
                     true => Purpose::HistoryMerge(history::split(&self.runs).0.to_vec()),
                     false => Purpose::MainMerge,

@@ -16,9 +16,8 @@ use std::time::Duration;
 
 use self::merge::{Merging, Reclaim};
 use self::save::Save;
-use super::bugs::{Bug, bug};
 use super::copy::Copier;
-use super::files::{Files, MANIFEST_SUFFIX, TABLE_SUFFIX, remove};
+use super::files::{Files, MANIFEST_SUFFIX, TABLE_SUFFIX};
 use super::manifest::{Contents, Manifest, Marks};
 use super::pacing::Burst;
 use super::planner::{HISTORY_RUNS_MAX, Planner, Turn};
@@ -343,21 +342,9 @@ impl Worker {
         Ok(())
     }
 
-    /// Writes both blocks of `ROOT`, unless a seeded bug interferes.
-    fn write_root(&mut self) -> Result<(), EngineError> {
-        let mut replaced = self.commit.iter().flat_map(|commit| &commit.replaced);
-        if bug(Bug::RemovedAfterOneBlock) {
-            self.manifest.publish_block()?;
-            replaced.try_for_each(|table| remove(&*self.files.vfs, &table.path()))?;
-        } else if bug(Bug::DurableAfterOneBlock) && replaced.next().is_none() {
-            return self.manifest.publish_block();
-        }
-        self.manifest.publish()
-    }
-
     /// Completes the staged commit, and shows it to readers. After a temporary failure the commit stays staged.
     fn publish(&mut self, clock: Clock<'_>) -> Result<(), EngineError> {
-        if let Err(error) = self.write_root() {
+        if let Err(error) = self.manifest.publish() {
             return self.save_failed(error, clock());
         }
         let commit = self.commit.take().expect("the caller has staged one");

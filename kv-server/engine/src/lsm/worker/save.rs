@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use super::{Clock, Worker};
 use crate::EngineError;
-use crate::lsm::bugs::{Bug, bug};
 use crate::lsm::copy::{Copier, Progress, Purpose};
 use crate::lsm::cursor::Cursor;
 use crate::lsm::history;
@@ -50,11 +49,7 @@ impl Worker {
         drop(state);
         let cursor = Cursor::background(Some(&sealed.memtable.merged()), &[], &[], None);
         let mut copier = Copier::new(&self.files, cursor, Purpose::Flush, &self.runs, u64::MAX);
-        let mut marks = sealed.marks.clone();
-        if bug(Bug::FloorNotDurable) {
-            marks.extend(self.shared.active_marks(&self.shared.lock()));
-        }
-        copier.floors = self.floors_with(&marks);
+        copier.floors = self.floors_with(&sealed.marks);
         self.save = Some(Save {
             copier,
             sealed,
@@ -75,7 +70,7 @@ impl Worker {
             self.next_id += 1;
         };
         let expiring = save.copier.history.finish()?;
-        if !expiring.is_empty() && !bug(Bug::HistoryNotCommitted) {
+        if !expiring.is_empty() {
             add(history::split(&self.runs).0.len(), expiring);
         }
         add(0, save.copier.main.finish()?);
@@ -85,15 +80,10 @@ impl Worker {
         let marks = sealed.marks.clone();
         if let Some((from, to)) = &sealed.dropped {
             // The merge step may have copied rows of the interval.
-            if !bug(Bug::MergeOutlivesDrop) {
-                self.discard_merging();
-            }
-            let left = runs.iter().filter_map(|run| {
-                match bug(Bug::DropSparesHistory) && run.is_history() {
-                    true => Some(Ok(Arc::clone(run))),
-                    false => run.replace((from, to), &[]).transpose(),
-                }
-            });
+            self.discard_merging();
+            let left = runs
+                .iter()
+                .filter_map(|run| run.replace((from, to), &[]).transpose());
             runs = left.collect::<Result<_, _>>()?;
         }
         self.stage(runs, marks, Some((sealed, begun)))?;

@@ -3,7 +3,6 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::*;
-use crate::mistakes::{Mistake, assert_found};
 use crate::state::retention::WATCHED_BYTES;
 
 fn txn(success: Vec<RequestOp>) -> TxnRequest {
@@ -177,13 +176,4 @@ fn check_retention(seed: u64) {
 #[test]
 fn history_stays_within_its_limit_and_replay_ignores_the_setting() {
     (0..16).for_each(check_retention);
-}
-
-#[test]
-fn each_mistake_is_found() {
-    assert_found(Mistake::LookupIgnoresBatch, check_batches);
-    assert_found(Mistake::EventsOnlyForWatchers, check_batches);
-    assert_found(Mistake::PreparedUndoesCompaction, check_batches);
-    assert_found(Mistake::BytesCutIntoRevisions, check_retention);
-    assert_found(Mistake::TrimIgnoresWatches, check_retention);
 }

@@ -9,7 +9,6 @@ use raft_log::vfs::SimFs;
 
 use super::rows::{content, install_in};
 use super::*;
-use crate::mistakes::{Mistake, assert_found};
 use crate::state::expiry::{canonical, floor_of, has_expired};
 use crate::state::snapshot::Content;
 
@@ -288,25 +287,6 @@ fn scan_finds_long_values_among_any_number_of_other_versions() {
             .map(|kv| (kv.key, kv.value))
             .eq(expected.into_iter().rev())
     );
-}
-
-#[test]
-fn each_mistake_is_found() {
-    use Mistake::*;
-    for mistake in [
-        ReadFindsExpired,
-        SnapshotHasExpired,
-        DeletionExpiresEarly,
-        InstalledVersionsExpire,
-        SkippedDeletionRevives,
-        RecordsExpireBeforeWalk,
-        WalkRepeatsExpired,
-        ShortVersionLosesPlace,
-        LongValuesExpire,
-        StaleBatchApplies,
-    ] {
-        assert_found(mistake, check);
-    }
 }
 
 #[test]

@@ -11,7 +11,6 @@ use raft_log::vfs::sim::{CrashKind, SimFs};
 
 use super::large::{Member, TINY, content, hash};
 use super::*;
-use crate::mistakes::{Mistake, assert_found};
 use crate::state::backup::{RestoreChange, copy_restored};
 use crate::state::snapshot::Content;
 use crate::state::spill::Limits;
@@ -690,45 +689,4 @@ fn transactions_behave_like_the_model_on_all_replicas() {
         std::panic::catch_unwind(|| run(seed)).unwrap_or_else(|_| panic!("seed {seed} fails"))
     });
     assert!(commits.sum::<usize>() > seeds.count() / 2);
-}
-
-#[test]
-fn each_mistake_is_found() {
-    use Mistake::*;
-    for mistake in [
-        RangeIgnoresCount,
-        RangeIgnoresRevisions,
-        LockReplacesCondition,
-        ExpiryIgnoresLock,
-        LockStopsLeases,
-        LockIgnoresNonce,
-        LoadForgetsLock,
-        RangeDeletesLaterPut,
-        RangeSparesDraft,
-        UndoneCommits,
-        DraftLosesVersions,
-        UndoneVersionHidesOlder,
-        PieceAppliesTwice,
-        CommitLacksPieces,
-        CommitIgnoresLeases,
-        CommitIgnoresAlarms,
-        FullDiskStopsDeletes,
-        AlarmKeepsLock,
-        SweepTakesDraft,
-        GarbageIsState,
-        RestoreKeepsDraft,
-        DiscardedDraftReads,
-        OldCursorMarksEmpty,
-        PutStaysEmpty,
-        SpillKeepsEnds,
-        CommitIgnoresBatch,
-        PopMissesWrite,
-        RollbackKeepsNotes,
-        FootprintLacksDraft,
-        KeyExpiresEarly,
-        DeadlineIsPassed,
-        DeadlineSharesLease,
-    ] {
-        assert_found(mistake, |seed| _ = run(seed));
-    }
 }

@@ -8,7 +8,6 @@ use raft_log::Index;
 use super::Writer;
 use crate::Error;
 use crate::auth::Identity;
-use crate::mistakes::{Mistake, is_made};
 use crate::mvcc::check::KEY_BYTES_MAX;
 use crate::mvcc::read::{Fail, Read, behind, continue_if, header, live_bounds};
 use crate::state::draft::{self, DRAFT_PREFIX, DraftKeys, Lock};
@@ -99,7 +98,7 @@ impl Writer<'_> {
         match op {
             TxnOp::Commit(commit) => return self.commit(&commit, summary, caller),
             TxnOp::Begin(begin) => {
-                self.admit(is_made(Mistake::FullDiskStopsDeletes), caller)?;
+                self.admit(false, caller)?;
                 (self.tables.lock).begin(begin, index, &mut self.batch.rows)?;
             }
             TxnOp::Piece(piece) => {
@@ -107,12 +106,7 @@ impl Writer<'_> {
                 self.add_piece(&piece, summary)?;
             }
             // A member proposes these by itself, and no alarm may keep a keyspace locked.
-            TxnOp::Discard(nonce) => {
-                if is_made(Mistake::AlarmKeepsLock) {
-                    self.admit(true, caller)?;
-                }
-                self.tables.lock.end(nonce, &mut self.batch.rows);
-            }
+            TxnOp::Discard(nonce) => self.tables.lock.end(nonce, &mut self.batch.rows),
             TxnOp::Rests(rests) => self.record_rests(&rests)?,
             TxnOp::Expire(expire) => self.expire_keys(expire)?,
         }
@@ -121,9 +115,6 @@ impl Writer<'_> {
 
     /// Checks the alarms and the caller. The library is always root.
     fn admit(&self, has_puts: bool, caller: Option<&Caller>) -> Result<(), Error> {
-        if is_made(Mistake::CommitIgnoresAlarms) {
-            return Ok(());
-        }
         self.tables.alarms.check(&like(has_puts))?;
         match self.tables.auth.state() {
             auth if auth.is_enabled() => auth.check_root(caller.and_then(Identity::of).as_ref()),
@@ -134,14 +125,14 @@ impl Writer<'_> {
     fn add_piece(&mut self, piece: &Piece, summary: Summary) -> Result<(), Fail> {
         let mut lock = self.tables.lock.held_by(piece.nonce)?;
         // The proposer repeats a piece whose outcome it does not know.
-        if piece.number < lock.pieces && !is_made(Mistake::PieceAppliesTwice) {
+        if piece.number < lock.pieces {
             return Ok(());
         }
         if piece.number > lock.pieces {
             return Err(Error::Conflict.into());
         }
         let keys = DraftKeys(self.batch.rows.keys, lock.index);
-        let may_roll_back = piece.keeps_versions() && !is_made(Mistake::DraftLosesVersions);
+        let may_roll_back = piece.keeps_versions();
         self.batch
             .rows
             .changes
@@ -219,7 +210,7 @@ impl Writer<'_> {
             caller,
         )?;
         let is_whole = commit.pieces == draft.map_or(0, |draft| draft.pieces);
-        if !(is_whole || is_made(Mistake::CommitLacksPieces)) || !self.holds(commit)? {
+        if !is_whole || !self.holds(commit)? {
             return Err(Error::Conflict.into());
         }
         if summary.has_leases || draft.is_some_and(|draft| draft.has_leases) {
@@ -227,22 +218,21 @@ impl Writer<'_> {
                 let is_gone = |(_, put): &(Bytes, Put<Bytes>)| {
                     matches!(put, Some((_, Life::Lease(id))) if !writer.tables.leases.contains(*id))
                 };
-                match part.iter().any(is_gone) && !is_made(Mistake::CommitIgnoresLeases) {
+                match part.iter().any(is_gone)  {
                     true => Err(Error::LeaseNotFound.into()),
                     false => Ok(()),
                 }
             })?;
         }
         self.counters.add(Seen::Txn, 1);
-        let is_first = self.batch.rows.changes.is_empty() || is_made(Mistake::CommitIgnoresBatch);
+        let is_first = self.batch.rows.changes.is_empty();
         self.for_each_part(commit, draft, &mut |writer, part| {
             writer.write_part(part, is_first)
         })?;
         for span in spans(&commit.deleted) {
             let (key, end) = span.on_wire();
-            let spares_own = !is_made(Mistake::RangeDeletesLaterPut);
             self.counters.add(Seen::Delete, 1);
-            self.delete_each(deletion(key, end), spares_own)?;
+            self.delete_each(deletion(key, end), true)?;
         }
         if lock.is_some() {
             self.tables.lock.end(commit.nonce, &mut self.batch.rows);
@@ -261,7 +251,7 @@ impl Writer<'_> {
         let (view, newest) = (self.view(), self.batch.meta.revision);
         if commit.reads_all || newest == commit.revision {
             // A salvage may replay the log with fewer revisions, which must not fail all later transactions.
-            return Ok(newest <= commit.revision || is_made(Mistake::LockReplacesCondition));
+            return Ok(newest <= commit.revision);
         }
         for read in spans(&commit.keys) {
             let changed = view.latest(&read.from)?.map_or(0, |latest| latest.modified);
@@ -273,12 +263,11 @@ impl Writer<'_> {
             let (from, to) = live_bounds(view.keys, &read.from, read.to.as_deref());
             let (mut count, mut is_old) = (0, true);
             self.batch.visit(&from, &to, &mut |_, record| {
-                is_old = live::numbers(record)?.0.modified <= commit.revision
-                    || is_made(Mistake::RangeIgnoresRevisions);
+                is_old = live::numbers(record)?.0.modified <= commit.revision;
                 count += 1;
                 Ok(continue_if(is_old))
             })?;
-            if !is_old || (count != read.number && !is_made(Mistake::RangeIgnoresCount)) {
+            if !is_old || count != read.number {
                 return Ok(false);
             }
         }
@@ -326,11 +315,6 @@ impl Writer<'_> {
     ) -> Result<(Part, Option<Bytes>), EngineError> {
         let keys = DraftKeys(self.batch.rows.keys, draft.index);
         let ((from, to), stored) = (keys.bounds(from, None), self.batch.stored());
-        let undone = &undone[..if is_made(Mistake::UndoneCommits) {
-            0
-        } else {
-            undone.len()
-        }];
         let (mut bytes, mut found, mut next) = (Vec::new(), Vec::new(), None);
         stored.visit(&from, &to, &mut |row, record| {
             let key = &row[DRAFT_PREFIX..];
@@ -341,7 +325,7 @@ impl Writer<'_> {
                 .filter(|span| span.from <= key)
                 .map_or(0, |span| span.number);
             if let Some((piece, put)) = draft::newest(record, undone)?
-                && (u64::from(piece) >= first_piece || is_made(Mistake::RangeSparesDraft))
+                && u64::from(piece) >= first_piece
             {
                 let (start, value) = (bytes.len(), put.map_or(&[][..], |put| put.0));
                 bytes.extend_from_slice(key);
@@ -386,9 +370,7 @@ impl Writer<'_> {
                 Life::Unlimited => 0,
                 Life::Lease(id) => id,
                 Life::Until(ms) => {
-                    let is_taken = |id: &i64| {
-                        self.tables.leases.contains(*id) && !is_made(Mistake::DeadlineSharesLease)
-                    };
+                    let is_taken = |id: &i64| self.tables.leases.contains(*id);
                     let free = (id_of_deadline(ms)..).find(|id| !is_taken(id));
                     let id = free.expect("leases are fewer than ids");
                     self.store.note_deadline();
@@ -432,7 +414,7 @@ impl Writer<'_> {
         let Some(first) = &self.tables.deadlines.first else {
             return Ok(());
         };
-        let last = id_of_deadline(expire.now_ms + u64::from(is_made(Mistake::KeyExpiresEarly)));
+        let last = id_of_deadline(expire.now_ms);
         let (mut due, mut next) = (Vec::new(), None);
         for row in deadlines::from(&self.batch, self.batch.rows.keys, first) {
             let (id, key) = row?;

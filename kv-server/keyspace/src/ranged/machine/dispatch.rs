@@ -6,7 +6,6 @@ use raft_node::{ApplyError, Entry};
 
 use super::{Changes, RangeMachine, failed};
 use crate::ranged::command::RangeCommand;
-use crate::ranged::merge::MergeBug;
 use crate::testing::{Bug, bug};
 
 /// The work of one call of `apply_some`.
@@ -46,7 +45,7 @@ impl RangeMachine {
         })?;
         // The leader has validated the command against the state of its own term.
         let is_current = term == entry.term.0 || bug(Bug::OtherTermApplies);
-        let counts = is_current && (!self.meta.is_sealed || MergeBug::SealedRangeWrites.is_on());
+        let counts = is_current && !self.meta.is_sealed;
         let changes = &mut batch.changes;
         let has_effect = match command {
             RangeCommand::Transaction(op) => {

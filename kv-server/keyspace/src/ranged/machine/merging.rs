@@ -42,26 +42,20 @@ impl RangeMachine {
         let meta = &mut self.meta;
         match step {
             Step::Seal(seal) => {
-                let is_new = seal.range > meta.seal || MergeBug::LateSealCounts.is_on();
-                let is_settled = self.attempts.is_empty() || MergeBug::SealOverIntents.is_on();
+                let is_new = seal.range > meta.seal;
+                let is_settled = self.attempts.is_empty();
                 let standing = &meta.standing;
                 let is_whole = standing.has_begun
                     && standing.bounds == seal.span()
                     && standing.split.is_none();
-                if !is_new || !is_settled || !(is_whole || MergeBug::SealOverSplit.is_on()) {
+                if !is_new || !is_settled || !is_whole {
                     return false;
                 }
                 (meta.seal, meta.is_sealed) = (seal.range, true);
             }
-            Step::Unseal(range) if range != meta.seal && !MergeBug::LateUnsealCounts.is_on() => {
-                return false;
-            }
+            Step::Unseal(range) if range != meta.seal => return false,
             Step::Unseal(_) => meta.is_sealed = false,
-            Step::Load(_) | Step::Loaded(_)
-                if meta.standing.has_begun && !MergeBug::LateLoadCounts.is_on() =>
-            {
-                return false;
-            }
+            Step::Load(_) | Step::Loaded(_) if meta.standing.has_begun => return false,
             Step::Load(page) => {
                 for row in &page.rows {
                     put(meta.keys(), &row.key, &row.record, changes);
@@ -70,9 +64,7 @@ impl RangeMachine {
             Step::Loaded(total) => {
                 meta.standing.bounds = total.bounds.span();
                 meta.standing.has_begun = true;
-                if !MergeBug::MergeForgetsFloor.is_on() {
-                    meta.standing.floor = Timestamp(total.floor);
-                }
+                meta.standing.floor = Timestamp(total.floor);
                 meta.standing.forgotten = Timestamp(total.forgotten);
                 if !MergeBug::MergeForgetsNewest.is_on() {
                     meta.newest = Timestamp(total.newest);

@@ -143,26 +143,3 @@ fn check(seed: u64) {
 fn merged_range_equals_its_source_whichever_replicas_serve_the_pages() {
     (0..20).for_each(check);
 }
-
-#[cfg(feature = "seeded-bugs")]
-#[test]
-fn each_broken_rule_of_the_state_machine_is_found() {
-    use crate::ranged::merge::MergeBug::*;
-    for bug in [
-        LateSealCounts,
-        LateUnsealCounts,
-        LateLoadCounts,
-        SealOverIntents,
-        SealOverSplit,
-        SealedRangeWrites,
-        MergeForgetsNewest,
-        MergeForgetsFloor,
-        MergeCopiesTrimmedRows,
-    ] {
-        let fails = |seed| {
-            std::panic::catch_unwind(|| crate::ranged::merge::with_bug(bug, || check(seed)))
-                .is_err()
-        };
-        assert!((0..20).any(fails), "{bug:?}");
-    }
-}

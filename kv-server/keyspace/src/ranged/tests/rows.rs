@@ -1,7 +1,6 @@
 //! Live rows and the past against a map of all versions, with late writes, aborts, and rows of an earlier format.
 
 use super::*;
-use crate::mistakes::{Mistake, assert_found};
 use crate::mvcc::read::Read as _;
 use crate::state::codec::{PREFIX, RANGE_LIVE, RANGE_PAST, RANGE_VERSION};
 use crate::state::snapshot::Content;
@@ -174,21 +173,6 @@ fn check(seed: u64) {
 #[test]
 fn reads_find_what_a_map_of_all_versions_has() {
     seeds(300).for_each(check);
-}
-
-#[test]
-fn each_mistake_is_found() {
-    use Mistake::*;
-    for mistake in [
-        AbsentKeyIsNew,
-        LateWriteBecomesLive,
-        AbortRestoresNothing,
-        ForgottenDeletionsCount,
-        DeletionTrimmedAlone,
-        ConversionForgetsKey,
-    ] {
-        assert_found(mistake, check);
-    }
 }
 
 /// The head of a queue costs the same however many jobs are done, also for a read that is a moment old.

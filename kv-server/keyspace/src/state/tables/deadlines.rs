@@ -10,7 +10,6 @@ use bytes::{BufMut, Bytes};
 use raft_log::Index;
 
 use super::table::{Audience, Table};
-use crate::mistakes::{Mistake, is_made};
 use crate::mvcc::read::Read;
 use crate::state::batch::Batch;
 use crate::state::codec::{self, DEADLINE, Fields, Keys, Meta, PREFIX, damaged};
@@ -80,9 +79,10 @@ pub(crate) struct Deadlines {
 impl Deadlines {
     /// Precedes a put with this deadline.
     pub(crate) fn cover(&mut self, id: i64, batch: &mut Batch<'_>) {
-        let is_covered = self.first.as_ref().is_some_and(|(first, key)| {
-            *first < id || (*first == id && (key.is_empty() || is_made(Mistake::DeadlineIsPassed)))
-        });
+        let is_covered = self
+            .first
+            .as_ref()
+            .is_some_and(|(first, key)| *first < id || (*first == id && key.is_empty()));
         if !is_covered {
             self.set(Some((id, Bytes::new())), batch);
         }

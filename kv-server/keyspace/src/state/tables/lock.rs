@@ -4,7 +4,6 @@ use raft_log::{Index, NodeId};
 
 use super::table::{Audience, Table};
 use crate::Error;
-use crate::mistakes::{Mistake, is_made};
 use crate::mvcc::read::Read;
 use crate::state::batch::Rows;
 use crate::state::codec::{DRAFT, Keys, LOCK, Meta};
@@ -25,10 +24,12 @@ pub(crate) struct LockTable {
 #[must_use]
 pub fn changes_keys(op: &Op) -> bool {
     match op {
-        Op::Put(_) | Op::DeleteRange(_) | Op::Txn(_) | Op::LeaseRevoke(_) => true,
-        Op::LeaseExpire(_) => !is_made(Mistake::ExpiryIgnoresLock),
-        Op::LeaseCheckpoint(_) | Op::LeaseGrant(_) => is_made(Mistake::LockStopsLeases),
-        Op::Compact(_)
+        Op::Put(_) | Op::DeleteRange(_) | Op::Txn(_) | Op::LeaseRevoke(_) | Op::LeaseExpire(_) => {
+            true
+        }
+        Op::LeaseCheckpoint(_)
+        | Op::LeaseGrant(_)
+        | Op::Compact(_)
         | Op::PublishMember(_)
         | Op::UpdateMember(_)
         | Op::SetAlarm(_)
@@ -47,14 +48,13 @@ impl LockTable {
 
     /// The lock with this nonce. Without it, the transaction's lock and draft were discarded.
     pub(crate) fn held_by(&self, nonce: u64) -> Result<Lock, Error> {
-        let is_own = |lock: &Lock| lock.nonce == nonce || is_made(Mistake::LockIgnoresNonce);
+        let is_own = |lock: &Lock| lock.nonce == nonce;
         self.current.filter(is_own).ok_or(Error::Conflict)
     }
 
     /// The index from which on drafts are no garbage, once the entry at `applied` is applied.
     pub(crate) fn first_live(&self, applied: Index) -> Index {
-        let current = self.current.filter(|_| !is_made(Mistake::SweepTakesDraft));
-        current.map_or(applied.next(), |lock| lock.index)
+        self.current.map_or(applied.next(), |lock| lock.index)
     }
 
     pub(crate) fn begin(
@@ -93,7 +93,7 @@ impl LockTable {
 
 impl Table for LockTable {
     fn load(&mut self, read: &dyn Read, keys: Keys, meta: &Meta) -> Result<(), EngineError> {
-        self.current = Lock::read(read, keys)?.filter(|_| !is_made(Mistake::LoadForgetsLock));
+        self.current = Lock::read(read, keys)?;
         self.is_changed = true;
         let end = DraftKeys(keys, self.first_live(meta.index)).of(&[]);
         // Damaged garbage must not prevent a start.

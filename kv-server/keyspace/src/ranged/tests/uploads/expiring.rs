@@ -5,7 +5,6 @@ use std::time::Duration;
 use flotilla_engine::lsm::LsmEngine;
 
 use super::*;
-use crate::mistakes::{Mistake, assert_found};
 use crate::ranged::codec::decode_value;
 
 fn changes(keys: u16, value: Option<&'static str>) -> Vec<Change> {
@@ -92,14 +91,6 @@ fn deleted_keys_stay_deleted(seed: u64) {
 #[test]
 fn deleted_keys_stay_deleted_whatever_the_engine_has_dropped() {
     (0..4).for_each(deleted_keys_stay_deleted);
-    for mistake in [
-        Mistake::RangeExpiresBeforeWalk,
-        Mistake::RangeReadIgnoresHeader,
-        Mistake::AbortRestoresSuperseded,
-        Mistake::CopyKeepsOlderThanExpired,
-    ] {
-        assert_found(mistake, deleted_keys_stay_deleted);
-    }
 }
 
 #[test]

@@ -33,16 +33,12 @@ pub(crate) fn of_error(error: RangedError) -> Status {
         RangedError::NoKeyspace(_) => status("NO_KEYSPACE", Code::NotFound, error),
         RangedError::Exists(_) => status("EXISTS", Code::AlreadyExists, error),
         RangedError::Invalid(_) => invalid(error),
-        RangedError::Beyond(ref text) if text == RangedError::OVER_QUOTA => {
-            status("NO_SPACE", Code::ResourceExhausted, error)
-        }
+        RangedError::OverQuota => status("NO_SPACE", Code::ResourceExhausted, error),
         RangedError::Beyond(_) => beyond(error),
         RangedError::Denied(_) => status("DENIED", Code::PermissionDenied, error),
         // This is the reason for which clients try another member.
-        RangedError::NotReady(ref text) if text == RangedError::CORRUPT => {
-            status("NO_LEADER", Code::Unavailable, error)
-        }
-        RangedError::NotReady(_) if error.is_damage() => status("DAMAGED", Code::DataLoss, error),
+        RangedError::Corrupt => status("NO_LEADER", Code::Unavailable, error),
+        RangedError::Damaged(_) => status("DAMAGED", Code::DataLoss, error),
         RangedError::NotReady(_) => status("NOT_READY", Code::FailedPrecondition, error),
         RangedError::Refused(range, refusal) => of_refusal(range, refusal),
     }

@@ -62,7 +62,7 @@ fn convert(error: &TxnError, cause: Option<RangedError>) -> Error {
         TxnErrorKind::NoSpace => ErrorKind::NoSpace,
         TxnErrorKind::NoKeyspace => ErrorKind::Missing,
         TxnErrorKind::TooLarge => ErrorKind::TooLarge,
-        _ if cause.as_ref().is_some_and(RangedError::is_damage) => ErrorKind::Damaged,
+        _ if matches!(cause, Some(RangedError::Damaged(_))) => ErrorKind::Damaged,
         _ => ErrorKind::Invalid,
     };
     // `Error::caused` shows the text of the cause. For most refusals, `error` has a clearer one.

@@ -106,30 +106,14 @@ pub enum RangedError {
     Denied(String),
     /// It may work later; the text says what is missing.
     NotReady(String),
+    /// The request needs damaged rows, so a retry is useless. The text names the file.
+    Damaged(String),
+    /// This member is under the CORRUPT alarm; another one may serve the request.
+    Corrupt,
+    /// The request puts keys into a keyspace that has reached its quota.
+    OverQuota,
     /// The range did not carry the transaction out.
     Refused(GroupId, Refusal),
-}
-
-impl RangedError {
-    /// The start of the text of [`Self::NotReady`] for a request that needs damaged rows.
-    #[doc(hidden)]
-    pub const DAMAGED: &str = "the request needs damaged data";
-
-    /// Whether the request needs damaged rows, so that a retry is useless.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn is_damage(&self) -> bool {
-        matches!(self, Self::NotReady(text) if text.starts_with(Self::DAMAGED))
-    }
-
-    /// The text of [`Self::NotReady`] from a member under the CORRUPT alarm.
-    #[doc(hidden)]
-    pub const CORRUPT: &str = "the CORRUPT alarm is raised for this member; use another member";
-
-    /// The text of [`Self::Beyond`] for a put into a keyspace that has reached its quota.
-    #[doc(hidden)]
-    pub const OVER_QUOTA: &str = "the keyspace has reached its quota, so nothing was written; delete data, or raise the quota with \
-        \"flotilla ranges set --quota-mib\"";
 }
 
 impl fmt::Display for RangedError {
@@ -150,6 +134,12 @@ impl fmt::Display for RangedError {
             | Self::Beyond(text)
             | Self::Denied(text)
             | Self::NotReady(text) => f.write_str(text),
+            Self::Damaged(text) => write!(f, "the request needs damaged data: {text}"),
+            Self::Corrupt => f.write_str("the CORRUPT alarm is raised for this member; use another member"),
+            Self::OverQuota => f.write_str(
+                "the keyspace has reached its quota, so nothing was written; delete data, or raise the quota with \
+                \"flotilla ranges set --quota-mib\"",
+            ),
             Self::Refused(range, refusal) => write!(f, "range {range}: {refusal:?}"),
         }
     }

@@ -40,15 +40,15 @@ struct Recent {
     deletions: Mutex<Deletions>,
     schema_writes: SchemaWrites,
     gaps: Mutex<Gaps>,
-    damage: Mutex<Option<Arc<str>>>,
+    damage: Mutex<Option<Arc<RangedError>>>,
 }
 
 impl Recent {
     fn note_damage(&self, text: &str) {
-        *self.damage() = Some(format!("{}: {text}", RangedError::DAMAGED).into());
+        *self.damage() = Some(RangedError::Damaged(text.to_owned()).into());
     }
 
-    fn damage(&self) -> MutexGuard<'_, Option<Arc<str>>> {
+    fn damage(&self) -> MutexGuard<'_, Option<Arc<RangedError>>> {
         self.damage.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -146,10 +146,10 @@ impl RangeStore {
         *self.incoming.lock().unwrap_or_else(PoisonError::into_inner) = Some(incoming);
     }
 
-    /// The message of the last read or command that has met a damaged table. Each failure has its own allocation.
+    /// The error of the last read or command that has met a damaged table. Each failure has its own allocation.
     #[doc(hidden)]
     #[must_use]
-    pub fn damage(&self) -> Option<Arc<str>> {
+    pub fn damage(&self) -> Option<Arc<RangedError>> {
         self.recent.damage().clone()
     }
 
@@ -162,7 +162,7 @@ impl RangeStore {
     pub fn note_obstacle(&self, error: &HostError) {
         match error {
             HostError::Damaged(_) => self.note_damage(&error.to_string()),
-            _ => *self.recent.damage() = Some(error.to_string().into()),
+            _ => *self.recent.damage() = Some(RangedError::NotReady(error.to_string()).into()),
         }
     }
 

@@ -277,12 +277,10 @@ impl From<&RangedError> for TxnError {
         let RangedError::Refused(range, refusal) = error else {
             let kind = match error {
                 RangedError::NoKeyspace(_) => TxnErrorKind::NoKeyspace,
-                _ if error.is_damage() => TxnErrorKind::Other,
-                RangedError::NotReady(_) => TxnErrorKind::Unavailable,
+                RangedError::Damaged(_) => TxnErrorKind::Other,
+                RangedError::NotReady(_) | RangedError::Corrupt => TxnErrorKind::Unavailable,
                 RangedError::Denied(_) => TxnErrorKind::Denied,
-                RangedError::Beyond(text) if text == RangedError::OVER_QUOTA => {
-                    TxnErrorKind::NoSpace
-                }
+                RangedError::OverQuota => TxnErrorKind::NoSpace,
                 _ => TxnErrorKind::Invalid,
             };
             return Self::new(kind, error.to_string());

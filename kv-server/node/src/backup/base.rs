@@ -75,7 +75,7 @@ impl Backups {
     fn ranged_base(&self, keyspace: &Keyspace, sink: Sink<'_>) -> Result<Position> {
         // The client retries with a newer timestamp, or learns that the keyspace is gone.
         let failed = |error: RangedError| {
-            let is_damage = error.is_damage();
+            let is_damage = matches!(error, RangedError::Damaged(_));
             unreadable(keyspace, CallError::from(error), is_damage)
         };
         let settings = block_on(self.ranges.settings_of(keyspace)).map_err(failed)?;

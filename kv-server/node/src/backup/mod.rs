@@ -58,9 +58,10 @@ impl From<RangedError> for CallError {
             RangedError::Refused(range, Refusal::NoLeader | Refusal::Unknown) => Self::Unavailable(
                 format!("range {} has no leader, or did not respond", range.0),
             ),
-            RangedError::Refused(_, Refusal::Conflict(_)) | RangedError::NotReady(_) => {
-                Self::Unavailable(error.to_string())
-            }
+            RangedError::Refused(_, Refusal::Conflict(_))
+            | RangedError::NotReady(_)
+            | RangedError::Damaged(_)
+            | RangedError::Corrupt => Self::Unavailable(error.to_string()),
             RangedError::Refused(_, Refusal::Full(_)) => {
                 Self::Refused("the disk or the quota of the cluster is full".to_owned())
             }
@@ -222,7 +223,7 @@ impl Backups {
         };
         match store.ok_or_else(|| unavailable(keyspace, "this member has not started it yet"))? {
             store if store.is_corrupt(self.context.member.0) => {
-                Err(unavailable(keyspace, RangedError::CORRUPT))
+                Err(unavailable(keyspace, RangedError::Corrupt))
             }
             store => Ok(store),
         }

@@ -88,7 +88,7 @@ impl Shared {
     /// Refuses clients under the CORRUPT alarm, and writes to a read-only data directory.
     pub(super) fn check_usable(&self, writes: bool) -> Result<(), RangedError> {
         if self.disk.member.is_corrupt() {
-            return Err(RangedError::NotReady(RangedError::CORRUPT.to_owned()));
+            return Err(RangedError::Corrupt);
         }
         if writes && self.disk.member.is_read_only() {
             let text = "the data directory is open read-only; open it for writing";

@@ -128,7 +128,7 @@ impl Shared {
     ) -> Pending<'_, Result<(), RangedError>> {
         Box::pin(async move {
             match self.fresh().await?.is_full(creation) {
-                true => Err(RangedError::Beyond(RangedError::OVER_QUOTA.to_owned())),
+                true => Err(RangedError::OverQuota),
                 false => Ok(()),
             }
         })

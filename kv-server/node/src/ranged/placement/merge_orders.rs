@@ -228,7 +228,11 @@ impl Placement {
                                 (Some(range), MERGE_ELECTIONS * self.shared.timing.election);
                             continue;
                         }
-                        Err(error @ RangedError::NotReady(_)) => error,
+                        Err(
+                            error @ (RangedError::NotReady(_)
+                            | RangedError::Damaged(_)
+                            | RangedError::Corrupt),
+                        ) => error,
                         Err(error) => return Err(error),
                     },
                 };

@@ -18,14 +18,14 @@ const FAILURES_MAX: u32 = 4;
 /// The failures that one request has seen.
 #[derive(Default)]
 pub(in crate::ranged) struct Damage {
-    /// Their number, and the last message.
-    seen: Mutex<(u32, Option<Arc<str>>)>,
+    /// Their number, and the last one.
+    seen: Mutex<(u32, Option<Arc<RangedError>>)>,
     /// A range has accepted a part of the request.
     pub(super) has_written: AtomicBool,
 }
 
 impl Damage {
-    fn seen(&self) -> MutexGuard<'_, (u32, Option<Arc<str>>)> {
+    fn seen(&self) -> MutexGuard<'_, (u32, Option<Arc<RangedError>>)> {
         self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -55,7 +55,6 @@ impl Damage {
             Refusal::Unknown => self.is_lasting() && !self.has_written.load(Relaxed),
             _ => false,
         };
-        let text = self.seen().1.clone().filter(|_| is_cause)?;
-        Some(RangedError::NotReady(text.to_string()))
+        self.seen().1.as_deref().filter(|_| is_cause).cloned()
     }
 }

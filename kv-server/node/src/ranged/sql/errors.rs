@@ -49,10 +49,10 @@ pub(super) fn of_error(error: RangedError) -> StoreError {
         RangedError::NoKeyspace(_) => return no_database(),
         RangedError::Exists(_) => Kind::Exists,
         RangedError::Invalid(_) | RangedError::Denied(_) => Kind::Invalid,
-        RangedError::Beyond(ref text) if text == RangedError::OVER_QUOTA => Kind::NoSpace,
+        RangedError::OverQuota => Kind::NoSpace,
         RangedError::Beyond(_) => Kind::TooLarge,
-        RangedError::NotReady(_) if error.is_damage() => Kind::Damaged,
-        RangedError::NotReady(_) => Kind::NotReady,
+        RangedError::Damaged(_) => Kind::Damaged,
+        RangedError::NotReady(_) | RangedError::Corrupt => Kind::NotReady,
     };
     StoreError::new(kind, error.to_string())
 }

@@ -46,9 +46,7 @@ impl<'a> SessionUpload<'a> {
         if (map.created(database.0).and_then(|row| row.quota))
             .is_some_and(|quota| self.put_bytes > quota.bytes)
         {
-            return Err(of_error(RangedError::Beyond(
-                RangedError::OVER_QUOTA.to_owned(),
-            )));
+            return Err(of_error(RangedError::OverQuota));
         }
         if (self.put_bytes > 0 || is_on(Bug::QuotaRefusesDeletions))
             && !std::mem::replace(&mut self.has_checked_quota, !is_on(Bug::QuotaCheckedAgain))

@@ -104,31 +104,6 @@ impl Interval {
 pub type IntervalsOf =
     Box<dyn Fn(&Mark) -> Vec<Interval> + Send + Sync + UnwindSafe + RefUnwindSafe>;
 
-/// An [`Interval`] whose rows have their numbers in headers.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Floor {
-    /// The first key.
-    pub from: Bytes,
-    /// The exclusive end.
-    pub to: Bytes,
-    /// It never falls.
-    pub floor: u64,
-}
-
-/// Reads the only floor out of a group's mark.
-pub type FloorOf = fn(&Mark) -> Option<Floor>;
-
-impl From<Floor> for Interval {
-    fn from(Floor { from, to, floor }: Floor) -> Self {
-        Self {
-            from,
-            to,
-            floor,
-            number_in: NumberIn::Value,
-        }
-    }
-}
-
 #[derive(Default)]
 pub(crate) struct Floors {
     /// Sorted by key.

@@ -215,62 +215,35 @@ pub trait Snapshot: Send + Sync {
 }
 
 /// An ordered key space with atomic batches.
+///
+/// A method has a default only where that differs in speed alone, so a wrapper cannot forget one that matters.
 pub trait Engine: Send + Sync + 'static {
     /// Makes all changes of a batch visible at once. Called by one thread at a time, never concurrently.
     fn write(&self, batch: EngineBatch) -> Result<(), EngineError>;
 
     /// As [`Engine::write`], for changes that the caller has encoded while it had time.
-    #[doc(hidden)]
     fn write_encoded(&self, changes: Encoded, mark: Option<Mark>) -> Result<(), EngineError> {
         let changes = changes.decode();
         self.write(EngineBatch { changes, mark })
     }
 
     /// Starts a batch that does not fit into memory. None if the engine keeps all its data there.
-    #[doc(hidden)]
-    fn stage(&self) -> Option<Box<dyn Staged>> {
-        None
-    }
+    fn stage(&self) -> Option<Box<dyn Staged>>;
 
     /// As [`Engine::persist`], but it fails instead of waiting for disk space.
-    #[doc(hidden)]
-    fn try_persist(&self) -> Result<(), EngineError> {
-        self.persist()
-    }
+    fn try_persist(&self) -> Result<(), EngineError>;
 
     /// True while the disk is full and the memtables are near their limit, beyond which a write fails.
-    #[doc(hidden)]
-    fn is_saturated(&self) -> bool {
-        false
-    }
+    fn is_saturated(&self) -> bool;
 
     /// True while flushes lag so far that writes will soon have to wait. Bulk work should pause.
-    #[doc(hidden)]
-    fn is_behind(&self) -> bool {
-        false
-    }
+    fn is_behind(&self) -> bool;
 
     /// A lower estimate of the tombstones that a scan of an interval has to pass. It reads no file.
-    #[doc(hidden)]
-    fn tombstones(&self, from: &[u8], to: &[u8]) -> u64 {
-        let _ = (from, to);
-        0
-    }
+    fn tombstones(&self, from: &[u8], to: &[u8]) -> u64;
 
     /// Tells the engine where marks have their floors; see [`expiry`]. Only the first call counts. False if rows never expire here.
-    #[doc(hidden)]
-    fn expire_intervals_by(&self, floor_of: expiry::IntervalsOf) -> bool {
-        let _ = floor_of;
-        false
-    }
-
-    /// The same for marks with one interval each.
-    #[doc(hidden)]
-    fn expire_by(&self, floor_of: expiry::FloorOf) -> bool {
-        self.expire_intervals_by(Box::new(move |mark| {
-            floor_of(mark).into_iter().map(Into::into).collect()
-        }))
-    }
+    fn expire_intervals_by(&self, floor_of: expiry::IntervalsOf) -> bool;
 
     /// The value of a key in the newest batch; the same as `snapshot().get(key)`, without its cost.
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError>;
@@ -281,7 +254,6 @@ pub trait Engine: Send + Sync + 'static {
     }
 
     /// As [`Engine::get`], for a value that is likely to fill a page. It may share its memory with the cache.
-    #[doc(hidden)]
     fn get_long(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         self.get(key)
     }
@@ -314,79 +286,53 @@ pub trait Engine: Send + Sync + 'static {
     fn disk_bytes(&self) -> u64;
 
     /// Bytes on disk, and in memory on their way there.
-    fn data_bytes(&self) -> u64 {
-        self.disk_bytes()
-    }
+    fn data_bytes(&self) -> u64;
 
     /// The part of [`Engine::data_bytes`] that is known to hold no key whose first byte is in `excluded`. An engine that cannot tell
     /// returns all of it.
-    fn data_bytes_without(&self, excluded: RangeInclusive<u8>) -> u64 {
-        let _ = excluded;
-        self.data_bytes()
-    }
+    fn data_bytes_without(&self, excluded: RangeInclusive<u8>) -> u64;
 
     /// Bytes in its cache, and in memory on their way to the disk.
-    fn memory_bytes(&self) -> u64 {
-        0
-    }
+    fn memory_bytes(&self) -> u64;
 
     /// Asks that the space of what was removed is given back, in the background: tables with garbage are rewritten. An
     /// engine that gives space back at once has nothing to do.
-    fn request_reclaim(&self) -> Result<(), EngineError> {
-        Ok(())
-    }
+    fn request_reclaim(&self) -> Result<(), EngineError>;
 
     /// True until what was asked of [`Engine::request_reclaim`] last is done.
     ///
     /// # Errors
     /// The disk had no room for it; a later request tries again.
-    fn is_reclaiming(&self) -> Result<bool, EngineError> {
-        Ok(false)
-    }
+    fn is_reclaiming(&self) -> Result<bool, EngineError>;
 
     /// True while the disk is full, apart from the space that the engine needs for deletions.
     fn out_of_space(&self) -> bool;
 
     /// The bytes that one write may still add to the disk; none if that is unknown. It makes a system call.
-    #[doc(hidden)]
-    fn room_for_writes(&self) -> Option<u64> {
-        None
-    }
+    fn room_for_writes(&self) -> Option<u64>;
 
     /// The same for a deletion, which may use more of the disk. On a full disk the engine releases its reserve for it.
-    #[doc(hidden)]
-    fn room_for_deletes(&self) -> Option<u64> {
-        None
-    }
+    fn room_for_deletes(&self) -> Option<u64>;
 
     /// Reacts to other programs that fill the disk; to be called now and then. The engine releases its reserve for a log that cannot write.
-    #[doc(hidden)]
-    fn watch_space(&self, _is_log_blocked: bool) {}
+    fn watch_space(&self, is_log_blocked: bool);
 
     /// From now on, a read that meets a damaged page tries to correct it, which may take a second for each page. For a caller that
     /// cannot do without the page.
-    #[doc(hidden)]
-    fn correct_pages(&self) {}
+    fn correct_pages(&self);
 
     /// From now on the engine compresses all tables that it writes, and not only those with history.
-    #[doc(hidden)]
-    fn compress_tables(&self) {}
+    fn compress_tables(&self);
 
     /// Says that the owner refuses writes when [`Engine::data_bytes`] reaches this size. Near it, the engine does not trade space for speed.
-    #[doc(hidden)]
-    fn set_quota(&self, bytes: u64) {
-        let _ = bytes;
-    }
+    fn set_quota(&self, bytes: u64);
 
     /// Describes the damage that this run has found in a table that is still in use.
-    #[doc(hidden)]
-    fn damage(&self) -> Option<String> {
-        None
-    }
+    fn damage(&self) -> Option<String>;
 
     /// Says that [`Engine::close`] comes soon: from now on a call that would wait for a full disk ends with an error, and so does
     /// [`Engine::is_reclaiming`].
-    fn begin_close(&self) {}
+    fn begin_close(&self);
 
     /// Persists, and stops the background work. What a full disk has no room for is left to the log. Idempotent.
     fn close(&self) -> Result<(), EngineError>;

@@ -8,14 +8,16 @@
 //! [`Engine::write`], so that there is a time in which a persist was asked for and a crash still loses the batches.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::ops::Bound;
+use std::ops::{Bound, RangeInclusive};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use raft_log::{GroupId, Index};
 
+use super::expiry::IntervalsOf;
 use super::{
-    Change, Engine, EngineBatch, EngineError, Mark, Pair, PairIter, Snapshot, is_empty_range,
+    Change, Engine, EngineBatch, EngineError, Mark, Pair, PairIter, Snapshot, Staged,
+    is_empty_range,
 };
 
 /// Pairs that an iterator fetches at first; each time it fetches twice as many, so that a scan with a small limit copies
@@ -257,6 +259,72 @@ impl Engine for MemoryEngine {
     fn out_of_space(&self) -> bool {
         false
     }
+
+    fn stage(&self) -> Option<Box<dyn Staged>> {
+        None
+    }
+
+    fn try_persist(&self) -> Result<(), EngineError> {
+        self.persist()
+    }
+
+    fn is_saturated(&self) -> bool {
+        false
+    }
+
+    fn is_behind(&self) -> bool {
+        false
+    }
+
+    fn tombstones(&self, _: &[u8], _: &[u8]) -> u64 {
+        0
+    }
+
+    fn expire_intervals_by(&self, _: IntervalsOf) -> bool {
+        false
+    }
+
+    fn data_bytes(&self) -> u64 {
+        self.disk_bytes()
+    }
+
+    fn data_bytes_without(&self, _: RangeInclusive<u8>) -> u64 {
+        self.data_bytes()
+    }
+
+    fn memory_bytes(&self) -> u64 {
+        0
+    }
+
+    fn request_reclaim(&self) -> Result<(), EngineError> {
+        Ok(())
+    }
+
+    fn is_reclaiming(&self) -> Result<bool, EngineError> {
+        Ok(false)
+    }
+
+    fn room_for_writes(&self) -> Option<u64> {
+        None
+    }
+
+    fn room_for_deletes(&self) -> Option<u64> {
+        None
+    }
+
+    fn watch_space(&self, _: bool) {}
+
+    fn correct_pages(&self) {}
+
+    fn compress_tables(&self) {}
+
+    fn set_quota(&self, _: u64) {}
+
+    fn damage(&self) -> Option<String> {
+        None
+    }
+
+    fn begin_close(&self) {}
 
     fn close(&self) -> Result<(), EngineError> {
         self.persist()

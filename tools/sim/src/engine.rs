@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use flotilla_engine::expiry::{FloorOf, IntervalsOf};
+use flotilla_engine::expiry::IntervalsOf;
 use flotilla_engine::lsm::{FlushObserver, LsmEngine, LsmOptions};
 use flotilla_engine::memory::MemoryEngine;
 use flotilla_engine::{Encoded, Engine, EngineBatch, EngineError, Mark, Snapshot, Staged};
@@ -348,10 +348,6 @@ impl Engine for SimEngine {
 
     fn expire_intervals_by(&self, floor_of: IntervalsOf) -> bool {
         self.inner().expire_intervals_by(floor_of)
-    }
-
-    fn expire_by(&self, floor_of: FloorOf) -> bool {
-        self.inner().expire_by(floor_of)
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {

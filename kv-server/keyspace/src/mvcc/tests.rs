@@ -22,7 +22,7 @@ mod size;
 mod trimming;
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
+use std::ops::{Bound, RangeInclusive};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
@@ -39,7 +39,10 @@ use super::*;
 use crate::Error;
 use crate::key_readers::KeyReaders;
 use crate::state::codec;
-use flotilla_engine::{Change, Engine, EngineBatch, EngineError, Mark, Pair, PairIter, Snapshot};
+use flotilla_engine::expiry::IntervalsOf;
+use flotilla_engine::{
+    Change, Engine, EngineBatch, EngineError, Mark, Pair, PairIter, Snapshot, Staged,
+};
 use flotilla_proto::command::{
     Command, KeyspaceKind, LeaseExpire, LeaseGrant, PublishMember, command::Op, lease_expire,
 };
@@ -51,11 +54,13 @@ use flotilla_proto::etcdserverpb::{
 
 type Tree = BTreeMap<Bytes, Bytes>;
 
-/// A map whose snapshots are copies, with the mark of its one group, and the error of its next write.
+/// A map whose snapshots are copies, with the mark of its one group, the error of its next write, and whether it says that rows expire.
+/// A test drops those rows itself.
 #[derive(Default)]
 struct MapEngine(
     Mutex<(Arc<Tree>, Option<Mark>)>,
     Mutex<Option<std::io::ErrorKind>>,
+    AtomicBool,
 );
 
 struct MapSnapshot(Arc<Tree>);
@@ -137,7 +142,11 @@ impl Engine for MapEngine {
     fn snapshot_of(&self, _: GroupId) -> (Arc<dyn Snapshot>, Option<Bytes>) {
         let (tree, mark) = &*self.0.lock().unwrap();
         let record = mark.as_ref().map(|mark| mark.record.clone());
-        (Arc::new(MapSnapshot(Arc::clone(tree))), record)
+        let snapshot = Arc::new(MapSnapshot(Arc::clone(tree)));
+        match self.2.load(Ordering::Relaxed) {
+            true => (Arc::new(expiry::Skipping(snapshot, 0)), record),
+            false => (snapshot, record),
+        }
     }
 
     fn marks(&self) -> Vec<Mark> {
@@ -167,6 +176,72 @@ impl Engine for MapEngine {
     fn out_of_space(&self) -> bool {
         false
     }
+
+    fn stage(&self) -> Option<Box<dyn Staged>> {
+        None
+    }
+
+    fn try_persist(&self) -> Result<(), EngineError> {
+        self.persist()
+    }
+
+    fn is_saturated(&self) -> bool {
+        false
+    }
+
+    fn is_behind(&self) -> bool {
+        false
+    }
+
+    fn tombstones(&self, _: &[u8], _: &[u8]) -> u64 {
+        0
+    }
+
+    fn expire_intervals_by(&self, _: IntervalsOf) -> bool {
+        self.2.load(Ordering::Relaxed)
+    }
+
+    fn data_bytes(&self) -> u64 {
+        self.disk_bytes()
+    }
+
+    fn data_bytes_without(&self, _: RangeInclusive<u8>) -> u64 {
+        self.data_bytes()
+    }
+
+    fn memory_bytes(&self) -> u64 {
+        0
+    }
+
+    fn request_reclaim(&self) -> Result<(), EngineError> {
+        Ok(())
+    }
+
+    fn is_reclaiming(&self) -> Result<bool, EngineError> {
+        Ok(false)
+    }
+
+    fn room_for_writes(&self) -> Option<u64> {
+        None
+    }
+
+    fn room_for_deletes(&self) -> Option<u64> {
+        None
+    }
+
+    fn watch_space(&self, _: bool) {}
+
+    fn correct_pages(&self) {}
+
+    fn compress_tables(&self) {}
+
+    fn set_quota(&self, _: u64) {}
+
+    fn damage(&self) -> Option<String> {
+        None
+    }
+
+    fn begin_close(&self) {}
 
     fn close(&self) -> Result<(), EngineError> {
         Ok(())
@@ -757,6 +832,7 @@ fn random_commands_in_any_slices_and_after_any_restart_match_one_by_one() {
             let copy = Arc::new(MapEngine(
                 Mutex::new(sliced.engine.0.lock().unwrap().clone()),
                 Mutex::default(),
+                AtomicBool::default(),
             ));
             let slice = sliced.apply(&ops[at..end]);
             if rng.random_range(0..4) == 0 {

@@ -6,20 +6,25 @@ use rand::{RngExt, SeedableRng};
 
 use super::*;
 use crate::Change;
-use crate::expiry::{self, Floor};
+use crate::expiry::{self, Interval, NumberIn};
 
 const LATE: Duration = Duration::from_secs(3600);
 
 /// The keys that start with "p" expire, and a mark's record is their floor.
-fn floor_of(mark: &Mark) -> Option<Floor> {
+fn floor_of(mark: &Mark) -> Vec<Interval> {
     let floor = u64::from_le_bytes(mark.record[..].try_into().unwrap());
     let (from, to) = ("p".into(), "q".into());
-    Some(Floor { from, to, floor })
+    vec![Interval {
+        from,
+        to,
+        floor,
+        number_in: NumberIn::Value,
+    }]
 }
 
 fn opened(fs: &SimFs) -> LsmEngine {
     let engine = open(fs, small()).unwrap();
-    assert!(engine.expire_by(floor_of));
+    assert!(engine.expire_intervals_by(Box::new(floor_of)));
     engine
 }
 

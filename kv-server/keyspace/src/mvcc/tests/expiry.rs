@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use flotilla_engine::expiry::{IntervalsOf, header, until};
+use flotilla_engine::expiry::{header, until};
 use flotilla_engine::lsm::{LsmEngine, LsmOptions};
 use raft_log::vfs::SimFs;
 
@@ -13,7 +13,7 @@ use crate::state::expiry::{canonical, floor_of, has_expired};
 use crate::state::snapshot::Content;
 
 /// A snapshot without the versions up to a number.
-struct Skipping(Arc<dyn Snapshot>, u64);
+pub(super) struct Skipping(pub(super) Arc<dyn Snapshot>, pub(super) u64);
 
 impl Snapshot for Skipping {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
@@ -32,60 +32,14 @@ impl Snapshot for Skipping {
     }
 }
 
-/// Says that rows expire in the map. The test drops them.
-struct Expiring(Arc<MapEngine>);
-
-impl Engine for Expiring {
-    fn expire_intervals_by(&self, _: IntervalsOf) -> bool {
-        true
-    }
-    fn write(&self, batch: EngineBatch) -> Result<(), EngineError> {
-        self.0.write(batch)
-    }
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        self.0.get(key)
-    }
-    fn snapshot(&self) -> Arc<dyn Snapshot> {
-        self.0.snapshot()
-    }
-    fn snapshot_of(&self, group: GroupId) -> (Arc<dyn Snapshot>, Option<Bytes>) {
-        let (snapshot, record) = self.0.snapshot_of(group);
-        (Arc::new(Skipping(snapshot, 0)), record)
-    }
-    fn marks(&self) -> Vec<Mark> {
-        self.0.marks()
-    }
-    fn request_persist(&self) -> Result<(), EngineError> {
-        self.0.request_persist()
-    }
-    fn persist(&self) -> Result<(), EngineError> {
-        self.0.persist()
-    }
-    fn durable_index(&self, group: GroupId) -> Index {
-        self.0.durable_index(group)
-    }
-    fn drop_range(&self, from: &[u8], to: &[u8]) -> Result<(), EngineError> {
-        self.0.drop_range(from, to)
-    }
-    fn disk_bytes(&self) -> u64 {
-        0
-    }
-    fn out_of_space(&self) -> bool {
-        false
-    }
-    fn close(&self) -> Result<(), EngineError> {
-        Ok(())
-    }
-}
-
 fn expiring(map: Arc<MapEngine>) -> Rig {
-    let engine = Arc::new(Expiring(Arc::clone(&map)));
+    map.2.store(true, Ordering::Relaxed);
     // A walk takes several steps, so restarts and snapshots interrupt it.
     let options = KvOptions {
         compaction_step: 1,
         ..KvOptions::default()
     };
-    Rig::through(KeyspaceKind::Etcd, map, engine, options)
+    Rig::with(map, options)
 }
 
 /// Drops the expired rows that `goes` selects, and returns their number.

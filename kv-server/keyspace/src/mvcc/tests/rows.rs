@@ -39,7 +39,7 @@ fn stored(rig: &Rig) -> (Arc<Tree>, Option<Mark>) {
 
 fn engine_with(tree: Tree, mark: Option<Mark>) -> Arc<MapEngine> {
     let state = Mutex::new((Arc::new(tree), mark));
-    Arc::new(MapEngine(state, Mutex::default()))
+    Arc::new(MapEngine(state, Mutex::default(), AtomicBool::default()))
 }
 
 /// The rows as an earlier release stored them.

@@ -72,7 +72,6 @@ struct Parts {
 
 fn options() -> KvOptions {
     KvOptions {
-        cache_entries: 4,
         compaction_step: 3,
         ..KvOptions::default()
     }

@@ -25,8 +25,6 @@ pub struct Settings {
     pub inflight_messages: usize,
     /// Revisions that the watch hub keeps in memory.
     pub watch_revisions: usize,
-    /// Keys whose metadata the state machine keeps in memory.
-    pub key_cache_entries: usize,
     /// Keys that ranges find until all are counted.
     pub count_worth_keys: u64,
     /// Changes that one step of history compaction looks at.

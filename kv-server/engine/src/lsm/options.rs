@@ -24,14 +24,8 @@ pub struct LsmOptions {
     pub cache_bytes: u64,
     /// Bytes of a page; default 4 KiB, 512 bytes to 1 MiB, of which at most 16 KiB are used. Larger pages make uncached gets slower.
     pub block_bytes: u32,
-    /// Has no effect; at least 1.
-    pub restart_interval: u8,
     /// Bytes of a table; default 8 MiB, at least 1 KiB. A merge step needs disk space for two or three.
     pub table_bytes: u64,
-    /// Has no effect; 2 to 12.
-    pub flushed_tables_max: u8,
-    /// Has no effect; 0 to 64. Filters have 10 bits for each key.
-    pub filter_bits: f32,
     /// Table files kept open; default 512, or an eighth of the files that the process may have open if that is less; at least 8.
     pub open_files_max: usize,
     /// Hears how long each flush took. Default nobody.
@@ -57,10 +51,7 @@ impl Default for LsmOptions {
             full_disk_bytes_max: 128 * MIB,
             cache_bytes: 32 * MIB,
             block_bytes: 4096,
-            restart_interval: 8,
             table_bytes: 8 * MIB,
-            flushed_tables_max: 8,
-            filter_bits: 10.0,
             open_files_max: open_files_max(),
             observe_flush: FlushObserver::default(),
         }
@@ -95,16 +86,7 @@ impl LsmOptions {
                 (512..=1 << 20).contains(&self.block_bytes),
                 "block_bytes is not between 512 bytes and 1 MiB",
             ),
-            (self.restart_interval >= 1, "restart_interval is zero"),
             (self.table_bytes >= 1024, "table_bytes is under 1 KiB"),
-            (
-                (2..=12).contains(&self.flushed_tables_max),
-                "flushed_tables_max is not between 2 and 12",
-            ),
-            (
-                (0.0..=64.0).contains(&self.filter_bits),
-                "filter_bits is not between 0 and 64",
-            ),
             (self.open_files_max >= 8, "open_files_max is under 8"),
         ];
         match rules.iter().find(|(holds, _)| !holds) {

@@ -322,14 +322,7 @@ impl Store {
         (deleted > 0 || !self.is_consul()).then_some(written + deleted / 3 * 4)
     }
 
-    /// Whether a command deletes keys and might not fit. It reads no keys.
-    #[must_use]
-    pub fn may_lack_space(&self, op: &Op) -> bool {
-        let demand = Demand::of(op);
-        self.deletes_may_lack_space(demand.deletes, demand.deletes_many)
-    }
-
-    /// The same for a number of deletes. `has_many` says that one of them is not of a single key.
+    /// Whether so many deletes might not fit. It reads no keys. `has_many` says that one of them is not of a single key.
     #[must_use]
     pub fn deletes_may_lack_space(&self, count: usize, has_many: bool) -> bool {
         let is_measured =

@@ -11,8 +11,6 @@ use crate::mvcc::cache::range_cache::RangeCache;
 pub struct KvOptions {
     /// The group that replicates it.
     pub group: GroupId,
-    /// Has no effect: the engine's cache holds the keys.
-    pub cache_entries: usize,
     /// Engine keys that one tick's step of history compaction removes, about, and up to four times as many where many are left; at
     /// least 1. Default 256: about a millisecond.
     pub compaction_step: usize,
@@ -27,7 +25,6 @@ impl Default for KvOptions {
     fn default() -> Self {
         Self {
             group: GroupId(1),
-            cache_entries: 65_536,
             compaction_step: 256,
             count_worth_keys: 20_000,
             ranges: Arc::default(),

@@ -58,7 +58,6 @@ impl Node {
         };
         let kv = KvOptions {
             group: GROUP,
-            cache_entries: self.settings.key_cache_entries,
             compaction_step: self.settings.compaction_step,
             count_worth_keys: self.settings.count_worth_keys,
             ..KvOptions::default()

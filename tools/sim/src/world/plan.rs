@@ -142,8 +142,11 @@ pub(super) fn settings(rng: &mut Rng, voters: Vec<NodeId>, seed: u64) -> Setting
         snapshot_entries: pick(&[8, 32, 256, 4_096]),
         log_cache_bytes: pick(&[4_096, 1 << 20, 32 << 20]) as usize,
         window_bytes: pick(&[0, 4_096, 8 << 20]) as usize,
-        key_cache_entries: pick(&[1, 8, 65_536]) as usize,
-        compaction_step: pick(&[1, 16, 256]) as usize,
+        compaction_step: {
+            // The recorded seeds depend on this draw.
+            pick(&[0; 3]);
+            pick(&[1, 16, 256]) as usize
+        },
         count_worth_keys,
         election_ticks,
         heartbeat_ticks,

@@ -92,7 +92,7 @@ async fn open_shop(dir: &Path, day: &str) -> Result<Vec<String>, Box<dyn Error>>
     }
     let front = node.front();
     let options = ApiOptions::new(front.cluster, front.member);
-    let scans = Arc::new(ScanPool::start(2, 64)?);
+    let scans = Arc::new(ScanPool::start("flotilla-scan", 2, 64)?);
     let api = EtcdApi::new(front.replica, Arc::new(front.view), scans, options)
         .with_key_readers(front.keyspace.readers);
 

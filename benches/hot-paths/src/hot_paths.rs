@@ -258,7 +258,13 @@ impl Keyspace {
             leases: Arc::new(Lessor::new()),
         };
         let options = KvOptions::default();
-        let (mut machine, store) = KvStateMachine::open(Arc::new(engine), options, sinks).unwrap();
+        let (mut machine, store) = KvStateMachine::open(
+            flotilla_proto::command::KeyspaceKind::Etcd,
+            Arc::new(engine),
+            options,
+            sinks,
+        )
+        .unwrap();
         machine.run_tasks_on(Arc::new(InlineTasks));
         let mut keyspace = Self { machine, store };
         keyspace.apply(2 * KEYS, |n| Op::Put(put(n)));

@@ -76,7 +76,8 @@ impl Keyspace {
         let (store, hub) = (front.keyspace.store, front.keyspace.hub);
         hub.start(store.revision());
         // Threads start with the first long read that is asked for in this way.
-        let scans = ScanPool::start(1, SCANS_QUEUED_MAX).expect("no thread is started");
+        let scans =
+            ScanPool::start("flotilla-scan", 1, SCANS_QUEUED_MAX).expect("no thread is started");
         let state: &LocalState = front.view.as_ref();
         let local = LocalKeyspace::new(
             front.replica.clone(),

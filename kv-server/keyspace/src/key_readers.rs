@@ -45,7 +45,7 @@ impl KeyReaders {
     /// Readers whose threads have this name. They start with the first slow read or large batch.
     pub fn start(name: &str) -> io::Result<Self> {
         Ok(Self {
-            threads: Some(ScanPool::start_named(name, THREADS, QUEUED_MAX)?),
+            threads: Some(ScanPool::start(name, THREADS, QUEUED_MAX)?),
             took: Arc::new(Took {
                 mean: AtomicU64::new(0),
                 reads_clock: true,

@@ -137,7 +137,7 @@ impl<R: Replica> LocalKeyspace<R> {
     async fn claim_space(&self, op: Op) -> Result<mvcc::SpaceClaim, Error> {
         self.access.check(|state, who| match &op {
             Op::DeleteRange(delete) => check_delete(state, who, delete),
-            Op::Txn(txn) => check_txn(state, who, txn),
+            Op::Txn(txn) => check_txn(state, who, txn, &|_| Ok(())),
             _ => Ok(()),
         })?;
         self.read(move |store| {

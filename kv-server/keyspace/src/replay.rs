@@ -107,7 +107,7 @@ impl Replay {
             compaction_step: 16_384,
             ..KvOptions::default()
         };
-        let opened = LinearMachine::open_of(kind, engine, options, Nobody::sinks());
+        let opened = LinearMachine::open(kind, engine, options, Nobody::sinks());
         let (mut machine, store) = opened.map_err(io::Error::other)?;
         store.limit_responses();
         let snapshot = SnapshotRef {

@@ -43,19 +43,11 @@ struct State {
 }
 
 impl ScanPool {
-    /// A pool of up to `threads` threads behind a queue of `queued_max` reads.
+    /// A pool of up to `threads` threads with this name, behind a queue of `queued_max` reads.
     ///
     /// # Errors
     /// None today: no thread is started yet.
-    pub fn start(threads: usize, queued_max: usize) -> io::Result<Self> {
-        Self::start_named("flotilla-scan", threads, queued_max)
-    }
-
-    /// The same, with threads of another name.
-    ///
-    /// # Errors
-    /// None today: no thread is started yet.
-    pub fn start_named(name: &str, threads: usize, queued_max: usize) -> io::Result<Self> {
+    pub fn start(name: &str, threads: usize, queued_max: usize) -> io::Result<Self> {
         assert!(
             threads > 0 && queued_max > 0,
             "a pool without threads or queue serves nobody"
@@ -234,7 +226,7 @@ mod tests {
 
     #[test]
     fn threads_start_with_the_work_for_them_and_one_serves_reads_that_follow_each_other() {
-        let pool = ScanPool::start(4, 8).unwrap();
+        let pool = ScanPool::start("flotilla-scan", 4, 8).unwrap();
         assert_eq!(pool.0.lock().running, 0);
         for _ in 0..20 {
             let (done, ended) = channel();
@@ -261,7 +253,7 @@ mod tests {
 
     #[test]
     fn full_queue_refuses_and_panic_costs_one_read() {
-        let pool = ScanPool::start(1, 1).unwrap();
+        let pool = ScanPool::start("flotilla-scan", 1, 1).unwrap();
         let runtime = tokio::runtime::Builder::new_current_thread()
             .build()
             .unwrap();

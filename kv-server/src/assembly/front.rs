@@ -129,7 +129,7 @@ impl Serving {
         others: usize,
     ) -> Result<Self, StartError> {
         let queued = SCANS_QUEUED_MAX + others * SCANS_OF_WATCHES_MAX;
-        let scans = ScanPool::start(SCAN_THREADS, queued)
+        let scans = ScanPool::start("flotilla-scan", SCAN_THREADS, queued)
             .map_err(StartError::io("starting the scan threads"))?;
         front.keyspace.tokens.keep_for(setup.token_ttl);
         let remembered = || Tokens::Simple(Arc::clone(&front.keyspace.tokens));

@@ -68,7 +68,7 @@ async fn datacenters_under_the_alarm_of_the_cluster_are_disarmed_through_the_def
     let mut options = ApiOptions::new(front.cluster, front.member);
     // Request timeouts grow with it.
     options.election_ms = 30_000;
-    let scans = Arc::new(ScanPool::start(1, 16).unwrap());
+    let scans = Arc::new(ScanPool::start("flotilla-scan", 1, 16).unwrap());
     let api = EtcdApi::new(front.replica, Arc::new(front.view), scans, options);
     let call = async |action, alarm| api.alarm(request(action, alarm)).await.unwrap().alarms;
     let raised = [AlarmMember {

@@ -58,7 +58,7 @@ fn start() -> Running {
     let front = node.front();
     let mut options = ApiOptions::new(front.cluster, front.member);
     options.election_ms = config.election_ms;
-    let scans = Arc::new(ScanPool::start(2, 1024).unwrap());
+    let scans = Arc::new(ScanPool::start("flotilla-scan", 2, 1024).unwrap());
     let view = Arc::new(front.view.clone());
     Running {
         api: EtcdApi::new(front.replica.clone(), view, scans, options),

@@ -80,7 +80,13 @@ fn start(cluster: &mut Cluster<KvStateMachine>, id: NodeId) -> Node {
         leases: lessor.clone(),
     };
     let engine = Arc::new(MemoryEngine::new());
-    let (mut machine, store) = KvStateMachine::open(engine, KvOptions::default(), sinks).unwrap();
+    let (mut machine, store) = KvStateMachine::open(
+        kv_server::pb::command::KeyspaceKind::Etcd,
+        engine,
+        KvOptions::default(),
+        sinks,
+    )
+    .unwrap();
     let outcomes = Arc::new(Outcomes::new(id, 1));
     machine.report_forwarded(Arc::clone(&outcomes));
     let log = cluster.open_log(id);

@@ -81,8 +81,13 @@ impl Node {
             events: heard.clone(),
             leases: lessor.clone(),
         };
-        let (machine, store) =
-            KvStateMachine::open(Arc::new(engine.clone()), KvOptions::default(), sinks).unwrap();
+        let (machine, store) = KvStateMachine::open(
+            kv_server::pb::command::KeyspaceKind::Etcd,
+            Arc::new(engine.clone()),
+            KvOptions::default(),
+            sinks,
+        )
+        .unwrap();
         let group = Group::open(GROUP, config, log.clone(), machine).unwrap();
         let options = HostOptions {
             snapshot_entries: 8,
@@ -346,7 +351,13 @@ fn lessor_counts_only_once_an_entry_of_the_own_term_is_applied() {
         leases: lessor.clone(),
     };
     let engine = Arc::new(MemoryEngine::new());
-    let (mut machine, _) = KvStateMachine::open(engine, KvOptions::default(), sinks).unwrap();
+    let (mut machine, _) = KvStateMachine::open(
+        kv_server::pb::command::KeyspaceKind::Etcd,
+        engine,
+        KvOptions::default(),
+        sinks,
+    )
+    .unwrap();
     let apply = |machine: &mut KvStateMachine, index, term, payload: Vec<u8>| {
         let entry = Entry {
             index: Index(index),

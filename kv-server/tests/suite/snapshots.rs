@@ -94,8 +94,13 @@ fn start(fs: &SimFs, engine: &MemoryEngine) -> Result<Parts, String> {
         events: heard.clone(),
         leases: lessor.clone(),
     };
-    let (mut machine, store) =
-        KvStateMachine::open(Arc::new(engine.clone()), options(), sinks).map_err(|e| text(&e))?;
+    let (mut machine, store) = KvStateMachine::open(
+        kv_server::pb::command::KeyspaceKind::Etcd,
+        Arc::new(engine.clone()),
+        options(),
+        sinks,
+    )
+    .map_err(|e| text(&e))?;
     machine.install_in_steps_of(200);
     bootstrap(&log, GROUP, CREATION, &Membership::of_voters([ME])).map_err(|e| text(&e))?;
     Ok(Parts {

@@ -134,7 +134,7 @@ fn replayed_hash(oracle: &Shared<Oracle>, entries: &[Entry], is_consul: bool) ->
         true => KeyspaceKind::Consul,
         false => KeyspaceKind::Etcd,
     };
-    let opened = KvStateMachine::open_of(kind, engine, KvOptions::default(), sinks);
+    let opened = KvStateMachine::open(kind, engine, KvOptions::default(), sinks);
     let (mut machine, store) = opened.expect("an empty engine opens");
     hub.begin(Heard {
         revision: store.revision(),

@@ -250,6 +250,6 @@ pub(crate) fn api_with(election_ms: u64) -> (Arc<MemberApi>, Arc<Member>) {
 pub(crate) fn api_of(member: &Arc<Member>, election_ms: u64) -> MemberApi {
     let mut options = ApiOptions::new(5, 7);
     options.election_ms = election_ms;
-    let scans = Arc::new(ScanPool::start(1, 4).expect("threads can be started"));
+    let scans = Arc::new(ScanPool::start("flotilla-scan", 1, 4).expect("threads can be started"));
     EtcdApi::new(Arc::clone(member), Arc::clone(member), scans, options)
 }

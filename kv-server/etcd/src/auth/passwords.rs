@@ -56,7 +56,7 @@ impl Passwords {
             .to_string()
             .replacen("$04$", &format!("${cost:02}$"), 1);
         Ok(Self {
-            pool: ScanPool::start_named("flotilla-hash", THREADS, QUEUED_MAX)?,
+            pool: ScanPool::start("flotilla-hash", THREADS, QUEUED_MAX)?,
             cost,
             nobody: nobody.into(),
         })

@@ -36,8 +36,13 @@ impl Keyspace {
             leases: lessor.clone(),
         };
         let engine = Arc::new(MemoryEngine::new());
-        let (machine, store) =
-            KvStateMachine::open(engine, KvOptions::default(), sinks).expect("it opens");
+        let (machine, store) = KvStateMachine::open(
+            flotilla_proto::command::KeyspaceKind::Etcd,
+            engine,
+            KvOptions::default(),
+            sinks,
+        )
+        .expect("it opens");
         hub.start(store.revision());
         Self {
             machine: Mutex::new(machine),

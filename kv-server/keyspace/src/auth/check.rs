@@ -50,16 +50,8 @@ pub fn check_delete(
     Ok(())
 }
 
-/// A transaction that only reads: nobody asks for leases.
-pub fn check_txn(
-    state: &AuthState,
-    who: Option<&Identity>,
-    request: &TxnRequest,
-) -> Result<(), Error> {
-    check_txn_with(state, who, request, &|_| Ok(()))
-}
-
-fn check_txn_with<E: From<Error>>(
+/// Checks both branches of a transaction. `lease` checks the lease of each put.
+pub fn check_txn<E: From<Error>>(
     state: &AuthState,
     who: Option<&Identity>,
     request: &TxnRequest,
@@ -86,7 +78,7 @@ fn check_branch<E: From<Error>>(
                 lease(put.lease)?;
             }
             Some(Request::RequestDeleteRange(delete)) => check_delete(state, who, delete)?,
-            Some(Request::RequestTxn(txn)) => check_txn_with(state, who, txn, lease)?,
+            Some(Request::RequestTxn(txn)) => check_txn(state, who, txn, lease)?,
             None => {}
         }
     }
@@ -121,7 +113,7 @@ pub(crate) fn check_op<E: From<Error>>(
             check_put(state, who, put)?;
         }
         Op::DeleteRange(delete) => check_delete(state, who, delete)?,
-        Op::Txn(txn) => check_txn_with(state, who, txn, &lease)?,
+        Op::Txn(txn) => check_txn(state, who, txn, &lease)?,
         Op::LeaseGrant(_) => state.check_known(who)?,
         Op::LeaseRevoke(revoke) => {
             state.check_known(who)?;

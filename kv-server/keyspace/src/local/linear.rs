@@ -149,7 +149,7 @@ impl<R: Replica> LinearKeyspace for LocalKeyspace<R> {
 
     async fn read_txn(&self, request: TxnRequest) -> Result<TxnResponse, Error> {
         self.check_sound()?;
-        (self.access).check(|state, who| check_txn(state, who, &request))?;
+        (self.access).check(|state, who| check_txn(state, who, &request, &|_| Ok(())))?;
         let keys = points(&request);
         let read = move |store: &Store| store.read_txn(&request);
         let response = match keys {

@@ -316,7 +316,7 @@ impl Rig {
             compaction_step: 2,
             ..options
         };
-        let opened = KvStateMachine::open_of(kind, front, options, sinks);
+        let opened = KvStateMachine::open(kind, front, options, sinks);
         let (machine, store) = opened.unwrap();
         Self {
             engine,

@@ -50,26 +50,14 @@ impl KvStateMachine {
     /// Opens the linear keyspace of a group at what the engine holds of it, and tells the lessor of each lease.
     ///
     /// # Errors
-    /// The engine's, and a record that cannot be decoded.
+    /// The engine's, a record that cannot be decoded, and a keyspace of another kind.
     pub fn open(
-        engine: Arc<dyn Engine>,
-        options: KvOptions,
-        sinks: Sinks,
-    ) -> Result<(Self, Arc<Store>), EngineError> {
-        Self::open_of(KeyspaceKind::Etcd, engine, options, sinks)
-    }
-
-    /// The same, of any kind of linear keyspace.
-    ///
-    /// # Errors
-    /// As [`Self::open`]; the engine holds a keyspace of another kind.
-    pub fn open_of(
         kind: KeyspaceKind,
         engine: Arc<dyn Engine>,
         options: KvOptions,
         sinks: Sinks,
     ) -> Result<(Self, Arc<Store>), EngineError> {
-        let (machine, store) = LinearMachine::open_of(kind, engine, options, sinks)?;
+        let (machine, store) = LinearMachine::open(kind, engine, options, sinks)?;
         Ok((Self::Linear(Box::new(machine)), store))
     }
 

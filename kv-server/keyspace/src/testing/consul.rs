@@ -56,7 +56,7 @@ pub fn consul() -> (LocalKeyspace<Arc<Member>>, Arc<Member>) {
     };
     let engine = Arc::new(MemoryEngine::default());
     let options = KvOptions::default();
-    let opened = KvStateMachine::open_of(KeyspaceKind::Consul, engine, options, sinks);
+    let opened = KvStateMachine::open(KeyspaceKind::Consul, engine, options, sinks);
     let (machine, store) = opened.expect("an empty engine opens");
     let member = Member {
         applied: Mutex::new(Applied {
@@ -97,7 +97,7 @@ impl Member {
     /// Without threads.
     #[must_use]
     pub fn keyspace(self: &Arc<Self>) -> LocalKeyspace<Arc<Self>> {
-        let scans = ScanPool::start(1, 64).expect("threads can be started");
+        let scans = ScanPool::start("flotilla-scan", 1, 64).expect("threads can be started");
         let state = self.state.clone();
         LocalKeyspace::new(Arc::clone(self), MEMBER, state, Arc::new(scans))
     }

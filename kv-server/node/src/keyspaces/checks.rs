@@ -26,7 +26,7 @@ pub(crate) struct Hasher {
 impl Hasher {
     pub(crate) fn new() -> io::Result<Self> {
         Ok(Self {
-            pool: ScanPool::start_named("flotilla-check", 1, KEYSPACES_MAX + 1)?,
+            pool: ScanPool::start("flotilla-check", 1, KEYSPACES_MAX + 1)?,
             stopped: Arc::default(),
         })
     }

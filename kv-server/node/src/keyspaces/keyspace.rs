@@ -134,7 +134,7 @@ impl NodeContext {
             ..KvOptions::default()
         };
         let (mut machine, store) =
-            KvStateMachine::open_of(kind, Arc::clone(&self.engine), options, sinks)?;
+            KvStateMachine::open(kind, Arc::clone(&self.engine), options, sinks)?;
         if let Some(GroupBootstrap {
             creation, first, ..
         }) = beginning

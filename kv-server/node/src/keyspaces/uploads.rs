@@ -101,7 +101,7 @@ impl NodeContext {
                 ..KvOptions::default()
             },
         );
-        let (mut machine, _) = LinearMachine::open_of(how.kind, engine, options, Nobody::sinks())?;
+        let (mut machine, _) = LinearMachine::open(how.kind, engine, options, Nobody::sinks())?;
         if machine.applied().index >= snapshot.index {
             return Ok(());
         }

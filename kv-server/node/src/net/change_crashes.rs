@@ -120,7 +120,12 @@ impl Running {
             group: DATA_GROUP,
             ..KvOptions::default()
         };
-        let (machine, store) = KvStateMachine::open(Arc::new(engine.clone()), options, sinks)?;
+        let (machine, store) = KvStateMachine::open(
+            flotilla_proto::command::KeyspaceKind::Etcd,
+            Arc::new(engine.clone()),
+            options,
+            sinks,
+        )?;
         if identity.boot > 0 && log.group(DATA_GROUP).is_none() {
             let dir = dir().to_owned();
             return Err(NodeError::LogLost { dir });

@@ -64,7 +64,7 @@ impl Executor {
         Ok(Self {
             events,
             thread: Mutex::new(Thread::Waits(received)),
-            jobs: ScanPool::start_named("flotilla-range", WORK_THREADS, JOBS_QUEUED_MAX)?,
+            jobs: ScanPool::start("flotilla-range", WORK_THREADS, JOBS_QUEUED_MAX)?,
         })
     }
 

@@ -45,7 +45,7 @@ impl Default for Reference {
             leases: Arc::new(Lessor::new()),
         };
         let (kind, engine) = (KeyspaceKind::Consul, Arc::new(MemoryEngine::new()));
-        let opened = KvStateMachine::open_of(kind, engine, KvOptions::default(), sinks);
+        let opened = KvStateMachine::open(kind, engine, KvOptions::default(), sinks);
         let (machine, store) = opened.expect("an empty engine opens");
         Self {
             machine,

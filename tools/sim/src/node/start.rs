@@ -67,7 +67,7 @@ impl Node {
             true => KeyspaceKind::Consul,
             false => KeyspaceKind::Etcd,
         };
-        let (mut machine, store) = KvStateMachine::open_of(kind, engine, kv, sinks)?;
+        let (mut machine, store) = KvStateMachine::open(kind, engine, kv, sinks)?;
         if self.id.0.is_multiple_of(2) {
             // What it has in its cache before a batch must make no difference to the others.
             machine.read_keys_with(Arc::new(KeyReaders::always_slow()));

@@ -291,8 +291,12 @@ impl Store {
             group,
             ..KvOptions::default()
         };
-        let (mut machine, _) =
-            KvStateMachine::open(Arc::clone(&disk.engine), options, Nobody::sinks())?;
+        let (mut machine, _) = KvStateMachine::open(
+            flotilla_proto::command::KeyspaceKind::Etcd,
+            Arc::clone(&disk.engine),
+            options,
+            Nobody::sinks(),
+        )?;
         machine.report_forwarded(Arc::clone(outcomes));
         bootstrap(&disk.log, group, 1, &self.beginning_of_map().first)?;
         let config = GroupConfig {

@@ -193,7 +193,7 @@ fn api(node: &Node) -> EtcdApi<LocalKeyspace<Handle>, NodeView> {
             Arc::new(node.engine.clone()),
             up.log.clone(),
         )),
-        Arc::new(ScanPool::start(1, 1).expect("a thread starts")),
+        Arc::new(ScanPool::start("flotilla-scan", 1, 1).expect("a thread starts")),
         ApiOptions::new(1, node.id.0),
     )
 }

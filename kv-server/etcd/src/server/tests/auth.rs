@@ -503,7 +503,7 @@ async fn watch_sees_what_its_user_may_read_for_as_long() {
         Arc::clone(&rig.member.keyspace.hub),
         Arc::clone(&rig.member.keyspace.store),
         replica,
-        Arc::new(ScanPool::start(1, 4).unwrap()),
+        Arc::new(ScanPool::start("flotilla-scan", 1, 4).unwrap()),
         &rig.metrics,
         WatchOptions::new(5, 7),
     )

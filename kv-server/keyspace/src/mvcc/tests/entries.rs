@@ -36,7 +36,8 @@ impl Plain {
             events: Arc::<Heard>::default(),
             leases: Arc::new(NoLessor),
         };
-        let (mut machine, store) = KvStateMachine::open(engine, options, sinks).unwrap();
+        let (mut machine, store) =
+            KvStateMachine::open(KeyspaceKind::Etcd, engine, options, sinks).unwrap();
         machine.run_tasks_on(Arc::new(multiraft::InlineTasks));
         Self { machine, store }
     }

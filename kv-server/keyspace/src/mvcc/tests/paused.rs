@@ -98,8 +98,13 @@ impl World {
             events: Arc::<Heard>::default(),
             leases: lessor.clone(),
         };
-        let (mut machine, store) =
-            LinearMachine::open(small_engine(&fs), KvOptions::default(), sinks).unwrap();
+        let (mut machine, store) = LinearMachine::open(
+            KeyspaceKind::Etcd,
+            small_engine(&fs),
+            KvOptions::default(),
+            sinks,
+        )
+        .unwrap();
         let outcomes = Arc::new(Outcomes::new(id, self.boot));
         machine.report_forwarded(Arc::clone(&outcomes));
         machine.set_limits(TINY);
@@ -126,8 +131,12 @@ impl World {
             limits: ForwardLimits::new(SECOND),
         });
         let state = LocalState::unwatched(Arc::clone(&store), lessor);
-        let keyspace =
-            LocalKeyspace::new(handle, id, state, Arc::new(ScanPool::start(1, 1).unwrap()));
+        let keyspace = LocalKeyspace::new(
+            handle,
+            id,
+            state,
+            Arc::new(ScanPool::start("flotilla-scan", 1, 1).unwrap()),
+        );
         self.members.insert(
             id,
             Member {

@@ -109,7 +109,7 @@ fn record_of_another_version_is_refused_at_the_start() {
         events: Arc::<Heard>::default(),
         leases: Arc::new(NoLessor),
     };
-    let opened = KvStateMachine::open(rig.engine, KvOptions::default(), sinks);
+    let opened = KvStateMachine::open(KeyspaceKind::Etcd, rig.engine, KvOptions::default(), sinks);
     let error = opened.map(drop).unwrap_err().to_string();
     assert!(error.contains("different version"), "{error}");
 }

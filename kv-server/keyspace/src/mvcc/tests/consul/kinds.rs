@@ -78,12 +78,17 @@ fn keyspace_does_not_open_as_one_of_another_kind() {
         events: Arc::<Heard>::default(),
         leases: Arc::new(NoLessor),
     };
-    let opened = KvStateMachine::open(rig.engine, KvOptions::default(), sinks());
+    let opened = KvStateMachine::open(
+        KeyspaceKind::Etcd,
+        rig.engine,
+        KvOptions::default(),
+        sinks(),
+    );
     assert!(opened.unwrap_err().to_string().contains("different kind"));
     let mut rig = Rig::new();
     rig.one(put("a", "1")).unwrap();
     let (kind, options) = (KeyspaceKind::Consul, KvOptions::default());
-    let opened = KvStateMachine::open_of(kind, rig.engine, options, sinks());
+    let opened = KvStateMachine::open(kind, rig.engine, options, sinks());
     assert!(opened.unwrap_err().to_string().contains("different kind"));
 }
 

@@ -48,7 +48,7 @@ pub struct HardState {
     pub commit: Index,
 }
 
-/// Which of its logs a member has of a group, and whether it may vote with it. [`crate::log::renewal`] begins another one.
+/// Which of its logs a member has of a group, and whether it may vote with it. A rebuilt log has a new one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Incarnation {
     /// 0 for a log that never lost anything; each loss needs a greater number.

@@ -4,6 +4,7 @@
 //! on an idle log takes the role itself, so that no thread hop is paid. It knows nothing of Raft's rules.
 
 mod append;
+#[doc(hidden)]
 pub mod check;
 mod deferral;
 mod footer;
@@ -14,14 +15,17 @@ pub mod fuzzing;
 mod growth;
 mod handle;
 mod index;
+#[doc(hidden)]
 pub mod inspect;
 mod manifest;
 mod options;
 mod read;
 mod recovery;
+#[doc(hidden)]
 pub mod renewal;
 #[cfg(all(test, feature = "fuzzing"))]
 mod round_trips;
+#[doc(hidden)]
 pub mod salvage;
 mod segment;
 mod size;

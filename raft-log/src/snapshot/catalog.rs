@@ -27,7 +27,7 @@ pub struct Catalog {
     store: Option<StoreId>,
 }
 
-/// A file of the store, as [`Catalog::list`] found it.
+/// A file of the store, as a listing found it.
 #[derive(Debug)]
 pub struct SnapshotFile {
     /// The group whose directory it is in.

@@ -3,6 +3,52 @@
 //! The order is always file, then record, then removal of what the record supersedes; so a crash
 //! leaves a file without a record, which the next start removes, or an old file too many, which it
 //! removes as well, but never a record without its file. `docs/internals/durability.md` has the table.
+//!
+//! [`SnapshotStore::install`] keeps the last two snapshots. The owner may then compact the log up to the newer one's index.
+//!
+//! ```
+//! use std::io::{Read, Write};
+//! use raft_log::snapshot::{RestorePoint, SnapshotMeta, SnapshotStore};
+//! use raft_log::{Base, GroupId, Index, Log, LogOptions, Record, StoreId, Term, WriteBatch};
+//!
+//! # fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! # let fs = raft_log::vfs::SimFs::new(1);
+//! # let (vfs, data) = (fs.shared(), std::path::Path::new("/data"));
+//! let (group, store) = (GroupId(1), StoreId(0x5f0c));
+//! let (log, _) = Log::open(vfs.clone(), LogOptions::new(data.join("log"), store))?;
+//! let snapshots = SnapshotStore::open(vfs, data.join("snap"), store)?;
+//! println!("{}", snapshots.recover(&log)?);
+//! # let mut batch = WriteBatch::new();
+//! # batch.push(group, Record::Compact(Base { creation: 1, ..Base::default() }));
+//! # batch.push(group, Record::Entries(vec![raft_log::Entry {
+//! #     index: Index(1), term: Term(1), kind: raft_log::EntryKind::Normal, payload: "x".into(),
+//! # }]));
+//! # log.write(batch)?;
+//!
+//! let mut writer = snapshots.create(SnapshotMeta {
+//!     group,
+//!     creation: 1,
+//!     index: Index(1),
+//!     term: Term(1),
+//!     membership: "me".into(),
+//! })?;
+//! writer.write_all(b"all of the state")?;
+//! let installed = snapshots.install(&log, writer.finish()?)?;
+//!
+//! // After a restart:
+//! match snapshots.restore(&log, group)? {
+//!     RestorePoint::Snapshot { snapshot, .. } => {
+//!         assert_eq!(snapshot, installed.snapshot);
+//!         let mut state = String::new();
+//!         snapshots.open_snapshot(group, &snapshot)?.read_to_string(&mut state)?;
+//!         assert_eq!(state, "all of the state");
+//!     }
+//!     RestorePoint::Log => { /* apply the log from its first entry */ }
+//!     RestorePoint::Nothing { log_begins } => panic!("nothing before index {log_begins}"),
+//! }
+//! # Ok(())
+//! # }
+//! ```
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -68,6 +114,7 @@ impl fmt::Display for SnapshotReport {
 #[must_use = "older snapshots stay until this is ended"]
 pub struct Installing(PendingSnapshot);
 
+#[doc(hidden)]
 impl SnapshotStore {
     /// Says why [`SnapshotStore::install`] would refuse.
     ///

@@ -8,53 +8,8 @@
 //! [`SnapshotStore::create`] gives a [`SnapshotWriter`], which is an [`std::io::Write`]: the content is
 //! the caller's. It goes to a temporary file, chunk by chunk, in constant memory.
 //! [`SnapshotWriter::finish`] syncs it, gives it its name and syncs the directory; so a file under
-//! its final name is complete and durable. What comes back, a [`PendingSnapshot`], counts once the
-//! log refers to it: [`SnapshotStore::install`] writes that record, and only then removes what is
-//! older than the last two. From then on the owner may compact the log up to the snapshot's index.
-//!
-//! ```
-//! use std::io::{Read, Write};
-//! use raft_log::snapshot::{RestorePoint, SnapshotMeta, SnapshotStore};
-//! use raft_log::{Base, GroupId, Index, Log, LogOptions, Record, StoreId, Term, WriteBatch};
-//!
-//! # fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! # let fs = raft_log::vfs::SimFs::new(1);
-//! # let (vfs, data) = (fs.shared(), std::path::Path::new("/data"));
-//! let (group, store) = (GroupId(1), StoreId(0x5f0c));
-//! let (log, _) = Log::open(vfs.clone(), LogOptions::new(data.join("log"), store))?;
-//! let snapshots = SnapshotStore::open(vfs, data.join("snap"), store)?;
-//! println!("{}", snapshots.recover(&log)?);
-//! # let mut batch = WriteBatch::new();
-//! # batch.push(group, Record::Compact(Base { creation: 1, ..Base::default() }));
-//! # batch.push(group, Record::Entries(vec![raft_log::Entry {
-//! #     index: Index(1), term: Term(1), kind: raft_log::EntryKind::Normal, payload: "x".into(),
-//! # }]));
-//! # log.write(batch)?;
-//!
-//! let mut writer = snapshots.create(SnapshotMeta {
-//!     group,
-//!     creation: 1,
-//!     index: Index(1),
-//!     term: Term(1),
-//!     membership: "me".into(),
-//! })?;
-//! writer.write_all(b"all of the state")?;
-//! let installed = snapshots.install(&log, writer.finish()?)?;
-//!
-//! // After a restart:
-//! match snapshots.restore(&log, group)? {
-//!     RestorePoint::Snapshot { snapshot, .. } => {
-//!         assert_eq!(snapshot, installed.snapshot);
-//!         let mut state = String::new();
-//!         snapshots.open_snapshot(group, &snapshot)?.read_to_string(&mut state)?;
-//!         assert_eq!(state, "all of the state");
-//!     }
-//!     RestorePoint::Log => { /* apply the log from its first entry */ }
-//!     RestorePoint::Nothing { log_begins } => panic!("nothing before index {log_begins}"),
-//! }
-//! # Ok(())
-//! # }
-//! ```
+//! its final name is complete and durable. It returns a [`PendingSnapshot`]. Call
+//! [`PendingSnapshot::keep`] and store the reference, with which [`SnapshotStore::open_snapshot`] reads the file.
 //!
 //! # Sending and receiving
 //!
@@ -96,9 +51,8 @@
 //!
 //! # What is kept
 //!
-//! The last two that the log referred to, and whatever is open: a reader, a sender or a
-//! [`SnapshotPin`] keeps its file. [`SnapshotStore::recover`] removes, at a start, what has no
-//! record. Numbers name the files; none is ever used twice in a store, so a name that was once seen
+//! A snapshot stays until [`SnapshotStore::remove`]. A reader, a sender or a [`SnapshotPin`] keeps its file beyond that.
+//! Numbers name the files; none is ever used twice in a store, so a name that was once seen
 //! means the same bytes or none.
 //!
 //! # When a sync fails
@@ -139,12 +93,16 @@ mod writer;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-pub use catalog::{Catalog, SnapshotFile};
+#[doc(hidden)]
+pub use catalog::Catalog;
+pub use catalog::SnapshotFile;
 use catalog::{PART_SUFFIX, TMP_SUFFIX, parse_part_name};
 pub use chunk::Compression;
 pub use error::SnapshotError;
 use format::{Header, MEMBERSHIP_MAX};
+#[doc(hidden)]
 pub use inspect::{ChunkInfo, SnapshotDetails};
+#[doc(hidden)]
 pub use install::{Installed, Installing, SnapshotReport};
 use latch::Latch;
 use number::Numbers;
@@ -154,6 +112,7 @@ pub use pending::PendingSnapshot;
 pub use pins::SnapshotPin;
 pub use reader::SnapshotReader;
 pub use receiver::SnapshotReceiver;
+#[doc(hidden)]
 pub use restore::{RestorePoint, restore_point};
 pub use sender::{SnapshotManifest, SnapshotSender};
 use shared::Shared;

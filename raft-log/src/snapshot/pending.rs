@@ -64,7 +64,7 @@ impl PendingSnapshot {
 
     /// Keeps the file without a reference in the log, for an owner who keeps references elsewhere.
     ///
-    /// Danger: [`SnapshotStore::recover`](super::SnapshotStore::recover) removes such a file.
+    /// Danger: Flotilla's own recovery of a data directory removes such a file.
     #[must_use]
     pub fn keep(mut self) -> SnapshotRef {
         self.armed = false;

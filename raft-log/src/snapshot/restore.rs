@@ -60,6 +60,7 @@ pub fn restore_point(group: GroupId, info: &GroupInfo, files: &[SnapshotFile]) -
     }
 }
 
+#[doc(hidden)]
 impl SnapshotStore {
     /// Chooses as [`restore_point`] does, and reads the whole snapshot that is chosen: one whose
     /// chunks do not verify is passed over.

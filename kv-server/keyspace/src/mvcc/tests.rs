@@ -39,6 +39,7 @@ use super::*;
 use crate::Error;
 use crate::key_readers::KeyReaders;
 use crate::state::codec;
+use crate::state::live::stretch;
 use flotilla_engine::expiry::IntervalsOf;
 use flotilla_engine::{
     Change, Engine, EngineBatch, EngineError, Mark, Pair, PairIter, Snapshot, Staged,
@@ -763,7 +764,7 @@ fn random_op(rng: &mut StdRng, revision: i64) -> Op {
     let key = KEYS[rng.random_range(0..KEYS.len())];
     let lease = rng.random_range(1..4);
     match rng.random_range(0..12) {
-        0..5 => put(key, &rng.random_range(0..200).to_string()),
+        0..5 => put(key, &stretch(&rng.random_range(0..200).to_string())),
         5 => leased(key, lease),
         6 => delete(key, ""),
         7 => delete(key, "c"),
@@ -781,7 +782,7 @@ fn random_op(rng: &mut StdRng, revision: i64) -> Op {
                     op(Request::RequestDeleteRange(request)),
                     op(Request::RequestRange(all())),
                 ],
-                failure: vec![op(Request::RequestPut(put_request(key, "else")))],
+                failure: vec![op(Request::RequestPut(put_request(key, &stretch("else"))))],
             })
         }
     }

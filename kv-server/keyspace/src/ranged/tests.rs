@@ -23,6 +23,7 @@ use rand::{RngExt, SeedableRng};
 
 use super::*;
 use crate::mvcc::CommandResult;
+use crate::state::live::stretch;
 use flotilla_engine::Engine;
 use flotilla_engine::memory::MemoryEngine;
 
@@ -224,7 +225,7 @@ fn state_is_that_of_maps_that_keep_everything() {
                     let mut changes = Vec::new();
                     for key in KEYS.map(Bytes::from_static) {
                         if random.random_range(0..3) == 0 {
-                            let value = Bytes::from(format!("{at}"));
+                            let value = Bytes::from(stretch(&at.0.to_string()));
                             let value = (random.random_range(0..4) > 0).then_some(value);
                             let versions = history.entry(key.clone()).or_default();
                             versions.insert(at, value.clone());

@@ -15,7 +15,7 @@ use super::codec::{self, Latest, VERSION_BYTES, damaged};
 use flotilla_engine::EngineError;
 
 /// A longer value is stored apart. This is part of the format: compaction tells by the length whether a version expires.
-pub(crate) const INLINE_BYTES_MAX: usize = if cfg!(test) { 2 } else { 1 << 10 };
+pub(crate) const INLINE_BYTES_MAX: usize = 1 << 10;
 const APART: u8 = 128;
 const HEADER_BYTES_MAX: usize = 1 + 5 * 10;
 
@@ -30,6 +30,17 @@ pub(crate) struct Live {
 /// Whether the value of a version whose record has so many bytes is stored with its key.
 pub(crate) fn is_inline(record_bytes: u32) -> bool {
     record_bytes as usize <= VERSION_BYTES + INLINE_BYTES_MAX
+}
+
+/// A value for tests. A text of two bytes grows to the longest inline value, and a longer one to a value that is stored apart.
+#[cfg(test)]
+pub(crate) fn stretch(text: &str) -> String {
+    let padding = if text.len() < 2 {
+        0
+    } else {
+        INLINE_BYTES_MAX - 2
+    };
+    text.to_owned() + &" ".repeat(padding)
 }
 
 fn malformed() -> EngineError {

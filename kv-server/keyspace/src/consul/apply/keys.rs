@@ -13,7 +13,7 @@ use crate::state::spill::KEY_COST;
 use flotilla_engine::EngineError;
 
 /// Bytes of the trees that one list reads, at most. All members read them, and nothing else is applied meanwhile.
-const TREES_BYTES_MAX: usize = if cfg!(test) { 1 << 10 } else { 64 << 20 };
+const TREES_BYTES_MAX: usize = 64 << 20;
 
 /// Keys that a deletion, or the end of a session, reads at a time.
 const KEYS_AT_ONCE: usize = if cfg!(test) { 3 } else { 256 };

@@ -37,8 +37,8 @@ pub(crate) use leftovers::Restores;
 /// Bytes of the epoch, with which what follows the prefix of a key begins.
 const EPOCH: usize = 4;
 
-/// The bytes that the rows of a catalog take at most: all of them are in memory. A test need not write as many.
-const CATALOG_BYTES_MAX: u64 = if cfg!(test) { 1 << 20 } else { 256 << 20 };
+/// The bytes that the rows of a catalog take at most: all of them are in memory.
+const CATALOG_BYTES_MAX: u64 = 256 << 20;
 
 /// The table, as the state machine keeps it; empty in a keyspace of another kind.
 #[derive(Clone, Default)]

@@ -34,8 +34,8 @@ use flotilla_engine::EngineError;
 
 /// The tables whose rows have an epoch.
 const TABLES: [u8; 3] = [ENTRY, HELD, CATALOG];
-/// Rows of former epochs that one entry removes.
-const SWEPT_MAX: usize = if cfg!(test) { 3 } else { 8_192 };
+/// Rows of former epochs that one entry removes. All replicas must agree on it.
+const SWEPT_MAX: usize = 8_192;
 /// The row of an unfinished epoch that says for which restore it is, and which index the archive has.
 const MARK: &[u8] = b"restore";
 /// Rows of an epoch that nothing was restored to.

@@ -34,7 +34,7 @@ fn random_batch(rng: &mut StdRng) -> Vec<RequestOp> {
         kind => Request::RequestPut(PutRequest {
             lease: [9, 7, 7, 7, 8].get(kind - 19).copied().unwrap_or(0),
             prev_kv: kind == 30,
-            ..put_request(key, &"value"[..kind % 5])
+            ..put_request(key, &stretch(&"value"[..kind % 5]))
         }),
     };
     keys.iter().map(change).map(op).collect()

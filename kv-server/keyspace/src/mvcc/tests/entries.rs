@@ -65,7 +65,7 @@ impl Plain {
             };
             match rng.random_range(0..4) {
                 0 => delete(&key(number), ""),
-                _ => put(&key(number), &format!("{}", 5 * at)),
+                _ => put(&key(number), &stretch(&(5 * at).to_string())),
             }
         });
         self.apply(ops.collect());

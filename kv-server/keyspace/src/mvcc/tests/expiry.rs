@@ -194,7 +194,7 @@ fn versions_with_the_fixed_headers_of_earlier_formats_read_and_hash_alike() {
     let (mut rig, mut plain) = (expiring(Arc::default()), Rig::new());
     let ops = [
         put("a", "1"),
-        put("b", "long"),
+        put("b", &stretch("long")),
         put("a", "2"),
         delete("a", "c"),
     ];
@@ -217,8 +217,11 @@ fn versions_with_the_fixed_headers_of_earlier_formats_read_and_hash_alike() {
 fn scan_finds_long_values_among_any_number_of_other_versions() {
     let (mut rig, mut expected) = (expiring(Arc::default()), Vec::new());
     for n in 0..40 {
-        let (key, value) = (format!("k\0{n:02}"), "v".repeat([5, 1, 7, 3, 9_000][n % 5]));
-        rig.apply(&vec![put(&key, "older"); 1 + n % 7]);
+        let (key, value) = (
+            format!("k\0{n:02}"),
+            stretch(&"v".repeat([5, 1, 7, 3, 9_000][n % 5])),
+        );
+        rig.apply(&vec![put(&key, &stretch("older")); 1 + n % 7]);
         rig.one(put(&key, &value)).unwrap();
         assert_eq!(
             rig.store.value(key.as_bytes(), &|| 0).unwrap().unwrap(),

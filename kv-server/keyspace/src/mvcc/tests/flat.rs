@@ -43,7 +43,7 @@ fn random_txn(rng: &mut StdRng) -> TxnRequest {
             1 => txn.success.push(removal(&key, &after)),
             2..6 if has_puts => txn.success.push(op(Request::RequestPut(PutRequest {
                 lease: [0, 0, 1, -5][rng.random_range(0..4)],
-                ..put_request(&key, &"v".repeat(rng.random_range(0..200)))
+                ..put_request(&key, &stretch(&"v".repeat(rng.random_range(0..4))))
             }))),
             _ => txn.success.push(removal(&key, "")),
         }

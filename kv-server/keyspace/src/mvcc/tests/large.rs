@@ -23,7 +23,7 @@ pub(super) const TINY: Limits = Limits {
     spill: 3 * KEY_COST,
     spill_on_full_disk: 4 * KEY_COST,
     record_bytes: 400,
-    response_bytes: 1 << 20,
+    response_bytes: 16 << 20,
 };
 
 pub(super) struct Case {
@@ -306,7 +306,10 @@ fn case(name: &'static str, spills: bool, command: Op) -> Case {
     let key = |n: usize| {
         Op::Put(PutRequest {
             lease: (n % 3) as i64,
-            ..put_request(&format!("k{:02}", n * 7 % KEYS), &"v".repeat(n % 11))
+            ..put_request(
+                &format!("k{:02}", n * 7 % KEYS),
+                &stretch(&"v".repeat(n % 5)),
+            )
         })
     };
     let setup = [grant(1), grant(2)]
@@ -328,7 +331,7 @@ fn cases() -> Vec<Case> {
         granted_index: id.unsigned_abs(),
     });
     let mixed = [
-        Put(put_request("m", "long")),
+        Put(put_request("m", &stretch("long"))),
         Delete(removal("k20", "l")),
         Range(all()),
         Delete(removal("k05", "k30")),
@@ -450,7 +453,7 @@ fn damage_in_compacted_history_does_not_block_a_snapshot() {
     let case = &cases()[0];
     for is_finished in [true, false] {
         let (mut member, mut reference, _) = case.start(Limits::default());
-        let value = |n: usize| "v".repeat(n % 11);
+        let value = |n: usize| stretch(&"v".repeat(n % 5));
         let mut apply = |member: &mut Member, op: Op| {
             assert_eq!(member.rig.one(op.clone()), reference.one(op));
         };
@@ -531,7 +534,7 @@ fn oversized_response_is_refused_by_the_proposer_or_else_dropped_with_the_same_s
         let (store, command) = (&member.rig.store, &case.command);
         assert_eq!(store.may_exceed_response(command, 2_000), returns_keys);
         assert_eq!(store.check_response(command, 2_000).is_err(), returns_keys);
-        assert!(store.check_response(command, 1 << 20).is_ok());
+        assert!(store.check_response(command, 16 << 20).is_ok());
         assert_eq!(
             member.drive(&entries)[1].is_err(),
             returns_keys,

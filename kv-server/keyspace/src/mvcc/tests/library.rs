@@ -538,7 +538,7 @@ impl World {
                     _ => Life::Unlimited,
                 };
                 let value = self.rng.random::<u32>().to_string();
-                let value = bytes(&value.repeat([1, 1, 30][choice % 3]));
+                let value = bytes(&value.repeat([1, 30, 120][choice % 3]));
                 let put = (choice < 26).then_some((value, life));
                 let borrowed = put.as_ref().map(|(value, life)| (&value[..], *life));
                 lock(&client.txn).write(key.as_bytes(), borrowed);

@@ -172,7 +172,10 @@ fn change(rig: &mut Rig, rng: &mut StdRng, changes: u32) {
                 &key(rng.random_range(0..KEYS)),
             ),
             1..8 => delete(&key(rng.random_range(0..2 * KEYS)), ""),
-            _ => put(&key(rng.random_range(0..2 * KEYS)), &format!("w{n}")),
+            _ => put(
+                &key(rng.random_range(0..2 * KEYS)),
+                &stretch(&format!("w{n}")),
+            ),
         })
         .collect();
     rig.apply(&ops);

@@ -22,7 +22,7 @@ fn random(seed: u64) -> Rig {
         rig.apply(&ops);
         rig.tick();
     }
-    let more = (0..20).map(|n| put(&format!("k{n}"), &"v".repeat(n % 5)));
+    let more = (0..20).map(|n| put(&format!("k{n}"), &stretch(&"v".repeat(n % 5))));
     rig.apply(&more.collect::<Vec<_>>());
     rig
 }

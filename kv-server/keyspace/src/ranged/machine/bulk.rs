@@ -23,14 +23,15 @@ use flotilla_engine::{EngineError, Seeker, Snapshot};
 use flotilla_proto::range::command::Op;
 
 /// The pieces that one entry discards. All replicas must agree on it.
-const DISCARDED_PIECES: usize = if cfg!(test) { 2 } else { 1_000 };
-/// A dense write passes at most so many other live keys for each of its own, and saves up at most so many.
-const PASSED_PER_KEY: usize = if cfg!(test) { 1 } else { 3 };
-const PASSED_MAX: usize = if cfg!(test) { 1 } else { 64 };
+const DISCARDED_PIECES: usize = 1_000;
+/// A dense write passes at most so many other live keys for each of its own, and saves up at most so many. All replicas must agree on
+/// these and the next two, because a merge copies the rows that they decide.
+const PASSED_PER_KEY: usize = 3;
+const PASSED_MAX: usize = 64;
 /// A dense write has at least so many keys, or a whole piece.
-const DENSE_KEYS_MIN: usize = if cfg!(test) { 2 } else { 64 };
+const DENSE_KEYS_MIN: usize = 64;
 /// The keys that are looked up one by one before the next search for a dense write.
-const SPARSE_KEYS: usize = if cfg!(test) { 2 } else { 240 };
+const SPARSE_KEYS: usize = 240;
 
 impl RangeMachine {
     /// False if the entry does nothing. The engine must have all earlier entries.

@@ -7,8 +7,8 @@ use crate::mvcc::read::Read as _;
 use crate::state::codec::RANGE_WRITTEN;
 use flotilla_engine::{Change as Row, EngineBatch};
 
-fn write(at: u64, key: &'static str, value: Option<&'static str>) -> Command {
-    let (key, value) = (key.into(), value.map(Bytes::from));
+fn write(at: u64, key: &'static str, value: Option<&str>) -> Command {
+    let (key, value) = (key.into(), value.map(|text| text.to_owned().into()));
     Command::Write {
         at: Timestamp(at),
         changes: vec![Change { key, value }],
@@ -16,7 +16,7 @@ fn write(at: u64, key: &'static str, value: Option<&'static str>) -> Command {
     }
 }
 
-/// It has rows in every table, a long value, a deletion, and history on both sides of its floor.
+/// It has rows in every table, a deletion, and history on both sides of its floor.
 fn sample() -> Range {
     let mut range = Range::open(Arc::new(MemoryEngine::new()));
     let stage = Command::Stage {
@@ -66,6 +66,7 @@ fn hash_is_that_of_level_8_before_and_after_trimming_and_in_a_copy() {
 #[test]
 fn any_changed_byte_and_any_lost_row_changes_the_hash() {
     let mut range = sample();
+    range.apply(range.term, write(10, "d", Some(&stretch("long"))));
     range.rest();
     let (sound, snapshot) = (range.hash(), range.engine.snapshot());
     let set = |key: &Bytes, row| {

@@ -15,7 +15,7 @@ const TERM: Term = Term(1);
 fn changes(prefix: &str, count: usize, puts: bool) -> Vec<Change> {
     let change = |n: usize| Change {
         key: format!("{prefix}{n:02}").into(),
-        value: puts.then(|| vec![7; n % 11].into()),
+        value: puts.then(|| stretch(&"v".repeat(n % 5)).into()),
     };
     (0..count).map(change).collect()
 }

@@ -22,7 +22,7 @@ fn write(rng: &mut StdRng, at: u64) -> Command {
         let value = [None, Some("1"), Some("a value that is stored apart")][rng.random_range(0..3)];
         Change {
             key: Bytes::from_static(key),
-            value: value.map(Bytes::from),
+            value: value.map(stretch).map(Bytes::from),
         }
     };
     Command::Write {

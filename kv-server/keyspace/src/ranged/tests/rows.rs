@@ -79,8 +79,9 @@ fn check(seed: u64) {
                     for key in KEYS.map(Bytes::from_static) {
                         if random.random_range(0..3) == 0 {
                             // Long values are stored apart.
-                            let value =
-                                Bytes::from(at.0.to_string().repeat(random.random_range(0..3)));
+                            let value = Bytes::from(stretch(
+                                &at.0.to_string().repeat(random.random_range(0..3)),
+                            ));
                             let value = (random.random_range(0..5) > 1).then_some(value);
                             history
                                 .entry(key.clone())

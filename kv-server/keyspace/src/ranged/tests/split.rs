@@ -98,7 +98,7 @@ impl World {
             .filter(|one| *one >= key && self.leader.holder(one) == group);
         let change = |key: &'static [u8]| Change {
             key: key.into(),
-            value: Some(at.to_string().into()),
+            value: Some(stretch(&at.to_string()).into()),
         };
         let (changes, request) = (keys.map(change).collect(), Some((id_at(at), 7)));
         let all: Vec<_> = self.leader.ranges.keys().copied().collect();

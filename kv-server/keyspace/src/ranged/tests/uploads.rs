@@ -13,7 +13,7 @@ use raft_log::vfs::sim::SimFs;
 
 use super::*;
 use crate::mvcc::read::Read as _;
-use crate::state::codec::{RANGE_EXTENT, RANGE_PIECE};
+use crate::state::codec::{RANGE_EXTENT, RANGE_PIECE, RANGE_WRITTEN};
 use crate::state::kinds;
 use crate::state::repair::Repair;
 use crate::state::rig::small_engine;
@@ -89,7 +89,7 @@ impl World {
         let (random, mut changes) = (&mut self.random, Vec::new());
         let (mut number, step) = (random.random_range(0..12), random.random_range(1..6));
         while number < 18 {
-            let value = of.to_string().repeat(random.random_range(0..6));
+            let value = stretch(&of.0.to_string().repeat(random.random_range(0..3)));
             changes.push(Change {
                 key: key(number),
                 value: random.random_ratio(2, 3).then(|| value.into()),
@@ -418,6 +418,76 @@ fn uploads_read_like_ordinary_writes_and_leave_nothing_behind() {
         println!("seed {seed}");
         run(seed);
     }
+}
+
+fn numbered(number: u16, at: Timestamp) -> Change {
+    Change {
+        key: number.to_be_bytes().to_vec().into(),
+        value: (number % 7 != 3).then(|| at.to_string().into()),
+    }
+}
+
+#[test]
+fn piece_with_dense_and_sparse_parts_lists_and_trims_each_version() {
+    let (mut range, mut history) = (begun(Arc::new(MemoryEngine::new())), History::new());
+    let sparse = (200..3_000).step_by(10);
+    let mixed: Vec<_> = (0..100)
+        .chain(sparse)
+        .chain(3_000..3_400)
+        .chain([3_900])
+        .collect();
+    let (all, last) = (Span::default(), Timestamp(2));
+    for (at, numbers) in [(Timestamp(1), &(0..4_000).collect()), (last, &mixed)] {
+        let changes: Vec<_> = numbers.iter().map(|number| numbered(*number, at)).collect();
+        assert!(range.bulk(BulkOp::pack(at, &changes).unwrap()));
+        for Change { key, value } in changes {
+            history.entry(key).or_default().insert(at, value);
+        }
+    }
+    let rows = [RANGE_EXTENT, RANGE_WRITTEN]
+        .map(|table| range.engine.snapshot().scan(&[table], &[table + 1]).count());
+    assert_eq!(rows, [1 + 2, 2 * 241 + 1]);
+    for below in [last, Timestamp::MAX] {
+        assert_eq!(range.scan(&all, below), expected(&history, &all, below));
+    }
+
+    let (view, mut listed) = (range.store.view().unwrap(), BTreeSet::new());
+    let mut list = |at, key: &[u8]| listed.insert((at, Bytes::copy_from_slice(key))) | true;
+    view.visit_bulk_versions(&all, &(last, Bytes::new()), Timestamp::MAX, &mut list)
+        .unwrap();
+    let see = &mut |key: &[u8], at| {
+        list(at, key);
+        ControlFlow::Continue(())
+    };
+    view.visit_versions(&all, see).unwrap();
+    let mut puts = mixed
+        .iter()
+        .map(|number| numbered(*number, last))
+        .filter(|one| one.value.is_some());
+    assert!(puts.all(|one| listed.contains(&(last, one.key))));
+
+    let (floor, forgotten) = (last, last);
+    range.apply(TERM, Command::Trim { floor, forgotten });
+    range.rest();
+    range.drop_expired(&mut |_| true);
+    assert_eq!(
+        range.rows(),
+        rows_of(&expected(&history, &all, Timestamp::MAX))
+    );
+}
+
+#[test]
+fn one_entry_discards_a_thousand_pieces() {
+    let (mut range, id) = (begun(Arc::new(MemoryEngine::new())), Timestamp(1));
+    for number in 0..=1_000 {
+        let piece = piece_of(&[numbered(number, id)]);
+        assert!(range.bulk(BulkOp::upload(id, NodeId(1), &piece)));
+    }
+    for is_last in [false, true] {
+        assert!(range.bulk(BulkOp::Discard(id.0)));
+        assert_eq!(range.store.uploads().is_empty(), is_last);
+    }
+    assert_eq!(range.rows(), 0);
 }
 
 /// A range with a committed upload of six keys in two pieces, and those pieces.

@@ -263,7 +263,7 @@ fn definition_goes_with_its_service_and_its_check() {
 #[test]
 fn full_catalog_takes_no_more_and_lets_go() {
     let mut rig = Rig::consul();
-    let body = "x".repeat(100_000);
+    let body = "x".repeat(25_000_000);
     let event = |n: usize| document_op(Verb::Set, Kind::Event, &n.to_string(), &body, "");
     rig.done([node("n"), check("n", "up", "", PASSING)]);
     let fits = (0..).take_while(|n| rig.run([event(*n)]).is_ok()).count();

@@ -199,7 +199,7 @@ fn operations_that_only_read_need_no_command() {
 #[test]
 fn trees_of_one_list_are_bounded_together() {
     let mut rig = Rig::consul();
-    let half = "x".repeat(600);
+    let half = "x".repeat(33 << 20);
     rig.done([set("a/1", &half), set("b/1", &half)]);
     let tree = |name| key(KeyVerb::GetTree, name);
     assert_eq!(rig.done([tree("a")]).len(), 1);

@@ -67,6 +67,8 @@ fn archive_takes_the_place_of_the_state_and_no_index_falls() {
         timed("t"),
     ]);
     rig.done([Do::DestroySession("s".into())]);
+    // More rows than one entry sweeps.
+    rig.done((0..8_200).map(|n| set(&format!("many/{n}"), "")));
     let second = rig.store.catalog().session("t").unwrap().lease;
     let before = ["a", "b", "new", "none"].map(|key| rig.get(key).index);
     let newest = rig.store.catalog().index();

@@ -10,7 +10,7 @@ use crate::ranged::codec::decode_value;
 fn changes(keys: u16, value: Option<&'static str>) -> Vec<Change> {
     let change = |number: u16| Change {
         key: number.to_be_bytes().to_vec().into(),
-        value: value.map(Bytes::from),
+        value: value.map(stretch).map(Bytes::from),
     };
     (0..keys).map(change).collect()
 }

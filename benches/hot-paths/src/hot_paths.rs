@@ -280,8 +280,8 @@ impl Keyspace {
         for batch in 0..count.div_ceil(together) {
             let first = self.machine.applied().index.0 + 1;
             let entries = (0..together).map(|n| {
-                let op = Some(op(batch * together + n));
-                entry(first + n, Command { op }.encode_to_vec().into())
+                let op = op(batch * together + n);
+                entry(first + n, Command::from(op).encode_to_vec().into())
             });
             let entries: Vec<Entry> = entries.collect();
             self.machine.apply(&entries, None, &mut outputs).unwrap();

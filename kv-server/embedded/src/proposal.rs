@@ -174,7 +174,7 @@ impl Proposal {
         Self {
             demand: Demand::of(&op),
             passes_lock: !changes_keys(&op),
-            command: Command { op: Some(op) }.encode_to_vec().into(),
+            command: Command::from(op).encode_to_vec().into(),
             is_unlimited: false,
         }
     }
@@ -293,10 +293,7 @@ mod tests {
                     }),
                 ),
             ] {
-                assert_eq!(
-                    ours.unwrap().command,
-                    Command { op: Some(op) }.encode_to_vec()
-                );
+                assert_eq!(ours.unwrap().command, Command::from(op).encode_to_vec());
             }
         }
     }

@@ -196,7 +196,7 @@ impl<R: Replica> Keyspace for LocalKeyspace<R> {
                 Box::pin(self.check_response(op.clone())).await?;
             }
         }
-        let command = Command { op: Some(op) };
+        let command = Command::from(op);
         if command.encoded_len() > self.parts.command_bytes_max {
             return Err(Error::TooLarge);
         }

@@ -15,9 +15,10 @@ use crate::state::log_entry::{Action, Content, Decoded};
 use crate::state::repair::Repair;
 use crate::state::size;
 use crate::state::tables::keyspaces::record_of;
-use crate::state::txn_entry::TxnOp;
+use crate::state::txn_entry::commit_parts;
 use flotilla_engine::lsm::salvage::Hole;
 use flotilla_engine::{Change, Engine, EngineError, Mark};
+use flotilla_proto::command::command::TxnOp;
 use flotilla_proto::command::{Keyspace, command::Op};
 use flotilla_proto::etcdserverpb::{TxnRequest, request_op::Request};
 use prost::Message;
@@ -119,7 +120,7 @@ pub fn list_conditional_writes(entry: &Entry, lost: &mut Vec<Loss>) {
             return lost.push(Loss::of(format!("a large transaction {UNCERTAIN}")));
         }
         Action::Txn(TxnOp::Commit(commit), _) => {
-            for part in commit.into_parts() {
+            for part in commit_parts(commit) {
                 if let Op::Txn(part) = part {
                     list_briefly(&part, lost);
                 }

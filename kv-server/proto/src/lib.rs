@@ -14,6 +14,8 @@ use std::fmt;
 
 #[cfg(feature = "deprecated")]
 mod deprecated;
+#[warn(missing_docs, unreachable_pub, clippy::all)]
+mod entries;
 mod key_value;
 #[warn(missing_docs, unreachable_pub, clippy::all)]
 pub mod txn;
@@ -171,10 +173,10 @@ mod tests {
             password: secret().into(),
             ..authpb::User::default()
         };
-        let op = |op| command::Command {
-            op: Some(command::command::Op::Auth(command::AuthCommand {
+        let op = |op| {
+            command::Command::from(command::command::Op::Auth(command::AuthCommand {
                 op: Some(op),
-            })),
+            }))
         };
         use command::auth_command::Op;
         let shown = [

@@ -48,11 +48,11 @@ async fn datacenters_under_the_alarm_of_the_cluster_are_disarmed_through_the_def
     });
     for datacenter in &datacenters {
         // The command that a corruption check proposes when no hash has a majority.
-        let op = Some(Op::SetAlarm(SetAlarm {
+        let op = Op::SetAlarm(SetAlarm {
             request: Some(request(AlarmAction::Activate, AlarmType::Corrupt)),
             automatic: true,
-        }));
-        let command = Command { op }.encode_to_vec();
+        });
+        let command = Command::from(op).encode_to_vec();
         // The new group may not have a leader yet.
         let is_raised = (0..PATIENCE.as_millis() / POLL.as_millis()).any(|_| {
             drop(

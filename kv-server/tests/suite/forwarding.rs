@@ -133,7 +133,7 @@ impl World {
 
     fn propose(&mut self, at: usize, op: Op, copies: usize) -> CommandOutput {
         let (reply, heard) = capture();
-        let payload = Command { op: Some(op) }.encode_to_vec().into();
+        let payload = Command::from(op).encode_to_vec().into();
         self.nodes[at].member.propose(payload, reply);
         self.run(20, copies);
         heard.try_recv().expect("it is answered in time").unwrap()

@@ -149,7 +149,7 @@ impl Node {
         let outcome: Arc<Mutex<Option<Result<CommandOutput, HostError>>>> = Arc::default();
         let seen = Arc::clone(&outcome);
         let reply = Box::new(move |result| *seen.lock().unwrap() = Some(result));
-        let payload = Command { op: Some(op) }.encode_to_vec().into();
+        let payload = Command::from(op).encode_to_vec().into();
         self.handle.propose(GROUP, payload, reply);
         self.settle();
         outcome.lock().unwrap().take().unwrap().unwrap()
@@ -372,12 +372,7 @@ fn lessor_counts_only_once_an_entry_of_the_own_term_is_applied() {
         machine.tick(TickContext { tick, leading }, &mut Vec::new());
     };
     let grant = Op::LeaseGrant(LeaseGrant { id: 5, ttl: 60 });
-    apply(
-        &mut machine,
-        1,
-        1,
-        Command { op: Some(grant) }.encode_to_vec(),
-    );
+    apply(&mut machine, 1, 1, Command::from(grant).encode_to_vec());
     tick(&mut machine, 1);
     assert_eq!(lessor.renew(5, 0), Renewal::NotLeading);
     apply(&mut machine, 2, 2, Vec::new());

@@ -85,7 +85,11 @@ fn every_kind(message: &MessageDescriptor, depth: usize) -> Vec<(String, Dynamic
     };
     let mut base = DynamicMessage::new(message.clone());
     let mut choices = Vec::new();
-    for field in message.fields() {
+    // Members write these only at a protocol level that the release lacks.
+    let is_later = |field: &FieldDescriptor| {
+        message.full_name() == "flotilla.Command" && (19..=25).contains(&field.number())
+    };
+    for field in message.fields().filter(|field| !is_later(field)) {
         let found = values(&field);
         let is_choice = field
             .containing_oneof()

@@ -199,7 +199,7 @@ impl Node {
 }
 
 fn encode(op: Op) -> Bytes {
-    Command { op: Some(op) }.encode_to_vec().into()
+    Command::from(op).encode_to_vec().into()
 }
 
 fn put(key: &str, value: &str, lease: i64) -> Bytes {

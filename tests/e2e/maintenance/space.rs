@@ -111,12 +111,12 @@ fn server_without_a_setting_bounds_its_history_also_that_of_earlier_runs() {
         let node = node.unwrap();
         assert!(node.wait_until_serving().unwrap());
         for _ in 0..puts {
-            let op = Some(Op::Put(pb::PutRequest {
+            let op = Op::Put(pb::PutRequest {
                 key: "key".into(),
                 value: vec![7; VALUE_BYTES].into(),
                 ..Default::default()
-            }));
-            let command = Command { op }.encode_to_vec().into();
+            });
+            let command = Command::from(op).encode_to_vec().into();
             assert!(node.proposer().propose(DATA_GROUP, command).is_ok());
         }
         let store = &node.keyspace.store;

@@ -31,7 +31,7 @@ const KEYS: [&[u8]; 12] = [
 /// Encodes a command with its tag.
 #[must_use]
 pub fn encode(op: Op, tag: u64) -> Bytes {
-    tagged(&Command { op: Some(op) }.encode_to_vec(), tag)
+    tagged(&Command::from(op).encode_to_vec(), tag)
 }
 
 /// Gives an encoded command its tag.

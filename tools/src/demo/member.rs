@@ -243,9 +243,7 @@ fn fill(node: &Node, group: GroupId, keys: u64, bytes: usize) -> u64 {
             value: value.into(),
             ..PutRequest::default()
         };
-        let entry = Entry {
-            op: Some(Op::Put(put)),
-        };
+        let entry = Entry::from(Op::Put(put));
         let answers = answers.clone();
         let reply = Box::new(move |done: Result<_, _>| {
             // Nobody waits any more once the node stops.

@@ -203,7 +203,7 @@ impl Member {
     }
 
     pub(crate) fn propose(&self, op: Op) -> CommandResult {
-        let command = Command { op: Some(op) }.encode_to_vec();
+        let command = Command::from(op).encode_to_vec();
         self.node
             .proposer()
             .propose(DATA_GROUP, command.into())

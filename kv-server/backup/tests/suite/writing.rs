@@ -173,11 +173,11 @@ fn archive_has_no_login_token() {
         prefix: "x7Kp2mV9".to_owned(),
         revision: 1,
     };
-    let op = Some(Op::Auth(AuthCommand {
+    let op = Op::Auth(AuthCommand {
         op: Some(auth_command::Op::AssignToken(assign)),
-    }));
+    });
     // It is in the log even though it is refused.
-    let command = Command { op }.encode_to_vec();
+    let command = Command::from(op).encode_to_vec();
     drop(
         member
             .node

@@ -179,7 +179,7 @@ fn change_log(dir: &Path, change: impl FnOnce(&Log, &mut WriteBatch)) {
 
 /// Leaves a command that the engine lacks, as a crash does.
 pub(super) fn append(dir: &Path, op: Op) {
-    append_encoded(dir, Command { op: Some(op) }.encode_to_vec().into());
+    append_encoded(dir, Command::from(op).encode_to_vec().into());
 }
 
 pub(super) fn append_encoded(dir: &Path, payload: flotilla::Bytes) {

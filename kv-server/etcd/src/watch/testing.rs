@@ -60,7 +60,7 @@ impl Keyspace {
             index: Index(first + i as u64),
             term: TERM,
             kind: EntryKind::Normal,
-            payload: Command { op: Some(op) }.encode_to_vec().into(),
+            payload: Command::from(op).encode_to_vec().into(),
         };
         let entries: Vec<_> = ops.into_iter().enumerate().map(entry).collect();
         let mut outputs = Vec::new();

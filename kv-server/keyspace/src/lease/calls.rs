@@ -188,9 +188,9 @@ fn renew_ahead<R: Replica>(parts: Arc<Parts<R>>, id: i64, settled: Option<u64>, 
     match parts.lessor.renew_ahead(id, settled.unwrap_or(0)) {
         Some(Renewal::Renewed { ttl }) => answer(reply, ttl),
         Some(Renewal::Unsettled { granted, seen }) if settled.is_none() => {
-            let op = Some(clear_checkpoint(id, granted.0));
+            let op = clear_checkpoint(id, granted.0);
             // The backlog shows whether it was committed.
-            (parts.replica).propose(Command { op }.encode_to_vec().into(), Box::new(drop));
+            (parts.replica).propose(Command::from(op).encode_to_vec().into(), Box::new(drop));
             let again = Arc::clone(&parts);
             let committed: Reply<()> = Box::new(move |done| match done {
                 Ok(()) => renew_ahead(again, id, Some(seen), reply),
@@ -210,8 +210,8 @@ fn renew<R: Replica>(parts: Arc<Parts<R>>, id: i64, settled: u64, reply: CallRep
         Renewal::NotFound => answer(reply, 0),
         Renewal::NotLeading => reply(None),
         Renewal::Unsettled { granted, seen } => {
-            let op = Some(clear_checkpoint(id, granted.0));
-            let payload = Command { op }.encode_to_vec().into();
+            let op = clear_checkpoint(id, granted.0);
+            let payload = Command::from(op).encode_to_vec().into();
             let again = Arc::clone(&parts);
             parts.replica.propose(
                 payload,

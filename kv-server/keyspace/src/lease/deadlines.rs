@@ -10,8 +10,8 @@ use raft_log::{Index, Term};
 use raft_node::TickContext;
 
 use crate::mvcc::LeaseInfo;
-use crate::state::txn_entry::Rest;
 use crate::testing::{Bug, bug};
+use flotilla_proto::command::Rest;
 use flotilla_proto::command::{
     Command, LeaseCheckpoint, LeaseExpire, command::Op, lease_checkpoint, lease_expire,
 };
@@ -140,7 +140,7 @@ fn first_wait(ttl: i64) -> u64 {
 }
 
 fn encode(op: Op) -> Bytes {
-    Command { op: Some(op) }.encode_to_vec().into()
+    Command::from(op).encode_to_vec().into()
 }
 
 impl Lease {

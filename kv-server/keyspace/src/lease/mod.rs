@@ -62,11 +62,11 @@ use raft_node::TickContext;
 
 use crate::consul::liveness::Liveness;
 use crate::mvcc::{Backlog, LeaseInfo, LeaseSink};
-use crate::state::txn_entry::Rest;
 pub use calls::clear_checkpoint;
 pub use calls::{LeaseCalls, StateReports, StateSent, decode_answer, encode_call};
 use deadlines::Deadlines;
 pub use deadlines::Renewal;
+use flotilla_proto::command::Rest;
 
 /// How long a hand-over waits at most until what leases have left is recorded.
 pub const RECORD_RESTS_MAX: Duration = Duration::from_millis(500);

@@ -10,8 +10,8 @@ use crate::Error;
 use crate::state::log_entry::{Action, Content, Decoded};
 use crate::state::store::Store;
 use crate::state::tables::deadlines::{self, id_of_deadline};
-use crate::state::txn_entry::TxnOp;
 use flotilla_proto::command::command::Op;
+use flotilla_proto::command::command::TxnOp;
 use flotilla_proto::etcdserverpb::{TxnRequest, request_op::Request};
 
 /// With more intervals, neighbours are joined in pairs.

@@ -333,11 +333,7 @@ impl Rig {
             index: Index(first + i as u64),
             term: Term(1),
             kind: EntryKind::Normal,
-            payload: Command {
-                op: Some(op.clone()),
-            }
-            .encode_to_vec()
-            .into(),
+            payload: Command::from(op.clone()).encode_to_vec().into(),
         };
         ops.iter().enumerate().map(entry).collect()
     }
@@ -858,9 +854,7 @@ fn random_commands_in_any_slices_and_after_any_restart_match_one_by_one() {
 }
 
 fn forwarded(op: &Op, origin: Origin) -> Bytes {
-    let command = Command {
-        op: Some(op.clone()),
-    };
+    let command = Command::from(op.clone());
     stamp(&origin, &command.encode_to_vec())
 }
 

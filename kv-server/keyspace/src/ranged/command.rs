@@ -1,34 +1,15 @@
 //! The one decoder of a range's log entries.
-//!
-//! The released `flotilla.range.Command` cannot get further operations, so later ones have field numbers beside its own.
 
 use bytes::Bytes;
 use multiraft::ranged::{Span, Timestamp};
 use prost::Message;
 
 use super::DROPS;
-use super::entry::BulkOp;
-use super::merge::Step;
-use flotilla_proto::range::{self as pb, command::Op};
 
-/// All fields that an entry can have.
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct Fields {
-    #[prost(uint64, tag = "1")]
-    pub(super) term: u64,
-    #[prost(oneof = "Op", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12")]
-    pub(super) op: Option<Op>,
-    #[prost(message, optional, tag = "20")]
-    pub(super) erased: Option<pb::Span>,
-    #[prost(uint64, tag = "21")]
-    pub(super) floor: u64,
-    #[prost(bool, tag = "22")]
-    pub(super) compare: bool,
-    #[prost(oneof = "BulkOp", tags = "110, 111, 112, 113, 114")]
-    pub(super) bulk: Option<BulkOp>,
-    #[prost(oneof = "Step", tags = "130, 131, 132, 133")]
-    pub(super) merge: Option<Step>,
-}
+use flotilla_proto::range::{
+    self as pb,
+    command::{BulkOp, Op, Step},
+};
 
 /// The command in a log entry of a range.
 pub(crate) enum RangeCommand {
@@ -50,15 +31,17 @@ impl RangeCommand {
     ///
     /// No member writes two operations into one entry. Of several, the earliest variant counts.
     pub(crate) fn decode(payload: &Bytes) -> Result<(u64, Self), String> {
-        let fields = Fields::decode(payload.clone()).map_err(|error| error.to_string())?;
+        let fields = pb::Command::decode(payload.clone()).map_err(|error| error.to_string())?;
         let command = match fields {
-            Fields { op: Some(op), .. } => Self::Transaction(op),
-            Fields { bulk: Some(op), .. } => Self::Bulk(op),
-            Fields {
-                merge: Some(step), ..
+            pb::Command { op: Some(op), .. } => Self::Transaction(op),
+            pb::Command {
+                bulk_op: Some(op), ..
+            } => Self::Bulk(op),
+            pb::Command {
+                step: Some(step), ..
             } => Self::Merge(step),
-            Fields { compare: true, .. } => Self::Check,
-            Fields {
+            pb::Command { compare: true, .. } => Self::Check,
+            pb::Command {
                 erased: Some(pb::Span { start, end }),
                 ..
             } => Self::Erase {
@@ -144,7 +127,7 @@ impl RangeCommand {
                 BulkOp::Adopt(op) => format!("commit upload {} of {} keys", op.id, op.keys),
                 BulkOp::Fold(id) => format!("turn a piece of upload {id} into versions"),
                 BulkOp::Discard(id) => format!("discard pieces of upload {id}"),
-                BulkOp::Write(op) => {
+                BulkOp::WritePiece(op) => {
                     format!("write {} bytes of keys at {}", op.piece.len(), op.number)
                 }
             },
@@ -208,8 +191,8 @@ mod tests {
             let found = (term, command.gives_space(), command.passes_full_disk());
             assert_eq!(found, (7, gives, passes), "{meaning}");
             let encoded = match command {
-                RangeCommand::Bulk(op) => op.in_term(Term(7)),
-                RangeCommand::Merge(step) if at < 22 => step.into_payload(Term(7)),
+                RangeCommand::Bulk(op) => crate::ranged::encode_bulk(Term(7), op),
+                RangeCommand::Merge(step) if at < 22 => crate::ranged::merge::encode(Term(7), step),
                 _ => continue,
             };
             assert_eq!(encoded, payload, "{meaning}");

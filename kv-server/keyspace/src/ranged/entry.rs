@@ -6,9 +6,11 @@ use multiraft::ranged::{Attempt, Change, Command, Record, Span, Split, Timestamp
 use prost::Message;
 use raft_log::{GroupId, NodeId, Term};
 
-use super::command::Fields;
 use super::piece::{KEY_BYTES_MAX, Piece, PieceBuilder};
-use flotilla_proto::range::{self as pb, command::Op};
+use flotilla_proto::range::{
+    self as pb, Adopt, Packed,
+    command::{BulkOp, Op},
+};
 
 fn request((id, hash): ([u8; 16], u64)) -> pb::Request {
     let id = Bytes::copy_from_slice(&id);
@@ -117,10 +119,11 @@ pub fn encode_reservation(term: Term, edge: Timestamp) -> Bytes {
 #[doc(hidden)]
 #[must_use]
 pub fn encode_erase(term: Term, erased: Span, floor: Timestamp) -> Bytes {
-    let erase = pb::Erase {
+    let erase = pb::Command {
         term: term.0,
-        span: Some(span(erased)),
+        erased: Some(span(erased)),
         floor: floor.0,
+        ..Default::default()
     };
     erase.encode_to_vec().into()
 }
@@ -130,110 +133,78 @@ pub fn encode_erase(term: Term, erased: Span, floor: Timestamp) -> Bytes {
 #[must_use]
 pub fn encode_check(term: Term) -> Bytes {
     let (term, compare) = (term.0, true);
-    pb::Check { term, compare }.encode_to_vec().into()
+    pb::Command {
+        term,
+        compare,
+        ..Default::default()
+    }
+    .encode_to_vec()
+    .into()
 }
 
 fn whole(term: Term, op: Op) -> Bytes {
     let (term, op) = (term.0, Some(op));
-    pb::Command { term, op }.encode_to_vec().into()
+    pb::Command {
+        term,
+        op,
+        ..Default::default()
+    }
+    .encode_to_vec()
+    .into()
 }
 
 /// A write with so many keys is cheaper as a piece. The host thread applies a piece, so it must not be a large entry.
 const PACKED_KEYS: std::ops::RangeInclusive<usize> = 128..=4_000;
 
-/// An entry about pieces, from the level `UPLOADS` on.
-#[derive(Clone, PartialEq, prost::Oneof)]
-pub enum BulkOp {
-    /// Adds a piece to an open upload, or starts one.
-    #[prost(message, tag = "110")]
-    Upload(Packed),
-    /// Gives an upload the timestamp of an attempt.
-    #[prost(message, tag = "111")]
-    Adopt(Adopt),
-    /// Turns the first piece of the committed upload with this id into versions.
-    #[prost(uint64, tag = "112")]
-    Fold(u64),
-    /// Removes the first pieces of the open upload with this id.
-    #[prost(uint64, tag = "113")]
-    Discard(u64),
-    /// Writes a piece as versions.
-    #[prost(message, tag = "114")]
-    Write(Packed),
+/// The entry for a piece that the member `owner` has sent.
+#[must_use]
+pub fn upload_op(id: Timestamp, owner: NodeId, piece: &Piece) -> BulkOp {
+    BulkOp::Upload(Packed {
+        number: id.0,
+        piece: piece.bytes().clone(),
+        owner: owner.0,
+    })
 }
 
-#[derive(Clone, PartialEq, Message)]
-pub struct Packed {
-    /// The id of the upload, or the timestamp of the write.
-    #[prost(uint64, tag = "1")]
-    pub(super) number: u64,
-    #[prost(bytes = "bytes", tag = "2")]
-    pub(super) piece: Bytes,
-    #[prost(uint64, tag = "3")]
-    pub(super) owner: u64,
+/// The entry for a part that commits an upload.
+#[must_use]
+pub fn adopt_op(Adoption { id, keys }: Adoption, command: Command) -> BulkOp {
+    BulkOp::Adopt(Adopt {
+        id: id.0,
+        keys,
+        command: encode(Term::ZERO, command),
+    })
 }
 
-#[derive(Clone, PartialEq, Message)]
-pub struct Adopt {
-    #[prost(uint64, tag = "1")]
-    pub(super) id: u64,
-    #[prost(uint64, tag = "2")]
-    pub(super) keys: u64,
-    /// A `Command` that writes or stages the first and the last key.
-    #[prost(bytes = "bytes", tag = "3")]
-    pub(super) command: Bytes,
+/// Whether [`packed_write`] pays off for so many keys.
+#[inline]
+#[must_use]
+pub fn is_worth_packing(keys: usize) -> bool {
+    PACKED_KEYS.contains(&keys)
 }
 
-impl BulkOp {
-    /// The entry for a piece that the member `owner` has sent.
-    #[must_use]
-    pub fn upload(id: Timestamp, owner: NodeId, piece: &Piece) -> Self {
-        Self::Upload(Packed {
-            number: id.0,
-            piece: piece.bytes().clone(),
-            owner: owner.0,
-        })
+/// The entry that has the effect of a `Write` without a request id. None if a piece cannot hold the changes.
+#[must_use]
+pub fn packed_write(at: Timestamp, changes: &[Change]) -> Option<BulkOp> {
+    let mut piece = PieceBuilder::default();
+    for Change { key, value } in changes {
+        (key.len() <= KEY_BYTES_MAX).then(|| piece.push(key, value.as_deref()))?;
     }
+    Some(BulkOp::WritePiece(Packed {
+        number: at.0,
+        piece: piece.take()?.bytes().clone(),
+        owner: 0,
+    }))
+}
 
-    /// The entry for a part that commits an upload.
-    #[must_use]
-    pub fn adopt(Adoption { id, keys }: Adoption, command: Command) -> Self {
-        Self::Adopt(Adopt {
-            id: id.0,
-            keys,
-            command: encode(Term::ZERO, command),
-        })
+/// The entry as the log has it.
+#[must_use]
+pub fn encode_bulk(term: Term, op: BulkOp) -> Bytes {
+    pb::Command {
+        term: term.0,
+        bulk_op: Some(op),
+        ..Default::default()
     }
-
-    /// Whether [`Self::pack`] pays off for so many keys.
-    #[inline]
-    #[must_use]
-    pub fn packs(keys: usize) -> bool {
-        PACKED_KEYS.contains(&keys)
-    }
-
-    /// The entry that has the effect of a `Write` without a request id. None if a piece cannot hold the changes.
-    #[must_use]
-    pub fn pack(at: Timestamp, changes: &[Change]) -> Option<Self> {
-        let mut piece = PieceBuilder::default();
-        for Change { key, value } in changes {
-            (key.len() <= KEY_BYTES_MAX).then(|| piece.push(key, value.as_deref()))?;
-        }
-        Some(Self::Write(Packed {
-            number: at.0,
-            piece: piece.take()?.bytes().clone(),
-            owner: 0,
-        }))
-    }
-
-    /// The entry as the log has it.
-    #[must_use]
-    pub fn in_term(self, term: Term) -> Bytes {
-        Fields {
-            term: term.0,
-            bulk: Some(self),
-            ..Fields::default()
-        }
-        .encode_to_vec()
-        .into()
-    }
+    .encode_to_vec()
+    .into()
 }

@@ -7,12 +7,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use multiraft::ranged::Span;
-use prost::{Message, Oneof};
+use prost::Message;
 use raft_log::Term;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::codec::{self, RangeMeta};
-use super::command::{Fields, RangeCommand};
+use super::command::RangeCommand;
 use super::expiring::{has_expired, without_header};
 use super::extents::Extent;
 use super::versions::Live;
@@ -21,6 +21,7 @@ use crate::state::codec::{
     PREFIX, RANGE_EXTENT, RANGE_LIVE, RANGE_PAST, RANGE_REQUEST, RANGE_WRITTEN,
 };
 use flotilla_engine::{EngineError, Snapshot};
+use flotilla_proto::range::{self as pb, Bounds, Page, Row, Summary, command::Step};
 
 /// The tables in which a sealed range has rows, ascending.
 const TABLES: [u8; 5] = [
@@ -32,117 +33,28 @@ const TABLES: [u8; 5] = [
 ];
 const PAGE_BYTES: usize = 1 << 20;
 
-/// A range number with an interval of keys.
-#[derive(Clone, PartialEq, Message)]
-pub struct Bounds {
-    #[prost(uint64, tag = "1")]
-    pub range: u64,
-    #[prost(bytes = "bytes", tag = "2")]
-    pub start: Bytes,
-    #[prost(bytes = "bytes", tag = "3")]
-    pub end: Bytes,
+/// The interval of keys.
+pub(super) fn span(Bounds { start, end, .. }: Bounds) -> Span {
+    Span { start, end }
 }
 
-impl Bounds {
-    #[must_use]
-    pub fn span(&self) -> Span {
-        Span {
-            start: self.start.clone(),
-            end: self.end.clone(),
-        }
+/// The payload of a step's log entry, which does nothing in another term.
+#[must_use]
+pub fn encode(term: Term, step: Step) -> Bytes {
+    pb::Command {
+        term: term.0,
+        step: Some(step),
+        ..Default::default()
     }
+    .encode_to_vec()
+    .into()
 }
 
-#[derive(Clone, PartialEq, Message)]
-pub struct Row {
-    /// The table, then the engine key without its home.
-    #[prost(bytes = "bytes", tag = "1")]
-    pub key: Bytes,
-    #[prost(bytes = "bytes", tag = "2")]
-    pub record: Bytes,
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub struct Page {
-    #[prost(message, repeated, tag = "1")]
-    pub rows: Vec<Row>,
-    /// The key of the next row; empty on the last page.
-    #[prost(bytes = "bytes", tag = "2")]
-    pub next: Bytes,
-}
-
-/// The size, hash and thresholds of one range, or of several together.
-#[derive(Clone, PartialEq, Message)]
-pub struct Summary {
-    #[prost(uint64, tag = "1")]
-    pub bytes: u64,
-    #[prost(fixed64, tag = "2")]
-    pub hash: u64,
-    #[prost(uint64, tag = "3")]
-    pub floor: u64,
-    #[prost(uint64, tag = "4")]
-    pub forgotten: u64,
-    #[prost(uint64, tag = "5")]
-    pub newest: u64,
-    /// Set only in [`Step::Loaded`].
-    #[prost(message, required, tag = "6")]
-    pub bounds: Bounds,
-}
-
-impl Summary {
-    pub fn include(&mut self, other: &Self) {
-        self.bytes += other.bytes;
-        self.hash = self.hash.wrapping_add(other.hash);
-        self.floor = self.floor.max(other.floor);
-        self.forgotten = self.forgotten.max(other.forgotten);
-        self.newest = self.newest.max(other.newest);
-    }
-}
-
-#[derive(Clone, PartialEq, Oneof)]
-pub enum Step {
-    /// Freezes a source with these bounds for the merge into this range.
-    #[prost(message, tag = "130")]
-    Seal(Bounds),
-    /// Ends the seal of a cancelled merge.
-    #[prost(uint64, tag = "131")]
-    Unseal(u64),
-    /// Adds rows to the new range.
-    #[prost(message, tag = "132")]
-    Load(Page),
-    /// Completes the new range.
-    #[prost(message, tag = "133")]
-    Loaded(Summary),
-}
-
-impl Step {
-    /// The step that a log entry holds.
-    #[must_use]
-    pub fn of(payload: &Bytes) -> Option<Box<Self>> {
-        match RangeCommand::decode(payload) {
-            Ok((_, RangeCommand::Merge(step))) => Some(Box::new(step)),
-            _ => None,
-        }
-    }
-
-    /// The payload of its log entry, which does nothing in another term.
-    #[must_use]
-    pub fn into_payload(self, term: Term) -> Bytes {
-        Fields {
-            term: term.0,
-            merge: Some(self),
-            ..Fields::default()
-        }
-        .encode_to_vec()
-        .into()
-    }
-
-    /// Whether a log entry completes a merged range.
-    #[must_use]
-    pub fn completes(entry: &raft_node::Entry) -> bool {
-        let decoded = RangeCommand::decode(&entry.payload);
-        matches!(decoded, Ok((term, RangeCommand::Merge(Self::Loaded(_)))) if term == entry.term.0)
-    }
+/// Whether a log entry completes a merged range.
+#[must_use]
+pub fn completes(entry: &raft_node::Entry) -> bool {
+    let decoded = RangeCommand::decode(&entry.payload);
+    matches!(decoded, Ok((term, RangeCommand::Merge(Step::Loaded(_)))) if term == entry.term.0)
 }
 
 /// Reads the rows of one view.
@@ -173,6 +85,7 @@ impl Reader<'_> {
             floor: self.meta.standing.floor.0,
             forgotten: self.meta.standing.forgotten.0,
             newest: self.meta.newest.0,
+            bounds: Some(Bounds::default()),
             ..Summary::default()
         };
         self.visit(&[], &mut |Row { key, record }| {

@@ -49,7 +49,10 @@ pub use admin::RangedAdmin;
 pub use answer::Answer;
 pub(crate) use codec::RangeMeta;
 pub(crate) use command::RangeCommand;
-pub use entry::{encode, encode_check, encode_erase, encode_reservation};
+pub use entry::{
+    adopt_op, encode, encode_bulk, encode_check, encode_erase, encode_reservation,
+    is_worth_packing, packed_write, upload_op,
+};
 pub use feed::Feed;
 pub use keyspaces::*;
 pub use machine::RangeMachine;
@@ -61,7 +64,6 @@ pub use transactions::{RangedBackend, RangedSource, RangedTransactions};
 pub use versions::convert;
 #[doc(hidden)]
 pub use {
-    entry::BulkOp,
     piece::{Piece, PieceBuilder, key_after},
     uploads::{Upload, UploadState, Uploads},
 };

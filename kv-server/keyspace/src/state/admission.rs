@@ -21,10 +21,11 @@ use super::draft::DRAFT_PREFIX;
 use super::log_entry::{Action, Proposed};
 use super::opened::Opened;
 use super::store::Store;
-use super::txn_entry::{TxnOp, deletion};
+use super::txn_entry::{commit_parts, deletion};
 use crate::Error;
 use crate::consul::{KeyVerb, Op as ConsulOp, RestoreStep, Verb};
 use crate::mvcc::read::{Fail, Read};
+use flotilla_proto::command::command::TxnOp;
 
 /// A smaller write needs no measurement of the disk: it fits into the engine's headroom.
 pub(crate) const SMALL_BYTES: u64 = 256 << 10;
@@ -367,7 +368,8 @@ impl Store {
         let opened = self.open().map_err(Fail::Engine)?;
         let rows = canonical::rows(&opened.snapshot, opened.keys, 0, DRAFT).map_while(Result::ok);
         let written = rows.map(|(row, _)| deletion(row.slice(DRAFT_PREFIX..), Bytes::new()));
-        let claim = self.claim_for_deletes(commit.into_parts().chain(written.map(Op::DeleteRange)));
+        let claim =
+            self.claim_for_deletes(commit_parts(commit).chain(written.map(Op::DeleteRange)));
         claim.map_err(|error| match error {
             Error::Full(_) => no_room_for_draft(self.room_for_deletes().1),
             error => error,

@@ -12,9 +12,10 @@ use prost::encoding::{decode_varint, encode_varint};
 use raft_log::{Index, NodeId};
 
 use super::codec::{self, DRAFT, FORMAT, Fields, Keys, LOCK, PREFIX, damaged};
-use super::txn_entry::{Piece, Put, is_undone, put_change, take_change};
+use super::txn_entry::{Put, is_undone, put_change, take_change};
 use crate::mvcc::read::Read;
 use flotilla_engine::EngineError;
+use flotilla_proto::command::Piece;
 
 /// The bytes of a draft's engine key before the user's key.
 pub(crate) const DRAFT_PREFIX: usize = PREFIX + 8;

@@ -80,8 +80,9 @@ mod tests {
     use super::*;
     use crate::consul::{KeyOperation, Operations};
     use crate::mvcc::{call, stamp};
-    use crate::ranged::BulkOp;
+    use crate::ranged::{adopt_op, encode_bulk, packed_write, upload_op};
     use flotilla_proto::command::Caller;
+    use flotilla_proto::range::command::BulkOp;
     use flotilla_proto::{etcdserverpb as pb, range};
 
     #[test]
@@ -111,7 +112,7 @@ mod tests {
             (consul(&[KeyVerb::Delete, KeyVerb::DeleteTree]), true),
             (consul(&[KeyVerb::Delete, KeyVerb::Set]), false),
         ] {
-            let command = Command { op: Some(op) };
+            let command = Command::from(op);
             let called = call(Caller::default(), &command);
             let forwarded = stamp(&origin, &called);
             for payload in [command.encode_to_vec().into(), called, forwarded] {
@@ -132,13 +133,13 @@ mod tests {
             request: None,
         };
         for op in [
-            BulkOp::pack(id, &[Change { key, value: None }]).unwrap(),
-            BulkOp::upload(id, NodeId(3), &piece.take().unwrap()),
-            BulkOp::adopt(Adoption { id, keys: 1 }, write),
+            packed_write(id, &[Change { key, value: None }]).unwrap(),
+            upload_op(id, NodeId(3), &piece.take().unwrap()),
+            adopt_op(Adoption { id, keys: 1 }, write),
             BulkOp::Fold(id.0),
             BulkOp::Discard(id.0),
         ] {
-            assert!(passes_full_disk(&op.in_term(raft_log::Term(7))));
+            assert!(passes_full_disk(&encode_bulk(raft_log::Term(7), op)));
         }
     }
 
@@ -187,7 +188,11 @@ mod tests {
             (Op::Fail(range::Fail::default()), false),
         ] {
             let (term, op) = (7, Some(op));
-            let command = range::Command { term, op };
+            let command = range::Command {
+                term,
+                op,
+                ..Default::default()
+            };
             let payload = command.encode_to_vec().into();
             assert_eq!(gives_space(&payload), gives, "{command:?}");
         }

@@ -12,9 +12,12 @@ use raft_node::{ApplyError, Entry, EntryKind, Index};
 
 use super::flat_txn::{self, FlatTxn, split_field};
 use super::old_roles;
-use super::txn_entry::{Summary, TxnOp, deletion};
+use super::txn_entry::{Summary, commit_parts, deletion};
 use crate::auth::sql::Change;
-use flotilla_proto::command::{self, Called, Caller, Forwarded, MemberChange, command::Op};
+use flotilla_proto::command::command::TxnOp;
+use flotilla_proto::command::{
+    self, Called, Caller, Command, Forwarded, MemberChange, command::Op,
+};
 use flotilla_proto::etcdserverpb::{LeaseRevokeRequest, PutRequest};
 
 /// Puts the caller in front of an encoded command.
@@ -46,24 +49,6 @@ pub fn stamp(origin: &Origin, payload: &[u8]) -> Bytes {
     out.freeze()
 }
 
-/// `flotilla.Forwarded`, `flotilla.Called` and `flotilla.Command` as one message.
-#[derive(Clone, PartialEq, Message)]
-struct Whole {
-    #[prost(message, optional, tag = "15")]
-    origin: Option<command::Origin>,
-    #[prost(message, optional, tag = "14")]
-    caller: Option<Caller>,
-    #[prost(
-        oneof = "Op",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 12, 13, 16, 17, 18"
-    )]
-    op: Option<Op>,
-    #[prost(oneof = "TxnOp", tags = "19, 20, 21, 22, 23, 24")]
-    txn: Option<TxnOp>,
-    #[prost(message, optional, tag = "25")]
-    roles: Option<Change>,
-}
-
 /// The command for a change of SQL roles, whose caller has to be root. `is_old` chooses the form that members below the protocol level
 /// `LIBRARY` understand.
 #[doc(hidden)]
@@ -72,12 +57,12 @@ pub fn change_roles(caller: Caller, change: Change, is_old: bool) -> Bytes {
     if is_old {
         return call(caller, &old_roles::encode(&change));
     }
-    let roles = Some(change);
+    let roles = Some(change.encode_to_vec().into());
     call(
         caller,
-        &Whole {
+        &Command {
             roles,
-            ..Whole::default()
+            ..Command::default()
         },
     )
 }
@@ -94,7 +79,7 @@ pub fn without_token(payload: Bytes) -> Bytes {
     if !OnlyAuth::decode(payload.clone()).is_ok_and(|only| only.auth.is_some()) {
         return payload;
     }
-    let Ok(mut whole) = Whole::decode(payload.clone()) else {
+    let Ok(mut whole) = Command::decode(payload.clone()) else {
         return payload;
     };
     let Some(Op::Auth(command::AuthCommand {
@@ -127,8 +112,8 @@ pub(crate) fn reduce_for_stores(payload: &mut Bytes) {
         (_, None) => Bytes::new(),
         // The origin decides which later commands of that member are dropped. An empty checkpoint carries it, and does nothing.
         (_, Some(origin)) => {
-            let op = Some(Op::LeaseCheckpoint(command::LeaseCheckpoint::default()));
-            stamp(&origin, &command::Command { op }.encode_to_vec())
+            let op = Op::LeaseCheckpoint(command::LeaseCheckpoint::default());
+            stamp(&origin, &Command::from(op).encode_to_vec())
         }
     };
 }
@@ -160,7 +145,7 @@ impl Action {
             Self::Op(op) => Box::new(std::iter::once(op)),
             Self::FlatTxn(txn) => Box::new(txn.parts().map(Op::Txn)),
             Self::Txn(TxnOp::Commit(commit), _) if commit.pieces == 0 => {
-                Box::new(commit.into_parts())
+                Box::new(commit_parts(commit))
             }
             Self::Txn(TxnOp::Commit(_), _) => {
                 let all = deletion(Bytes::from_static(&[0]), Bytes::from_static(&[0]));
@@ -222,25 +207,27 @@ impl Proposed {
             Some((before, txn)) => (before, Some(Action::FlatTxn(txn))),
             None => (payload, None),
         };
-        let Whole {
+        let Command {
             origin,
             caller,
             op,
-            txn,
+            txn_op,
             roles,
-        } = Whole::decode(payload).map_err(|error| error.to_string())?;
+        } = Command::decode(payload).map_err(|error| error.to_string())?;
         let origin = origin.map(|origin| Origin {
             member: NodeId(origin.member),
             boot: origin.boot,
             sequence: origin.sequence,
             lowest_open: origin.lowest_open,
         });
-        let action = match (txn, roles, op) {
+        let action = match (txn_op, roles, op) {
             (Some(txn), ..) => {
                 let summary = Summary::of(&txn).ok_or("its transaction is malformed")?;
                 Action::Txn(txn, summary)
             }
-            (_, Some(change), _) => Action::Roles(change),
+            (_, Some(roles), _) => {
+                Action::Roles(Change::decode(roles).map_err(|error| error.to_string())?)
+            }
             (.., Some(Op::Auth(auth))) => {
                 old_roles::decode(&auth).map_or(Action::Op(Op::Auth(auth)), Action::Roles)
             }
@@ -303,7 +290,6 @@ fn content(entry: &Entry) -> Result<Content, String> {
 
 #[cfg(test)]
 mod tests {
-    use flotilla_proto::command::Command;
 
     use super::*;
 
@@ -319,10 +305,10 @@ mod tests {
                 let payload = Bytes::from([&valid[..at], &[byte], &valid[at + 1..]].concat());
                 if let op @ Some(_) = plain_put(&payload) {
                     assert_eq!(
-                        Whole::decode(payload),
-                        Ok(Whole {
+                        Command::decode(payload),
+                        Ok(Command {
                             op,
-                            ..Whole::default()
+                            ..Command::default()
                         })
                     );
                     accepted += 1;

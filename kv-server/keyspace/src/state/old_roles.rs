@@ -20,8 +20,8 @@ pub(super) fn encode(change: &Change) -> Command {
             hashed_password: change.encode_to_vec().into_iter().map(char::from).collect(),
         },
     ));
-    let op = Some(Op::Auth(AuthCommand { op }));
-    Command { op }
+    let op = Op::Auth(AuthCommand { op });
+    Command::from(op)
 }
 
 pub(super) fn decode(command: &AuthCommand) -> Option<Change> {

@@ -7,11 +7,11 @@ use raft_node::Entry;
 
 use super::codec::Meta;
 use super::log_entry::{Action, Content, Decoded, Proposed};
-use super::txn_entry::TxnOp;
 use super::types::CommandOutput;
 use crate::mvcc::write::Written;
 use flotilla_engine::{Encoded, Engine, EngineError, Mark};
 use flotilla_proto::command::command::Op;
+use flotilla_proto::command::command::TxnOp;
 
 /// Whether executing an entry changes nothing but its batch.
 pub(super) fn is_plain(entry: &Decoded) -> bool {

@@ -238,8 +238,8 @@ impl Store {
 #[must_use]
 pub fn compaction(revision: i64) -> Bytes {
     let physical = false;
-    let op = Some(Op::Compact(CompactionRequest { revision, physical }));
-    Command { op }.encode_to_vec().into()
+    let op = Op::Compact(CompactionRequest { revision, physical });
+    Command::from(op).encode_to_vec().into()
 }
 
 /// Receives a schedule as one line of text, for the next run. It must not block.

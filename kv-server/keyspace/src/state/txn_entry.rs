@@ -1,5 +1,4 @@
-//! The log entries of the library's transactions. They are fields of the same message as the operations of `flotilla.Command`, and need
-//! the protocol level `LIBRARY`.
+//! The log entries of the library's transactions. `command.proto` declares them as [`TxnOp`].
 //!
 //! Lists stay encoded, because a decoded item takes many times the bytes of a short key. Their numbers are varints:
 //!
@@ -12,158 +11,16 @@
 
 use bytes::{BufMut, Bytes};
 use prost::encoding::encode_varint;
-use prost::{Message, Oneof};
 
 use super::live::varint;
 use crate::mvcc::check::KEY_BYTES_MAX;
-use flotilla_proto::command::command::Op;
+use flotilla_proto::command::command::{Op, TxnOp};
+use flotilla_proto::command::{Begin, Commit, Piece};
 use flotilla_proto::etcdserverpb::request_op::Request;
 use flotilla_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
 
 /// The writes that are decoded at a time.
 pub(crate) const PART_WRITES: usize = if cfg!(test) { 3 } else { 2_048 };
-
-/// An entry.
-#[derive(Clone, PartialEq, Oneof)]
-pub enum TxnOp {
-    /// Applies a transaction as one revision, and releases its lock.
-    #[prost(message, tag = "19")]
-    Commit(Commit),
-    /// Takes the write lock, and starts an empty draft.
-    #[prost(message, tag = "20")]
-    Begin(Begin),
-    /// Adds writes to the draft.
-    #[prost(message, tag = "21")]
-    Piece(Piece),
-    /// Releases the lock with this nonce, and removes its draft.
-    #[prost(fixed64, tag = "22")]
-    Discard(u64),
-    /// Checkpoints leases to the millisecond.
-    #[prost(message, tag = "23")]
-    Rests(Rests),
-    /// Deletes keys whose deadline has passed.
-    #[prost(message, tag = "24")]
-    Expire(Expire),
-}
-
-/// See [`TxnOp::Commit`].
-#[derive(Clone, PartialEq, Message)]
-pub struct Commit {
-    /// A revision at which the conditions held.
-    #[prost(int64, tag = "1")]
-    pub revision: i64,
-    /// The condition that no key has changed since.
-    #[prost(bool, tag = "2")]
-    pub reads_all: bool,
-    /// Spans without an end: each key must have the span's number as its mod revision, or be absent for 0.
-    #[prost(bytes = "bytes", tag = "3")]
-    pub keys: Bytes,
-    /// Each span must have as many keys as its number says, and none newer than `revision`.
-    #[prost(bytes = "bytes", tag = "4")]
-    pub ranges: Bytes,
-    /// Ascending, disjoint spans to delete. Each also hides the draft's writes in the pieces below its number.
-    #[prost(bytes = "bytes", tag = "5")]
-    pub deleted: Bytes,
-    /// Writes with ascending keys. A commit with a draft has none.
-    #[prost(bytes = "bytes", tag = "6")]
-    pub writes: Bytes,
-    /// The nonce of its lock; 0 if it has logged none.
-    #[prost(fixed64, tag = "7")]
-    pub nonce: u64,
-    /// The number of pieces that the draft must have.
-    #[prost(uint32, tag = "8")]
-    pub pieces: u32,
-    /// The pieces that were rolled back, as the ascending bounds of half-open intervals.
-    #[prost(uint32, repeated, tag = "9")]
-    pub undone: Vec<u32>,
-}
-
-/// See [`TxnOp::Begin`].
-#[derive(Clone, Copy, PartialEq, Message)]
-pub struct Begin {
-    /// A random number other than 0, by which later entries name the lock.
-    #[prost(fixed64, tag = "1")]
-    pub nonce: u64,
-    /// The member that runs the transaction.
-    #[prost(fixed64, tag = "2")]
-    pub member: u64,
-}
-
-/// See [`TxnOp::Piece`].
-#[derive(Clone, PartialEq, Message)]
-pub struct Piece {
-    /// The nonce of the lock.
-    #[prost(fixed64, tag = "1")]
-    pub nonce: u64,
-    /// Its position in the draft, from 0.
-    #[prost(uint32, tag = "2")]
-    pub number: u32,
-    /// Writes with ascending keys.
-    #[prost(bytes = "bytes", tag = "3")]
-    pub writes: Bytes,
-    /// For each savepoint, the number of pieces that preceded it. The draft's rows keep the writes that a rollback would restore, so they
-    /// grow with the savepoints. It is empty once all members know `keeps_below`.
-    #[prost(uint32, repeated, tag = "4")]
-    pub savepoints: Vec<u32>,
-    /// As [`Commit::undone`].
-    #[prost(uint32, repeated, tag = "5")]
-    pub undone: Vec<u32>,
-    /// The number of pieces that preceded the newest savepoint. The writes of those pieces move to rows of their own when this one
-    /// replaces them. It needs the protocol level `SAFE_DEFAULTS`.
-    #[prost(uint32, tag = "6")]
-    pub keeps_below: u32,
-}
-
-impl Piece {
-    /// Whether a rollback may restore a write that it replaces.
-    pub(crate) fn keeps_versions(&self) -> bool {
-        self.keeps_below > 0 || !self.savepoints.is_empty()
-    }
-}
-
-/// See [`TxnOp::Rests`].
-#[derive(Clone, PartialEq, Message)]
-pub struct Rests {
-    /// One for each lease.
-    #[prost(message, repeated, tag = "1")]
-    pub items: Vec<Rest>,
-}
-
-/// The remaining time of a lease.
-#[derive(Clone, Copy, PartialEq, Message)]
-pub struct Rest {
-    /// The lease.
-    #[prost(int64, tag = "1")]
-    pub id: i64,
-    /// The index of the entry that granted it.
-    #[prost(uint64, tag = "2")]
-    pub granted_index: u64,
-    /// Milliseconds. With 0 the lease expires.
-    #[prost(uint64, tag = "3")]
-    pub ms: u64,
-}
-
-/// See [`TxnOp::Expire`].
-#[derive(Clone, Copy, PartialEq, Message)]
-pub struct Expire {
-    /// The proposer's clock, in milliseconds since 1970.
-    #[prost(uint64, tag = "1")]
-    pub now_ms: u64,
-    /// The most keys to delete; the earliest deadlines come first.
-    #[prost(uint32, tag = "2")]
-    pub keys_max: u32,
-}
-
-impl Expire {
-    /// The entry for this time since 1970.
-    #[must_use]
-    pub fn at(now: std::time::Duration) -> Self {
-        Self {
-            now_ms: now.as_millis().try_into().unwrap_or(u64::MAX),
-            keys_max: 2_000,
-        }
-    }
-}
 
 /// The end of a key that nobody deletes or overwrites.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -360,51 +217,39 @@ pub(crate) fn deletion(key: Bytes, range_end: Bytes) -> DeleteRangeRequest {
     }
 }
 
-impl TxnOp {
-    /// The command for the log.
-    #[must_use]
-    pub fn to_bytes(&self) -> Bytes {
-        let mut out = Vec::with_capacity(self.encoded_len());
-        self.encode(&mut out);
-        out.into()
-    }
-}
-
-impl Commit {
-    /// Transactions of a bounded size that name the keys of its deletions and its own writes. They are for inspection only.
-    pub(crate) fn into_parts(self) -> impl Iterator<Item = Op> {
-        let (mut deleted, mut list) = (self.deleted, self.writes);
-        let mut requests = std::iter::from_fn(move || {
-            let mut rest = &deleted[..];
-            if let Some(span) = Span::take(&deleted, &mut rest) {
-                deleted = deleted.slice_ref(rest);
-                let (key, end) = span.on_wire();
-                return Some(Request::RequestDeleteRange(deletion(key, end)));
-            }
-            let mut rest = &list[..];
-            let (key, put) = take_write(&mut rest)?;
-            let key = list.slice_ref(key);
-            let request = match put {
-                None => Request::RequestDeleteRange(deletion(key, Bytes::new())),
-                Some(_) => Request::RequestPut(PutRequest {
-                    key,
-                    ..PutRequest::default()
-                }),
-            };
-            list = list.slice_ref(rest);
-            Some(request)
-        });
-        std::iter::from_fn(move || {
-            let part = requests.by_ref().take(PART_WRITES).map(Some);
-            let success: Vec<_> = part.map(|request| RequestOp { request }).collect();
-            (!success.is_empty()).then(|| {
-                Op::Txn(TxnRequest {
-                    success,
-                    ..TxnRequest::default()
-                })
+/// Transactions of a bounded size that name the keys that a commit deletes or writes itself. They are for inspection only.
+pub(crate) fn commit_parts(commit: Commit) -> impl Iterator<Item = Op> {
+    let (mut deleted, mut list) = (commit.deleted, commit.writes);
+    let mut requests = std::iter::from_fn(move || {
+        let mut rest = &deleted[..];
+        if let Some(span) = Span::take(&deleted, &mut rest) {
+            deleted = deleted.slice_ref(rest);
+            let (key, end) = span.on_wire();
+            return Some(Request::RequestDeleteRange(deletion(key, end)));
+        }
+        let mut rest = &list[..];
+        let (key, put) = take_write(&mut rest)?;
+        let key = list.slice_ref(key);
+        let request = match put {
+            None => Request::RequestDeleteRange(deletion(key, Bytes::new())),
+            Some(_) => Request::RequestPut(PutRequest {
+                key,
+                ..PutRequest::default()
+            }),
+        };
+        list = list.slice_ref(rest);
+        Some(request)
+    });
+    std::iter::from_fn(move || {
+        let part = requests.by_ref().take(PART_WRITES).map(Some);
+        let success: Vec<_> = part.map(|request| RequestOp { request }).collect();
+        (!success.is_empty()).then(|| {
+            Op::Txn(TxnRequest {
+                success,
+                ..TxnRequest::default()
             })
         })
-    }
+    })
 }
 
 /// Describes such an entry for people. `shown` formats a key.

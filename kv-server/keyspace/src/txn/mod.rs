@@ -21,11 +21,11 @@ mod view;
 pub use crate::state::draft::Lock;
 pub use crate::state::tables::deadlines::{deadline_of_id, id_of_deadline};
 pub use crate::state::tables::lock::changes_keys;
-pub use crate::state::txn_entry::{
-    Begin, Commit, Expire, Life, Piece, Put, Rest, Rests, Span, TxnOp, put_span, put_write,
-};
+pub use crate::state::txn_entry::{Life, Put, Span, put_span, put_write};
 pub use crate::state::write_lock::{Claim, Guard, Waiter, WriteLock};
 pub use cursor::{Cursor, lock};
+pub use flotilla_proto::command::command::TxnOp;
+pub use flotilla_proto::command::{Begin, Commit, Expire, Piece, Rest, Rests};
 pub use spans::Spans;
 pub use transaction::{Savepoint, Transaction};
 pub use view::View;

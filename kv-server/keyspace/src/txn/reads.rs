@@ -8,7 +8,8 @@ use super::spans::Spans;
 use crate::Error;
 use crate::mvcc::entries::StoreSnapshot;
 use crate::mvcc::read::behind;
-use crate::state::txn_entry::{Commit, Span, put_span};
+use crate::state::txn_entry::{Span, put_span};
+use flotilla_proto::command::Commit;
 use flotilla_proto::etcdserverpb::Compare;
 use flotilla_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 

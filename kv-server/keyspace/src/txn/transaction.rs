@@ -17,7 +17,8 @@ use crate::mvcc::entries::StoreSnapshot;
 use crate::mvcc::read::{Fail, behind};
 use crate::state::draft::{DraftKeys, Lock};
 use crate::state::store::Store;
-use crate::state::txn_entry::{Commit, Piece, Put, Span};
+use crate::state::txn_entry::{Put, Span};
+use flotilla_proto::command::{Commit, Piece};
 use flotilla_proto::etcdserverpb::Compare;
 use flotilla_proto::mvccpb::KeyValue;
 

@@ -176,13 +176,13 @@ impl Backups {
         let me = self.context.member.0;
         let members = Roster::staying(&self.registry, &self.peers).members;
         let others = members.iter().map(|one| one.id.0).filter(|id| *id != me);
-        let op = Some(Op::RegisterKeyspace(RegisterKeyspace {
+        let op = Op::RegisterKeyspace(RegisterKeyspace {
             name: name.to_owned(),
             creation,
             first_voters: [ONLY_VOTER, me].into_iter().chain(others).collect(),
             kind: kind.into(),
-        }));
-        let command = Command { op }.encode_to_vec();
+        });
+        let command = Command::from(op).encode_to_vec();
         let outcome = ask(|reply| self.handle.propose(DATA_GROUP, command.into(), reply))();
         let unknown = |error| {
             refused(format!(

@@ -289,10 +289,7 @@ impl World {
                 (None | Some(Some(false)), Some(member)) if member.handle.has(group) => {
                     let answer = Arc::<Mutex<Option<bool>>>::default();
                     self.asked = Some(Arc::clone(&answer));
-                    let payload = Command {
-                        op: Some(op(member)),
-                    }
-                    .encode_to_vec();
+                    let payload = Command::from(op(member)).encode_to_vec();
                     let reply = Box::new(move |output: Result<mvcc::CommandOutput, HostError>| {
                         *answer.lock().unwrap() = Some(output.is_ok_and(|output| output.is_ok()));
                     });

@@ -694,7 +694,7 @@ impl Work {
         if !self.under_way.insert(task.clone()) {
             return;
         }
-        let payload = Command { op: Some(op) }.encode_to_vec();
+        let payload = Command::from(op).encode_to_vec();
         let events = self.events.clone();
         let reply = Box::new(move |outcome: Result<CommandOutput, HostError>| {
             let outcome = match outcome {

@@ -287,11 +287,11 @@ impl Cluster for NodeView {
             member_id: ALL_CORRUPT.member_id,
             alarm: ALL_CORRUPT.alarm,
         };
-        let op = Some(Op::SetAlarm(SetAlarm {
+        let op = Op::SetAlarm(SetAlarm {
             request: Some(request),
             automatic: false,
-        }));
-        let payload = Bytes::from(Command { op }.encode_to_vec());
+        });
+        let payload = Bytes::from(Command::from(op).encode_to_vec());
         // All proposals come first, so that a datacenter without a leader does not hold up the others.
         let mut outcomes = Vec::new();
         for replica in self.corrupt_datacenters() {

@@ -48,8 +48,8 @@ impl Publisher {
 /// False when the host stopped before, or accepts no writes in this run.
 fn publish(handle: &HostHandle<KvStateMachine>, row: PublishMember) -> bool {
     let urls = row.client_urls.join(",");
-    let op = Some(Op::PublishMember(row));
-    let payload = bytes::Bytes::from(Command { op }.encode_to_vec());
+    let op = Op::PublishMember(row);
+    let payload = bytes::Bytes::from(Command::from(op).encode_to_vec());
     loop {
         let (sender, receiver) = channel();
         // The receiver lives until the answer is there.

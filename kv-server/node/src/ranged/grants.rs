@@ -90,8 +90,8 @@ impl Shared {
             user: "root".to_owned(),
             revision: 1,
         };
-        let op = Some(command::Op::Auth(AuthCommand { op: Some(op) }));
-        let payload = mvcc::call(root, &Command { op });
+        let op = command::Op::Auth(AuthCommand { op: Some(op) });
+        let payload = mvcc::call(root, &Command::from(op));
         let output = self.asked(|handle, reply| {
             handle.propose(DATA_GROUP, payload, Box::new(|output| reply(Ok(output))))
         });

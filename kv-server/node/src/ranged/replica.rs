@@ -22,8 +22,10 @@ use flotilla_keyspace::mvcc::range::{
     MAP_GROUP, RangeStore, RangeView, encode, encode_check, encode_erase,
 };
 use flotilla_keyspace::mvcc::{CommandOutput, CommandResult, KvStateMachine};
-use flotilla_keyspace::ranged::BulkOp;
-use flotilla_keyspace::ranged::merge::{MergeBug, Step};
+use flotilla_keyspace::ranged::merge::{self, MergeBug};
+use flotilla_keyspace::ranged::{adopt_op, encode_bulk, is_worth_packing, packed_write};
+use flotilla_proto::range::command::BulkOp;
+use flotilla_proto::range::command::Step;
 
 /// Between two looks at values that have no decision yet: the first pause, which doubles, and the longest.
 const PAUSE: Duration = Duration::from_millis(1);
@@ -73,7 +75,7 @@ impl Place {
 
     /// Proposes a step of a merge at once. The result is true once the step has taken effect.
     pub(super) fn merge(&self, step: Step) -> impl Future<Output = bool> + use<> {
-        let fate = self.submit(step.into_payload(self.term()));
+        let fate = self.submit(merge::encode(self.term(), step));
         async { fate.await == Ok(Fate::Applied) }
     }
 
@@ -167,10 +169,10 @@ impl RangePlace {
         else {
             return None;
         };
-        let packs = BulkOp::packs(changes.len())
+        let packs = is_worth_packing(changes.len())
             && self.place.group != MAP_GROUP
             && self.ranges.upgrade()?.disk.member.has_level(Level::UPLOADS);
-        packs.then(|| BulkOp::pack(*at, changes))?
+        packs.then(|| packed_write(*at, changes))?
     }
 }
 
@@ -259,7 +261,7 @@ impl Ground for RangePlace {
         }
         self.recent.record(&command);
         let payload = match self.pack(&command) {
-            Some(packed) => packed.in_term(term),
+            Some(packed) => encode_bulk(term, packed),
             None => encode(term, command),
         };
         if self.cleaning.is_empty() {
@@ -274,7 +276,7 @@ impl Ground for RangePlace {
     fn propose_adoption(&self, term: Term, command: Command, of: Adoption, settled: Settled) {
         self.recent.record_upload(&command);
         self.place
-            .propose(BulkOp::adopt(of, command).in_term(term), settled);
+            .propose(encode_bulk(term, adopt_op(of, command)), settled);
     }
 
     fn propose_later(&self, term: Term, command: Command, settled: Settled) {

@@ -17,7 +17,7 @@ use crate::error::NodeError;
 use flotilla_engine::Engine;
 use flotilla_engine::memory::MemoryEngine;
 use flotilla_keyspace::mvcc::range::{MAP_GROUP, RangeMachine};
-use flotilla_keyspace::ranged::merge::Step;
+use flotilla_keyspace::ranged::merge;
 
 /// Bytes of entries that are read at a time.
 const READ_BYTES: usize = 1 << 20;
@@ -43,7 +43,7 @@ fn is_loaded(group: GroupId, log: &Log, engine: &Arc<dyn Engine>) -> Result<bool
     let (mut read, last) = ends.unwrap_or_default();
     while !is_loaded && read < last {
         let entries = log.entries(group, read.next()..last.next(), READ_BYTES)?;
-        is_loaded = entries.iter().any(Step::completes);
+        is_loaded = entries.iter().any(merge::completes);
         read = entries.last().map_or(last, |entry| entry.index);
     }
     Ok(is_loaded)
@@ -124,6 +124,7 @@ fn newest_map(
 
 #[cfg(test)]
 mod tests {
+    use flotilla_proto::range::command::Step;
     use raft_log::vfs::SimFs;
     use raft_log::{Incarnation, IoMode, LogOptions, Record, StoreId, WriteBatch};
     use raft_node::driver::bootstrap;
@@ -155,7 +156,7 @@ mod tests {
                 index: Index(index),
                 term,
                 kind: EntryKind::Normal,
-                payload: step.into_payload(term),
+                payload: merge::encode(term, step),
             };
             let mut batch = WriteBatch::new();
             batch.push(group, Record::Entries(vec![entry]));

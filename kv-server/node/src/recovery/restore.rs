@@ -353,11 +353,11 @@ mod tests {
         let (config, options) = (NodeConfig::alone(dir.path()), NodeOptions::default());
         let node = Node::start_with(&config, options.alone(), failed, observers).unwrap();
         assert!(node.wait_until_serving().unwrap());
-        let op = Some(Op::Put(PutRequest {
+        let op = Op::Put(PutRequest {
             key: "a".into(),
             ..PutRequest::default()
-        }));
-        let command = Command { op }.encode_to_vec();
+        });
+        let command = Command::from(op).encode_to_vec();
         assert!(node.proposer().propose(DATA_GROUP, command.into()).is_ok());
         let backup = node.keyspace.store.backup().unwrap();
         let source = BackupSource {

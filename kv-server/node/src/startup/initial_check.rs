@@ -85,11 +85,11 @@ impl Node {
 
     /// Has all members hash their state.
     fn compare(&self) {
-        let op = Some(Op::CheckState(CheckState {}));
+        let op = Op::CheckState(CheckState {});
         let (sender, receiver) = channel();
         // The receiver lives until the answer is there.
         let reply = Box::new(move |outcome| drop(sender.send(outcome)));
-        let payload = Command { op }.encode_to_vec().into();
+        let payload = Command::from(op).encode_to_vec().into();
         self.handle.propose(DATA_GROUP, payload, reply);
         if let Ok(Err(error)) = receiver.recv() {
             warn!(%error, "initial corruption check: cannot compare the states now; retrying");

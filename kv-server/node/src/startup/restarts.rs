@@ -50,8 +50,8 @@ fn put(node: &Node, key: &str) {
         key: Bytes::copy_from_slice(key.as_bytes()),
         ..PutRequest::default()
     };
-    let op = Some(Op::Put(request));
-    let command = Command { op }.encode_to_vec();
+    let op = Op::Put(request);
+    let command = Command::from(op).encode_to_vec();
     let output = node.proposer().propose(DATA_GROUP, command.into());
     assert!(output.is_ok());
 }

@@ -287,10 +287,9 @@ impl Rounds {
     fn propose(&mut self, op: Op) -> Result<CommandOutput, HostError> {
         let replica = &self.parts.replica;
         let outcome = self.proposals.ask(|sender| {
-            let op = Some(op);
             // Who does not wait any more looks for a late one.
             let reply = Box::new(move |output| drop(sender.send(output)));
-            replica.propose(Command { op }.encode_to_vec().into(), reply);
+            replica.propose(Command::from(op).encode_to_vec().into(), reply);
         });
         outcome.unwrap_or_else(|why| {
             Err(match why {

@@ -24,8 +24,8 @@ fn put(node: &Node, key: &'static str) {
         key: Bytes::from_static(key.as_bytes()),
         ..PutRequest::default()
     };
-    let op = Some(Op::Put(request));
-    let command = Command { op }.encode_to_vec();
+    let op = Op::Put(request);
+    let command = Command::from(op).encode_to_vec();
     let output = node.proposer().propose(DATA_GROUP, command.into());
     assert!(output.is_ok());
 }

@@ -31,11 +31,11 @@ fn start(dir: &Path) -> Node {
 
 /// Runs `work` after an unsynced put. Returns whether the put is synced afterwards.
 fn syncs(node: &Node, work: &dyn Fn()) -> bool {
-    let op = Some(Op::Put(PutRequest {
+    let op = Op::Put(PutRequest {
         key: "key".into(),
         ..PutRequest::default()
-    }));
-    let command = bytes::Bytes::from(Command { op }.encode_to_vec());
+    });
+    let command = bytes::Bytes::from(Command::from(op).encode_to_vec());
     let ticket = (0..100).find_map(|_| {
         node.proposer()
             .propose(DATA_GROUP, command.clone())

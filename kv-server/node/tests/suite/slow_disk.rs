@@ -31,11 +31,11 @@ fn slow_syncs_are_told_of_after_ten_minutes_and_worse_ones_as_critical() {
     let node = Node::start_with(&config, options, failed, observers).unwrap();
     assert!(node.wait_until_serving().unwrap());
     let put = || {
-        let op = Some(Op::Put(PutRequest {
+        let op = Op::Put(PutRequest {
             key: "key".into(),
             ..PutRequest::default()
-        }));
-        let command = Command { op }.encode_to_vec();
+        });
+        let command = Command::from(op).encode_to_vec();
         assert!(node.proposer().propose(DATA_GROUP, command.into()).is_ok());
     };
     let (mut judge, mut now) = (

@@ -185,7 +185,7 @@ pub struct CheckCall {
 pub mod check_call {
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Op {
-        /// Its hash as of the `flotilla.range.Check` at this index.
+        /// Its hash as of the entry with `flotilla.range.Command.compare` at this index.
         #[prost(uint64, tag = "51")]
         Hash(u64),
         /// Of the leader: send a snapshot that replaces a corrupt replica.
@@ -207,7 +207,7 @@ pub struct CheckAnswer {
     #[prost(bool, tag = "3")]
     pub sending: bool,
 }
-/// Asks for a `flotilla.range.Erase`.
+/// Asks for an entry with `flotilla.range.Command.erased`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EraseCall {
     #[prost(bytes = "bytes", tag = "1")]

@@ -4,8 +4,24 @@ pub struct Command {
     /// The term in which it was proposed. In another one it does nothing: its leader judged by what it knew then.
     #[prost(uint64, tag = "1")]
     pub term: u64,
+    /// An entry has one of `op`, `erased`, `compare`, `bulk_op` and `step`.
+    /// This removes the keys of an interval of a SQL database with all their versions. It does nothing unless the range holds the
+    /// interval, has no write intent there, and has given up its history up to `floor`.
+    #[prost(message, optional, tag = "20")]
+    pub erased: ::core::option::Option<Span>,
+    #[prost(uint64, tag = "21")]
+    pub floor: u64,
+    /// It changes nothing; each replica hashes its state as of this entry.
+    #[prost(bool, tag = "22")]
+    pub compare: bool,
     #[prost(oneof = "command::Op", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12")]
     pub op: ::core::option::Option<command::Op>,
+    /// An entry about pieces.
+    #[prost(oneof = "command::BulkOp", tags = "110, 111, 112, 113, 114")]
+    pub bulk_op: ::core::option::Option<command::BulkOp>,
+    /// A step of a merge of ranges.
+    #[prost(oneof = "command::Step", tags = "130, 131, 132, 133")]
+    pub step: ::core::option::Option<command::Step>,
 }
 /// Nested message and enum types in `Command`.
 pub mod command {
@@ -38,6 +54,104 @@ pub mod command {
         #[prost(uint64, tag = "12")]
         EndSplit(u64),
     }
+    /// An entry about pieces.
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum BulkOp {
+        /// Adds a piece to an open upload, or starts one.
+        #[prost(message, tag = "110")]
+        Upload(super::Packed),
+        /// Gives an upload the timestamp of an attempt.
+        #[prost(message, tag = "111")]
+        Adopt(super::Adopt),
+        /// Turns the first piece of the committed upload with this id into versions.
+        #[prost(uint64, tag = "112")]
+        Fold(u64),
+        /// Removes the first pieces of the open upload with this id.
+        #[prost(uint64, tag = "113")]
+        Discard(u64),
+        /// Writes a piece as versions.
+        #[prost(message, tag = "114")]
+        WritePiece(super::Packed),
+    }
+    /// A step of a merge of ranges.
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Step {
+        /// Freezes a source with these bounds for the merge into this range.
+        #[prost(message, tag = "130")]
+        Seal(super::Bounds),
+        /// Ends the seal of a cancelled merge.
+        #[prost(uint64, tag = "131")]
+        Unseal(u64),
+        /// Adds rows to the new range.
+        #[prost(message, tag = "132")]
+        Load(super::Page),
+        /// Completes the new range.
+        #[prost(message, tag = "133")]
+        Loaded(super::Summary),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Packed {
+    /// The id of the upload, or the timestamp of the write.
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub piece: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "3")]
+    pub owner: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Adopt {
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    #[prost(uint64, tag = "2")]
+    pub keys: u64,
+    /// A `Command` that writes or stages the first and the last key.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub command: ::prost::bytes::Bytes,
+}
+/// A range number with an interval of keys.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Bounds {
+    #[prost(uint64, tag = "1")]
+    pub range: u64,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub start: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub end: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Row {
+    /// The table, then the engine key without its home.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub record: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Page {
+    #[prost(message, repeated, tag = "1")]
+    pub rows: ::prost::alloc::vec::Vec<Row>,
+    /// The key of the next row; empty on the last page.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub next: ::prost::bytes::Bytes,
+}
+/// The size, hash and thresholds of one range, or of several together.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Summary {
+    #[prost(uint64, tag = "1")]
+    pub bytes: u64,
+    #[prost(fixed64, tag = "2")]
+    pub hash: u64,
+    #[prost(uint64, tag = "3")]
+    pub floor: u64,
+    #[prost(uint64, tag = "4")]
+    pub forgotten: u64,
+    #[prost(uint64, tag = "5")]
+    pub newest: u64,
+    /// Empty, except in `Command.loaded`.
+    #[prost(message, optional, tag = "6")]
+    pub bounds: ::core::option::Option<Bounds>,
 }
 /// The keys from `start` on, up to `end`, which is not one of them. An empty end is none.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -141,28 +255,6 @@ pub struct Fail {
     pub anchor: ::prost::bytes::Bytes,
     #[prost(message, optional, tag = "3")]
     pub request: ::core::option::Option<Request>,
-}
-/// An entry of a SQL database's range, in the place of a `Command`. It removes the keys of an interval with all their versions.
-/// It does nothing unless the range holds the interval, has no write intent there, and has given up its history up to `floor`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Erase {
-    /// As in `Command`.
-    #[prost(uint64, tag = "1")]
-    pub term: u64,
-    #[prost(message, optional, tag = "20")]
-    pub span: ::core::option::Option<Span>,
-    #[prost(uint64, tag = "21")]
-    pub floor: u64,
-}
-/// An entry in the place of a `Command`, from the level PARITY on. It changes nothing; each replica hashes its state as of this entry.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Check {
-    /// As in `Command`.
-    #[prost(uint64, tag = "1")]
-    pub term: u64,
-    /// Always true.
-    #[prost(bool, tag = "22")]
-    pub compare: bool,
 }
 /// The past is given up.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -487,9 +487,7 @@ mod tests {
             lease: 0xab,
             ..Default::default()
         };
-        let command = Command {
-            op: Some(Op::Put(put)),
-        };
+        let command = Command::from(Op::Put(put));
         let text = describe(&entry(command.encode_to_vec()));
         let value = "x".repeat(64);
         assert_eq!(
@@ -500,7 +498,8 @@ mod tests {
 
     #[test]
     fn describe_entry_of_a_range_knows_each_family() {
-        use kv_server::mvcc::range::{self, BulkOp, merge::Step};
+        use flotilla_proto::range::command::{BulkOp, Step};
+        use kv_server::mvcc::range;
         use multiraft::ranged::{Change, Command, Span, Timestamp};
         let (term, at) = (Term(2), Timestamp(5));
         let (key, value) = ("k".into(), None);
@@ -518,8 +517,14 @@ mod tests {
                 range::encode_erase(term, Span { start, end }, at),
                 "erase \"a\" to \"b\"",
             ),
-            (BulkOp::Discard(9).in_term(term), "pieces of upload 9"),
-            (Step::Unseal(9).into_payload(term), "merge into range 9"),
+            (
+                range::encode_bulk(term, BulkOp::Discard(9)),
+                "pieces of upload 9",
+            ),
+            (
+                range::merge::encode(term, Step::Unseal(9)),
+                "merge into range 9",
+            ),
         ] {
             let text = describe(&entry(payload.into()));
             assert!(text.ends_with(expected), "{text}");

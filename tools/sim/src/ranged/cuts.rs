@@ -45,12 +45,12 @@ fn event(history: &Shared<History>) -> u64 {
 
 /// Returns whether the write was acknowledged.
 pub(super) async fn put(host: &HostHandle<KvStateMachine>, group: GroupId, key: Bytes) -> bool {
-    let op = Some(Op::Put(PutRequest {
+    let op = Op::Put(PutRequest {
         key,
         ..PutRequest::default()
-    }));
+    });
     let (sender, response) = reply::channel();
-    let command = Command { op }.encode_to_vec().into();
+    let command = Command::from(op).encode_to_vec().into();
     host.propose(group, command, Box::new(|done| sender.send(done)));
     matches!(response.await, Ok(Ok(Ok(_))))
 }
@@ -131,6 +131,7 @@ impl World {
                 terms.push(entry.term.0);
                 if let Ok(Command {
                     op: Some(Op::Put(put)),
+                    ..
                 }) = Command::decode(entry.payload)
                 {
                     keys.entry(put.key).or_insert(entry.index.0);

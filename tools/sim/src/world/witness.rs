@@ -358,7 +358,7 @@ impl Witness {
             let ttl = ttl.unsigned_abs() * SECOND;
             self.leases.full((entry.index.0, id), now, ttl);
         }
-        let Ok(Command { op: Some(op) }) = Command::decode(entry.payload.clone()) else {
+        let Ok(Command { op: Some(op), .. }) = Command::decode(entry.payload.clone()) else {
             return Ok(());
         };
         match op {

@@ -26,7 +26,7 @@ impl Rig {
 
     fn by_revision(&mut self, user: &str, revision: u64, op: Op) -> CommandOutput {
         let user = user.to_owned();
-        let payload = call(Caller { user, revision }, &Command { op: Some(op) });
+        let payload = call(Caller { user, revision }, &Command::from(op));
         self.payload(payload)
     }
 
@@ -269,8 +269,8 @@ fn forwarded_command_keeps_its_caller() {
     let revision = rig.store.auth().revision();
     let payload = |user: &str, key: &str| {
         let user = user.to_owned();
-        let op = Some(put(key, ""));
-        call(Caller { user, revision }, &Command { op })
+        let op = put(key, "");
+        call(Caller { user, revision }, &Command::from(op))
     };
     let from = |sequence| Origin {
         member: NodeId(9),
@@ -282,8 +282,8 @@ fn forwarded_command_keeps_its_caller() {
     assert_eq!(rig.payload(stamp(&from(1), &payload("alice", "a"))), denied);
     rig.payload(stamp(&from(2), &payload("alice", "b")))
         .unwrap();
-    let op = Some(put("b", ""));
-    let bare = Command { op }.encode_to_vec();
+    let op = put("b", "");
+    let bare = Command::from(op).encode_to_vec();
     let nobody = rig.payload(stamp(&from(3), &bare));
     assert_eq!(nobody, Err(Error::UserEmpty));
 }

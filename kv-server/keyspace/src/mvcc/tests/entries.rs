@@ -48,7 +48,7 @@ impl Plain {
             index: Index(index),
             term: Term(1),
             kind: EntryKind::Normal,
-            payload: Command { op: Some(op) }.encode_to_vec().into(),
+            payload: Command::from(op).encode_to_vec().into(),
         });
         let entries: Vec<_> = entries.collect();
         let mut outputs = Vec::new();

@@ -10,8 +10,8 @@ use flotilla_proto::etcdserverpb::{AlarmRequest, AlarmType, alarm_request::Alarm
 const UNKNOWN: &[u8] = b"\xf8\x07\x00";
 
 fn encoded(txn: &TxnRequest) -> Bytes {
-    let op = Some(Op::Txn(txn.clone()));
-    Command { op }.encode_to_vec().into()
+    let op = Op::Txn(txn.clone());
+    Command::from(op).encode_to_vec().into()
 }
 
 fn is_flat(payload: &Bytes) -> bool {
@@ -101,8 +101,8 @@ fn encoded_and_decoded_transactions_have_the_same_outputs_events_and_state() {
                 rig.one(alarm(AlarmAction::Activate, kind)).unwrap();
             }
             let (user, revision) = ("alice".to_owned(), rigs[0].store.auth().revision());
-            let op = Some(Op::Txn(random_txn(&mut rng)));
-            let flat = call(Caller { user, revision }, &Command { op });
+            let op = Op::Txn(random_txn(&mut rng));
+            let flat = call(Caller { user, revision }, &Command::from(op));
             let flat = stamp(&origin(2, round + 1), &flat);
             let whole = Bytes::from([&flat, UNKNOWN].concat());
             assert!(is_flat(&flat) && !is_flat(&whole), "seed {seed}");

@@ -230,7 +230,7 @@ impl World {
 }
 
 fn encoded(op: Op) -> Bytes {
-    Command { op: Some(op) }.encode_to_vec().into()
+    Command::from(op).encode_to_vec().into()
 }
 
 /// The other writers.

@@ -52,7 +52,7 @@ fn commands_have_the_numbers_that_are_listed() {
             [&bytes, body].concat()
         };
         let bytes = field(WireType::LengthDelimited, &[0]);
-        let is_command = Command::decode(&bytes[..]).unwrap().op.is_some();
+        let is_command = Command::decode(&bytes[..]).is_ok_and(|command| command.op.is_some());
         let is_read = [bytes, field(WireType::SixtyFourBit, &[0; 8])]
             .map(|bytes| Proposed::decode(bytes.into()).is_ok());
         assert!(is_read[0] || !is_command, "{number} from the log");

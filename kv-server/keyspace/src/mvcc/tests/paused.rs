@@ -181,7 +181,7 @@ impl World {
         at: usize,
         op: Op,
     ) -> std::sync::mpsc::Receiver<Result<CommandOutput, HostError>> {
-        let ((reply, output), payload) = (capture(), Command { op: Some(op) }.encode_to_vec());
+        let ((reply, output), payload) = (capture(), Command::from(op).encode_to_vec());
         self.cluster[self.ids[at]]
             .handle
             .propose(GROUP, payload.into(), reply);

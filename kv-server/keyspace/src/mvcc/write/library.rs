@@ -17,12 +17,13 @@ use crate::state::lookups::Stored;
 use crate::state::tables::deadlines::{self, id_of_deadline};
 use crate::state::tally::Seen;
 use crate::state::txn_entry::{
-    Commit, Expire, Life, PART_WRITES, Piece, Put, Rests, Span, Summary, TxnOp, deletion,
-    is_undone, spans, writes,
+    Life, PART_WRITES, Put, Span, Summary, deletion, is_undone, spans, writes,
 };
 use crate::state::types::CommandResult;
 use flotilla_engine::EngineError;
+use flotilla_proto::command::command::TxnOp;
 use flotilla_proto::command::{Caller, command::Op};
+use flotilla_proto::command::{Commit, Expire, Piece, Rests};
 use flotilla_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, TxnResponse};
 
 /// A part of a draft ends when it has this many bytes.

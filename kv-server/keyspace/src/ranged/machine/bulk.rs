@@ -10,7 +10,6 @@ use super::{Changes, ROW_BYTES, RangeMachine};
 use crate::ranged::attempts::to_attempt;
 use crate::ranged::codec;
 use crate::ranged::command::RangeCommand;
-use crate::ranged::entry::{Adopt, BulkOp, Packed};
 use crate::ranged::extents::{self, Extent, Record};
 use crate::ranged::home::Rows;
 use crate::ranged::piece::Piece;
@@ -20,7 +19,9 @@ use crate::state::codec::{FORMAT, PREFIX, RANGE_LIVE, RANGE_PAST, damaged};
 use crate::state::lookups::Lookups;
 use flotilla_engine::lsm::BulkRead;
 use flotilla_engine::{EngineError, Seeker, Snapshot};
+use flotilla_proto::range::command::BulkOp;
 use flotilla_proto::range::command::Op;
+use flotilla_proto::range::{Adopt, Packed};
 
 /// The pieces that one entry discards. All replicas must agree on it.
 const DISCARDED_PIECES: usize = 1_000;
@@ -68,7 +69,7 @@ impl RangeMachine {
                     uploads.remove(&header, home, changes);
                 }
             }
-            BulkOp::Write(Packed { number, piece, .. }) => {
+            BulkOp::WritePiece(Packed { number, piece, .. }) => {
                 let (at, piece) = (Timestamp(number), Piece::decode(piece)?);
                 self.store.schema_writes().add_from(piece.key(0), at);
                 self.write_piece(at, &piece, changes)?;

@@ -8,8 +8,9 @@ use multiraft::ranged::Timestamp;
 use super::{Changes, Expiry, RangeMachine};
 use crate::mvcc::read::{Pairs, Read as _};
 use crate::ranged::home::Rows;
-use crate::ranged::merge::{MergeBug, Step};
+use crate::ranged::merge::{self, MergeBug};
 use crate::state::codec::{Keys, PREFIX, RANGE_LIVE, RANGE_PAST};
+use flotilla_proto::range::command::Step;
 
 /// Stores a row whose key is its table, and then its engine key without the home.
 pub(super) fn put(home: Keys, key: &[u8], record: &[u8], changes: &mut Changes) {
@@ -46,7 +47,7 @@ impl RangeMachine {
                 let is_settled = self.attempts.is_empty();
                 let standing = &meta.standing;
                 let is_whole = standing.has_begun
-                    && standing.bounds == seal.span()
+                    && standing.bounds == merge::span(seal.clone())
                     && standing.split.is_none();
                 if !is_new || !is_settled || !is_whole {
                     return false;
@@ -62,7 +63,7 @@ impl RangeMachine {
                 }
             }
             Step::Loaded(total) => {
-                meta.standing.bounds = total.bounds.span();
+                meta.standing.bounds = merge::span(total.bounds.unwrap_or_default());
                 meta.standing.has_begun = true;
                 meta.standing.floor = Timestamp(total.floor);
                 meta.standing.forgotten = Timestamp(total.forgotten);

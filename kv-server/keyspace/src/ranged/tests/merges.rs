@@ -1,10 +1,11 @@
 //! The entries of a merge, with sources whose replicas have trimmed differently, and with late copies of each entry.
 
 use super::*;
-use crate::ranged::merge::{Bounds, Step};
+use flotilla_proto::range::Bounds;
+use flotilla_proto::range::command::Step;
 
 fn step(range: &mut Range, step: Step) -> bool {
-    let outputs = range.apply_encoded(vec![step.into_payload(range.term)]);
+    let outputs = range.apply_encoded(vec![merge::encode(range.term, step)]);
     matches!(outputs[..], [Ok(CommandResult::Range(true))])
 }
 

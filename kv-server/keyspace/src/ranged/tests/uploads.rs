@@ -18,6 +18,7 @@ use crate::state::kinds;
 use crate::state::repair::Repair;
 use crate::state::rig::small_engine;
 use flotilla_engine::lsm::salvage::Hole;
+use flotilla_proto::range::command::BulkOp;
 
 const TERM: Term = Term(1);
 
@@ -38,7 +39,7 @@ fn piece_of(changes: &[Change]) -> Piece {
 impl Range {
     fn bulk(&mut self, op: BulkOp) -> bool {
         matches!(
-            self.apply_encoded(vec![op.in_term(TERM)])[..],
+            self.apply_encoded(vec![encode_bulk(TERM, op)])[..],
             [Ok(CommandResult::Range(true))]
         )
     }
@@ -112,7 +113,7 @@ impl World {
             let (mut changes, bounds) = (all.clone(), range.bounds());
             changes.retain(|one| bounds.contains(&one.key));
             assert!(
-                match BulkOp::pack(at, &changes).filter(|_| self.random.random()) {
+                match packed_write(at, &changes).filter(|_| self.random.random()) {
                     Some(packed) => range.bulk(packed),
                     None => range.apply(
                         TERM,
@@ -139,11 +140,7 @@ impl World {
         {
             for (_, range) in &mut self.ranges {
                 let part = piece_of(piece).cut(&range.bounds());
-                assert!(part.is_none_or(|part| range.bulk(BulkOp::upload(
-                    one.id,
-                    NodeId(1),
-                    &part
-                ))));
+                assert!(part.is_none_or(|part| range.bulk(upload_op(one.id, NodeId(1), &part))));
             }
         }
         if let Some(at) = one.adopted.take() {
@@ -178,7 +175,7 @@ impl World {
                 at,
             };
             is_whole &= changes.is_empty()
-                || range.bulk(BulkOp::adopt(
+                || range.bulk(adopt_op(
                     adoption,
                     Command::Stage {
                         attempt,
@@ -439,7 +436,7 @@ fn piece_with_dense_and_sparse_parts_lists_and_trims_each_version() {
     let (all, last) = (Span::default(), Timestamp(2));
     for (at, numbers) in [(Timestamp(1), &(0..4_000).collect()), (last, &mixed)] {
         let changes: Vec<_> = numbers.iter().map(|number| numbered(*number, at)).collect();
-        assert!(range.bulk(BulkOp::pack(at, &changes).unwrap()));
+        assert!(range.bulk(packed_write(at, &changes).unwrap()));
         for Change { key, value } in changes {
             history.entry(key).or_default().insert(at, value);
         }
@@ -481,7 +478,7 @@ fn one_entry_discards_a_thousand_pieces() {
     let (mut range, id) = (begun(Arc::new(MemoryEngine::new())), Timestamp(1));
     for number in 0..=1_000 {
         let piece = piece_of(&[numbered(number, id)]);
-        assert!(range.bulk(BulkOp::upload(id, NodeId(1), &piece)));
+        assert!(range.bulk(upload_op(id, NodeId(1), &piece)));
     }
     for is_last in [false, true] {
         assert!(range.bulk(BulkOp::Discard(id.0)));
@@ -502,10 +499,10 @@ fn committed() -> (Range, Vec<BulkOp>) {
     let (id, at) = (Timestamp(1), Timestamp(5));
     let pieces: Vec<_> = changes
         .chunks(3)
-        .map(|piece| BulkOp::upload(id, NodeId(1), &piece_of(piece)))
+        .map(|piece| upload_op(id, NodeId(1), &piece_of(piece)))
         .collect();
     assert!(pieces.iter().all(|piece| range.bulk(piece.clone())));
-    assert!(range.bulk(BulkOp::adopt(
+    assert!(range.bulk(adopt_op(
         Adoption { id, keys: 6 },
         Command::Write {
             at,

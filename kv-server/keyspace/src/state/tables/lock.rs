@@ -8,8 +8,8 @@ use crate::mvcc::read::Read;
 use crate::state::batch::Rows;
 use crate::state::codec::{DRAFT, Keys, LOCK, Meta};
 use crate::state::draft::{DraftKeys, Lock};
-use crate::state::txn_entry::Begin;
 use flotilla_engine::EngineError;
+use flotilla_proto::command::Begin;
 use flotilla_proto::command::command::Op;
 
 #[derive(Clone, Debug, Default)]

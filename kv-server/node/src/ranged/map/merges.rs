@@ -9,7 +9,8 @@ use super::{
     MERGEABLE, MERGES, MISMATCHES, Map, RETIRED, first_replicas, future_holders, put_or_delete,
     range_key, unchanged,
 };
-use flotilla_keyspace::ranged::merge::{Bounds, MergeBug};
+use flotilla_keyspace::ranged::merge::MergeBug;
+use flotilla_proto::range::Bounds;
 use flotilla_proto::range::Range;
 
 /// A merge in progress. Its row never changes.

@@ -17,7 +17,7 @@ use super::{Placement, Places, WINDOW, holders};
 use crate::ranged::map::{self, Cursor, Map, Row};
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
 use flotilla_keyspace::ranged::RangedError;
-use flotilla_keyspace::ranged::merge::Bounds;
+use flotilla_proto::range::Bounds;
 use flotilla_proto::range::Range;
 
 /// The ranges of one merge, and the merges in progress above which no automatic one starts.

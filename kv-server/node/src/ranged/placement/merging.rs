@@ -25,7 +25,9 @@ use super::state::{Placement, lock};
 use crate::ranged::Held;
 use crate::ranged::map::Merge;
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
-use flotilla_keyspace::ranged::merge::{Bounds, MergeBug, Step, Summary};
+use flotilla_keyspace::ranged::merge::MergeBug;
+use flotilla_proto::range::command::Step;
+use flotilla_proto::range::{Bounds, Summary};
 
 /// The bytes of rows, history included, that an automatic merge and a manual one may copy.
 pub(super) const AUTOMATIC_BYTES_MAX: u64 = 8 << 20;
@@ -213,11 +215,11 @@ impl Placement {
             error!(%range, "the rows that a merge has copied differ from its sources; check the members' disks");
             return Some(Err("the copy is wrong"));
         }
-        total.bounds = Bounds {
+        total.bounds = Some(Bounds {
             range: range.0,
             start: merge.sources.first()?.start.clone(),
             end: merge.range.end.clone(),
-        };
+        });
         leader
             .ground()
             .place

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use prost::{Message, Oneof};
 
-use flotilla_keyspace::ranged::merge::{Bounds, Page, Summary};
+use flotilla_proto::range::{Bounds, Page, Summary};
 
 #[derive(Clone, PartialEq, Message)]
 pub(in crate::ranged) struct PlacementCall {

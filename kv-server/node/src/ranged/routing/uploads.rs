@@ -14,7 +14,7 @@ use raft_log::{GroupId, NodeId};
 use super::wire::{self, Heard};
 use crate::ranged::uploads::state::Stock;
 use crate::ranged::{Held, Shared, history};
-use flotilla_keyspace::ranged::{BulkOp, Piece};
+use flotilla_keyspace::ranged::{Piece, encode_bulk, upload_op};
 use flotilla_proto::peer::RangePart;
 use flotilla_proto::peer::range_answer::Kind;
 use flotilla_proto::range as pb;
@@ -115,7 +115,7 @@ impl Shared {
                         Kind::Lags
                     }));
                 }
-                let entry = BulkOp::upload(id, NodeId(call.number), &piece).in_term(term);
+                let entry = encode_bulk(term, upload_op(id, NodeId(call.number), &piece));
                 plain(match place.submit(entry).await.ok()? {
                     Fate::Applied => Kind::Yes,
                     Fate::Full(Full::Disk) => Kind::FullDisk,

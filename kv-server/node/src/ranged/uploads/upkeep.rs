@@ -10,9 +10,10 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use flotilla_keyspace::mvcc::is_short_of_space;
-use flotilla_keyspace::ranged::{BulkOp, RangeStore, Upload, UploadState, Uploads};
+use flotilla_keyspace::ranged::{RangeStore, Upload, UploadState, Uploads, encode_bulk};
 use flotilla_keyspace::series::{Series, Value};
 use flotilla_proto::peer::range_answer::Kind;
+use flotilla_proto::range::command::BulkOp;
 use multiraft::ranged::{Fate, Ground as _, Timestamp, together};
 use prost::Message as _;
 use raft_log::{GroupId, NodeId};
@@ -216,7 +217,11 @@ impl Shared {
         let (mut fates, mut firsts) = (Vec::new(), BTreeMap::new());
         for (held, part, op) in entries.into_iter().take(ENTRIES_MAX) {
             firsts.entry(part).or_insert((fates.len(), held));
-            fates.push(held.ground().place.submit(op.in_term(held.ground().term())));
+            fates.push(
+                held.ground()
+                    .place
+                    .submit(encode_bulk(held.ground().term(), op)),
+            );
         }
         let (mut fates, mut timeout) = (
             pin!(together(fates)),

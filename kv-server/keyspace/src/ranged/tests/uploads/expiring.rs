@@ -20,7 +20,7 @@ fn deleted(keys: u16) -> (Arc<LsmEngine>, Range) {
     let engine = small_engine(&SimFs::new(0));
     let mut range = begun(engine.clone());
     for (at, value) in [(1, Some("long")), (2, Some("v")), (3, None)] {
-        assert!(range.bulk(BulkOp::pack(Timestamp(at), &changes(keys, value)).unwrap()));
+        assert!(range.bulk(packed_write(Timestamp(at), &changes(keys, value)).unwrap()));
     }
     (engine, range)
 }

@@ -58,7 +58,7 @@ impl Ground for Manual {
     }
 
     fn propose_adoption(&self, _: Term, command: Command, of: Adoption, settled: Settled) {
-        *self.queued.lock().unwrap() = Some((BulkOp::adopt(of, command), settled));
+        *self.queued.lock().unwrap() = Some((adopt_op(of, command), settled));
     }
 
     async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Option<T> {

@@ -57,7 +57,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 const TRY_AGAIN: Duration = Duration::from_millis(50);
 /// How often a caller that waits for the start is asked whether to continue.
 const POLL_EVERY: Duration = Duration::from_millis(20);
-/// How long it waits for the datacenters. A new one needs all members.
+/// How long it waits for the datacenters.
 const DATACENTERS_WAIT: Duration = Duration::from_secs(30);
 /// How long a caller waits for a reload, which then continues in the background.
 const RELOAD_WAIT: Duration = Duration::from_secs(10);

@@ -9,7 +9,7 @@ use flotilla_keyspace::Cluster;
 use flotilla_keyspace::mvcc::{CommandOutput, CommandResult, SpaceClaim};
 use flotilla_keyspace::txn::{Claim, Guard, WriteLock};
 use flotilla_keyspace::{Error as Refusal, reply};
-use flotilla_node::{GroupReplica, Level, hard_memory_limit};
+use flotilla_node::{GroupReplica, Level, LevelError, hard_memory_limit};
 use flotilla_proto::command::command::Op;
 use multiraft::HostError;
 
@@ -259,8 +259,8 @@ impl Db {
         if let Err(reason) = settled.await {
             self.shared().check()?;
             let kind = match &reason {
-                _ if reason.contains("older version") => ErrorKind::Invalid,
-                _ if reason.contains("space") => ErrorKind::NoSpace,
+                LevelError::OlderMember(_) => ErrorKind::Invalid,
+                LevelError::NoSpace(_) => ErrorKind::NoSpace,
                 _ if self.keyspace_parts().is_alone() => ErrorKind::Busy,
                 _ => ErrorKind::NoLeader,
             };

@@ -49,7 +49,6 @@ use multiraft::{HostHandle, Proposer};
 use raft_log::Log;
 use raft_log::snapshot::SnapshotStore;
 use raft_log::vfs::{RealFs, VfsLock};
-use tracing::debug;
 
 use flotilla_engine::Engine;
 use flotilla_keyspace::mvcc::{self, KvStateMachine, Retention};
@@ -57,7 +56,6 @@ use health::{Events, Health, Monitor};
 use keyspaces::keyspace::NodeContext;
 use keyspaces::reconciler::Event;
 use membership::calls::NodeCalls;
-use membership::roster::Roster;
 use startup::running::Running;
 
 pub use flotilla_proto::command::KeyspaceKind;
@@ -87,7 +85,7 @@ pub use keyspaces::reconciler::{Front, Serve, WantedKeyspace};
 pub use keyspaces::replica::GroupReplica;
 pub use keyspaces::view::NodeView;
 pub use membership::initial::{InitialCluster, InitialState};
-pub use membership::levels::Level;
+pub use membership::levels::{Level, LevelError};
 pub use membership::peers::{PeerBook, known_members};
 pub use membership::refusals::refusal;
 #[cfg(any(feature = "sharding", not(feature = "lean")))]
@@ -270,27 +268,6 @@ impl Node {
         &self.monitor
     }
 
-    /// Whether all members have a level, and will have it from now on: this member refuses lower ones once this was true. A member alone
-    /// has that of this version. It costs a look at the members, and once a sync.
-    #[must_use]
-    pub fn all_have(&self, level: Level) -> bool {
-        let roster = Roster::of(&self.keyspace.store, &self.peers);
-        let me = self.identity.member;
-        if level > Level::NEWEST {
-            return false;
-        }
-        let settled = self.peers.settle_level(level, &roster, me);
-        settled
-            .inspect_err(|missing| {
-                debug!(
-                    missing,
-                    level = level.0,
-                    "not all members support the protocol version"
-                )
-            })
-            .is_ok()
-    }
-
     /// The applied state of a keyspace beside the default one; none until this member has started its group.
     #[must_use]
     pub fn store_of(&self, group: raft_log::GroupId) -> Option<Arc<mvcc::Store>> {
@@ -304,12 +281,11 @@ impl Node {
         &self.running.sharding.ranges
     }
 
-    /// Makes all members record a level, unless this one has. The error says what prevents it.
-    #[doc(hidden)]
+    /// Makes all members record a level, unless this one has.
     pub fn require_level(
         &self,
         level: Level,
-    ) -> impl Future<Output = Result<(), String>> + Send + use<> {
+    ) -> impl Future<Output = Result<(), LevelError>> + Send + use<> {
         self.running.sharding.clone().require_level(level)
     }
 

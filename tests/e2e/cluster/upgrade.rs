@@ -1,80 +1,51 @@
-//! Members of a version that was released are replaced by today's, one after the other, while clients write. A release
-//! refuses a directory that today's version has raised to a format that the release does not know.
+//! Members of the newest release are replaced by this version, one after the other, while clients write. The release refuses a directory
+//! that this version has opened.
 //!
-//! `FLOTILLA_OLD` names the binary of a release. If that release reads format 2, the tests also use Consul and ranged keyspaces.
+//! `FLOTILLA_OLD` names the binary of the release.
 
+use std::fs;
 use std::path::Path;
-use std::process::Command;
 use std::thread;
 
 use flotilla_effort::skip;
 use flotilla_tests::cluster::{Client, Cluster, Load};
 use flotilla_tests::process::{PATIENCE, READY, Setup, free_port};
+use kv_server::node::Level;
 use kv_server::pb::etcdserverpb::kv_client::KvClient;
 use kv_server::pb::etcdserverpb::{CompactionRequest, DeleteRangeRequest};
 
 use super::{CLIENTS, QUICK, outrun_the_log, settle};
 use crate::binary;
 use crate::ranged::splits::{outrun_the_log_of_b, pairs_of};
+use crate::sql::client::Client as SqlClient;
 use crate::{consul, ranged};
 
 /// The program of a release.
 fn release() -> Option<String> {
     let Ok(old) = std::env::var("FLOTILLA_OLD") else {
-        skip("FLOTILLA_OLD names no binary of a release; `.ci/long release` builds them");
+        skip("FLOTILLA_OLD names no binary of a release; `.ci/long release` builds it");
         return None;
     };
     assert!(Path::new(&old).is_file(), "FLOTILLA_OLD: there is no {old}");
     Some(old)
 }
 
-fn has_command(program: &str, name: &str) -> bool {
-    let help = Command::new(program).args([name, "--help"]).output();
-    help.unwrap().status.success()
-}
-
-/// Whether a release reads format 2. The command `ranges` came with that format.
-fn reads_format_2(program: &str) -> bool {
-    has_command(program, "ranges")
-}
-
-/// The newest format that a release reads. The command `backup` came in the same release as format 7, `--compression` in the
-/// same as format 10, and `move-leader` in the same as format 11.
-fn newest_format(release: &str) -> u32 {
-    let help = Command::new(release).args(["server", "--help"]).output();
-    if has_command(release, "move-leader") {
-        11
-    } else if String::from_utf8_lossy(&help.unwrap().stdout).contains("--compression") {
-        10
-    } else if has_command(release, "backup") {
-        7
-    } else if reads_format_2(release) {
-        2
-    } else {
-        1
-    }
-}
-
-/// Downgrades are not supported, but only the format stops one. So a change that a release would misread must raise the format.
+/// Downgrades are not supported, but only the format stops one.
 #[test]
-fn release_refuses_a_directory_of_a_newer_format_and_reads_any_other() {
+fn release_refuses_a_directory_that_this_version_has_opened() {
     let Some(old) = release() else { return };
     for first in [old.as_str(), binary()] {
         let dir = tempfile::tempdir().unwrap();
-        let data_dir = dir.path().join("data");
-        let mut setup = Setup::new(first, &data_dir);
-        let has_ranges = reads_format_2(first);
+        let mut setup = Setup::new(first, &dir.path().join("data"));
         // Returns the value that the run before has written.
         let run = |setup: &Setup, round: usize| {
             let mut server = setup.start();
             let client = Client::new(server.url(), PATIENCE);
             let before = client.put("round", &round.to_string()).unwrap();
-            if has_ranges {
-                if round == 0 {
-                    ranged::create_bank(&client, 1);
-                }
-                ranged::write_and_read_back(&[server.url().to_owned()], round);
+            if round == 0 {
+                ranged::create_bank(&client, 1);
             }
+            ranged::write_and_read_back(&[server.url().to_owned()], round);
             server.terminate();
             assert_eq!(server.wait_exit().code(), Some(0), "{server}");
             before
@@ -84,22 +55,28 @@ fn release_refuses_a_directory_of_a_newer_format_and_reads_any_other() {
         assert_eq!(run(&setup, 1).unwrap(), "0");
 
         setup.program[0].clone_from(&old);
-        let header = consul::format_of(&data_dir);
-        let format: u32 = header.rsplit(' ').next().unwrap().parse().unwrap();
-        let last_round = if format > newest_format(&old) {
-            let mut refusing = setup.spawn();
-            refusing.wait_for_line(&format!(
-                "format version {format}, but this version of flotilla reads up to"
-            ));
-            assert!(!refusing.wait_exit().success(), "{refusing}");
-            1
-        } else {
-            assert_eq!(run(&setup, 2).unwrap(), "1");
-            2
-        };
+        let mut refusing = setup.spawn();
+        refusing.wait_for_line(&format!(
+            "format version {}, but this version of flotilla reads up to",
+            kv_server::node::FORMAT_VERSION
+        ));
+        assert!(!refusing.wait_exit().success(), "{refusing}");
         setup.program[0] = binary().to_owned();
-        assert_eq!(run(&setup, last_round + 1), Some(last_round.to_string()));
+        assert_eq!(run(&setup, 2).unwrap(), "1");
     }
+}
+
+/// The level of a cluster that has had Consul and ranged keyspaces since an early release, and has never finished an upgrade.
+const LOW_LEVEL: Level = Level(4);
+
+/// Rewrites the `PEERS` of a stopped member, because a new cluster records its version's level by itself.
+fn record_low_level(data_dir: &Path) {
+    let peers = fs::read_to_string(data_dir.join("PEERS")).unwrap();
+    let is_kept = |line: &&str| !line.starts_with("level ") && !line.starts_with("crc32 ");
+    let kept: Vec<_> = peers.lines().filter(is_kept).collect();
+    let body = format!("{}\nlevel {:08x}\n", kept.join("\n"), LOW_LEVEL.0);
+    let sealed = format!("{body}crc32 {:08x}\n", crc32fast::hash(body.as_bytes()));
+    fs::write(data_dir.join("PEERS"), sealed).unwrap();
 }
 
 /// Three members of a release that shorten their logs early, and often compare the hashes of their states.
@@ -118,16 +95,9 @@ fn start_with(cluster: &mut Cluster, member: usize, program: &str) {
 fn wait_for_snapshots(cluster: &Cluster, member: usize, count: usize) {
     cluster.wait("snapshots", || {
         let log = cluster.server(member).log();
-        let texts = [
-            "receiving a snapshot from a member",
-            "a snapshot comes from a member",
-        ];
-        texts.iter().any(|text| log.matches(text).count() >= count)
+        log.matches("receiving a snapshot from a member").count() >= count
     });
-    // The first release computes `HashKV` differently. The members' own comparison works with it.
-    if (cluster.setups.iter()).all(|setup| reads_format_2(&setup.program[0])) {
-        cluster.wait_for_equal_state();
-    }
+    cluster.wait_for_equal_state();
     let comparisons = || {
         let logs = cluster.logs().concat();
         assert!(!logs.contains("differs from the majority"), "{logs}");
@@ -196,26 +166,24 @@ fn members_of_both_versions_hash_alike_after_compactions_and_snapshots_in_both_d
 #[test]
 fn members_of_a_release_are_upgraded_one_after_the_other_and_nothing_is_lost() {
     let Some(old) = release() else { return };
-    let has_all_kinds = reads_format_2(&old);
     let mut cluster = cluster_of(&old);
     let mut consul_ports = Vec::new();
-    if has_all_kinds {
-        for setup in &mut cluster.setups {
-            let (port, flags) = consul::served();
-            setup.flags.extend(flags);
-            consul_ports.push(port);
-        }
+    for setup in &mut cluster.setups {
+        let (port, flags) = consul::served();
+        setup.flags.extend(flags);
+        consul_ports.push(port);
     }
     cluster.start_all();
-    if has_all_kinds {
-        ranged::create_bank(&cluster.client(0), 4);
+    for member in 0..3 {
+        cluster.stop(member);
+        record_low_level(cluster.data_dir(member));
     }
+    cluster.start_all();
+    ranged::create_bank(&cluster.client(0), 4);
     let urls = cluster.urls();
     let use_other_kinds = |round| {
-        if has_all_kinds {
-            consul::write_and_read_back(&consul_ports, round);
-            ranged::write_and_read_back(&urls, round);
-        }
+        consul::write_and_read_back(&consul_ports, round);
+        ranged::write_and_read_back(&urls, round);
     };
     use_other_kinds(0);
     let load = Load::start(&cluster.urls(), CLIENTS);
@@ -225,16 +193,14 @@ fn members_of_a_release_are_upgraded_one_after_the_other_and_nothing_is_lost() {
     let restart_by_snapshots = |cluster: &mut Cluster, member: usize, program: &str| {
         cluster.stop(member);
         // The range comes first: it outruns its log narrowly, and needs the time for a compaction.
-        if has_all_kinds {
-            outrun_the_log_of_b(cluster, 1);
-        }
+        outrun_the_log_of_b(cluster, 1);
         outrun_the_log(cluster, &load, 1);
         start_with(cluster, member, program);
-        wait_for_snapshots(cluster, member, 1 + usize::from(has_all_kinds));
-        if has_all_kinds {
-            assert_eq!(pairs_of(cluster, member), pairs_of(cluster, 1));
-        }
+        wait_for_snapshots(cluster, member, 2);
+        assert_eq!(pairs_of(cluster, member), pairs_of(cluster, 1));
     };
+    let levels = |cluster: &Cluster| [0, 1, 2].map(|at| consul::level_of(cluster.data_dir(at)));
+    assert_eq!(levels(&cluster), [LOW_LEVEL; 3]);
     for member in 0..3 {
         if member == 2 {
             restart_by_snapshots(&mut cluster, member, &old);
@@ -247,6 +213,14 @@ fn members_of_a_release_are_upgraded_one_after_the_other_and_nothing_is_lost() {
             load.wait_for_writes(100);
             start_with(&mut cluster, member, binary());
         }
+        if member == 0 {
+            // The release has adopted the floor from the hello, and accepts what needed higher levels than it had recorded.
+            assert_eq!(levels(&cluster), [LOW_LEVEL, Level::FLOOR, Level::FLOOR]);
+            let mut sql = SqlClient::connect(cluster.setups[0].port);
+            sql.run("CREATE ROLE reader");
+            sql.run("CREATE TABLE t (id int PRIMARY KEY, bits bit(2))");
+            sql.run("INSERT INTO t SELECT i, B'10' FROM generate_series(1, 2000) i");
+        }
         use_other_kinds(member + 1);
         // Each of them answers, forwards, and leads in its turn.
         for each in 0..3 {
@@ -254,6 +228,9 @@ fn members_of_a_release_are_upgraded_one_after_the_other_and_nothing_is_lost() {
             client.put("upgraded", &member.to_string()).unwrap();
             assert_eq!(client.keep_alive(lease).unwrap(), 600);
             assert_eq!(client.members().unwrap().len(), 3);
+            let mut sql = SqlClient::connect(cluster.setups[each].port);
+            let counted = "SELECT count(*) FROM t, pg_roles WHERE rolname = 'reader'";
+            assert_eq!(sql.value(counted), "2000");
             let leader = cluster.leader();
             let to = cluster.id(each);
             cluster.client(leader).move_leader(to).unwrap();
@@ -269,16 +246,17 @@ fn members_of_a_release_are_upgraded_one_after_the_other_and_nothing_is_lost() {
 }
 
 #[test]
-fn library_uses_its_new_entries_only_once_all_members_know_them() {
-    let Some(old) = release().filter(|old| newest_format(old) == 10) else {
-        return;
-    };
+fn library_uses_its_entries_at_once_beside_a_release_that_has_recorded_no_level() {
+    let Some(old) = release() else { return };
     // The proxies of `Cluster` serve only its own processes.
     let dir = tempfile::tempdir().unwrap();
-    let mut setup = Setup::new(&old, &dir.path().join("server"));
+    let setup = Setup::new(&old, &dir.path().join("server"));
     let [theirs, ours] =
         [setup.peer_port, free_port()].map(|port| format!("http://127.0.0.1:{port}"));
-    let mut server = setup.start();
+    // In its first run, the server would record its level as soon as it has a peer.
+    setup.start().kill_9();
+    let server = setup.start();
+    assert_eq!(consul::level_of(&setup.data_dir), Level(0));
     Client::new(server.url(), PATIENCE)
         .member_add(&ours, true)
         .unwrap();
@@ -289,18 +267,8 @@ fn library_uses_its_new_entries_only_once_all_members_know_them() {
         (0..300).for_each(|number| _ = txn.put(number.to_string(), [7; 20_000]));
         Ok(())
     };
-    // The second one would rather have one condition for its range.
-    db.transact(write)
-        .and_then(|()| db.transact(write))
-        .unwrap();
-    let refused = db.update(write).unwrap_err();
-    assert_eq!(refused.kind(), flotilla::ErrorKind::Invalid, "{refused}");
-
-    server.terminate();
-    assert_eq!(server.wait_exit().code(), Some(0), "{server}");
-    binary().clone_into(&mut setup.program[0]);
-    let server = setup.start();
-    consul::until("an exclusive transaction", || db.update(write).is_ok());
+    db.update(write).unwrap();
+    db.transact(write).unwrap();
     let value = Client::new(server.url(), PATIENCE).get("299", false);
     assert_eq!(value.unwrap().unwrap().len(), 20_000);
 }

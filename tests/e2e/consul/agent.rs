@@ -7,11 +7,10 @@ use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 
 use flotilla_tests::process::{Setup, free_port};
-use kv_server::node::Level;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
-use super::{SERVED, ask, get, level_of, put, served};
+use super::{SERVED, ask, get, put, served};
 use crate::binary;
 
 /// A process that is killed when the test ends.
@@ -147,19 +146,6 @@ fn acknowledged_keys_are_there_after_kill_9() {
         put(port, &format!("k{round}"), &round.to_string());
         server.kill_9();
     }
-    assert_eq!(level_of(&setup.data_dir), Level::CONSUL);
-}
-
-#[test]
-fn directory_without_a_datacenter_still_admits_older_members() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut setup = Setup::new(binary(), &dir.path().join("data"));
-    let keyspace = format!("other=http://127.0.0.1:{}", free_port());
-    setup.flags = vec!["--keyspace".to_owned(), keyspace];
-    let server = setup.start();
-    server.wait_for_line("keyspace=\"other\"");
-    drop(server);
-    assert!(level_of(&setup.data_dir) < Level::CONSUL);
 }
 
 #[test]

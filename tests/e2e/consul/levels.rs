@@ -1,5 +1,4 @@
-//! A member of an older version keeps the others from having a datacenter, and from a protocol version that it lacks. That member is a
-//! transport alone, which tells a level and understands nothing.
+//! The floor of protocol levels. The older member is a transport alone, which announces a level and understands nothing.
 
 use std::collections::BTreeMap;
 use std::net::TcpListener;
@@ -16,7 +15,7 @@ use multiraft::transport::{
 use raft_log::{GroupId, NodeId, StoreId};
 use raft_node::core::Message;
 
-use super::{level_of, served, until};
+use super::{SERVED, level_of, served, until, write_and_read_back};
 use crate::binary;
 
 struct Deaf;
@@ -41,6 +40,15 @@ impl StoreGate for Tells {
 
 /// The last member of a cluster, in some run, once it has met the others.
 pub(crate) fn member(cluster: &Cluster, boot: u64, level: u32) -> Transport {
+    let transport = start_member(cluster, boot, level);
+    // The others do not wait for a founder that they have never met.
+    until("hello", || {
+        transport.watcher().status().iter().all(|link| link.linked)
+    });
+    transport
+}
+
+fn start_member(cluster: &Cluster, boot: u64, level: u32) -> Transport {
     let client = cluster.client(0);
     let header = client.status().unwrap().header.unwrap();
     let members = client.members().unwrap();
@@ -72,42 +80,37 @@ pub(crate) fn member(cluster: &Cluster, boot: u64, level: u32) -> Transport {
     let listener = TcpListener::bind(("127.0.0.1", cluster.setups[2].peer_port)).unwrap();
     let links = Links::new(&members, QueueLimits::default());
     let failed = Box::new(|error: &str| panic!("{error}"));
-    let transport = Transport::start(vec![listener.into()], links, setup, failed).unwrap();
-    // The others do not wait for a founder that they have never met.
-    until("hello", || {
-        transport.watcher().status().iter().all(|link| link.linked)
-    });
-    transport
+    Transport::start(vec![listener.into()], links, setup, failed).unwrap()
 }
 
 #[test]
-fn datacenter_waits_for_a_member_of_an_older_version_which_is_named() {
+fn members_without_a_recorded_level_use_the_floor_and_refuse_a_member_below_it() {
     let flags = ["--heartbeat-interval", "50", "--election-timeout", "400"];
     let mut cluster = Cluster::new(binary(), 3, &flags);
     cluster.start_all_but(2);
-    member(&cluster, 1, 1).stop();
+    let older = start_member(&cluster, 1, Level::FLOOR.0 - 1);
+    until("the refusals", || {
+        older.watcher().status().iter().all(|link| {
+            let refusal = link.refusal.as_deref().unwrap_or_default();
+            !link.linked
+                && refusal.contains("it has protocol version 15, and the cluster requires 16")
+        })
+    });
+    older.stop();
+    member(&cluster, 2, Level::FLOOR.0).stop();
+
+    // The first datacenter does not wait for the third member, which is down.
+    let mut ports = Vec::new();
     for at in [0, 1] {
         cluster.kill(at);
-        cluster.setups[at].flags.extend(served().1);
+        assert_eq!(level_of(cluster.data_dir(at)), Level(0));
+        let (port, flags) = served();
+        cluster.setups[at].flags.extend(flags);
+        ports.push(port);
     }
     cluster.start_all_but(2);
-    let has_line = |part: &str| cluster.logs().iter().any(|log| log.contains(part));
-    let levels = || [0, 1].map(|at| level_of(cluster.data_dir(at)));
-    until("warning of a member that is down", || {
-        has_line("has not been reachable since this member started")
-    });
-    let older = member(&cluster, 2, 1);
-    until("warning of the older version", || {
-        has_line("runs an older version: upgrade it")
-    });
-    assert!(levels().iter().all(|level| *level < Level::CONSUL));
-    older.stop();
-    let newer = member(&cluster, 3, 2);
-    // It is asked now, and cannot answer.
-    until("new protocol version", || levels() == [Level::CONSUL; 2]);
-    until("warning of the silent member", || {
-        has_line("it does not respond")
-    });
-    assert!(!has_line(super::SERVED));
-    newer.stop();
+    for at in [0, 1] {
+        cluster.server(at).wait_for_line(SERVED);
+    }
+    write_and_read_back(&ports, 0);
 }

@@ -1,33 +1,15 @@
-//! SQL databases as keyspaces: their protocol version, their place in the tools, and their backups.
+//! SQL databases as keyspaces: their place in the tools, and their backups.
 
 use flotilla_tests::cluster::Cluster;
-use kv_server::node::Level;
 
 use super::fleet::flotilla;
 use crate::binary;
-use crate::consul::levels::member;
-use crate::consul::{format_of, level_of};
 use crate::sql::client::{Client, query, startup};
 
 fn connect(port: u16, database: &str) -> Client {
     let mut client = Client::open(port);
     assert_eq!(client.ask(&startup("postgres", database)).code(), None);
     client
-}
-
-#[test]
-fn first_database_waits_for_a_member_of_an_older_version() {
-    let flags = ["--heartbeat-interval", "50", "--election-timeout", "400"];
-    let mut cluster = Cluster::new(binary(), 3, &flags);
-    cluster.start_all_but(2);
-    let older = member(&cluster, 1, Level::RESTORES.0);
-    let mut client = Client::connect(cluster.setups[0].port);
-    assert_eq!(client.value("SELECT 1 + 1"), "2");
-    let refused = client.ask(&query("CREATE TABLE t (id int)"));
-    assert_eq!(refused.code(), Some("57P03"));
-    assert!(level_of(cluster.data_dir(0)) < Level::SQL);
-    assert_eq!(format_of(cluster.data_dir(0)), "flotilla-identity 12");
-    older.stop();
 }
 
 #[test]

@@ -16,7 +16,6 @@ mod fields;
 pub(crate) mod fleet;
 mod frozen;
 mod hot;
-mod levels;
 mod library;
 mod limits;
 mod manual;

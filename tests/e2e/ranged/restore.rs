@@ -58,12 +58,9 @@ fn restored_keyspace_serves_only_when_complete_and_has_no_past() {
     execute(&client, asked([put("large", &large)])).unwrap();
     with_file("ranges backup bank").with(0, "saved 2 keys");
     run("ranges drop bank --yes").with(0, "dropped");
-    assert_eq!(level_of(cluster.data_dir(0)), Level::PLACED);
 
     // The client of a restore stops half way, and the server crashes.
     let stalled = begin(&client);
-    assert!(stalled.finished_upgrade, "{stalled:?}");
-    assert_eq!(level_of(cluster.data_dir(0)), Level::RESTORES);
     let fill = Step::Fill(pb::RestoreKeys {
         keyspace: KEYSPACE.to_owned(),
         restore: stalled.restore,
@@ -123,18 +120,13 @@ fn member_of_an_older_version_prevents_the_end_of_the_upgrade() {
     let flags = ["--heartbeat-interval", "50", "--election-timeout", "400"];
     let mut cluster = Cluster::new(binary(), 3, &flags);
     cluster.start_all_but(2);
-    let older = member(&cluster, 1, Level::PLACED.0);
+    let older = member(&cluster, 1, Level::FLOOR.0);
     let finish = || flotilla("upgrade finish --endpoint", &cluster.urls()[0]);
     let reason = "runs an older version";
     cluster.wait("the older member's hello", || {
         finish().with(1, "cannot finish").contains(reason)
     });
-    let begun = begin(&cluster.client(0));
-    assert!(
-        begun.restore == 0 && begun.obstacle.contains(reason),
-        "{begun:?}"
-    );
-    assert!(level_of(cluster.data_dir(0)) < Level::CONSUL);
+    assert!(level_of(cluster.data_dir(0)) < Level::NEWEST);
     older.stop();
 }
 

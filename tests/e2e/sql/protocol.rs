@@ -295,21 +295,6 @@ fn flags_open_a_port_bound_sessions_and_turn_sql_off() {
 }
 
 #[test]
-fn reading_sessions_leave_the_protocol_version_and_the_first_write_raises_it() {
-    let running = alone(&[]);
-    let level = || crate::consul::level_of(&running.setup.data_dir);
-    let before = level();
-    let mut client = Client::connect(running.setup.port);
-    client.run("BEGIN; SELECT 1; SET lock_timeout = 1000; COMMIT; DISCARD TEMP; UNLISTEN *");
-    client.run("SELECT pg_advisory_unlock_all()");
-    assert_eq!(client.ask(&query("SELECT * FROM t")).code(), Some("42P01"));
-    Client::open(running.setup.port).ask(b"\0\0\0\x10\x04\xd2\x16\x2eno such.");
-    assert_eq!(level(), before);
-    client.run("CREATE TABLE t (id int)");
-    assert_ne!(level(), before);
-}
-
-#[test]
 fn idle_session_takes_at_most_100_kib_also_after_large_messages() {
     const SESSIONS: usize = 200;
     let running = alone(&[]);

@@ -67,11 +67,6 @@ impl Backups {
     }
 
     pub(super) fn cut(&self) -> Result<Cut> {
-        if let Some(member) = self.ranges.disk().member.member_below(Level::BACKUPS) {
-            return Err(CallError::Refused(format!(
-                "member {member} runs an older version: upgrade it, or save each keyspace with `flotilla snapshot save --keyspace-only`"
-            )));
-        }
         let mut changed = String::new();
         for _ in 0..ATTEMPTS_MAX {
             match self.try_cut()? {

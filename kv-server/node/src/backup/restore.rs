@@ -11,7 +11,6 @@ use raft_log::vfs::OpenMode;
 use super::{Backups, CallError, Result, ask, sleep};
 use crate::files::directory::{remove, sync_dir};
 use crate::keyspaces::reconciler::cluster_of;
-use crate::membership::levels::Level;
 use crate::membership::roster::Roster;
 use crate::startup::config::DATA_GROUP;
 use crate::support::clock::now;
@@ -57,7 +56,7 @@ impl Backups {
         if block_on(self.ranges.timestamp()).is_none_or(|now| now <= saved) {
             block_on(self.ranges.advance_past(saved)).map_err(|error| {
                 CallError::Unavailable(format!(
-                    "cannot advance the cluster's timestamps past those of the backup: {error}; upgrade any member that runs an older version"
+                    "cannot advance the cluster's timestamps past those of the backup: {error}"
                 ))
             })?;
         }
@@ -103,27 +102,12 @@ impl Backups {
         });
         let stored =
             stored.map_err(|error| refused(format!("cannot store the keyspace {name:?}: {error}")));
-        let has_deadlines = || {
-            self.context
-                .read_file(&partial)
-                .and_then(replay::has_deadlines)
-        };
-        let level = || match is_last && has_deadlines().map_err(|error| error.to_string())? {
-            true => block_on(self.ranges.require_level(Level::LIBRARY)),
-            false => block_on(self.ranges.require_level(Level::BACKUPS)),
-        };
-        let is_ready = stored.and_then(|()| match upload.offset == 0 || is_last {
-            true => {
-                level().map_err(|why| refused(format!("this restore needs all members: {why}")))
-            }
-            false => Ok(()),
-        });
-        if is_ready.is_err() {
+        if stored.is_err() {
             // The first error says more.
             drop(remove(vfs, &partial));
         }
-        if is_ready.is_err() || !is_last {
-            return is_ready;
+        if stored.is_err() || !is_last {
+            return stored;
         }
         vfs.rename(&partial, &path).map_err(refused)?;
         sync_dir(vfs, &self.context.config.data_dir).map_err(refused)?;

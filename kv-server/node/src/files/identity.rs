@@ -8,7 +8,6 @@
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
 
 use raft_log::vfs::Vfs;
 use raft_log::{NodeId, StoreId};
@@ -122,6 +121,16 @@ impl Identity {
     /// Writes the identity, durably. A crash leaves the old file or the new one. The directory keeps its format.
     pub fn write(&self, vfs: &dyn Vfs, dir: &Path) -> Result<(), IdentityError> {
         let format = read_format(vfs, dir)?.unwrap_or(FORMAT_FIRST);
+        self.write_as(vfs, dir, format)
+    }
+
+    /// Writes the identity of a directory that has this format.
+    pub(crate) fn write_as(
+        &self,
+        vfs: &dyn Vfs,
+        dir: &Path,
+        format: u32,
+    ) -> Result<(), IdentityError> {
         text::write(vfs, dir, FILE_NAME, &self.encode(format))
     }
 
@@ -175,13 +184,8 @@ pub(crate) fn read_format(vfs: &dyn Vfs, dir: &Path) -> Result<Option<u32>, Iden
 
 /// Gives a data directory at least this format, durably: versions that would misread it refuse it from then on.
 pub(crate) fn raise_format(vfs: &dyn Vfs, dir: &Path, wanted: u32) -> Result<(), IdentityError> {
-    // The host thread and the negotiation of levels both call it, and neither may undo the other.
-    static RAISING: Mutex<()> = Mutex::new(());
-    let _raising = RAISING.lock();
     match (read_format(vfs, dir)?, Identity::read(vfs, dir)?) {
-        (Some(format), Some(identity)) if format < wanted => {
-            text::write(vfs, dir, FILE_NAME, &identity.encode(wanted))
-        }
+        (Some(format), Some(identity)) if format < wanted => identity.write_as(vfs, dir, wanted),
         _ => Ok(()),
     }
 }

@@ -188,14 +188,9 @@ pub(super) fn reported(sample: &Sample, second: u64) -> Vec<BackupTime> {
 
 /// Describes the keyspaces whose latest backup is older than `every`. None if there are none.
 pub(super) fn overdue(sample: &Sample, now: Duration, every: Duration) -> Option<String> {
-    // An older version reports one time for all keyspaces. It counts for the default one.
-    let reports = sample.members.iter().filter_map(|one| one.heard.as_ref());
-    let of_older = reports.filter(|(_, report)| report.backups.is_empty());
-    let of_older = of_older.map(|(_, report)| Duration::from_secs(report.backup_at));
-    let default = of_older.fold(sample.backup_at, Duration::max);
     let others = sample.backups.iter().filter(|one| one.label != DEFAULT);
     let others = others.map(|one| (one.label.as_str(), one.since));
-    let late: Vec<_> = [(DEFAULT, default)]
+    let late: Vec<_> = [(DEFAULT, sample.backup_at)]
         .into_iter()
         .chain(others)
         .filter(|(_, at)| now.saturating_sub(*at) > every)
@@ -246,7 +241,6 @@ mod tests {
 
     fn report(sample: &Sample, second: u64) -> Option<Report> {
         Some(Report {
-            backup_at: sample.backup_at.as_secs(),
             backups: reported(sample, second),
             ..Report::default()
         })
@@ -291,22 +285,14 @@ mod tests {
     }
 
     #[test]
-    fn event_and_report_of_an_older_version_count_for_the_default_keyspace_only() {
+    fn event_of_an_older_version_counts_for_the_default_keyspace_only() {
         let labels = [DEFAULT.to_owned(), ranged_label("bank")];
         let events = [
             event(5 * HOUR, "start", ""),
             event(Duration::ZERO, EVENT, "a backup was completed"),
         ];
-        let older = Report {
-            backup_at: today().as_secs(),
-            ..Report::default()
-        };
-        for sample in [
-            sample(&Backups::of_events(events.iter()), &labels, None),
-            sample(&old_member(), &labels, Some(older)),
-        ] {
-            let late = overdue(&sample, today(), HOUR);
-            assert_eq!(late.as_deref(), Some("bank (ranged) for 5 hours"));
-        }
+        let sample = sample(&Backups::of_events(events.iter()), &labels, None);
+        let late = overdue(&sample, today(), HOUR);
+        assert_eq!(late.as_deref(), Some("bank (ranged) for 5 hours"));
     }
 }

@@ -246,7 +246,6 @@ fn own_report(sample: &Sample, memory: &Memory, moment: Moment, judged: &Judged)
         put_p50_us: puts(0.5),
         put_p99_us: puts(0.99),
         behind: if leads { behind.collect() } else { Vec::new() },
-        backup_at: sample.backup_at.as_secs(),
         backups: backups::reported(sample, moment.up.as_secs()),
         alerts: judged.told.clone(),
         settings: Some(sample.settings),

@@ -46,19 +46,17 @@ pub struct Report {
     /// Members that lack entries of the groups that it leads.
     #[prost(message, repeated, tag = "10")]
     pub behind: Vec<Behind>,
-    /// For older versions: [`Sample::backup_at`](super::Sample::backup_at), in seconds.
-    #[prost(uint64, tag = "11")]
-    pub backup_at: u64,
+    // Number 11 is reserved: `f57ce735` sends it.
     /// Alerts that only it can know of.
     #[prost(message, repeated, tag = "12")]
     pub alerts: Vec<ToldAlert>,
     /// Voters that are catching up: see `standby.rs`.
     #[prost(fixed64, repeated, tag = "24")]
     pub lagging: Vec<u64>,
-    /// The latest backups of some keyspaces. Empty only in reports of older versions.
+    /// The latest backups of some keyspaces.
     #[prost(message, repeated, tag = "20")]
     pub backups: Vec<BackupTime>,
-    /// None in reports of older versions.
+    /// Its settings.
     #[prost(message, optional, tag = "25")]
     pub settings: Option<Settings>,
 }

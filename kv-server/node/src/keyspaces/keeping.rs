@@ -46,8 +46,7 @@ impl Node {
         self.want_keyspace_of(KeyspaceKind::Etcd, wanted);
     }
 
-    /// The same, of any kind. The first one of Consul's is registered once all members can hold it, and the log says which are missing;
-    /// older versions do not open the data directory from then on.
+    /// The same, of any kind.
     pub fn want_keyspace_of(&self, kind: KeyspaceKind, wanted: WantedKeyspace) {
         // A node that stops serves nothing more.
         let _ = self.others.0.send(Event::Wanted(kind, wanted));

@@ -1,7 +1,7 @@
 //! The beginning of a keyspace beside the default one, with a crash at every operation of the file system: from the first
 //! start of a member that is alone, over the registration, to what is written in the new keyspace.
 //!
-//! A restored one starts from an uploaded state. One of Consul's kind is registered once the level that it needs is noted, so that no older version opens the directory.
+//! A restored one starts from an uploaded state.
 //!
 //! The member is a node as a start makes it, in its order, on a simulated disk and the engine in memory. After each crash it
 //! starts again, and is never refused. It finds the group whole or begins it again, and all that was acknowledged.
@@ -28,9 +28,7 @@ use crate::keyspaces::keyspace::NodeContext;
 use crate::keyspaces::quota::SharedDirectory;
 use crate::keyspaces::reconciler::{cluster_of, other_groups};
 use crate::membership::bootstrap::GroupBootstrap;
-use crate::membership::levels::Level;
 use crate::membership::peers::PeerBook;
-use crate::membership::roster::Roster;
 use crate::net::change_crashes::{config, dir};
 use crate::startup::config::DATA_GROUP;
 use crate::upkeep::Upkeep;
@@ -163,8 +161,6 @@ impl Running {
         log.drive().map_err(|error| error.to_string())?;
         for known in self.stores[&DATA_GROUP].keyspaces().values() {
             let group = group_of(known);
-            let is_settled = self.peers.level() >= Level::CONSUL;
-            assert_eq!(known.kind() == KeyspaceKind::Consul, is_settled);
             if self.stores.contains_key(&group) {
                 continue;
             }
@@ -301,22 +297,6 @@ impl World {
         }
     }
 
-    /// Notes the level that all members have: this one is alone.
-    fn settle(&mut self) {
-        loop {
-            if let Some(member) = &self.member {
-                let roster = Roster::of(&member.stores[&DATA_GROUP], &member.peers);
-                let me = member.identity.member;
-                match member.peers.settle_level(Level::CONSUL, &roster, me) {
-                    Ok(()) => return,
-                    Err(_) if self.disk.is_down() => self.cut(),
-                    Err(error) => panic!("{}: {error}", self.what),
-                }
-            }
-            self.turn();
-        }
-    }
-
     /// Stores a copy of the default keyspace as the upload of the new one.
     fn upload(&mut self) {
         let put = PutRequest {
@@ -357,9 +337,6 @@ impl World {
 
     /// Registers the keyspace, and writes in it and beside it; true when nothing was cut short until all was done.
     fn run(&mut self) -> bool {
-        if self.holds == KeyspaceKind::Consul {
-            self.settle();
-        }
         if self.is_restored {
             self.upload();
         }

@@ -7,8 +7,6 @@
 //! confirmed, since an older state names members that have gone and lacks those that came. The map of ranges is one of these groups;
 //! the ranges themselves are kept by `ranged`.
 
-mod settling;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -43,7 +41,6 @@ use flotilla_keyspace::sha256::Sha256;
 use flotilla_proto::command::{
     Command, KeyspaceKind, PublishMember, RegisterKeyspace, command::Op,
 };
-use settling::Settling;
 
 /// The pause between two looks while something is to be tried again, or other members may change what is to be done.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -224,10 +221,6 @@ impl Event {
 /// A request that is made once at a time, and again while it is wanted.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Task {
-    /// A look at the members, as a majority has them, before the first keyspace of its kind is registered.
-    Look,
-    /// That a member notes the level which that kind needs.
-    Settle(NodeId),
     Register(String),
     Begin(GroupId),
     /// A read barrier, before clients may connect.
@@ -262,7 +255,6 @@ impl KeyspaceReconciler {
                         .map(|one| (KeyspaceKind::Etcd, one))
                         .collect(),
                     serve,
-                    settling: Settling::default(),
                     served: BTreeSet::new(),
                     caught_up: BTreeSet::new(),
                     under_way: BTreeSet::new(),
@@ -294,7 +286,6 @@ struct Work {
     serve: Serve,
     served: BTreeSet<String>,
     caught_up: BTreeSet<GroupId>,
-    settling: Settling,
     under_way: BTreeSet<Task>,
     /// Those of them that failed: they are tried again after a pause.
     failed: BTreeSet<Task>,
@@ -371,9 +362,6 @@ impl Work {
     }
 
     fn done(&mut self, task: Task, outcome: Result<(), String>) {
-        if let Task::Look | Task::Settle(_) = task {
-            return self.step_done(task, outcome);
-        }
         let Err(error) = outcome else {
             if let Task::CatchUp(group) = task {
                 self.caught_up.insert(group);
@@ -495,9 +483,6 @@ impl Work {
             }
         }
         for (kind, name) in missing {
-            if !self.may_register(kind, &name) {
-                continue;
-            }
             let first = self.parts.peers.first();
             let request = RegisterKeyspace {
                 creation: cluster_of(self.parts.cluster, &name),

@@ -38,15 +38,10 @@ pub(crate) fn record(mut lessors: Vec<Arc<Lessor>>) {
 }
 
 /// The same to the millisecond, for the only member, which stops. Its program may run so briefly that whole seconds never add up.
-pub(crate) fn record_exactly(
-    keyspaces: &[Keyspace],
-    handle: &HostHandle<KvStateMachine>,
-    has_level: &dyn Fn() -> bool,
-) {
+pub(crate) fn record_exactly(keyspaces: &[Keyspace], handle: &HostHandle<KvStateMachine>) {
     let (sender, outcomes) = mpsc::channel();
     for keyspace in keyspaces {
-        if keyspace.kind != KeyspaceKind::Etcd || keyspace.store.leases().is_empty() || !has_level()
-        {
+        if keyspace.kind != KeyspaceKind::Etcd || keyspace.store.leases().is_empty() {
             continue;
         }
         let rests = keyspace.lessor.stop(keyspace.opened.elapsed());

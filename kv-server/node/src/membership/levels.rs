@@ -1,24 +1,28 @@
-//! What members understand, as one number: the list of levels, and how all members come to have one.
+//! Protocol levels: one number that says what a member understands.
 //!
-//! A member tells its level in the hello of the transport. Nothing new may enter a command, a record or the state hash until all members
-//! understand it: an older one would drop it, and the comparison of states would call that member damaged. So before that
+//! A member announces its level in the transport's hello. Nothing new may enter a command, a record or the state hash until all members
+//! understand it: an older one would drop it, and the corruption check would call that member damaged.
 //!
-//! 1. each member notes the level in `PEERS`, once it was told by all others that they have it. From then on it refuses lower ones. For a
-//!    level that changes what the log holds, `IDENTITY` gets a format first that older versions refuse;
-//! 2. the member that needs the level asks the others to, until a look at the members that a majority confirmed finds none that has not
-//!    answered (`settling.rs`). A member that was added after that look hears of the level in the first hello, before anything of the log.
+//! Every member has [`Level::FLOOR`], whatever `PEERS` says. This version refuses lower peers, and its hello makes the others do the same.
+//! A higher level takes two steps:
+//!
+//! 1. A member records the level in `PEERS` once all others have announced it. From then on it refuses lower ones.
+//! 2. The member that needs the level asks the others to record it, until a member list that a majority confirmed has none left to ask
+//!    (`ranged/upgrade.rs`). A member that is added later learns the level from its first hello, before anything of the log.
 //!
 //! A member with a new data directory begins step 1 by itself, so a cluster that is created at this version has nothing to upgrade.
+//! A crash in between leaves members that have recorded a level which nothing uses yet. The next use asks again.
 //!
-//! A crash in between leaves members that have noted a level which nothing uses yet. It is asked for again.
+//! Levels do not protect the data directory from older binaries. Its format does, which each start raises before it meets a peer.
 //!
-//! To add something, take the next number here, and go on reading what was sent and written before.
+//! To add something, take the next number here, and keep reading what was sent and written before.
+
+use std::fmt;
 
 use bytes::Bytes;
 use multiraft::HostError;
 use prost::Message;
 
-use flotilla_proto::command::KeyspaceKind;
 use flotilla_proto::peer::LevelAnswer;
 
 /// A level. Each includes those below it.
@@ -26,35 +30,14 @@ use flotilla_proto::peer::LevelAnswer;
 pub struct Level(pub u32);
 
 impl Level {
-    /// That of the first release, `eb54525`, and of all versions that tell none.
-    pub const FIRST_RELEASE: Self = Self(0);
-    /// The member tells its level, and refuses members below the one that all had.
-    pub const TOLD: Self = Self(1);
-    /// The member knows keyspaces of Consul's kind.
-    pub const CONSUL: Self = Self(2);
-    /// The member knows ranged keyspaces.
-    pub const RANGED: Self = Self(3);
-    /// The member holds only those ranges that the map names for it.
-    pub const PLACED: Self = Self(4);
-    /// The member does not serve a ranged keyspace that is being restored, and transfers its leaderships when asked to before its removal.
-    pub const RESTORES: Self = Self(5);
+    /// That of release `f57ce735`, the oldest version that can share a cluster with this one.
+    pub const FLOOR: Self = Self(16);
     /// The member knows SQL databases: it refuses other writes to their keyspaces, and serves their reads and locks.
     pub const SQL: Self = Self(6);
-    /// The member serves the changes of its ranges. Feeds write nothing, so they do not need this level to be noted.
-    pub const FEEDS: Self = Self(7);
-    /// The member obeys the quotas of ranged keyspaces and the zones of members, and compares and repairs the replicas of ranges.
-    pub const PARITY: Self = Self(8);
-    /// The member takes part in the cuts of backups, and starts keyspaces that another member has restored. Only the latter needs this
-    /// level to be noted.
-    pub const BACKUPS: Self = Self(9);
     /// The member knows the SQL types `bit`, `timetz` and `jsonpath`, and the current rules of stored expressions.
     pub const SQL_RULES: Self = Self(10);
     /// The member knows the uploads and interval locks of large transactions.
     pub const UPLOADS: Self = Self(11);
-    /// The member lists and signals its SQL sessions for others, and knows the buckets of advisory locks. This level need not be noted.
-    pub const COMBINED_CALLS: Self = Self(12);
-    /// The member knows stores, which hold only ranges, and merges of ranges.
-    pub const GROWTH: Self = Self(13);
     /// The member knows SQL's roles, routines, triggers, domains, composite types and inverted indexes.
     pub const SQL_OBJECTS: Self = Self(14);
     /// The member knows barriers in the lock service, locks SQL's descriptors apart from their tables, and obeys delete-only indexes.
@@ -64,45 +47,78 @@ impl Level {
     /// knows the entry for a change of SQL roles.
     #[doc(hidden)]
     pub const LIBRARY: Self = Self(16);
-    /// The member knows the commands and records that format 12 adds to access control and retention.
-    #[doc(hidden)]
+    /// The member proves its key to its peers, and knows the layouts of maps and keyspaces with a fixed number of replicas.
     pub const SAFE_DEFAULTS: Self = Self(17);
     /// That of this version.
     pub const NEWEST: Self = Self::SAFE_DEFAULTS;
+}
 
-    /// The one that a keyspace of a kind needs.
-    pub(crate) fn of(kind: KeyspaceKind) -> Self {
-        match kind {
-            KeyspaceKind::Etcd => Self::FIRST_RELEASE,
-            KeyspaceKind::Consul => Self::CONSUL,
-            KeyspaceKind::Map => Self::PLACED,
-        }
-    }
+/// Why a level cannot be recorded. Each variant has the details, for people.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum LevelError {
+    /// A member lacks the level, and must be upgraded.
+    OlderMember(String),
+    /// A member's disk is full.
+    NoSpace(String),
+    /// A member is unreachable or busy, or the cluster has no leader. A retry may succeed.
+    Unavailable(String),
+}
 
-    /// The format that a data directory needs once all members have this level, so that older versions do not open it.
-    pub(crate) fn format(self) -> u32 {
-        match self {
-            level if level >= Self::SAFE_DEFAULTS => 12,
-            level if level >= Self::LIBRARY => 11,
-            level if level >= Self::UPLOADS => 10,
-            level if level >= Self::PARITY => 7,
-            level if level >= Self::SQL => 6,
-            level if level >= Self::RESTORES => 3,
-            level if level >= Self::CONSUL => 2,
-            _ => 1,
-        }
+impl LevelError {
+    /// Members send a refusal only as text, and `f57ce735` has the same words for this one.
+    pub(crate) const OLDER: &str = "runs an older version: upgrade it";
+
+    /// The same cause with another text.
+    pub(crate) fn reworded(mut self, reword: impl FnOnce(&str) -> String) -> Self {
+        let (Self::OlderMember(text) | Self::NoSpace(text) | Self::Unavailable(text)) = &mut self;
+        *text = reword(text);
+        self
     }
 }
 
-/// Decodes a member's response to a `LevelCall`. The error says why the member has not noted the level.
-pub(crate) fn understood(answer: Result<Bytes, HostError>) -> Result<(), String> {
+impl fmt::Display for LevelError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (Self::OlderMember(text) | Self::NoSpace(text) | Self::Unavailable(text)) = self;
+        f.write_str(text)
+    }
+}
+
+impl std::error::Error for LevelError {}
+
+/// Decodes a member's response to a `LevelCall`. The error says why the member has not recorded the level.
+pub(crate) fn decode_answer(answer: Result<Bytes, HostError>) -> Result<(), LevelError> {
+    let unavailable = LevelError::Unavailable;
     let answer = match answer {
-        Err(HostError::Timeout) => return Err("it does not respond".to_owned()),
-        answer => answer.map_err(|error| error.to_string())?,
+        Err(HostError::Timeout) => return Err(unavailable("it does not respond".to_owned())),
+        answer => answer.map_err(|error| unavailable(error.to_string()))?,
     };
-    match LevelAnswer::decode(answer) {
-        Ok(LevelAnswer { refusal }) if refusal.is_empty() => Ok(()),
-        Ok(LevelAnswer { refusal }) => Err(refusal),
-        Err(error) => Err(format!("cannot decode its response: {error}")),
+    let LevelAnswer { refusal } = LevelAnswer::decode(answer)
+        .map_err(|error| unavailable(format!("cannot decode its response: {error}")))?;
+    match refusal {
+        text if text.is_empty() => Ok(()),
+        text if text.contains(LevelError::OLDER) => Err(LevelError::OlderMember(text)),
+        text if text.contains("No space left on device") => Err(LevelError::NoSpace(text)),
+        text => Err(unavailable(text)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refusals_of_the_release_get_their_causes() {
+        use LevelError::{NoSpace, OlderMember, Unavailable};
+        let decode = |text: &str| {
+            let refusal = text.to_owned();
+            decode_answer(Ok(LevelAnswer { refusal }.encode_to_vec().into()))
+        };
+        assert_eq!(decode(""), Ok(()));
+        let older = decode("it runs an older version: upgrade it");
+        assert!(matches!(older, Err(OlderMember(_))));
+        let full = decode("cannot write PEERS: No space left on device (os error 28)");
+        assert!(matches!(full, Err(NoSpace(_))));
+        let down = decode("keyspace-1 has not been reachable since this member started");
+        assert!(matches!(down, Err(Unavailable(_))));
     }
 }

@@ -12,15 +12,15 @@ use std::fmt::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
-use raft_log::vfs::SharedVfs;
+use raft_log::vfs::{SharedVfs, is_out_of_space};
 use raft_log::{GroupId, Index, NodeId, StoreId};
 use raft_node::core::Membership;
 
-use crate::files::identity::{self, IdentityError};
+use crate::files::identity::IdentityError;
 use crate::files::text;
 use crate::membership::bootstrap::GroupBootstrap;
 use crate::membership::initial::InitialMember;
-use crate::membership::levels::Level;
+use crate::membership::levels::{Level, LevelError};
 use crate::membership::roster::Roster;
 use flotilla_keyspace::FIRST_RANGE;
 use flotilla_proto::command::KeyspaceKind;
@@ -63,7 +63,7 @@ pub(crate) struct Content {
     /// Applied state as of an index below this one may be older than this file.
     pub(crate) index: Index,
     pub(crate) peers: Peers,
-    /// The level that all members have, and new ones need.
+    /// The recorded level. It may be below [`Level::FLOOR`]: see [`Self::effective_level`].
     pub(crate) level: Level,
     /// The member that this one is removing from the other groups before the default one.
     pub(crate) departing: Option<NodeId>,
@@ -73,6 +73,14 @@ pub(crate) struct Content {
     pub(crate) private_key: Option<[u8; 32]>,
     /// The public keys that the other members have proved.
     pub(crate) keys: BTreeMap<NodeId, [u8; 32]>,
+}
+
+impl Content {
+    /// The level that all members have, and new ones need. The floor is not written, so that a release can still use its directory
+    /// after a start that failed before the migration.
+    pub(crate) fn effective_level(&self) -> Level {
+        self.level.max(Level::FLOOR)
+    }
 }
 
 /// Is told why this process must end.
@@ -286,12 +294,13 @@ impl PeerBook {
         })
     }
 
-    /// The level that all members have, as noted here.
+    /// The level that all members have.
     pub(crate) fn level(&self) -> Level {
-        self.lock().level
+        self.lock().effective_level()
     }
 
     /// Whether a member has announced a level to this process.
+    #[cfg(feature = "net")]
     pub(crate) fn has_told(&self, member: NodeId, level: Level) -> bool {
         let told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
         told.get(&member).is_some_and(|told| *told >= level)
@@ -306,14 +315,15 @@ impl PeerBook {
         level: Level,
         roster: &Roster,
         me: NodeId,
-    ) -> Result<(), String> {
+    ) -> Result<(), LevelError> {
         let mut content = self.lock();
-        if content.level >= level {
+        if content.effective_level() >= level {
             return Ok(());
         }
         if content.index > roster.table.index {
             // An older state may lack members.
-            return Err("this member is catching up with the others".to_owned());
+            let text = "this member is catching up with the others";
+            return Err(LevelError::Unavailable(text.to_owned()));
         }
         let told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
         let ids = roster.members.iter().map(|member| &member.id);
@@ -323,12 +333,16 @@ impl PeerBook {
             .chain(content.peers.keys())
             .collect();
         let others = all.into_iter().filter(|id| **id != me);
+        let mut has_older = false;
         let lacking = others.filter_map(|id| {
             let named = roster.get(*id).filter(|member| !member.name.is_empty());
             let name = named.map_or_else(|| id.to_string(), |member| member.name.clone());
             match told.get(id) {
                 Some(told) if *told >= level => None,
-                Some(_) => Some(format!("{name} runs an older version: upgrade it")),
+                Some(_) => {
+                    has_older = true;
+                    Some(format!("{name} {}", LevelError::OLDER))
+                }
                 // A founder that has never run holds no log. If it starts with an older version, the others refuse it.
                 None if named
                     .is_some_and(|one| one.store.is_none() && one.client_urls.is_empty()) =>
@@ -343,30 +357,31 @@ impl PeerBook {
         let lacking: Vec<_> = lacking.collect();
         drop(told);
         if !lacking.is_empty() {
-            return Err(lacking.join("; "));
+            return Err(match has_older {
+                true => LevelError::OlderMember(lacking.join("; ")),
+                false => LevelError::Unavailable(lacking.join("; ")),
+            });
         }
         let noted = self.note_level(&mut content, level);
-        noted.map_err(|error| error.to_string())
+        noted.map_err(|error| match &error {
+            IdentityError::Io { source, .. } if is_out_of_space(source) => {
+                LevelError::NoSpace(error.to_string())
+            }
+            _ => LevelError::Unavailable(error.to_string()),
+        })
     }
 
     /// Notes a level that another member has noted as that of all.
+    #[cfg(feature = "net")]
     pub(crate) fn adopt_level(&self, level: Level) -> Result<(), IdentityError> {
         let mut content = self.lock();
-        if content.level >= level {
+        if content.effective_level() >= level {
             return Ok(());
         }
         self.note_level(&mut content, level)
     }
 
-    /// The format of the directory comes first: `PEERS` says when all is done.
     fn note_level(&self, content: &mut Content, level: Level) -> Result<(), IdentityError> {
-        if level >= Level::CONSUL {
-            self.observed(identity::raise_format(
-                self.vfs.as_ref(),
-                &self.dir,
-                level.format(),
-            ))?;
-        }
         let changed = Content {
             level,
             ..content.clone()
@@ -419,7 +434,7 @@ fn encode(content: &Content) -> String {
         writeln!(lines, "index {:016x}", content.index.0)
             .expect("writing to a string does not fail");
     }
-    if content.level > Level::FIRST_RELEASE {
+    if content.level > Level(0) {
         writeln!(lines, "level {:08x}", content.level.0)
             .expect("writing to a string does not fail");
     }

@@ -132,7 +132,7 @@ impl Roster {
 
     /// Records that all members support stores. An older leader could promote one, whose log lacks the data.
     pub(crate) fn allow_stores(&self, peers: &PeerBook, me: NodeId) -> Result<(), Error> {
-        let settled = peers.settle_level(Level::GROWTH, self, me);
+        let settled = peers.settle_level(Level::FLOOR, self, me);
         settled
             .map_err(|reason| Error::Refused(format!("all members must support stores: {reason}")))
     }

@@ -101,11 +101,12 @@ impl PeerBook {
     /// As [`StoreGate::admit_level`](multiraft::transport::StoreGate::admit_level).
     pub(crate) fn admit_level(&self, member: NodeId, level: u32) -> Result<(), String> {
         let (content, level) = (self.lock(), Level(level));
-        if level < content.level {
+        let required = content.effective_level();
+        if level < required {
             return Err(format!(
                 "member {:x} runs a version that is too old for this cluster: it has protocol version {}, and the cluster requires {}; \
                  start it with the version that it last ran, or a newer one",
-                member.0, level.0, content.level.0
+                member.0, level.0, required.0
             ));
         }
         let mut told = self.told.lock().unwrap_or_else(PoisonError::into_inner);

@@ -132,7 +132,7 @@ mod tests {
 
     #[test]
     fn new_member_of_a_protected_cluster_needs_its_address_or_a_credential() {
-        for level in [Level::FIRST_RELEASE, Level::SAFE_DEFAULTS] {
+        for level in [Level(0), Level::SAFE_DEFAULTS] {
             let first = |evidence, is_protected| {
                 new_book(&SimFs::new(1), level).authenticate(MEMBER, &evidence, is_protected)
             };
@@ -178,7 +178,7 @@ mod tests {
 
     #[test]
     fn unverified_caller_cannot_lock_a_member_out() {
-        for level in [Level::LIBRARY, Level::SAFE_DEFAULTS] {
+        for level in [Level::FLOOR, Level::SAFE_DEFAULTS] {
             let book = new_book(&SimFs::new(1), level);
             book.admit(MEMBER, StoreId(20), None).unwrap();
             book.authenticate(MEMBER, &caller(Some(9)), false).unwrap();
@@ -190,7 +190,7 @@ mod tests {
 
     #[test]
     fn member_that_has_run_needs_no_proof_until_the_upgrade_is_finished() {
-        let book = new_book(&SimFs::new(1), Level::LIBRARY);
+        let book = new_book(&SimFs::new(1), Level::FLOOR);
         book.admit(MEMBER, StoreId(20), None).unwrap();
         let older = Evidence {
             lacks_secret: true,
@@ -202,7 +202,7 @@ mod tests {
                 "before any hello"
             );
         }
-        book.admit_level(MEMBER, Level::LIBRARY.0).unwrap();
+        book.admit_level(MEMBER, Level::FLOOR.0).unwrap();
         for evidence in [older, caller(Some(9)), dialled(Some(1)), caller(Some(9))] {
             assert_eq!(book.authenticate(MEMBER, &evidence, true), Ok(()));
         }

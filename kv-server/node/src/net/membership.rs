@@ -30,7 +30,7 @@ use super::news::{LOOK_EVERY, Look, News, changes};
 use super::rules::Picture;
 use super::{refused, superseded};
 use crate::health::Events;
-use crate::membership::levels::Level;
+use crate::membership::levels::{Level, LevelError};
 use crate::membership::peers::PeerBook;
 use crate::membership::refusals::refusal;
 use crate::membership::roster::{Member, Roster};
@@ -424,9 +424,9 @@ impl Work {
         } = &self.parts;
         let settled = match level <= Level::NEWEST {
             true => peers.settle_level(level, &Roster::of(store, peers), *me),
-            false => Err("it runs an older version: upgrade it".to_owned()),
+            false => Err(LevelError::OlderMember(format!("it {}", LevelError::OLDER))),
         };
-        let refusal = settled.err().unwrap_or_default();
+        let refusal = settled.map_or_else(|error| error.to_string(), |()| String::new());
         reply(Some(LevelAnswer { refusal }.encode_to_vec().into()));
     }
 
@@ -558,9 +558,6 @@ impl Work {
                 }
                 let is_learner = add.is_learner || is_store(id);
                 picture.check_add(id, &add.peer_urls, is_learner)?;
-                if is_store(id) {
-                    self.roster.allow_stores(&self.parts.peers, self.parts.me)?;
-                }
                 let row = PublishMember {
                     id: add.id,
                     peer_urls: add.peer_urls.clone(),

@@ -10,7 +10,7 @@ use prost::Message;
 
 use super::{MAP_GROUP, Ranges};
 
-/// A call to the leader of the range directory. It adds no new kind of entry, so it needs no protocol level; an older leader declines it.
+/// A call to the leader of the range directory.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(super) struct AdvanceCall {
     #[prost(uint64, tag = "62")]

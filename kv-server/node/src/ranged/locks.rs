@@ -4,7 +4,7 @@
 //! here sends or stores anything until a session asks for it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 use std::time::Duration;
@@ -24,7 +24,6 @@ use super::routing::{self, PATIENCE};
 use super::seam::Timing;
 use super::session_calls::Receivers;
 use super::{Shared, map};
-use crate::membership::levels::Level;
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
 use flotilla_sql_store::service::{
     Action, Client, Completion, Delivery, EpochRow, Request, RowChange, Server, TICKS_PER_ELECTION,
@@ -36,7 +35,7 @@ pub(super) use super::lock_session::{Fence, LockSession};
 /// The directory's row `v/MEMBER` has an epoch of the member, and the buckets of its advisory locks in that epoch.
 pub(super) const BUCKETS: &[u8] = b"v/";
 
-/// A call between members, from the level `SQL` on. No field has the number of one of the calls in `peer.proto`.
+/// A call between members. No field has the number of one of the calls in `peer.proto`.
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub(crate) enum LockOp {
     /// An encoded [`Request`], for the oracle.
@@ -48,7 +47,7 @@ pub(crate) enum LockOp {
     /// The key of a SQL client's cancel request.
     #[prost(fixed64, tag = "35")]
     Cancel(u64),
-    /// A request for the member's SQL engines. This call and the next need the level `COMBINED_CALLS`.
+    /// A request for the member's SQL engines.
     #[prost(bytes = "bytes", tag = "37")]
     Sessions(Bytes),
     /// Asks the oracle for whom a connection waits.
@@ -112,8 +111,6 @@ pub(super) struct Locks {
     pub(super) last_session: AtomicU64,
     following: Chore,
     pub(super) receivers: Receivers,
-    /// All members are known to serve the requests of a client.
-    pub(super) is_served: AtomicBool,
 }
 
 pub(super) struct State {
@@ -163,7 +160,6 @@ impl Locks {
             last_session: AtomicU64::new(0),
             following: Chore::default(),
             receivers: Receivers::default(),
-            is_served: AtomicBool::new(false),
         }
     }
 
@@ -276,7 +272,8 @@ impl Shared {
     pub(super) fn answer_lock_call(self: &Arc<Self>, call: LockCall, reply: CallReply) {
         match call.op {
             Some(LockOp::Request(request)) => {
-                return self.serve_member(request, call.extents, call.options, reply);
+                let options = call.options.unwrap_or_default();
+                return self.serve_member(request, call.extents, options, reply);
             }
             Some(LockOp::Sessions(request)) => return self.answer_sessions(request, reply),
             Some(LockOp::Blockers(waiter)) => return reply(self.answer_blockers(&waiter)),
@@ -339,8 +336,7 @@ impl Shared {
                     drop(self.call_store(member, encode(LockOp::Prompt(true))))
                 }
                 Effect::WriteRow => self.runtime.spawn(Box::pin(async move {
-                    let has_buckets = !ranges.handle.read_now(MAP_GROUP)
-                        && ranges.all_have(Level::COMBINED_CALLS);
+                    let has_buckets = !ranges.handle.read_now(MAP_GROUP);
                     let epoch = ranges.write_row(has_buckets).await;
                     ranges.change_locks(|state| {
                         state.client.row_written(epoch);
@@ -369,10 +365,6 @@ impl Shared {
                 Effect::Tick => self.runtime.spawn(Box::pin(Ticker(Some(ranges)).run())),
             }
         }
-    }
-
-    pub(super) fn all_have(&self, level: Level) -> bool {
-        self.disk.member.has_level(level) || self.disk.member.all_support(level)
     }
 
     pub(super) fn is_oracle_in(&self, term: Term) -> bool {

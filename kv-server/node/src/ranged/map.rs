@@ -44,8 +44,6 @@ pub(super) use update::{Cursor, Touched};
 
 /// Ranges of all keyspaces together: every member has the directory in memory.
 const RANGES_MAX: usize = 100_000;
-/// The same until all members have the level `GROWTH`. Older ones have a line in `PEERS` for each replica.
-pub(super) const RANGES_MAX_BEFORE_UPGRADE: usize = 4_096;
 
 /// The least and the most replicas of a range by default. Between them, it has one for each voter. A keyspace stores the least.
 pub(super) const DEFAULT_REPLICAS: RangeInclusive<usize> = 3..=5;
@@ -357,11 +355,6 @@ impl Map {
 
     pub(super) fn range(&self, range: GroupId) -> Option<&Range> {
         Some(self.of(range)?.range(range)?.1)
-    }
-
-    /// The number of ranges in all keyspaces.
-    pub(super) fn range_count(&self) -> usize {
-        self.names.len()
     }
 
     pub(super) fn numbers(&self) -> impl Iterator<Item = GroupId> {

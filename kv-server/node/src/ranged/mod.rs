@@ -45,7 +45,7 @@ use multiraft::ranged::{Span, Timestamp};
 use raft_log::sort::ColdSort;
 use raft_log::{GroupId, NodeId};
 
-use crate::membership::levels::Level;
+use crate::membership::levels::{Level, LevelError};
 use checks::Checks;
 use feed::Feeds;
 use flotilla_keyspace::mvcc::KvStateMachine;
@@ -146,12 +146,11 @@ impl Ranges {
         self.shared.oracle_series()
     }
 
-    pub(crate) async fn ensure_level(&self, level: Level) -> Result<(), String> {
+    pub(crate) async fn ensure_level(&self, level: Level) -> Result<(), LevelError> {
         if self.shared.disk.member.has_level(level) {
             return Ok(());
         }
-        let settled = self.shared.settle_level(level, Confirmers::Reachable);
-        settled.await.map(drop)
+        self.shared.settle_level(level, Confirmers::Reachable).await
     }
 
     pub(crate) fn disk(&self) -> &Disk {

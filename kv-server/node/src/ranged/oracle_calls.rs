@@ -17,7 +17,6 @@ use super::Shared;
 use super::lock_session::outcome;
 use super::locks::{Effect, LockCall, LockOp, State};
 use super::timestamps::Mark;
-use crate::membership::levels::Level;
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
 use flotilla_sql_store::service::{Client, Delivery, Request, Response, Server};
 use flotilla_sql_store::testing::{Bug, bug};
@@ -29,10 +28,10 @@ const FLIGHTS_PER_MS: usize = 8;
 const FLIGHTS_MAX: usize = 256;
 /// The host's thread serves a request up to this size itself.
 const IN_PLACE_BYTES: usize = 16 << 10;
-/// The first byte of a response that is an [`Answer`]. Older members exchange `drops` as 8 bytes big-endian, followed by `response`.
+/// The first byte of a response that is an [`Answer`].
 const ANSWER: u8 = 0xff;
 
-/// Older members send none, and ignore them.
+/// How the oracle may confirm a request.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(super) struct CallOptions {
     /// The member's voting term in the directory's group, read after it made the request.
@@ -58,29 +57,19 @@ struct Answer {
 
 impl Answer {
     fn read(bytes: &Bytes) -> Option<Self> {
-        if bytes.first() == Some(&ANSWER) {
-            return Self::decode(bytes.slice(1..)).ok();
-        }
-        let drops = u64::from_be_bytes(*bytes.first_chunk()?);
-        Some(Self {
-            response: bytes.slice(size_of::<u64>()..),
-            drops,
-            mark: None,
-        })
+        let is_answer = bytes.first() == Some(&ANSWER);
+        is_answer.then(|| Self::decode(bytes.slice(1..)).ok())?
     }
 }
 
 impl Shared {
     /// A timestamp above all that were given out before. None if no oracle responds.
     pub(super) async fn timestamp(self: &Arc<Self>) -> Option<Timestamp> {
-        let is_served = &self.locks.is_served;
         let is_alone = self.draws.oracle.get().is_none() || self.handle.read_now(MAP_GROUP);
-        if is_alone || !(is_served.load(Ordering::Relaxed) || self.all_have(Level::SQL)) {
+        if is_alone {
             return self.draws.draw().await;
         }
         let drawn = Box::pin(outcome(self.start_call(Client::now).1)).await;
-        // An older member may have joined, and may be the oracle.
-        is_served.store(drawn.is_ok(), Ordering::Relaxed);
         Some(Timestamp(drawn.ok()?.moment.timestamp))
     }
 
@@ -208,7 +197,7 @@ impl Shared {
         self: &Arc<Self>,
         request: Bytes,
         extents: Bytes,
-        options: Option<CallOptions>,
+        options: CallOptions,
         reply: CallReply,
     ) {
         let term = self
@@ -223,9 +212,9 @@ impl Shared {
                 Request::decode(&request)?.with_extents(&extents)?,
                 Vec::new(),
             );
-            let follows = options.is_some_and(|options| options.follows);
-            let response = ranges
-                .change_locks(|state| ranges.serve(state, term, &request, follows, &mut effects));
+            let response = ranges.change_locks(|state| {
+                ranges.serve(state, term, &request, options.follows, &mut effects)
+            });
             ranges.perform(effects);
             Some((NodeId(request.member()), term, response?))
         };
@@ -245,15 +234,12 @@ impl Shared {
     fn reply_to(
         self: &Arc<Self>,
         (member, term, response): (NodeId, Term, Response),
-        options: Option<CallOptions>,
+        options: CallOptions,
         reply: CallReply,
     ) {
         let encode = move |ranges: &Self| {
             let (drops, mut encoded) = (ranges.applied_map().ok()?.drops, Vec::new());
             response.encode(&mut encoded);
-            if options.is_none() {
-                return Some([&drops.to_be_bytes()[..], &encoded].concat().into());
-            }
             let answer = Answer {
                 response: encoded.into(),
                 drops,
@@ -261,7 +247,6 @@ impl Shared {
             };
             Some([&[ANSWER][..], &answer.encode_to_vec()].concat().into())
         };
-        let options = options.unwrap_or_default();
         let is_confirmed = options.term == Some(term.0)
             && (self.handle.leads_with(MAP_GROUP, member, term) || bug(Bug::AnyRequestConfirms));
         if is_confirmed || options.waives_round {

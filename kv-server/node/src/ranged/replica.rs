@@ -17,7 +17,6 @@ use super::feed::recent::RecentWrites;
 use super::seam::Runtime;
 use super::size::Measured;
 use super::timestamps::Draws;
-use crate::membership::levels::Level;
 use flotilla_keyspace::mvcc::range::{
     MAP_GROUP, RangeStore, RangeView, encode, encode_check, encode_erase,
 };
@@ -159,7 +158,7 @@ impl RangePlace {
         }
     }
 
-    /// The cheaper form of a write of many keys, once all members know it.
+    /// The cheaper form of a write of many keys.
     fn pack(&self, command: &Command) -> Option<BulkOp> {
         let Command::Write {
             at,
@@ -169,9 +168,7 @@ impl RangePlace {
         else {
             return None;
         };
-        let packs = is_worth_packing(changes.len())
-            && self.place.group != MAP_GROUP
-            && self.ranges.upgrade()?.disk.member.has_level(Level::UPLOADS);
+        let packs = is_worth_packing(changes.len()) && self.place.group != MAP_GROUP;
         packs.then(|| packed_write(*at, changes))?
     }
 }

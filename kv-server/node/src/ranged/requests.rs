@@ -88,12 +88,12 @@ enum PeerRequest {
 }
 
 impl Fields {
-    /// None for a call of a later version. A batch also has a database call for older members; of several, the earliest variant counts.
+    /// None for a call of a later version. A batch may also have a database call; of several, the earliest variant counts.
     #[rustfmt::skip]
     fn into_request(self) -> Option<PeerRequest> {
         Some(match self {
             Self { op: Some(op), creation, .. } => PeerRequest::Range { op, creation },
-            Self { batch: Some(request), database: Some(_), .. } => PeerRequest::Batch(request),
+            Self { batch: Some(request), .. } => PeerRequest::Batch(request),
             Self { database: Some(op), .. } => PeerRequest::Database(op),
             Self { lock: op @ Some(_), lock_extents: extents, lock_options: options, .. } => {
                 PeerRequest::Lock(LockCall { op, extents, options })
@@ -184,16 +184,17 @@ mod tests {
         }
     }
 
-    /// The payloads are those of `c788dfb1`.
+    /// The payloads are those of `c788dfb1`, and a batch without its database call.
     #[test]
     #[rustfmt::skip]
     fn released_calls_keep_their_meaning() {
         use PeerRequest::{Advance, Backup, Batch, Changes, Check, Database, Lock, Measure, Placement, Range, Upload};
         let lock = LockCall { op: Some(LockOp::Request("r".into())), extents: "e".into(), options: None };
-        let golden: [(&[u8], _); 16] = [
+        let golden: [(&[u8], _); 17] = [
             (b"\xa8\x01\x05\xe2\x02\x00", Some(Range { op: range_call::Op::Draw(5), creation: 0 })),
             (b"\xe0\x01\x00\xa8\x08\x05", Some(Range { op: range_call::Op::Report(0), creation: 5 })),
             (b"\xc2\x02\x00\xda\x02\x00", Some(Batch(batches::Request::default()))),
+            (b"\xda\x02\x00", Some(Batch(batches::Request::default()))),
             (b"\xc2\x02\x00", Some(Database(database_call::Op::Page(Default::default())))),
             (b"\x8a\x02\x01r\xba\x02\x01e", Some(Lock(lock))),
             (b"\x92\x03\x00", Some(Changes(ChangesRead::default()))),

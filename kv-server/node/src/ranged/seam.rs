@@ -12,7 +12,7 @@ use raft_node::core::Membership;
 use raft_node::driver::GroupConfig;
 
 use crate::error::NodeError;
-use crate::membership::levels::Level;
+use crate::membership::levels::{Level, LevelError};
 use flotilla_keyspace::key_readers::KeyReaders;
 use flotilla_keyspace::mvcc::SpaceClaims;
 use flotilla_keyspace::ranged::RangeMachine;
@@ -111,25 +111,14 @@ pub trait Member: Send + Sync + 'static {
     /// Asks for that group.
     fn want_map(&self);
 
-    /// Whether all members know how ranges are placed.
-    ///
-    /// # Errors
-    /// The members that do not.
-    fn check_level(&self) -> Result<(), String>;
-
-    /// Records durably that all members have a level. True if this call recorded it.
+    /// Records durably that all members have a level.
     ///
     /// # Errors
     /// The members that are not known to have it.
-    fn note_level(&self, level: Level) -> Result<bool, String> {
-        let _ = level;
-        Ok(false)
-    }
+    fn note_level(&self, level: Level) -> Result<(), LevelError>;
 
     /// Whether this member has recorded that all members have a level.
-    fn has_level(&self, _level: Level) -> bool {
-        false
-    }
+    fn has_level(&self, level: Level) -> bool;
 
     /// The typical duration of this member's recent log syncs. None without enough of them.
     #[doc(hidden)]
@@ -151,11 +140,6 @@ pub trait Member: Send + Sync + 'static {
     /// The interval between two comparisons of a range's replicas. None if this member starts none.
     fn check_interval(&self) -> Option<Duration> {
         None
-    }
-
-    /// Whether all members have announced a level. Unlike [`Self::note_level`], this records nothing.
-    fn all_support(&self, _level: Level) -> bool {
-        false
     }
 
     /// The name of a member that has announced less than a level. A member that has announced nothing to this process does not count.

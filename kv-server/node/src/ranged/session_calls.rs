@@ -8,7 +8,6 @@ use raft_log::NodeId;
 
 use super::Shared;
 use super::locks::{LockOp, encode};
-use crate::membership::levels::Level;
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
 use flotilla_sql_store::{ConnectionId, Responder};
 
@@ -83,7 +82,7 @@ impl Shared {
         }
     }
 
-    /// As [`flotilla_sql_store::Store::ask_members`]. An older member would never respond, so nobody is asked during an upgrade.
+    /// As [`flotilla_sql_store::Store::ask_members`].
     pub(super) async fn ask_members(&self, request: Bytes) -> Vec<(u64, Option<Bytes>)> {
         // There is no directory before the first write.
         let group = self
@@ -93,15 +92,10 @@ impl Shared {
             .filter(|_| !self.handle.has(MAP_GROUP))
             .unwrap_or(MAP_GROUP);
         let (call, began) = (encode(LockOp::Sessions(request)), self.runtime.now());
-        let is_upgraded = self
-            .disk
-            .member
-            .member_below(Level::COMBINED_CALLS)
-            .is_none();
         let (mut calls, mut responses) = (Vec::new(), Vec::new());
         for member in self.other_members() {
             let (sender, receiver) = multiraft::reply::channel();
-            if is_upgraded && self.is_heard(member) {
+            if self.is_heard(member) {
                 self.handle.call_member(
                     group,
                     member,

@@ -38,7 +38,7 @@ pub(super) struct Mark {
     next: u64,
 }
 
-/// A field that any call may have. Older members ignore it.
+/// A field that any call may have.
 #[derive(Clone, PartialEq, Message)]
 struct MarkedCall {
     #[prost(message, optional, tag = "44")]

@@ -16,7 +16,6 @@ use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use super::Shared;
 use super::locks::LockSession;
-use crate::membership::levels::Level;
 use flotilla_sql_store::{LockRequest, Mode, Scope, Wait};
 
 /// A transaction that does not commit keeps its locks for so long after its last grant.
@@ -81,10 +80,6 @@ impl Shared {
             else {
                 return;
             };
-            // A lock records no level, so members can still be downgraded. Older versions ignore the epoch rows.
-            if !self.disk.member.all_support(Level::SQL) {
-                return;
-            }
             let Some((session, lease)) = self.lease(holder) else {
                 return;
             };

@@ -22,14 +22,13 @@ use raft_node::driver::bootstrap_after;
 
 use crate::error::NodeError;
 use crate::files::directory::{remove, sync_dir};
-use crate::files::identity::Identity;
+use crate::files::identity::{FORMAT_VERSION, Identity};
 use crate::files::vacancy::has_files;
 use crate::files::vacancy::{self, RESTORING};
 use crate::files::{history, unfinished};
 use crate::keyspaces::reconciler::cluster_of;
 use crate::membership::bootstrap::GroupBootstrap;
 use crate::membership::initial::{FirstConfiguration, InitialCluster, InitialMember};
-use crate::membership::levels::Level;
 use crate::membership::peers::PeerBook;
 use crate::startup::config::DATA_GROUP;
 use crate::support::random::random_u64;
@@ -226,9 +225,8 @@ pub fn restore_keyspaces(
             dir,
             history::from_archive(former.keyspaces.first()),
         )?;
-        identity.write(vfs.as_ref(), dir)?;
-        let level = keyspaces.iter().map(|one| Level::of(one.kind)).max();
-        Ok(peers.adopt_level(level.unwrap_or_default())?)
+        // The snapshots may hold anything that this version writes.
+        Ok(identity.write_as(vfs.as_ref(), dir, FORMAT_VERSION)?)
     };
     match vfs.list(dir) {
         Ok(_) => fill_in_place(vfs, dir, &fill)?,
@@ -380,6 +378,12 @@ mod tests {
             }
             return false;
         };
+        let format = crate::files::identity::read_format(vfs.as_ref(), dir).unwrap();
+        assert_eq!(
+            format,
+            Some(FORMAT_VERSION),
+            "an older version could open it"
+        );
         assert!(PeerBook::open(vfs, dir).unwrap().is_some());
         let mut options = LogOptions::new(dir.join("log"), identity.store);
         options.io = IoMode::Inline;

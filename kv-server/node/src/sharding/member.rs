@@ -15,7 +15,7 @@ use crate::health::backups::ranged_label;
 use crate::keyspaces::keyspace::NodeContext;
 use crate::keyspaces::requests::Requests;
 use crate::membership::bootstrap::GroupBootstrap;
-use crate::membership::levels::Level;
+use crate::membership::levels::{Level, LevelError};
 use crate::membership::peers::PeerBook;
 use crate::membership::roster::Roster;
 use crate::ranged::{Beginning, Member, Store};
@@ -81,15 +81,9 @@ impl Member for RangedMember {
         self.events.want_map();
     }
 
-    fn check_level(&self) -> Result<(), String> {
-        self.note_level(Level::PLACED).map(drop)
-    }
-
-    fn note_level(&self, level: Level) -> Result<bool, String> {
-        let is_new = self.peers.level() < level;
+    fn note_level(&self, level: Level) -> Result<(), LevelError> {
         let roster = Roster::of(&self.registry, &self.peers);
-        self.peers.settle_level(level, &roster, self.id())?;
-        Ok(is_new)
+        self.peers.settle_level(level, &roster, self.id())
     }
 
     fn has_level(&self, level: Level) -> bool {
@@ -106,23 +100,6 @@ impl Member for RangedMember {
 
     fn check_interval(&self) -> Option<Duration> {
         self.check_interval
-    }
-
-    fn all_support(&self, level: Level) -> bool {
-        let has_it = |store: &Store| store.id == self.id() || self.peers.has_told(store.id, level);
-        let stores = self.stores();
-        self.peers.level() >= level || (!stores.is_empty() && stores.iter().all(has_it))
-    }
-
-    fn member_below(&self, level: Level) -> Option<String> {
-        let has_told = |id, level| self.peers.has_told(id, level);
-        let mut members = Roster::of(&self.registry, &self.peers).members.into_iter();
-        let older = members
-            .find(|one| has_told(one.id, Level::FIRST_RELEASE) && !has_told(one.id, level))?;
-        Some(match older.name.is_empty() {
-            true => older.id.to_string(),
-            false => older.name,
-        })
     }
 
     fn group_config(&self, group: GroupId) -> Result<GroupConfig, NodeError> {

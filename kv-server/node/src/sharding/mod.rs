@@ -176,7 +176,7 @@ impl Sharding {
         Ok(self.ranges.verify(range)?)
     }
 
-    pub(crate) async fn require_level(self, level: crate::Level) -> Result<(), String> {
+    pub(crate) async fn require_level(self, level: crate::Level) -> Result<(), crate::LevelError> {
         self.ranges.ensure_level(level).await
     }
 

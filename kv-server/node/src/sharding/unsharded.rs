@@ -17,7 +17,7 @@ use crate::health::quorum::Summary;
 use crate::keyspaces::keyspace::NodeContext;
 use crate::keyspaces::requests::Requests;
 use crate::membership::bootstrap::GroupBootstrap;
-use crate::membership::levels::Level;
+use crate::membership::levels::{Level, LevelError};
 use crate::membership::peers::PeerBook;
 use crate::membership::roster::Roster;
 use crate::startup::options::NodeOptions;
@@ -116,7 +116,7 @@ impl Sharding {
         Err(refusal())
     }
 
-    pub(crate) async fn require_level(self, level: Level) -> Result<(), String> {
+    pub(crate) async fn require_level(self, level: Level) -> Result<(), LevelError> {
         let roster = Roster::of(&self.registry, &self.peers);
         self.peers.settle_level(level, &roster, self.me)
     }

@@ -12,7 +12,6 @@ use crate::Node;
 use crate::error::NodeError;
 use crate::keyspaces::keyspace::Keyspace;
 use crate::keyspaces::rests::{self, LEADER_POLL};
-use crate::membership::levels::Level;
 use crate::membership::publish::Publisher;
 use crate::startup::config::DATA_GROUP;
 use flotilla_proto::command::PublishMember;
@@ -138,7 +137,7 @@ impl Node {
     pub fn hand_over(&self) {
         let led = self.led_keyspaces();
         if self.context.is_embedded && self.peers.ids().len() <= 1 {
-            rests::record_exactly(&led, &self.handle, &|| self.all_have(Level::LIBRARY));
+            rests::record_exactly(&led, &self.handle);
         }
         rests::record(led.into_iter().map(|keyspace| keyspace.lessor).collect());
         let mut polls = u64::from(LEADER_POLLS_MAX);

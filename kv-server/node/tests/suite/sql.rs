@@ -25,7 +25,7 @@ type Writes = Vec<(Bytes, Option<Bytes>)>;
 struct Members {
     nodes: Vec<Node>,
     stores: Vec<Arc<dyn Store>>,
-    dir: tempfile::TempDir,
+    _dir: tempfile::TempDir,
 }
 
 impl Members {
@@ -69,7 +69,11 @@ impl Members {
             published.recv().expect("the member is published");
         }
         let stores = nodes.iter().map(|node| node.ranges().sql_store()).collect();
-        Self { nodes, stores, dir }
+        Self {
+            nodes,
+            stores,
+            _dir: dir,
+        }
     }
 
     /// A new database, with a session on each member.
@@ -84,17 +88,6 @@ impl Members {
             Session(store.connect(), database)
         };
         self.stores.iter().map(session).collect()
-    }
-
-    /// The protocol version that the first member has recorded.
-    fn level(&self) -> u32 {
-        use std::io::Read;
-        #[expect(clippy::disallowed_methods, reason = "the test looks at the real disk")]
-        let file = std::fs::File::open(self.dir.path().join("0/PEERS"));
-        let mut text = String::new();
-        (file.and_then(|mut file| file.read_to_string(&mut text))).expect("the file is read");
-        let level = text.lines().find_map(|line| line.strip_prefix("level "));
-        level.map_or(0, |hex| u32::from_str_radix(hex, 16).expect("a number"))
     }
 }
 
@@ -254,11 +247,9 @@ fn database_is_a_marked_keyspace_from_its_creation_to_its_drop() {
         };
         block_on(ranges.create(plain)).unwrap();
         assert_eq!(block_on(store.databases()), Ok(Vec::new()));
-        assert!(members.level() < 6 || members.nodes.len() > 1);
 
         let sessions = members.database("My App", &[]);
         let session = sessions.last().unwrap();
-        assert!(members.level() >= 6);
         assert_eq!(block_on(ranges.databases()).unwrap()[0].keyspace, "sql-2");
         let create = |name| block_on(store.create_database(name)).map_err(kind);
         assert_eq!(create("My App"), Err(Kind::Exists));

@@ -8,7 +8,7 @@ use flotilla_keyspace::mvcc::range::{MAP_GROUP, RangeMachine, is_range};
 use flotilla_keyspace::mvcc::{CommandOutput, KvOptions, KvStateMachine, stamp};
 use flotilla_keyspace::replay::Nobody;
 use flotilla_node::ranged::{self, Beginning, Disk, Member, Ranges};
-use flotilla_node::{Level, NodeError};
+use flotilla_node::{Level, LevelError, NodeError};
 use multiraft::forward::{ForwardLimits, Forwarding, Outcomes};
 use multiraft::liveness::{Liveness, LivenessConfig};
 use multiraft::ranged::Timestamp;
@@ -127,7 +127,7 @@ impl Member for Cluster {
         self.is_read_only
     }
 
-    fn check_level(&self) -> Result<(), String> {
+    fn note_level(&self, _: Level) -> Result<(), LevelError> {
         Ok(())
     }
 

@@ -5,7 +5,6 @@ use raft_log::vfs::sim::{CrashKind, Fault};
 use raft_log::vfs::{RealFs, SimFs};
 
 use super::*;
-use crate::files::identity::Identity;
 use crate::membership::roster::{Member, Roster};
 use crate::net::join::Joining;
 use flotilla_keyspace::mvcc::MemberTable;
@@ -305,27 +304,28 @@ fn level_that_all_members_told_is_noted_and_lower_ones_are_refused_for_ever() {
         leaving: [NodeId(9)].into(),
         ..Roster::default()
     };
-    let all_have = |book: &PeerBook| book.settle_level(Level::TOLD, &roster, me).is_ok();
+    let all_have = |book: &PeerBook| book.settle_level(Level::NEWEST, &roster, me).is_ok();
     assert!(!all_have(&book));
-    // One of the release, which tells none, and is upgraded then; and one that is on its way out.
-    for (id, level) in [(8, 0), (9, 1)] {
+    // One of the release, which is upgraded then; and one that is on its way out.
+    for (id, level) in [(8, 16), (9, 17)] {
         book.admit_level(NodeId(id), level).unwrap();
         assert!(!all_have(&book));
     }
-    book.admit_level(NodeId(8), 5).unwrap();
+    book.admit_level(NodeId(8), 20).unwrap();
     // A level that is not durable does not count.
     fs.set_capacity(Some(0));
-    assert!(!all_have(&book));
-    book.admit_level(NodeId(8), 0).unwrap();
-    book.admit_level(NodeId(8), 1).unwrap();
+    let full = book.settle_level(Level::NEWEST, &roster, me);
+    assert!(matches!(full, Err(LevelError::NoSpace(_))), "{full:?}");
+    book.admit_level(NodeId(8), 16).unwrap();
+    book.admit_level(NodeId(8), 17).unwrap();
     fs.set_capacity(None);
     assert!(all_have(&book));
     fs.crash(CrashKind::Power);
     let again = PeerBook::open(&vfs, Path::new("")).unwrap().unwrap();
     assert!(all_have(&again));
-    let refused = again.admit_level(NodeId(8), 0).unwrap_err();
+    let refused = again.admit_level(NodeId(8), 16).unwrap_err();
     assert!(refused.contains("or a newer one"), "{refused}");
-    again.admit_level(NodeId(8), 1).unwrap();
+    again.admit_level(NodeId(8), 17).unwrap();
 }
 
 fn roster(ids: &[u64]) -> Roster {
@@ -341,75 +341,46 @@ fn roster(ids: &[u64]) -> Roster {
     }
 }
 
-fn identity() -> Identity {
-    Identity {
-        store: StoreId(70),
-        cluster: 1,
-        member: NodeId(7),
-        name: "a".to_owned(),
-        boot: 1,
-    }
-}
-
-/// The format of a directory, as an older version reads it.
-fn format(fs: &SimFs) -> String {
-    let identity = String::from_utf8(fs.read_file("IDENTITY").unwrap()).unwrap();
-    identity.lines().next().unwrap().to_owned()
-}
-
 #[test]
 fn level_that_lacks_a_member_names_it_and_changes_nothing() {
-    let fs = SimFs::new(1);
-    let vfs = fs.shared();
-    identity().write(vfs.as_ref(), Path::new("")).unwrap();
     let members = [member(7, "a", &[]), member(8, "b", &[])];
-    let book = PeerBook::create(&vfs, Path::new(""), &members).unwrap();
-    let settle = |ids: &[u64]| book.settle_level(Level::CONSUL, &roster(ids), NodeId(7));
-    let refused = settle(&[7, 8]).unwrap_err();
-    assert_eq!(
-        refused,
-        "m8 has not been reachable since this member started"
-    );
-    book.admit_level(NodeId(8), Level::TOLD.0).unwrap();
-    let refused = settle(&[7, 8]).unwrap_err();
-    assert_eq!(refused, "m8 runs an older version: upgrade it");
+    let book = PeerBook::create(&SimFs::new(1).shared(), Path::new(""), &members).unwrap();
+    let settle = |ids: &[u64]| book.settle_level(Level::NEWEST, &roster(ids), NodeId(7));
+    let down = "m8 has not been reachable since this member started".to_owned();
+    assert_eq!(settle(&[7, 8]), Err(LevelError::Unavailable(down)));
+    book.admit_level(NodeId(8), Level::FLOOR.0).unwrap();
+    let older = "m8 runs an older version: upgrade it".to_owned();
+    assert_eq!(settle(&[7, 8]), Err(LevelError::OlderMember(older)));
     // Added and linked, while a look at the members that lacks it was under way.
     assert!(settle(&[7]).is_err());
-    assert_eq!(format(&fs), "flotilla-identity 1");
-    assert_eq!(book.level(), Level::FIRST_RELEASE);
-    book.admit_level(NodeId(8), Level::CONSUL.0).unwrap();
+    assert_eq!(book.level(), Level::FLOOR);
+    book.admit_level(NodeId(8), Level::NEWEST.0).unwrap();
     settle(&[7, 8]).unwrap();
-    assert_eq!(format(&fs), "flotilla-identity 2");
-    assert!(book.admit_level(NodeId(8), Level::TOLD.0).is_err());
+    assert!(book.admit_level(NodeId(8), Level::FLOOR.0).is_err());
 }
 
-/// `PEERS` says that a level is noted, so the format of the directory has to be there before, whatever is cut short.
 #[test]
-fn crash_while_a_level_is_noted_leaves_nothing_that_an_older_version_would_misread() {
-    let (dir, mut seen) = (Path::new(""), BTreeSet::new());
-    for (at, kind) in (0..).flat_map(|at| [(at, CrashKind::Power), (at, CrashKind::Process)]) {
-        let fs = SimFs::new(at);
-        let vfs = fs.shared();
-        identity().write(vfs.as_ref(), dir).unwrap();
-        let book = PeerBook::create(&vfs, dir, &[member(7, "a", &[])]).unwrap();
-        fs.fail_after(at);
-        let noted = book.adopt_level(Level::CONSUL).is_ok();
-        fs.crash(kind);
-        let book = PeerBook::open(&vfs, dir).unwrap().unwrap();
-        let is_raised = format(&fs) == "flotilla-identity 2";
-        let found = (is_raised, book.level());
-        assert!(found != (false, Level::CONSUL), "at {at}");
-        assert!(!noted || found == (true, Level::CONSUL), "at {at}");
-        seen.insert(found);
-        // It is asked for again.
-        book.adopt_level(Level::CONSUL).unwrap();
-        assert_eq!(format(&fs), "flotilla-identity 2");
-        assert_eq!(Identity::read(vfs.as_ref(), dir).unwrap(), Some(identity()));
-        if noted && kind == CrashKind::Process {
-            break;
+fn book_with_a_low_level_has_the_floor_and_keeps_its_file() {
+    for recorded in [0, 2, 15, 16].map(Level) {
+        let (fs, dir) = (SimFs::new(1), Path::new(""));
+        let content = Content {
+            level: recorded,
+            ..Content::default()
+        };
+        PeerBook::begin(&fs.shared(), dir, content).unwrap();
+        let written = fs.read_file(FILE_NAME).unwrap();
+        let book = PeerBook::open(&fs.shared(), dir).unwrap().unwrap();
+        assert_eq!(book.level(), Level::FLOOR);
+        let refused = book.admit_level(NodeId(8), 15).unwrap_err();
+        assert!(refused.contains("the cluster requires 16"), "{refused}");
+        // A member of the release asks for low levels, and announces them. They need neither the others nor the disk.
+        for level in [Level(2), Level::FLOOR] {
+            book.settle_level(level, &roster(&[7, 8]), NodeId(7))
+                .unwrap();
+            book.adopt_level(level).unwrap();
         }
+        assert_eq!(fs.read_file(FILE_NAME).unwrap(), written);
     }
-    assert_eq!(seen.len(), 3, "{seen:?}");
 }
 
 #[test]

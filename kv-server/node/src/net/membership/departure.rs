@@ -16,7 +16,6 @@ use raft_log::NodeId;
 use tracing::{info, warn};
 
 use super::{Request, Work};
-use crate::membership::levels::Level;
 use crate::startup::config::DATA_GROUP;
 use crate::support::clock::now;
 use flotilla_proto::peer::{HandOverCall, MemberCall, member_call::Op};
@@ -48,8 +47,7 @@ impl Work {
             [one, other] | [other, one] if one == me && voters.contains(&id) => other,
             _ => return false,
         };
-        let can_follow =
-            self.linked().contains_key(&other) && peers.has_told(other, Level::RESTORES);
+        let can_follow = self.linked().contains_key(&other);
         if !self.parts.rules.strict || !can_follow || !self.is_counted_on(id) {
             return false;
         }

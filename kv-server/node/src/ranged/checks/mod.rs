@@ -15,18 +15,16 @@ mod state;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use multiraft::forward::CallReply;
 use prost::Message;
 use raft_log::{GroupId, Index, NodeId};
-use tracing::{debug, error, warn};
+use tracing::{error, warn};
 
 use super::Shared;
 use super::map::{self, Map};
 use super::routing::client::pause_after;
-use super::upgrade::Confirmers;
-use crate::membership::levels::Level;
 use flotilla_keyspace::series::{Series, SeriesSource, Value};
 use flotilla_keyspace::upkeep::{StateChecks, Verdict};
 use flotilla_proto::peer::check_call::Op;
@@ -116,7 +114,7 @@ pub(super) fn wish(checks: &Arc<Checks>, map: &Map) {
 
 async fn run(checks: Arc<Checks>) {
     let ranges = &checks.shared;
-    let (mut scheduled_to, mut level) = (ranges.runtime.today(), LevelWait::default());
+    let mut scheduled_to = ranges.runtime.today();
     while checks.running.next_round() {
         let map = ranges.map();
         if !has_work(ranges, &map) {
@@ -125,53 +123,14 @@ async fn run(checks: Arc<Checks>) {
         let now = ranges.runtime.today();
         checks.schedule(&map, (std::mem::replace(&mut scheduled_to, now), now));
         let due: Vec<_> = checks.due().keys().copied().collect();
-        if level.is_over(ranges).await {
-            for range in due {
-                // A range stays due until its replica has applied a `Check`.
-                checks.compare(range).await;
-            }
+        for range in due {
+            // A range stays due until its replica has applied a `Check`.
+            checks.compare(range).await;
         }
         checks.running.wish();
         if !ranges.runtime.sleep(ranges.timing.balance_every).await {
             return;
         }
-    }
-}
-
-/// The wait for the protocol level that `Check` entries need.
-#[derive(Default)]
-struct LevelWait {
-    /// Since when all members have announced it.
-    since: Option<Instant>,
-    is_settled: bool,
-}
-
-impl LevelWait {
-    /// If no command has finished the upgrade, this does so once all members have had the level for a whole interval.
-    async fn is_over(&mut self, ranges: &Arc<Shared>) -> bool {
-        if self.is_settled {
-            return true;
-        }
-        let member = &ranges.disk.member;
-        let since = self.since.unwrap_or_else(|| ranges.runtime.now());
-        self.since = member.all_support(Level::PARITY).then_some(since);
-        let waited = self.since.map(|since| ranges.runtime.since(since));
-        let has_waited = waited
-            .zip(member.check_interval())
-            .is_some_and(|(waited, interval)| waited >= interval);
-        if has_waited || member.has_level(Level::PARITY) {
-            match ranges
-                .settle_level(Level::PARITY, Confirmers::Reachable)
-                .await
-            {
-                Ok(_) => self.is_settled = true,
-                Err(reason) => debug!(
-                    reason,
-                    "cannot start the corruption checks of ranges yet; retrying"
-                ),
-            }
-        }
-        self.is_settled
     }
 }
 

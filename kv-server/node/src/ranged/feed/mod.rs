@@ -24,7 +24,6 @@ use super::map::being_restored;
 use super::routing::client::Client;
 use super::routing::hashed;
 use super::{MAP_GROUP, Shared};
-use crate::membership::levels::Level;
 use candidates::Position;
 use flotilla_keyspace::ranged::{Feed, RangedError};
 use flotilla_proto::peer::ChangesRead;
@@ -73,16 +72,6 @@ impl Feeds {
         })
     }
 
-    /// An older member does not respond to the calls of feeds, and may lead any range.
-    fn check_level(&self) -> Result<(), RangedError> {
-        match self.shared.disk.member.member_below(Level::FEEDS) {
-            Some(member) => Err(RangedError::NotReady(format!(
-                "member {member} runs an older version without change feeds: upgrade it"
-            ))),
-            None => Ok(()),
-        }
-    }
-
     /// Ends all feeds, because the member is stopping.
     pub(super) fn close(&self) {
         self.is_closed.store(true, Ordering::Release);
@@ -127,7 +116,6 @@ impl Reader {
         buffer_bytes: usize,
     ) -> Result<Self, RangedError> {
         feeds.shared.check_usable(false)?;
-        feeds.check_level()?;
         let map = feeds.shared.fresh().await?;
         let Some(row) = map.keyspaces.get(&name) else {
             return Err(RangedError::NoKeyspace(name));
@@ -245,7 +233,6 @@ impl Reader {
     async fn fetch(&mut self, from: Position, spans: Vec<Span>) -> Result<(), RangedError> {
         let client = self.client();
         loop {
-            self.feeds.check_level()?;
             let layout = client.layout();
             let pieces: Vec<_> = spans.iter().flat_map(|span| cut(&layout, span)).collect();
             // Each interval has an equal share. Otherwise those that are ahead would leave nothing for the one that holds the feed back.

@@ -52,21 +52,13 @@ impl RangedAdmin for Ranges {
     async fn begin_restore(&self, request: CreateRequest) -> Result<RestoreResponse, RangedError> {
         create::validate(&request)?;
         let name = &request.name;
-        let obstructed = |obstacle| RestoreResponse {
-            obstacle,
-            ..RestoreResponse::default()
-        };
         let is_open = |map: &Map| map.keyspaces.get(name).is_some_and(|row| !row.is_closed());
         if is_open(&*self.shared.fresh().await?) {
-            return Ok(obstructed("the keyspace exists already".to_owned()));
+            return Ok(RestoreResponse {
+                obstacle: "the keyspace exists already".to_owned(),
+                ..RestoreResponse::default()
+            });
         }
-        let settled = self
-            .shared
-            .settle_level(Level::RESTORES, Confirmers::Reachable);
-        let finished_upgrade = match settled.await {
-            Ok(is_new) => is_new,
-            Err(reason) => return Ok(obstructed(reason)),
-        };
         let client = self.shared.client(None);
         while let Some(operations) = self.shared.fresh().await?.drop_closed(name) {
             if !self.shared.commit(&client, operations).await? {
@@ -76,7 +68,6 @@ impl RangedAdmin for Ranges {
         let (_, restore) = self.add_keyspace(request, create::Purpose::Restore).await?;
         Ok(RestoreResponse {
             restore,
-            finished_upgrade,
             ..RestoreResponse::default()
         })
     }
@@ -202,14 +193,6 @@ impl RangedAdmin for Ranges {
             }
             let mut operations = row.configure(name, &changed);
             if let Some(bytes) = request.quota_bytes {
-                if bytes != 0 {
-                    let settled = self
-                        .shared
-                        .settle_level(Level::PARITY, Confirmers::Reachable);
-                    settled.await.map_err(|reason| {
-                        RangedError::NotReady(format!("all members must support quotas: {reason}"))
-                    })?;
-                }
                 operations.extend(row.set_quota(quota::resized(row.quota, bytes)));
             }
             if self.shared.commit(&client, operations).await? {
@@ -226,7 +209,7 @@ impl RangedAdmin for Ranges {
         let size = self.shared.size_of(range, Count::EXACT, MEASURE_WAIT).await;
         size.ok_or_else(|| {
             RangedError::NotReady(format!(
-                "no replica of range {} reported its size; its member is unreachable, busy, or runs an older version",
+                "no replica of range {} reported its size; its member is unreachable or busy",
                 range.0
             ))
         })
@@ -242,7 +225,7 @@ impl RangedAdmin for Ranges {
             .settle_level(Level::NEWEST, Confirmers::All)
             .await;
         settled
-            .map(|_| Level::NEWEST.0)
+            .map(|()| Level::NEWEST.0)
             .map_err(|reason| RangedError::NotReady(format!("cannot finish the upgrade: {reason}")))
     }
 }

@@ -5,9 +5,7 @@ use multiraft::ranged::{Operation, Outcome, Refusal, RequestId, Surroundings as 
 use prost::Message;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::membership::levels::Level;
 use crate::ranged::map::{RESTORED, Row};
-use crate::ranged::upgrade::Confirmers;
 use crate::ranged::{MAP_GROUP, Ranges, history};
 use flotilla_keyspace::mvcc::range::wire;
 use flotilla_keyspace::ranged::{RangedError, Transaction};
@@ -148,15 +146,6 @@ impl Ranges {
             .execute_in(row.ok_or_else(|| gone(&keyspace))?, &transaction)
             .await?;
         Ok(done.ok_or_else(|| gone(&keyspace))?.0.at)
-    }
-
-    /// Makes all members record a level. The error names a member that is down or older.
-    pub(crate) async fn require_level(&self, level: Level) -> Result<(), String> {
-        let who = match self.shared.disk.member.has_level(level) {
-            true => Confirmers::Reachable,
-            false => Confirmers::All,
-        };
-        self.shared.settle_level(level, who).await.map(drop)
     }
 
     /// Ends that state.

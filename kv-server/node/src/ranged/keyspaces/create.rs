@@ -112,7 +112,7 @@ impl Ranges {
                 if !is_restore && self.shared.lacks_restored_keyspaces() {
                     return Err(RangedError::Invalid(UNFINISHED.to_owned()));
                 }
-                self.shared.check_room(&map, starts.len()).await?;
+                map.check_room(starts.len())?;
                 let mut places = self.placement.places(&client, &map).await?;
                 if places.clone().choose(1).is_empty() {
                     let text =
@@ -157,7 +157,7 @@ impl Ranges {
             return Ok(false);
         }
         let settled = (self.shared).settle_level(Level::SAFE_DEFAULTS, Confirmers::Reachable);
-        settled.await.map(|_| true).map_err(|reason| {
+        settled.await.map(|()| true).map_err(|reason| {
             RangedError::NotReady(format!(
                 "all members must support a fixed number of {REPLICAS} replicas: {reason}"
             ))

@@ -138,21 +138,13 @@ impl Shared {
 
     /// Waits until the map is there.
     pub(super) async fn begin_map(&self, client: &Client<'_>) -> Result<(), RangedError> {
-        let member = &self.disk.member;
         if self.held(MAP_GROUP).is_none() {
-            member.want_map();
+            self.disk.member.want_map();
         }
         while self.held(MAP_GROUP).is_none() {
             if !client.pause().await {
-                let text = "all members must support ranged keyspaces before the first one is created; the log of the member that \
-                    received this request lists those that do not";
+                let text = "the range directory has not started yet, perhaps because the cluster has no leader; try again";
                 return Err(RangedError::NotReady(text.to_owned()));
-            }
-        }
-        while let Err(lacking) = member.check_level() {
-            if !client.pause().await {
-                let text = format!("all members must support replica placement: {lacking}");
-                return Err(RangedError::NotReady(text));
             }
         }
         Ok(())

@@ -167,7 +167,6 @@ impl Placement {
                     end: range.end.clone(),
                 });
             }
-            self.shared.require_growth("merging ranges").await?;
             let limit = if is_manual {
                 MANUAL_BYTES_MAX
             } else {

@@ -1,4 +1,4 @@
-//! The calls between members about placement. Older versions decline them.
+//! The calls between members about placement.
 
 use bytes::Bytes;
 use prost::{Message, Oneof};

@@ -76,7 +76,7 @@ impl Placement {
                     client.reach(right).await;
                     return Ok(right);
                 }
-                self.shared.check_room(&map, 1).await?;
+                map.check_room(1)?;
                 let range = row
                     .layout
                     .holder(&key)

@@ -9,10 +9,8 @@ use std::time::Duration;
 use tracing::{info, warn};
 
 use super::Placement;
-use crate::membership::levels::Level;
 use crate::ranged::Shared;
 use crate::ranged::map::{self, Map};
-use crate::ranged::upgrade::Confirmers;
 
 /// Between two attempts: the first pause, which doubles, and the longest.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -57,9 +55,6 @@ impl Placement {
         if is_recorded(&self.shared, &map) {
             return Ok(());
         }
-        self.shared
-            .settle_level(Level::PARITY, Confirmers::Reachable)
-            .await?;
         let (client, zone) = (self.shared.client(None), self.shared.disk.member.zone());
         self.shared
             .begin_map(&client)

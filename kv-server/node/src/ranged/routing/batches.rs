@@ -1,7 +1,4 @@
 //! Batched reads at the leader of a range: one pass of its gate, one snapshot and one cursor for many sorted keys and intervals.
-//!
-//! The call to another member needs no protocol level. It is also a valid `DatabaseCall` for one key, and an older member responds to that.
-//! The caller then reads in the old way.
 
 use std::sync::Arc;
 
@@ -306,7 +303,7 @@ pub(in crate::ranged) struct Request {
     /// Asks only for the keys of [`RangeView::schema_writes`].
     #[prost(uint64, optional, tag = "9")]
     pub(in crate::ranged) written_since: Option<u64>,
-    /// 0 is no limit. An older member ignores it.
+    /// 0 is no limit.
     #[prost(uint32, tag = "14")]
     each_max: u32,
 }
@@ -392,6 +389,7 @@ impl Response {
 pub(in crate::ranged) struct BatchCall {
     #[prost(uint64, tag = "29")]
     range: u64,
+    /// `f57ce735` recognises a batch only with this field. This version ignores it, so the next release need not send it.
     #[prost(message, optional, tag = "40")]
     for_older_member: Option<PageRead>,
     #[prost(message, optional, tag = "43")]
@@ -408,7 +406,7 @@ struct BatchAnswer {
 }
 
 impl Shared {
-    /// Asks the leader of a range. None if it is too old for the call, or has forgotten the writes that the request asks for.
+    /// Asks the leader of a range. None if it has forgotten the writes that the request asks for.
     pub(in crate::ranged) async fn ask_batch(
         self: &Arc<Self>,
         range: GroupId,
@@ -501,7 +499,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn older_member_takes_a_batch_for_a_page_and_its_answer_has_no_response() {
+    fn batch_is_also_a_database_call_and_a_plain_answer_has_no_response() {
         let page = PageRead {
             keys_max: 1,
             ..PageRead::default()

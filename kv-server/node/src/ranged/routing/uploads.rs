@@ -22,7 +22,6 @@ use flotilla_proto::range as pb;
 /// A range with so many committed uploads delays new ones, because each read has to merge them all.
 const UNFOLDED_MAX: usize = 8;
 
-/// From the level `UPLOADS` on.
 #[derive(Clone, PartialEq, Message)]
 pub(in crate::ranged) struct UploadCall {
     #[prost(uint64, tag = "110")]

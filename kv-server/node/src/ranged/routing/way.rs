@@ -30,7 +30,7 @@ const DOUBT_EVERY: Duration = Duration::from_millis(250);
 /// The wait for a report.
 const REPORT_WAIT: Duration = Duration::from_millis(750);
 
-/// Follows a request for all ranges that a store leads, and limits it to the keyspace of this creation. Older versions ignore it.
+/// Follows a request for all ranges that a store leads, and limits it to the keyspace of this creation.
 #[derive(Message)]
 pub(super) struct SurveyScope {
     #[prost(uint64, tag = "133")]

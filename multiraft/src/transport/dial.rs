@@ -11,7 +11,7 @@ use tonic::{Code, Status};
 
 use super::access::PeerAccess;
 use super::expected::mark;
-use super::hello::{REMOVED, Refusal};
+use super::hello::{REFUSED, REMOVED, Refusal};
 use super::link::{Held, Outgoing, deliver};
 use super::outbox::Peer;
 use super::pb::peer_client::PeerClient;
@@ -116,40 +116,42 @@ pub(super) async fn keep(
                 strange = Strangeness::default();
             }
             // The server reports a lost member once (`node::news`), so this is for debugging only.
-            Ended::Refused(Refusal::Unreached(reason)) if was_linked => {
+            Ended::Refused(reason @ Refusal::Unreached(_)) if was_linked => {
                 peer.counters.refused(Begun::Here, Some(reason.clone()));
                 tracing::debug!(
                     to = shared.name(to),
                     url,
-                    reason,
+                    reason = reason.to_string(),
                     "cannot connect to a member"
                 );
             }
-            Ended::Refused(Refusal::Unreached(reason) | Refusal::Other(reason)) => {
+            Ended::Refused(
+                reason @ (Refusal::Unreached(_) | Refusal::ByPeer(_) | Refusal::Other(_)),
+            ) => {
                 if peer.counters.refused(Begun::Here, Some(reason.clone())) {
                     tracing::warn!(
                         to = shared.name(to),
                         url,
-                        reason,
+                        reason = reason.to_string(),
                         "cannot connect to a member"
                     );
                 }
             }
             // A member that was just added may have heard of that before the one that it calls.
-            Ended::Refused(Refusal::Unknown(reason)) => {
+            Ended::Refused(reason @ Refusal::Unknown(_)) => {
                 peer.counters.refused(Begun::Here, Some(reason.clone()));
                 if strange.lasts(Instant::now()) {
                     tracing::warn!(
                         to = shared.name(to),
                         url,
-                        reason,
+                        reason = reason.to_string(),
                         "cannot connect to a member"
                     );
                 } else {
                     tracing::debug!(
                         to = shared.name(to),
                         url,
-                        reason,
+                        reason = reason.to_string(),
                         "cannot connect to a member yet"
                     );
                 }
@@ -241,14 +243,13 @@ async fn open(
         .unwrap_or_else(|_| Err(Refusal::Unreached("no response in time".to_owned())))
 }
 
-/// A server that is not authenticated must not make this member exit. The owner acts on refusals by how their text starts.
+/// A server that is not authenticated must not make this member exit.
 fn distrusted(refusal: Refusal) -> Refusal {
-    let marked = |reason: &str| format!("unauthenticated: {reason}");
+    let marked = format!("unauthenticated: {refusal}");
     match refusal {
-        Refusal::Removed => Refusal::Other(marked(REMOVED)),
-        Refusal::Unknown(reason) => Refusal::Unknown(marked(&reason)),
-        Refusal::Other(reason) => Refusal::Other(marked(&reason)),
-        unreached @ Refusal::Unreached(_) => unreached,
+        Refusal::Removed | Refusal::ByPeer(_) | Refusal::Other(_) => Refusal::Other(marked),
+        Refusal::Unknown(_) => Refusal::Unknown(marked),
+        Refusal::Unreached(_) => refusal,
     }
 }
 
@@ -332,14 +333,17 @@ fn refusal(status: &Status) -> Refusal {
     if status.source().is_some() {
         return Refusal::Unreached(describe(status));
     }
-    Refusal::Other(describe(status))
+    match status.code() {
+        Code::FailedPrecondition => Refusal::ByPeer(status.message().to_owned()),
+        _ => Refusal::Other(describe(status)),
+    }
 }
 
 /// What the other side said, or what became of the connection.
 pub(super) fn describe(status: &Status) -> String {
     match status.code() {
         Code::FailedPrecondition | Code::NotFound => {
-            format!("it refused this member: {}", status.message())
+            format!("{REFUSED}: {}", status.message())
         }
         _ => match status.source() {
             Some(source) => chain(source),

@@ -17,13 +17,18 @@ pub(super) const FORMAT: u32 = 1;
 
 /// What a member hears that was removed, in etcd's words.
 pub(super) const REMOVED: &str = "the member has been permanently removed from the cluster";
-/// Why the other side is refused.
+/// Precedes the words of a peer.
+pub(super) const REFUSED: &str = "it refused this member";
+
+/// Why there is no link to a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Refusal {
+pub enum Refusal {
     /// It was removed: it may stop, and never comes back under its id.
     Removed,
     /// It is not among the members that are known here. It may be in a moment.
     Unknown(String),
+    /// The other side has proved who it is, and refuses this member with these words.
+    ByPeer(String),
     /// It may try again.
     Other(String),
     /// Nobody is there who could refuse.
@@ -34,6 +39,7 @@ impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Removed => f.write_str(REMOVED),
+            Self::ByPeer(reason) => write!(f, "{REFUSED}: {reason}"),
             Self::Unknown(reason) | Self::Other(reason) | Self::Unreached(reason) => {
                 f.write_str(reason)
             }
@@ -52,7 +58,7 @@ impl From<Refusal> for Status {
         match refusal {
             Refusal::Removed => Self::permission_denied(REMOVED),
             Refusal::Unknown(reason) => Self::not_found(reason),
-            Refusal::Other(reason) => Self::failed_precondition(reason),
+            Refusal::ByPeer(reason) | Refusal::Other(reason) => Self::failed_precondition(reason),
             Refusal::Unreached(reason) => Self::unavailable(reason),
         }
     }

@@ -85,7 +85,7 @@ use stats::{Counters, Strangers};
 pub use crate::error::REMOVED_ADVICE;
 pub use access::{Network, PeerAccess, Secret};
 pub use directory::{ClusterView, Directory, ListedMember, ask_members};
-pub use hello::Me;
+pub use hello::{Me, Refusal};
 pub use outbox::{Links, Members};
 pub use proof::{Denial, Evidence, Key};
 pub use receiving::{SnapshotInbound, SnapshotInbox};

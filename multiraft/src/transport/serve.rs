@@ -329,7 +329,7 @@ pub(super) fn admit(
         let counters = counters.unwrap_or(&shared.strangers);
         let is_news = match &refusal {
             Refusal::Unknown(_) => shared.unknown.hear(claimed, Instant::now()),
-            _ => counters.refused(Begun::There, Some(reason.clone())),
+            _ => counters.refused(Begun::There, Some(refusal.clone())),
         };
         if is_news {
             tracing::warn!(

@@ -7,6 +7,8 @@ use std::time::Duration;
 use raft_log::NodeId;
 use tokio::time::Instant;
 
+use super::Refusal;
+
 #[derive(Debug, Default)]
 pub(super) struct Counters {
     reach: Mutex<Reach>,
@@ -15,7 +17,7 @@ pub(super) struct Counters {
     messages_dropped: AtomicU64,
     links: AtomicU64,
     /// Why a link could not be made, one for each end that can begin one.
-    refusals: Mutex<[Option<String>; 2]>,
+    refusals: Mutex<[Option<Refusal>; 2]>,
     trips: AtomicU64,
     slow_trips: AtomicU64,
     /// In microseconds; 0 for none.
@@ -110,7 +112,7 @@ impl Counters {
     }
 
     /// Notes why there is no link, or that there is one; true when that is news.
-    pub(super) fn refused(&self, begun: Begun, reason: Option<String>) -> bool {
+    pub(super) fn refused(&self, begun: Begun, reason: Option<Refusal>) -> bool {
         let mut refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
         let refusal = &mut refusals[begun as usize];
         let is_news = *refusal != reason;
@@ -228,7 +230,7 @@ pub struct PeerStatus {
     /// Their bytes.
     pub bytes_waiting: usize,
     /// Why one of them cannot open a stream to the other.
-    pub refusal: Option<String>,
+    pub refusal: Option<Refusal>,
 }
 
 #[cfg(test)]

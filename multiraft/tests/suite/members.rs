@@ -139,7 +139,7 @@ fn member_that_comes_is_linked_and_one_that_moves_is_dialled_where_it_is() {
     assert_eq!(a.transport.status(), []);
     let b = start(B, at_b, &at(A, a_addr));
     b.wait("refused", |status| {
-        let refusal = status[0].refusal.as_ref();
+        let refusal = status[0].refusal.as_ref().map(ToString::to_string);
         refusal.is_some_and(|reason| reason.contains("b is not another member"))
     });
     a.links.update(&at(B, b_addr));

@@ -230,7 +230,7 @@ fn member_of_another_cluster_is_refused_and_told_why() {
     let (mut a, b) = pair(me(A, 1), other);
     for member in [&a, &b] {
         let refused = member.wait("refused", |status| status.refusal.is_some());
-        let reason = refused.refusal.unwrap();
+        let reason = refused.refusal.unwrap().to_string();
         assert!(reason.contains("cluster ID mismatch"), "{reason}");
     }
     a.outbox.send(GROUP, B, append(1, 1));
@@ -245,7 +245,7 @@ fn member_of_another_cluster_is_refused_and_told_why() {
 fn member_that_answers_for_another_is_refused() {
     let (a, _b) = pair(me(A, 1), me(NodeId(0xe), 2));
     let refused = a.wait("refused", |status| status.refusal.is_some());
-    let reason = refused.refusal.unwrap();
+    let reason = refused.refusal.unwrap().to_string();
     assert!(reason.contains("peer URLs are mixed up"), "{reason}");
 }
 
@@ -284,7 +284,13 @@ fn member_that_comes_back_is_linked_again_but_not_with_another_disk() {
     let at_b = TcpListener::bind(b_addr).unwrap();
     let wiped = start(me(B, 77), at_b, (A, a_addr), &Arc::default());
     for member in [&a, &wiped] {
-        let reason = |status: &PeerStatus| status.refusal.clone().unwrap_or_default();
+        let reason = |status: &PeerStatus| {
+            status
+                .refusal
+                .as_ref()
+                .map(ToString::to_string)
+                .unwrap_or_default()
+        };
         member.wait("refused for its disk", |status| {
             reason(status).contains("member b has lost its disk")
         });

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use multiraft::GroupStatus;
-use multiraft::transport::PeerStatus;
+use multiraft::transport::{PeerStatus, Refusal};
 use raft_log::sort::ColdSort;
 use raft_log::{NodeId, Term};
 
@@ -187,9 +187,7 @@ fn lost(look: &Look<'_>, link: &PeerStatus, led: bool) -> String {
     format!(
         "lost {}{led}: {}; {left} of {all} voters {are} left, {effect}",
         (look.name)(link.id),
-        link.refusal
-            .as_deref()
-            .map_or("no answer".to_owned(), cause),
+        link.refusal.as_ref().map_or("no answer".to_owned(), cause),
     )
 }
 
@@ -214,9 +212,10 @@ fn voters(look: &Look<'_>) -> (usize, usize) {
 
 /// The innermost cause of an error with its sources, as people say it: `transport error: Connection refused (os error 111)` is a
 /// refused connection.
-pub(super) fn cause(error: &str) -> String {
+pub(super) fn cause(refusal: &Refusal) -> String {
+    let error = refusal.to_string();
     let Some(causes) = error.strip_prefix("transport error: ") else {
-        return error.to_owned();
+        return error;
     };
     plain(causes.rsplit(": ").next().unwrap_or(causes))
 }
@@ -244,8 +243,9 @@ mod tests {
             messages_dropped: 0,
             messages_waiting: 0,
             bytes_waiting: 0,
-            refusal: (!linked)
-                .then(|| "transport error: Connection refused (os error 111)".to_owned()),
+            refusal: (!linked).then(|| {
+                Refusal::Unreached("transport error: Connection refused (os error 111)".to_owned())
+            }),
         }
     }
 

@@ -1,17 +1,29 @@
 //! Detects that the other members refuse this one permanently, so that it exits instead of pretending to serve.
 
-use multiraft::transport::PeerStatus;
+use multiraft::transport::{PeerStatus, Refusal};
 use raft_log::NodeId;
 
-/// Parts of the refusals that no retry can overcome: a lost or outdated data directory, and an outdated binary. Peers send only a text, and
-/// released versions use these words too.
-const PERMANENT: [&str; 2] = ["remove the member and add it again", "is too old"];
+/// A refusal that no retry can overcome.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Permanent {
+    /// This member's data directory is lost or outdated.
+    Directory,
+    /// Its version is too old.
+    Version,
+}
 
-/// The reason, if a peer refuses this member permanently.
-fn permanent(me: NodeId, link: &PeerStatus) -> Option<&str> {
-    let about_me = format!("it refused this member: member {:x} ", me.0);
-    let reason = link.refusal.as_deref()?.strip_prefix(about_me.as_str())?;
-    (!link.linked && PERMANENT.iter().any(|part| reason.contains(part))).then_some(reason)
+/// The kind and the reason, if a peer refuses this member permanently. Peers send only a text, and `f57ce735` has these words too.
+fn permanent(me: NodeId, link: &PeerStatus) -> Option<(Permanent, &str)> {
+    let Some(Refusal::ByPeer(text)) = link.refusal.as_ref().filter(|_| !link.linked) else {
+        return None;
+    };
+    let reason = text.strip_prefix(&format!("member {:x} ", me.0))?;
+    if reason.contains("remove the member and add it again") {
+        return Some((Permanent::Directory, reason));
+    }
+    reason
+        .contains("is too old")
+        .then_some((Permanent::Version, reason))
 }
 
 fn failure(me: NodeId, reason: &str) -> String {
@@ -25,9 +37,9 @@ fn failure(me: NodeId, reason: &str) -> String {
 /// directory may be the wrong one.
 pub(super) fn check(me: NodeId, voters: &[NodeId], links: &[PeerStatus]) -> Result<(), String> {
     let of_voters = links.iter().filter(|link| voters.contains(&link.id));
-    let reasons: Vec<&str> = of_voters.filter_map(|link| permanent(me, link)).collect();
+    let reasons: Vec<_> = of_voters.filter_map(|link| permanent(me, link)).collect();
     match reasons.first() {
-        Some(reason) if voters.len() - reasons.len() <= voters.len() / 2 => {
+        Some((_, reason)) if voters.len() - reasons.len() <= voters.len() / 2 => {
             Err(failure(me, reason))
         }
         _ => Ok(()),
@@ -37,8 +49,8 @@ pub(super) fn check(me: NodeId, voters: &[NodeId], links: &[PeerStatus]) -> Resu
 /// Fails if any of these peers has known this member with another data directory.
 pub(super) fn check_disk(me: NodeId, links: &[PeerStatus]) -> Result<(), String> {
     let mut reasons = links.iter().filter_map(|link| permanent(me, link));
-    let reason = reasons.find(|reason| reason.contains(PERMANENT[0]));
-    reason.map_or(Ok(()), |reason| Err(failure(me, reason)))
+    let reason = reasons.find(|(kind, _)| *kind == Permanent::Directory);
+    reason.map_or(Ok(()), |(_, reason)| Err(failure(me, reason)))
 }
 
 #[cfg(test)]
@@ -49,8 +61,8 @@ mod tests {
     use super::*;
 
     /// Whether member 1 exits when the other voters report these refusals.
-    fn exits(refusals: &[&str]) -> bool {
-        let link = |(refusal, id): (&&str, u64)| PeerStatus {
+    fn exits(refusals: &[&Refusal]) -> bool {
+        let link = |(refusal, id): (&&Refusal, u64)| PeerStatus {
             id: NodeId(id),
             linked: false,
             linked_for: None,
@@ -60,7 +72,7 @@ mod tests {
             messages_dropped: 0,
             messages_waiting: 0,
             bytes_waiting: 0,
-            refusal: Some((*refusal).to_owned()),
+            refusal: Some((*refusal).clone()),
         };
         let links: Vec<_> = refusals.iter().zip(2..).map(link).collect();
         let mut voters = vec![NodeId(1)];
@@ -71,14 +83,17 @@ mod tests {
     #[test]
     fn member_exits_only_if_permanent_refusals_leave_it_no_majority() {
         let disk = |member| other_disk(NodeId(member), StoreId(7), StoreId(8));
-        let refused: &str = &format!("it refused this member: {}", disk(1));
-        let down = "transport error: Connection refused";
+        let refused = &Refusal::ByPeer(disk(1));
+        let down = &Refusal::Unreached("connection refused".to_owned());
         assert!(exits(&[refused]) && exits(&[refused, refused]));
         assert!(exits(&[refused, refused, refused, down]));
         assert!(!exits(&[]) && !exits(&[refused, down]));
         assert!(!exits(&[refused, refused, down, down]));
-        assert!(!exits(&[&format!("unauthenticated: {refused}")]));
+        assert!(!exits(&[&Refusal::Other(refused.to_string())]));
         // This member is the one that refuses.
-        assert!(!exits(&[&disk(2), &disk(3)]));
+        assert!(!exits(&[
+            &Refusal::Other(disk(2)),
+            &Refusal::Other(disk(3))
+        ]));
     }
 }

@@ -51,7 +51,7 @@ impl Reach for Reached {
             .map(|link| {
                 let other = Other {
                     linked: link.linked,
-                    trouble: link.refusal.as_deref().map(cause),
+                    trouble: link.refusal.as_ref().map(cause),
                     ..Other::default()
                 };
                 (link.id, other)

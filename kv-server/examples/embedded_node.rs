@@ -68,6 +68,7 @@ fn config(dir: &Path) -> NodeConfig {
         accept_suspect_tail: false,
         upkeep: UpkeepConfig::default(),
         peer_tls: None,
+        ..NodeConfig::default()
     }
 }
 

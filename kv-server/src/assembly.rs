@@ -26,7 +26,7 @@ use crate::consul::{Configuration, ConsulSetup, Datacenters, PreparedConsul};
 use crate::exposure::{Exposure, Role};
 use crate::health::{Expected, Live};
 use crate::node::health::Monitor;
-use crate::node::{Node, NodeError, NodeOptions, Observers};
+use crate::node::{Node, NodeError, Observers};
 use crate::server::{Metrics, ServerHandle};
 
 /// Lets the metrics of a server see how long the disk of its node takes.
@@ -103,33 +103,16 @@ impl Server {
         is_told: &mut dyn FnMut() -> bool,
         on_failure: impl Fn(&str) + Clone + Send + 'static,
     ) -> Result<Option<Self>, StartError> {
-        let options = NodeOptions::default();
-        Self::start_with_options(setup, options, consul, listeners, is_told, on_failure)
-    }
-
-    /// As [`Self::start_prepared`], with options for the node, such as [`NodeOptions::join`].
-    ///
-    /// # Errors
-    /// Nothing runs then.
-    pub fn start_with_options(
-        setup: ServerSetup,
-        options: NodeOptions,
-        consul: Option<PreparedConsul>,
-        listeners: impl FnOnce(&Metrics) -> Result<(Listeners, Vec<Vec<Listener>>), StartError>,
-        is_told: &mut dyn FnMut() -> bool,
-        on_failure: impl Fn(&str) + Clone + Send + 'static,
-    ) -> Result<Option<Self>, StartError> {
         let setup = (setup, SqlSetup::default());
-        Self::start_with_sql(setup, options, consul, listeners, is_told, on_failure)
+        Self::start_with_sql(setup, consul, listeners, is_told, on_failure)
     }
 
-    /// As [`Self::start_with_options`], with settings for SQL.
+    /// As [`Self::start_prepared`], with settings for SQL.
     ///
     /// # Errors
     /// Nothing runs then.
     pub fn start_with_sql(
         mut setup: (ServerSetup, SqlSetup),
-        options: NodeOptions,
         consul: Option<PreparedConsul>,
         listeners: impl FnOnce(&Metrics) -> Result<(Listeners, Vec<Vec<Listener>>), StartError>,
         is_told: &mut dyn FnMut() -> bool,
@@ -137,8 +120,8 @@ impl Server {
     ) -> Result<Option<Self>, StartError> {
         let metrics = Arc::new(Metrics::new());
         let failed = Box::new(on_failure.clone());
-        setup.1.cache_bytes = options.memory_bytes();
-        let node = Node::start_with(&setup.0.node, options, failed, observers(&metrics))?;
+        setup.1.cache_bytes = setup.0.node.memory;
+        let node = Node::start(&setup.0.node, failed, observers(&metrics))?;
         let listeners = listeners(&metrics);
         let (node, on_failure) = ((node, metrics), Box::new(on_failure));
         Self::serve_node(node, setup, Ok(consul), listeners, is_told, on_failure)

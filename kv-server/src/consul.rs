@@ -221,7 +221,7 @@ impl Datacenters {
     /// Asks for the datacenters.
     pub(crate) fn ask(&self, node: &Node) {
         for wanted in &self.wanted {
-            node.want_keyspace_of(KeyspaceKind::Consul, wanted.clone());
+            node.want_keyspace(KeyspaceKind::Consul, wanted.clone());
         }
     }
 

@@ -1,7 +1,7 @@
 //! `flotilla server --join`: adds this server to a cluster before its node starts.
 //!
 //! Through a client URL the server requests its own addition, with the permissions of any other client. Through a peer URL it can only find
-//! out that it was added before. The node then gets its identity from a peer ([`NodeOptions::join`]), and the leader promotes it once it has
+//! out that it was added before. The node then gets its identity from a peer ([`NodeConfig::join`]), and the leader promotes it once it has
 //! caught up.
 //!
 //! This module stores nothing. After a crash it finds the added member again by its peer URLs, and once the directory belongs to a cluster
@@ -17,7 +17,7 @@ use flotilla_cli_common::endpoints::{CHECK_THE_ADDRESS, START_A_SERVER};
 use flotilla_cli_common::failure::Failure;
 use flotilla_cli_common::text::shell_word;
 use flotilla_cli_common::user::{User, UserArgs};
-use kv_server::node::{Identity, InitialCluster, NodeConfig, NodeOptions, known_members};
+use kv_server::node::{Identity, InitialCluster, NodeConfig, known_members};
 use kv_server::pb::etcdserverpb::Member;
 use multiraft::tls::ClientTls;
 use multiraft::transport::{ListedMember, PeerAccess, ask_members};
@@ -43,7 +43,7 @@ const ADD_ELSEWHERE: &str = "run `flotilla member add` as root, and use the --jo
 /// How the node starts.
 #[derive(Default)]
 pub(crate) struct Admission {
-    /// The URL for [`NodeOptions::join`]; none without `--join`, and for a directory that is not new.
+    /// The URL for [`NodeConfig::join`]; none without `--join`, and for a directory that is not new.
     through: Option<String>,
     /// The id of the member, if this process added it.
     added: Option<(u64, Connector)>,
@@ -63,11 +63,8 @@ impl Admission {
         self.through.is_some()
     }
 
-    pub(crate) fn node_options(&self) -> NodeOptions {
-        match &self.through {
-            Some(url) => NodeOptions::default().join(url.as_str()),
-            None => NodeOptions::default(),
-        }
+    pub(crate) fn join_url(&self) -> Option<String> {
+        self.through.clone()
     }
 
     /// After a failed start, removes the member that this process added, unless the directory already belongs to it. An unstarted member

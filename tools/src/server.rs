@@ -261,22 +261,10 @@ fn start_and_serve(
         return told.unwrap_or(Ok(()));
     };
     drop((unformed, of_consul, of_peers));
-    let options = admission.node_options().memory(config.cache_bytes);
-    let options = options
-        .peer_access(peer_access)
-        .compression(config.compression)
-        .check_ranges_every(config.range_check_interval)
-        .zone(config.zone.clone());
+    (setup.node.join, setup.node.peer_access) = (admission.join_url(), peer_access);
     let mut sql = SqlSetup::default();
     (sql.is_enabled, sql.sessions_max) = (config.serves_sql, config.sql_sessions_max);
-    match Server::start_with_sql(
-        (setup, sql),
-        options,
-        consul,
-        protect_all,
-        &mut is_told,
-        on_failure,
-    ) {
+    match Server::start_with_sql((setup, sql), consul, protect_all, &mut is_told, on_failure) {
         Ok(Some(server)) => {
             if config.is_dev {
                 print_endpoints(&server);
@@ -443,6 +431,11 @@ fn node_config(config: &ServerConfig, peer_tls: Option<ClientTls>) -> NodeConfig
             check_interval: config.check_interval,
         },
         peer_tls,
+        memory: Some(config.cache_bytes),
+        compresses: config.compression,
+        range_check_interval: config.range_check_interval,
+        zone: config.zone.clone(),
+        ..NodeConfig::default()
     }
 }
 

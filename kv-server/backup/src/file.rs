@@ -293,7 +293,7 @@ impl ArchiveFile {
     /// It cannot be read, or a newer version wrote it.
     pub fn plan(self: &Arc<Self>) -> Result<Plan> {
         let archive = Archive::new(Arc::<Self>::clone(self));
-        Plan::of_all(&archive, archive.select(When::Latest, false)?)
+        Plan::of_all(&archive, archive.select(When::Latest, false, &|_| ())?)
     }
 
     /// Describes the file by its default keyspace, which it replays below `scratch`.

@@ -51,7 +51,7 @@ pub fn moments(data: &[u8]) {
     let _ = crate::list(&archive);
     for when in [When::Latest, When::Moment(1), When::Time(u64::MAX / 2)] {
         let plan = archive
-            .select(when, true)
+            .select(when, true, &|_| ())
             .and_then(|moment| Plan::of_all(&archive, moment));
         let _ = plan.map(|plan| plan.omitted());
     }
@@ -180,7 +180,7 @@ mod tests {
                 Err(Error::Damaged(_)) if !is_possible => {}
                 read => panic!("{oldest}, {first}..={last}: {read:?}"),
             }
-            let _ = archive.select(When::Time(u64::MAX / 2), true);
+            let _ = archive.select(When::Time(u64::MAX / 2), true, &|_| ());
         }
     }
 

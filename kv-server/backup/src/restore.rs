@@ -13,8 +13,8 @@ use bytes::Bytes;
 use flotilla_keyspace::replay::Replay;
 use flotilla_keyspace::sha256::Sha256;
 use flotilla_node::{
-    Node, NodeConfig, NodeError, NodeOptions, Observers, RestoreOptions, RestoredKeyspace,
-    check_restore, end_restore, known_members, restore_keyspaces, unfinished_restore,
+    Node, NodeConfig, NodeError, Observers, RestoreOptions, RestoredKeyspace, check_restore,
+    end_restore, known_members, restore_keyspaces, unfinished_restore,
 };
 use flotilla_proto::v1::{CreateRequest, KeyChange};
 use raft_log::vfs::{RealFs, SharedVfs};
@@ -200,11 +200,10 @@ fn fill_in_process(
         initial: options.initial.clone(),
         initial_token: options.initial_token.clone(),
         peer_urls: options.peer_urls.clone(),
-        ..NodeConfig::alone(&options.data_dir)
-    };
-    let observers = Observers {
-        sync: Arc::new(drop),
-        flush: Arc::new(drop),
+        memory: Some(crate::share_of_memory(12, 144 << 20)),
+        alone: true,
+        frozen: true,
+        ..NodeConfig::new(&options.data_dir)
     };
     let failure = Arc::new(Mutex::new(None));
     let report = || {
@@ -216,15 +215,7 @@ fn fill_in_process(
                 .get_or_insert(cause.to_owned());
         })
     };
-    let mut node = Node::start_with(
-        &config,
-        NodeOptions::default()
-            .memory(crate::share_of_memory(12, 144 << 20))
-            .alone()
-            .frozen(),
-        report(),
-        observers,
-    )?;
+    let mut node = Node::start(&config, report(), Observers::default())?;
     node.wait_until_serving()?;
     node.keep_keyspaces(Vec::new(), Box::new(|_, _| Ok(())), report())?;
     let filled = fill_missing(plan, &node.backups(), observer);
@@ -254,7 +245,7 @@ pub fn finish(
     let unfinished = cut_in(retry(cluster, &Op::Describe(true))?)?
         .unfinished
         .ok_or_else(nothing_to_finish)?;
-    let moment = archive.select(crate::When::Moment(unfinished.moment), true)?;
+    let moment = archive.select(crate::When::Moment(unfinished.moment), true, &|_| ())?;
     if moment.sha256 != unfinished.sha256 {
         return Err(Error::Refused(format!(
             "the cluster was not restored from {}, but from another archive",

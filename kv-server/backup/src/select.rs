@@ -54,17 +54,11 @@ impl Archive {
         }
     }
 
-    /// Finds a moment. It skips partial ones unless they are accepted.
+    /// Finds a moment. It skips partial ones unless they are accepted, and warns if wrong dates may hide a better match.
     ///
     /// # Errors
     /// There is no such moment, or it is damaged.
-    pub fn select(&self, when: When, accepts_partial: bool) -> Result<Stored> {
-        self.select_with(when, accepts_partial, &|_| ())
-    }
-
-    /// As [`Self::select`], with a warning if wrong dates may hide a better match.
-    #[doc(hidden)]
-    pub fn select_with(
+    pub fn select(
         &self,
         when: When,
         accepts_partial: bool,

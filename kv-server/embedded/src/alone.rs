@@ -1,6 +1,6 @@
 //! Takes the place of `cluster` without that feature: a member that is alone, and stays so.
 
-use flotilla_node::{Node, NodeConfig, NodeOptions};
+use flotilla_node::{Node, NodeConfig};
 
 use crate::shared::Failing;
 use crate::{Db, Result};
@@ -23,8 +23,8 @@ impl PeerOptions {
 }
 
 impl Bound {
-    pub(crate) fn settle(&self, _: &mut NodeConfig, settings: NodeOptions) -> NodeOptions {
-        settings.alone()
+    pub(crate) fn settle(&self, config: &mut NodeConfig) {
+        config.alone = true;
     }
 
     pub(crate) fn check_no_former_peers(&self, _: &NodeConfig) -> Result<()> {

@@ -51,7 +51,7 @@ impl Db {
     /// database.
     pub fn restore_all(archive: impl AsRef<Path>, dir: impl AsRef<Path>) -> Result<()> {
         let archive = open(archive.as_ref());
-        let moment = archive.select(When::Latest, false);
+        let moment = archive.select(When::Latest, false, &|_| ());
         restore(
             moment.and_then(|moment| Plan::of_all(&archive, moment)),
             dir.as_ref(),

@@ -151,7 +151,7 @@ impl Db {
 }
 
 pub(crate) fn restore_options(data_dir: PathBuf) -> RestoreOptions {
-    let alone = NodeConfig::alone(data_dir);
+    let alone = NodeConfig::new(data_dir);
     RestoreOptions {
         data_dir: alone.data_dir,
         name: alone.name,

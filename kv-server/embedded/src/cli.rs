@@ -55,7 +55,7 @@ impl Db {
             client_urls: Vec::new(),
         };
         shared.with_node(|node| {
-            node.want_keyspace_of(KeyspaceKind::Consul, wanted);
+            node.want_keyspace(KeyspaceKind::Consul, wanted);
             Ok(())
         })?;
         let keyspace = shared.keyspaces().wait(name, || shared.check())?;

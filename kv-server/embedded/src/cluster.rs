@@ -10,9 +10,7 @@ use std::time::Duration;
 use flotilla_keyspace::{Error as Refusal, Keyspace};
 use flotilla_node::forming::former;
 use flotilla_node::testing::{Bug, is_on};
-use flotilla_node::{
-    InitialCluster, InitialState, Node, NodeConfig, NodeOptions, refusal as refusal_of,
-};
+use flotilla_node::{InitialCluster, InitialState, Node, NodeConfig, refusal as refusal_of};
 use flotilla_proto::command::{UpdateMember, command::Op as CommandOp};
 use flotilla_proto::etcdserverpb as pb;
 use flotilla_proto::peer::{AddMember, MemberAnswer, MemberCall, MemberError, member_call::Op};
@@ -201,21 +199,22 @@ impl PeerOptions {
 
 impl Bound {
     /// Says how the directory is started.
-    pub(crate) fn settle(&self, config: &mut NodeConfig, settings: NodeOptions) -> NodeOptions {
+    pub(crate) fn settle(&self, config: &mut NodeConfig) {
         let Some(url) = &self.url else {
-            return settings.alone();
+            config.alone = true;
+            return;
         };
         config.peer_tls.clone_from(&self.calls);
         config.peer_urls = vec![url.clone()];
         let Some(member) = &self.join else {
             config.initial = InitialCluster::of_one(&config.name, &config.peer_urls);
-            return settings;
+            return;
         };
         // Its URL tells it from the others in logs.
         config.name.clone_from(url);
         config.initial = InitialCluster::of_one(url, &config.peer_urls);
         config.initial_state = InitialState::Existing;
-        settings.join(member)
+        config.join = Some(member.clone());
     }
 
     /// Refuses to found a cluster in a new directory if a former peer expects a member at this URL.

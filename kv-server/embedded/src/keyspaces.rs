@@ -278,10 +278,11 @@ impl Keyspaces {
         }
         drop(known);
         self.keep(node)?;
-        node.want_keyspace(WantedKeyspace {
+        let wanted = WantedKeyspace {
             name: name.to_owned(),
             client_urls: Vec::new(),
-        });
+        };
+        node.want_keyspace(KeyspaceKind::Etcd, wanted);
         Ok(())
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use flotilla_keyspace::mvcc::Retention;
-use flotilla_node::{Node, NodeConfig, NodeError, NodeOptions, Observers};
+use flotilla_node::{HistoryConfig, Node, NodeConfig, NodeError, Observers};
 
 use crate::cluster::Bound;
 use crate::options::{Keep, Options};
@@ -63,26 +63,27 @@ pub(crate) fn start(
     failing: &Failing,
     syncs: &Arc<Syncs>,
 ) -> Result<Node> {
-    let mut config = NodeConfig::alone(dir);
-    let settings = NodeOptions::default().memory(options.memory.unwrap_or(MEMORY));
-    config.snapshot_entries = REPLAY_ENTRIES;
-    let settings = settings.sync_every(options.sync_every);
-    let settings = peers.settle(&mut config, settings.compression(options.compression));
+    let mut config = NodeConfig {
+        memory: Some(options.memory.unwrap_or(MEMORY)),
+        snapshot_entries: REPLAY_ENTRIES,
+        sync_interval: options.sync_every,
+        compresses: options.compression,
+        in_memory: options.in_memory,
+        read_only: options.read_only,
+        ..NodeConfig::new(dir)
+    };
+    peers.settle(&mut config);
     match name {
         Some(name) => config.name.clone_from(name),
         None => peers.check_no_former_peers(&config)?,
     }
-    let settings = if options.in_memory {
-        settings.in_memory()
-    } else {
-        settings
-    };
-    let settings = if options.read_only {
-        settings.read_only()
-    } else {
+    if !options.read_only {
         config.upkeep.quota_bytes = options.quota;
-        settings.retain(options.history.map(retention), retention(Keep::None))
-    };
+        config.history = Some(HistoryConfig {
+            retention: options.history.map(retention),
+            of_new: retention(Keep::None),
+        });
+    }
     let failing = failing.clone();
     let on_failure = move |cause: &str| failing.report(cause);
     let for_syncs = Arc::clone(syncs);
@@ -90,7 +91,7 @@ pub(crate) fn start(
         sync: Arc::new(move |took| for_syncs.observe(took)),
         flush: Arc::new(|_| ()),
     };
-    let started = Node::start_with(&config, settings, Box::new(on_failure), observers);
+    let started = Node::start(&config, Box::new(on_failure), observers);
     started.map_err(|error| match error {
         NodeError::NotAlone { dir } if options.read_only => {
             let text = format!(

@@ -51,12 +51,13 @@ use raft_log::snapshot::SnapshotStore;
 use raft_log::vfs::{RealFs, VfsLock};
 
 use flotilla_engine::Engine;
-use flotilla_keyspace::mvcc::{self, KvStateMachine, Retention};
+use flotilla_keyspace::mvcc::{self, KvStateMachine};
 use health::{Events, Health, Monitor};
 use keyspaces::keyspace::NodeContext;
 use keyspaces::reconciler::Event;
 use membership::calls::NodeCalls;
 use startup::running::Running;
+use startup::start::Attempt;
 
 pub use flotilla_proto::command::KeyspaceKind;
 pub use keyspaces::datacenter::{NameTaken, claim};
@@ -75,6 +76,7 @@ pub use support::words;
 
 pub use error::NodeError;
 pub use files::engine::survey;
+pub use files::history::HistoryConfig;
 pub use files::identity::{FORMAT_VERSION, Identity, IdentityError};
 #[doc(hidden)]
 pub use files::unfinished::{read as unfinished_restore, remove as end_restore};
@@ -91,16 +93,15 @@ pub use membership::refusals::refusal;
 #[cfg(any(feature = "sharding", not(feature = "lean")))]
 pub use ranged::Ranges;
 pub use recovery::recover::{
-    RecoverOptions, RecoveredGroup, Recovery, pending as pending_recovery, recover, recover_with,
+    RecoverOptions, RecoveredGroup, Recovery, pending as pending_recovery, recover,
 };
 pub use recovery::restore::{OpenBackup, RestoreOptions, restore_backup};
 #[doc(hidden)]
 pub use recovery::restore::{
     RestoredKeyspace, WriteKeyspace, WriteRestored, check_restore, restore_from, restore_keyspaces,
 };
-pub use startup::config::{ChangeRules, DATA_GROUP, NodeConfig, Observers};
+pub use startup::config::{ChangeRules, DATA_GROUP, MakeVfs, NodeConfig, Observers};
 pub use startup::memory_limit::{hard_memory_limit, is_memory_exhausted, memory_limit};
-pub use startup::options::NodeOptions;
 pub use support::random::random_id;
 pub use upkeep::UpkeepConfig;
 
@@ -122,7 +123,6 @@ pub struct Node {
     /// The other members, as far as they are known.
     pub peers: Arc<PeerBook>,
     config: NodeConfig,
-    retention: Retention,
     running: Running,
     context: Arc<NodeContext>,
     monitor: Arc<Monitor>,
@@ -139,46 +139,33 @@ pub struct Node {
 }
 
 impl Node {
-    /// Brings a data directory up. `on_failure` is called once when the node cannot go on; `observers` see how
-    /// long its disk takes.
+    /// Brings a data directory up. `on_failure` is called once when the node cannot go on; `observers` see how long its disk takes.
     pub fn start(
         config: &NodeConfig,
         on_failure: Box<dyn FnOnce(&str) + Send>,
         observers: Observers,
     ) -> Result<Self, NodeError> {
-        Self::start_with(config, NodeOptions::default(), on_failure, observers)
-    }
-
-    /// As [`Node::start`], with further settings.
-    pub fn start_with(
-        config: &NodeConfig,
-        options: NodeOptions,
-        on_failure: Box<dyn FnOnce(&str) + Send>,
-        observers: Observers,
-    ) -> Result<Self, NodeError> {
         let on_failure = Arc::new(Mutex::new(Some(on_failure)));
-        let attempt = |change: fn(&mut NodeOptions)| {
-            let mut options = options.clone();
-            change(&mut options);
+        let attempt = |attempt| {
             let on_failure = Arc::clone(&on_failure);
             let report = move |cause: &str| {
                 if let Some(report) = on_failure.lock().ok().and_then(|mut once| once.take()) {
                     report(cause);
                 }
             };
-            Self::start_once(config, options, Box::new(report), observers.clone())
+            Self::start_once(config, attempt, Box::new(report), observers.clone())
         };
-        match attempt(|_| ()) {
+        match attempt(Attempt::First) {
             // The failed read has marked its table as suspect, so the next attempt rebuilds the engine, or corrects the page.
             Err(error) if error.engine_damage().is_some() => {
-                attempt(|options| options.corrects_pages = true).map_err(files::engine::not_rebuilt)
+                attempt(Attempt::AfterDamage).map_err(files::engine::not_rebuilt)
             }
             Err(error)
                 if error.is_full_disk()
-                    && options.writes_real_files()
+                    && config.writes_real_files()
                     && files::directory::reserve(&RealFs::new(), &config.data_dir).is_some() =>
             {
-                attempt(|options| options.releases_reserve = true)
+                attempt(Attempt::AfterFullDisk)
             }
             started => started,
         }
@@ -221,16 +208,6 @@ impl Node {
         self.log.stats().cache_bytes
             + self.engine.memory_bytes()
             + self.context.ranges.bytes() as u64
-    }
-
-    /// The revisions that stay readable at least, as [`NodeOptions::history`] asked; 0 for all.
-    #[must_use]
-    pub fn kept_revisions(&self) -> i64 {
-        match self.retention {
-            Retention::All => 0,
-            Retention::Revisions(kept) => kept,
-            Retention::Bytes(_) => 1,
-        }
     }
 
     /// Call it before serving clients at a TCP address.

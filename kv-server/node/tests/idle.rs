@@ -6,11 +6,10 @@
 )]
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::mpsc::channel;
 use std::time::{Duration, Instant};
 
-use flotilla_node::{Node, NodeConfig, NodeOptions, Observers};
+use flotilla_node::{Node, NodeConfig, Observers};
 
 /// Those that a user was promised.
 const THREADS_MAX: usize = 8;
@@ -41,14 +40,12 @@ fn waits() -> BTreeMap<String, u64> {
 #[test]
 fn idle_costs_nothing() {
     let dir = tempfile::tempdir().unwrap();
-    let observers = Observers {
-        sync: Arc::new(|_| ()),
-        flush: Arc::new(|_| ()),
-    };
     let failed = || Box::new(|error: &str| panic!("{error}"));
-    let config = NodeConfig::alone(dir.path());
-    let mut node =
-        Node::start_with(&config, NodeOptions::default().alone(), failed(), observers).unwrap();
+    let config = NodeConfig {
+        alone: true,
+        ..NodeConfig::new(dir.path())
+    };
+    let mut node = Node::start(&config, failed(), Observers::default()).unwrap();
     assert!(node.wait_until_serving().unwrap());
     node.keep_keyspaces(Vec::new(), Box::new(|_, _| Ok(())), failed())
         .unwrap();

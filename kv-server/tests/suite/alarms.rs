@@ -4,9 +4,7 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use kv_server::api::{Api, ApiOptions, EtcdApi, ScanPool};
-use kv_server::node::{
-    Front, KeyspaceKind, Node, NodeConfig, NodeOptions, Observers, WantedKeyspace,
-};
+use kv_server::node::{Front, KeyspaceKind, Node, NodeConfig, Observers, WantedKeyspace};
 use kv_server::pb::command::{Command, SetAlarm, command::Op};
 use kv_server::pb::etcdserverpb::alarm_request::AlarmAction;
 use kv_server::pb::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
@@ -31,8 +29,11 @@ async fn datacenters_under_the_alarm_of_the_cluster_are_disarmed_through_the_def
         flush: Arc::new(|_| ()),
     };
     let failed = || Box::new(|error: &str| panic!("{error}"));
-    let (config, options) = (NodeConfig::alone(dir.path()), NodeOptions::default());
-    let mut node = Node::start_with(&config, options.alone(), failed(), observers).unwrap();
+    let config = NodeConfig {
+        alone: true,
+        ..NodeConfig::new(dir.path())
+    };
+    let mut node = Node::start(&config, failed(), observers).unwrap();
     assert!(node.wait_until_serving().unwrap());
     let (sender, served) = mpsc::channel();
     let serve = move |_: &str, front: Front| sender.send(front).map_err(|error| error.to_string());
@@ -43,7 +44,7 @@ async fn datacenters_under_the_alarm_of_the_cluster_are_disarmed_through_the_def
             name: name.to_owned(),
             client_urls: Vec::new(),
         };
-        node.want_keyspace_of(KeyspaceKind::Consul, wanted);
+        node.want_keyspace(KeyspaceKind::Consul, wanted);
         served.recv_timeout(PATIENCE).unwrap().keyspace
     });
     for datacenter in &datacenters {

@@ -33,7 +33,7 @@ fn setup(dir: &Path, members: &str) -> ServerSetup {
             change_rules: ChangeRules::default(),
             accept_suspect_tail: false,
             upkeep: UpkeepConfig::default(),
-            peer_tls: None,
+            ..NodeConfig::default()
         },
         initial_check: false,
         client_urls: vec!["http://127.0.0.1:0".to_owned()],

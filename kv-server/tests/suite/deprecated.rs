@@ -18,8 +18,7 @@ use kv_server::node::{
 };
 use kv_server::pb::command::Keyspace;
 use kv_server::pb::etcdserverpb::{self as pb, request_op::Request};
-use multiraft::transport::StoreGate;
-use raft_log::{GroupId, NodeId, StoreId};
+use raft_log::{GroupId, NodeId};
 use tempfile::TempDir;
 
 /// A single-node server. The fields are dropped in this order, the directory last.
@@ -48,6 +47,7 @@ fn start() -> Running {
         accept_suspect_tail: false,
         upkeep: UpkeepConfig::default(),
         peer_tls: None,
+        ..NodeConfig::default()
     };
     let observers = Observers {
         sync: Arc::new(|_| ()),
@@ -239,14 +239,6 @@ async fn view_reports_members_space_and_alarms() {
         (view.check_sound(), view.alarms().len()),
         (Err(ApiError::Corrupt), 1)
     );
-}
-
-#[test]
-fn peer_book_admits_only_the_first_store_of_a_member() {
-    let server = start();
-    let peers = &server.node.peers;
-    assert_eq!(peers.admit(NodeId(9), StoreId(1), None), Ok(()));
-    assert!(peers.admit(NodeId(9), StoreId(2), None).is_err());
 }
 
 #[test]

@@ -395,19 +395,9 @@ impl<G: Ground> Leader<G> {
     }
 
     /// Takes what a range gets of an attempt. It may come any number of times.
-    pub async fn take(&self, part: Part) -> Taken {
-        self.take_with(part, None).await
-    }
-
-    /// The term in which this store leads, once the range knows its bounds.
-    #[doc(hidden)]
-    pub async fn serving_term(&self) -> Option<Term> {
-        self.gate().await.map(|gate| gate.term)
-    }
-
-    /// As [`Self::take`], for a part that may commit an upload.
-    #[doc(hidden)]
-    pub async fn take_with(&self, part: Part, adoption: Option<Adoption>) -> Taken {
+    ///
+    /// With an `adoption`, the part commits an upload.
+    pub async fn take(&self, part: Part, adoption: Option<Adoption>) -> Taken {
         let Some(gate) = self.gate().await else {
             return Taken::Nothing;
         };
@@ -427,6 +417,12 @@ impl<G: Ground> Leader<G> {
         } else {
             Taken::Nothing
         }
+    }
+
+    /// The term in which this store leads, once the range knows its bounds.
+    #[doc(hidden)]
+    pub async fn serving_term(&self) -> Option<Term> {
+        self.gate().await.map(|gate| gate.term)
     }
 
     async fn judge(

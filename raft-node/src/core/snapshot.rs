@@ -159,16 +159,4 @@ impl Core {
             }
         }
     }
-
-    /// True while this member leads and waits for a snapshot to reach `to`.
-    #[must_use]
-    pub fn waits_for_snapshot(&self, to: NodeId) -> bool {
-        match &self.role {
-            RoleState::Leader(leader) => leader
-                .progress
-                .get(&to)
-                .is_some_and(|progress| matches!(progress.mode, Mode::Snapshot { .. })),
-            RoleState::Follower | RoleState::PreCandidate(_) | RoleState::Candidate(_) => false,
-        }
-    }
 }

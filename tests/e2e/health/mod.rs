@@ -58,7 +58,7 @@ fn node(setup: &Setup, quota_bytes: u64) -> NodeConfig {
             quota_bytes,
             ..UpkeepConfig::default()
         },
-        peer_tls: None,
+        ..NodeConfig::default()
     }
 }
 

@@ -90,7 +90,7 @@ fn server_obeys_the_retention_of_its_directory_unless_a_flag_sets_one() {
 
 #[test]
 fn server_without_a_setting_bounds_its_history_also_that_of_earlier_runs() {
-    use kv_server::node::{DATA_GROUP, Node, NodeConfig, NodeOptions, Observers};
+    use kv_server::node::{DATA_GROUP, Node, NodeConfig, Observers};
     use kv_server::pb::command::{Command, command::Op};
     use kv_server::upkeep::AutoCompaction;
     use prost::Message;
@@ -100,14 +100,17 @@ fn server_without_a_setting_bounds_its_history_also_that_of_earlier_runs() {
     let dir = tempfile::tempdir().unwrap();
     let bounded = AutoCompaction::Bounded(KEPT_MAX as u64 * VALUE_BYTES as u64);
     for (setting, puts) in [(AutoCompaction::Off, 40), (bounded, 1), (bounded, 40)] {
-        let mut config = NodeConfig::alone(dir.path());
+        let mut config = NodeConfig {
+            alone: true,
+            ..NodeConfig::new(dir.path())
+        };
         config.upkeep.auto_compaction = setting;
         let observers = Observers {
             sync: std::sync::Arc::new(drop),
             flush: std::sync::Arc::new(drop),
         };
         let failed = Box::new(|error: &str| panic!("{error}"));
-        let node = Node::start_with(&config, NodeOptions::default().alone(), failed, observers);
+        let node = Node::start(&config, failed, observers);
         let node = node.unwrap();
         assert!(node.wait_until_serving().unwrap());
         for _ in 0..puts {

@@ -360,6 +360,6 @@ fn select(
         }
     };
     archive
-        .select_with(when, args.accept_partial, &|news| reporter.show(news))
+        .select(when, args.accept_partial, &|news| reporter.show(news))
         .map_err(failure)
 }

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use clap::Args;
 use kv_server::node::{
-    DATA_GROUP, Identity, NodeError, RecoverOptions, Recovery, pending_recovery, recover_with,
+    DATA_GROUP, Identity, NodeError, RecoverOptions, Recovery, pending_recovery, recover,
 };
 use raft_log::log::inspect::DiskRecord;
 use raft_log::vfs::RealFs;
@@ -60,7 +60,7 @@ pub fn run(args: &RecoverArgs) -> Result<(), Failure> {
         accept_missing_ranges: args.accept_missing_ranges,
         accept_loss: args.accept_loss,
     };
-    let recovery = recover_with(dir, options).map_err(|error| match error {
+    let recovery = recover(dir, options).map_err(|error| match error {
         NodeError::NotRecoverable(_) => Failure::Failed(format!("{error}; nothing was changed")),
         _ if error.is_damage() => Failure::Damaged(error.to_string()),
         _ => Failure::Failed(error.to_string()),

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use clap::{ArgMatches, Command};
 use kv_server::assembly::{Listeners, Server, observers};
-use kv_server::node::{DATA_GROUP, Node, NodeOptions, WantedKeyspace};
+use kv_server::node::{DATA_GROUP, KeyspaceKind, Node, WantedKeyspace};
 use kv_server::pb::command::{Command as Entry, command::Op};
 use kv_server::pb::etcdserverpb::PutRequest;
 use kv_server::server::{Metrics, PageOptions};
@@ -103,7 +103,7 @@ pub(crate) fn run(flags: &ArgMatches) -> Result<(), Failure> {
         settings: Arc::new(config::for_page(&settings)),
         data_dir: Some(config.data_dir.clone()),
     };
-    let setup = server::setup(&config, None, None, page);
+    let mut setup = server::setup(&config, None, None, page);
     let metrics = Arc::new(Metrics::new());
     let mut observers = observers(&metrics);
     let sync_us = Arc::new(AtomicU64::new(0));
@@ -123,7 +123,8 @@ pub(crate) fn run(flags: &ArgMatches) -> Result<(), Failure> {
     let disk = move |observer| -> Arc<dyn raft_log::vfs::Vfs> {
         Arc::new(SlowFs::new(slowness.clone(), observer))
     };
-    let options = NodeOptions::default().on_disk(disk).on_network(tap.clone());
+    setup.node.disk = Some(Arc::new(disk));
+    setup.node.network = Some(Arc::new(tap.clone()));
     let failed = |error: &str| {
         tracing::error!(error, "this member cannot continue");
         // The demo shows the refusal first, and then stops the member itself.
@@ -131,7 +132,7 @@ pub(crate) fn run(flags: &ArgMatches) -> Result<(), Failure> {
             exit(1);
         }
     };
-    let node = Node::start_with(&setup.node, options, Box::new(failed), observers);
+    let node = Node::start(&setup.node, Box::new(failed), observers);
     let node = node.map_err(failure_of)?;
     let watcher = Watcher::new(&node, &config.name, tap, teller.clone(), sync_us);
     thread::spawn(move || watcher.watch());
@@ -197,10 +198,13 @@ fn obey(server: &Server, orders: &Receiver<Order>, teller: &Teller) {
                     group_of(node, &keyspace).map_or(0, |group| fill(node, group, keys, bytes));
                 teller.tell(Told::Filled(saved));
             }
-            Order::Keyspace(name) => node.want_keyspace(WantedKeyspace {
-                name,
-                client_urls: Vec::new(),
-            }),
+            Order::Keyspace(name) => node.want_keyspace(
+                KeyspaceKind::Etcd,
+                WantedKeyspace {
+                    name,
+                    client_urls: Vec::new(),
+                },
+            ),
             Order::HandOver { keyspace, to } => {
                 let members = kv_server::api::Cluster::members(&node.view());
                 let to = members.into_iter().find(|member| member.name == to);

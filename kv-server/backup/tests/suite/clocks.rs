@@ -50,7 +50,10 @@ fn save(member: &Member, archive: &Archive, [server, local]: [u64; 2]) -> Stored
 }
 
 fn at(archive: &Archive, time_ms: u64) -> u64 {
-    archive.select(When::Time(time_ms), false).unwrap().number
+    archive
+        .select(When::Time(time_ms), false, &|_| ())
+        .unwrap()
+        .number
 }
 
 /// Changes the newest moment.

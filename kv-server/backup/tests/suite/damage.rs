@@ -123,7 +123,7 @@ fn wrong_object_affects_only_the_moments_that_need_it_in_every_command() {
             assert_eq!(listed(&archive), intact, "{what}");
             for (one, time) in (1..).zip(&times).filter(|(one, _)| intact.contains(one)) {
                 let plan = archive
-                    .select(When::Time(*time), false)
+                    .select(When::Time(*time), false, &|_| ())
                     .and_then(|found| Plan::of_all(&archive, found));
                 assert_eq!(plan.expect(&what).moment.number, one, "{what}");
                 assert_eq!(

@@ -12,7 +12,7 @@ use flotilla_backup::{Archive, Plan, Result, Storage, Stored, When, WriteOptions
 use flotilla_keyspace::mvcc::{CommandResult, Store};
 use flotilla_keyspace::ranged::{RangedKeyspaces, Transaction};
 use flotilla_node::wait::block_on;
-use flotilla_node::{DATA_GROUP, Node, NodeConfig, NodeOptions, Observers, RestoreOptions};
+use flotilla_node::{DATA_GROUP, Node, NodeConfig, Observers, RestoreOptions};
 use flotilla_proto::command::{Command, command::Op};
 use flotilla_proto::etcdserverpb::{PutRequest, RangeRequest};
 use flotilla_proto::v1::CreateRequest;
@@ -168,16 +168,14 @@ impl Member {
     }
 
     pub(crate) fn open(dir: &Path) -> Self {
-        let observers = Observers {
-            sync: Arc::new(drop),
-            flush: Arc::new(drop),
-        };
         let fail = || Box::new(|cause: &str| panic!("{cause}"));
-        let mut node = Node::start_with(
-            &NodeConfig::alone(dir),
-            NodeOptions::default().alone(),
+        let mut node = Node::start(
+            &NodeConfig {
+                alone: true,
+                ..NodeConfig::new(dir)
+            },
             fail(),
-            observers,
+            Observers::default(),
         )
         .unwrap();
         assert!(node.wait_until_serving().unwrap());
@@ -189,7 +187,7 @@ impl Member {
     /// Restores a moment into a new directory, with its revisions.
     pub(crate) fn restored(archive: &Archive, when: When) -> Result<Self> {
         let dir = tempfile::tempdir().unwrap();
-        let plan = Plan::of_all(archive, archive.select(when, false)?)?;
+        let plan = Plan::of_all(archive, archive.select(when, false, &|_| ())?)?;
         let restored =
             flotilla_backup::restore_directory(&plan, (&options(dir.path()), 0), &|_| ());
         if let Err(error) = restored {
@@ -288,7 +286,7 @@ pub(crate) fn bank_at(step: u32) -> Keys {
 }
 
 pub(crate) fn options(dir: &Path) -> RestoreOptions {
-    let alone = NodeConfig::alone(dir);
+    let alone = NodeConfig::new(dir);
     RestoreOptions {
         data_dir: alone.data_dir,
         name: alone.name,

@@ -49,7 +49,7 @@ fn each_moment_is_restored_by_number_and_by_time_across_bases() {
         assert_eq!(quotas[0].bytes, 1 << 30);
         let at = |time| {
             archive
-                .select(When::Time(time), false)
+                .select(When::Time(time), false, &|_| ())
                 .ok()
                 .map(|found| found.number)
         };

@@ -19,7 +19,7 @@ const KIND: &str = "flotilla-history";
 const FILE_BYTES_MAX: u64 = 4096;
 
 /// A number of revisions, where 0 means all.
-pub(crate) fn of_revisions(kept: i64) -> Retention {
+fn of_revisions(kept: i64) -> Retention {
     match kept {
         0 => Retention::All,
         kept => Retention::Revisions(kept),
@@ -112,14 +112,14 @@ fn write(vfs: &dyn Vfs, dir: &Path, kept: Retention) -> Result<(), IdentityError
 
 /// The history that a program asks for.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Wish {
+pub struct HistoryConfig {
     /// None for as much as the directory is known to keep.
-    pub(crate) retention: Option<Retention>,
+    pub retention: Option<Retention>,
     /// For a directory that is created.
-    pub(crate) of_new: Retention,
+    pub of_new: Retention,
 }
 
-impl Wish {
+impl HistoryConfig {
     /// Revisions to keep. A directory without a member notes them at once: a crash leaves no database, or one that knows them.
     pub(crate) fn settle(self, vfs: &SharedVfs, dir: &Path) -> Result<Retention, NodeError> {
         let known = read(vfs.as_ref(), dir)?;

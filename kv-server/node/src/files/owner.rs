@@ -11,7 +11,6 @@ use crate::membership::initial::{InitialMember, InitialState};
 use crate::membership::peers::PeerBook;
 use crate::net;
 use crate::startup::config::NodeConfig;
-use crate::startup::options::NodeOptions;
 use crate::support::random::random_u64;
 
 /// Reads the identity of a directory and the members that it knows, and writes them again; or draws them for a new directory, which is
@@ -19,9 +18,8 @@ use crate::support::random::random_u64;
 pub(crate) fn identify(
     vfs: &SharedVfs,
     config: &NodeConfig,
-    options: &NodeOptions,
 ) -> Result<(Identity, PeerBook), NodeError> {
-    let (dir, joins) = (&config.data_dir, &options.joins);
+    let (dir, joins) = (&config.data_dir, &config.join);
     let (identity, peers) = match Identity::read(vfs.as_ref(), dir)? {
         Some(identity) => {
             vacancy::finish_restore(vfs, dir)?;
@@ -52,7 +50,7 @@ pub(crate) fn identify(
         None => {
             vacancy::check_free(vfs, dir)?;
             if joins.is_some() || config.initial_state == InitialState::Existing {
-                return net::join(vfs, config, options);
+                return net::join(vfs, config);
             }
             let first = config
                 .initial

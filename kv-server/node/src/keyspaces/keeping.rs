@@ -42,12 +42,7 @@ impl Node {
     }
 
     /// Asks for one more of the keyspaces that [`Self::keep_keyspaces`] serves.
-    pub fn want_keyspace(&self, wanted: WantedKeyspace) {
-        self.want_keyspace_of(KeyspaceKind::Etcd, wanted);
-    }
-
-    /// The same, of any kind.
-    pub fn want_keyspace_of(&self, kind: KeyspaceKind, wanted: WantedKeyspace) {
+    pub fn want_keyspace(&self, kind: KeyspaceKind, wanted: WantedKeyspace) {
         // A node that stops serves nothing more.
         let _ = self.others.0.send(Event::Wanted(kind, wanted));
     }

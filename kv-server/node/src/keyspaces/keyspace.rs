@@ -67,7 +67,7 @@ pub(crate) struct NodeContext {
     pub(crate) member: NodeId,
     /// The number of this run.
     pub(crate) boot: u64,
-    pub(crate) memory: crate::startup::options::Shares,
+    pub(crate) memory: crate::startup::shares::Shares,
     pub(crate) is_read_only: bool,
     /// A program writes to the directory, and has started without peers.
     pub(crate) is_embedded: bool,

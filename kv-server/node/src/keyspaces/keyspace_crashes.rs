@@ -76,7 +76,7 @@ impl Running {
         let config = config(0);
         vfs.create_dir_all(dir())
             .map_err(|error| NodeError::io("cannot create", dir(), error))?;
-        let (mut identity, peers) = identify(vfs, &config, &crate::NodeOptions::default())?;
+        let (mut identity, peers) = identify(vfs, &config)?;
         if identity.boot > 0 && !renewal::exists(vfs.as_ref(), &dir().join("log"))? {
             let dir = dir().to_owned();
             return Err(NodeError::LogLost { dir });
@@ -99,11 +99,11 @@ impl Running {
             snapshots,
             tasks: Arc::new(InlineTasks),
             outcomes: Arc::new(Outcomes::new(identity.member, boot)),
-            memory: crate::NodeOptions::default().shares(),
+            memory: config.shares(),
             large: Arc::default(),
             large_of_ranges: Arc::default(),
             space: Arc::default(),
-            event_budget: crate::NodeOptions::default().shares().event_budget(),
+            event_budget: config.shares().event_budget(),
             ranges: Arc::default(),
             gets: Arc::default(),
             ahead: Arc::new(KeyReaders::always_slow()),

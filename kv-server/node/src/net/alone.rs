@@ -5,7 +5,6 @@ use raft_log::vfs::SharedVfs;
 use raft_log::{GroupId, NodeId};
 use raft_node::core::Message;
 
-use crate::NodeOptions;
 use crate::error::NodeError;
 use crate::files::identity::Identity;
 use crate::membership::calls::MemberCalls;
@@ -16,7 +15,7 @@ use crate::startup::config::NodeConfig;
 pub(crate) struct Network;
 
 impl Network {
-    pub(crate) fn new(_: &NodeOptions) -> Self {
+    pub(crate) fn new(_: &NodeConfig) -> Self {
         Self
     }
 
@@ -47,11 +46,7 @@ impl Outbox for Nowhere {
 }
 
 /// A new member has to ask the others who it is.
-pub(crate) fn join(
-    _: &SharedVfs,
-    _: &NodeConfig,
-    _: &NodeOptions,
-) -> Result<(Identity, PeerBook), NodeError> {
+pub(crate) fn join(_: &SharedVfs, _: &NodeConfig) -> Result<(Identity, PeerBook), NodeError> {
     Err(NodeError::Initial(
         "this program cannot join a cluster: it was built without peer networking".to_owned(),
     ))

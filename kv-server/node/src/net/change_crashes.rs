@@ -69,7 +69,7 @@ pub(crate) fn config(side: usize) -> NodeConfig {
         change_rules: ChangeRules::default(),
         accept_suspect_tail: false,
         upkeep: UpkeepConfig::default(),
-        peer_tls: None,
+        ..NodeConfig::default()
     }
 }
 
@@ -101,7 +101,7 @@ impl Running {
                 let joining = join::judge(Some(&config.initial), &config.peer_urls, view);
                 join_as(vfs, &config, &joining.unwrap())?
             }
-            _ => identify(vfs, &config, &crate::NodeOptions::default())?,
+            _ => identify(vfs, &config)?,
         };
         if identity.boot > 0 && !renewal::exists(vfs.as_ref(), &dir().join("log"))? {
             let dir = dir().to_owned();

@@ -19,7 +19,6 @@ use crate::files::identity::Identity;
 use crate::membership::initial::InitialCluster;
 use crate::membership::peers::PeerBook;
 use crate::startup::config::NodeConfig;
-use crate::startup::options::NodeOptions;
 use crate::support::random::random_u64;
 
 /// How long the others are asked, again and again: they may be about to start, and whoever answers may not have heard of
@@ -45,16 +44,15 @@ pub(super) enum Why {
     Refused(String),
 }
 
-/// A new data directory for a member that was added to a cluster. `options` may have the URL of one that is there; without it, the first
+/// A new data directory for a member that was added to a cluster. `config.join` may have the URL of one that is there; without it, the first
 /// configuration names all of them. The directory is the new member's once its identity is written; until then a start asks anew.
 pub(crate) fn join(
     vfs: &SharedVfs,
     config: &NodeConfig,
-    options: &NodeOptions,
 ) -> Result<(Identity, PeerBook), NodeError> {
     let mine = config.initial.check_mine(&config.name, &config.peer_urls);
     let mine = mine.map_err(NodeError::Initial)?;
-    let asked = match options.joins.as_deref() {
+    let asked = match config.join.as_deref() {
         Some(member) => Asked {
             initial: None,
             others: vec![member],
@@ -67,7 +65,7 @@ pub(crate) fn join(
                 .collect(),
         },
     };
-    let joining = asked.ask(mine, config.peer_tls.as_ref(), &options.peer_access)?;
+    let joining = asked.ask(mine, config.peer_tls.as_ref(), &config.peer_access)?;
     join_as(vfs, config, &joining)
 }
 

@@ -6,7 +6,6 @@
 mod book;
 #[cfg(test)]
 pub(crate) mod change_crashes;
-mod deprecated;
 mod directory;
 pub(crate) mod join;
 mod keys;
@@ -26,7 +25,7 @@ use multiraft::Outbox;
 use multiraft::transport::{Between, Links, Members, PeerAccess, QueueLimits, Transport};
 use raft_log::NodeId;
 
-use crate::NodeOptions;
+use crate::NodeConfig;
 use crate::membership::calls::{MemberCalls, MemberRequest};
 use membership::{Event, MembershipReconciler};
 
@@ -46,12 +45,12 @@ pub(crate) struct Network {
 
 impl Network {
     /// Without links yet.
-    pub(crate) fn new(options: &NodeOptions) -> Self {
+    pub(crate) fn new(config: &NodeConfig) -> Self {
         let (events, received) = mpsc::channel();
         Self {
             links: Links::new(&Members::default(), QueueLimits::default()),
-            between: (options.network.as_ref()).map(|network| Arc::clone(&network.0)),
-            access: options.peer_access.clone(),
+            between: config.network.clone(),
+            access: config.peer_access.clone(),
             events,
             received: Some(received),
             transport: None,

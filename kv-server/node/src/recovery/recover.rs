@@ -87,17 +87,7 @@ pub struct RecoveredGroup {
     pub guarded: bool,
 }
 
-/// Makes the member in a data directory, whose server is stopped, the only member of a new cluster; or finishes a recovery
-/// that was cut short. The module says what is kept.
-///
-/// # Errors
-/// The directory is in use, holds no member, or one that decides alone; its log is damaged; failures of the file system.
-/// Nothing was decided then, unless a recovery was begun before.
-pub fn recover(dir: &Path) -> Result<Recovery, NodeError> {
-    recover_with(dir, RecoverOptions::default())
-}
-
-/// Further settings of a recovery.
+/// The settings of a recovery.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RecoverOptions {
     /// Go on although the member does not hold all ranges. The keys of the others have no leader until their keyspace is dropped.
@@ -106,11 +96,13 @@ pub struct RecoverOptions {
     pub accept_loss: bool,
 }
 
-/// As [`recover`], with further settings.
+/// Makes the member in a data directory, whose server is stopped, the only member of a new cluster; or finishes a recovery
+/// that was cut short. The module says what is kept.
 ///
 /// # Errors
-/// As there.
-pub fn recover_with(dir: &Path, options: RecoverOptions) -> Result<Recovery, NodeError> {
+/// The directory is in use, holds no member, or one that decides alone; its log is damaged; failures of the file system.
+/// Nothing was decided then, unless a recovery was begun before.
+pub fn recover(dir: &Path, options: RecoverOptions) -> Result<Recovery, NodeError> {
     let vfs: SharedVfs = Arc::new(RealFs::new());
     if Identity::read(vfs.as_ref(), dir)?.is_none() {
         return Err(refused(

@@ -328,7 +328,6 @@ pub(crate) fn start_group(
 #[cfg(test)]
 mod tests {
     use std::io::Cursor;
-    use std::sync::Arc;
 
     use flotilla_keyspace::mvcc::BackupSource;
     use flotilla_proto::command::{Command, command::Op};
@@ -338,18 +337,17 @@ mod tests {
     use raft_log::vfs::sim::{CrashKind, Fault};
 
     use super::*;
+    use crate::Node;
     use crate::startup::config::{NodeConfig, Observers};
-    use crate::{Node, NodeOptions};
 
     fn backup() -> Vec<u8> {
         let dir = tempfile::tempdir().unwrap();
-        let observers = Observers {
-            sync: Arc::new(|_| ()),
-            flush: Arc::new(|_| ()),
-        };
         let failed = Box::new(|error: &str| panic!("{error}"));
-        let (config, options) = (NodeConfig::alone(dir.path()), NodeOptions::default());
-        let node = Node::start_with(&config, options.alone(), failed, observers).unwrap();
+        let config = NodeConfig {
+            alone: true,
+            ..NodeConfig::new(dir.path())
+        };
+        let node = Node::start(&config, failed, Observers::default()).unwrap();
         assert!(node.wait_until_serving().unwrap());
         let op = Op::Put(PutRequest {
             key: "a".into(),
@@ -400,7 +398,7 @@ mod tests {
         let backup = backup();
         let open =
             || -> io::Result<Box<dyn Read + Send>> { Ok(Box::new(Cursor::new(backup.clone()))) };
-        let config = NodeConfig::alone("data");
+        let config = NodeConfig::new("data");
         let options = RestoreOptions {
             data_dir: config.data_dir,
             name: config.name,

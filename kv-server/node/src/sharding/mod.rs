@@ -23,7 +23,6 @@ use crate::keyspaces::requests::Requests;
 use crate::membership::bootstrap::GroupBootstrap;
 use crate::membership::peers::PeerBook;
 use crate::ranged::{Beginning, Disk, Executor, Ranges, Timing};
-use crate::startup::options::NodeOptions;
 use flotilla_engine::EngineError;
 use flotilla_keyspace::mvcc::{KvStateMachine, Store};
 use flotilla_keyspace::ranged::{RangeStore, RangedAdmin as _};
@@ -67,7 +66,6 @@ impl Opening {
         context: &Arc<NodeContext>,
         registry: &Arc<Store>,
         peers: &Arc<PeerBook>,
-        options: &NodeOptions,
         counters: &Arc<Counters>,
         events: Box<dyn Requests>,
     ) -> io::Result<Self> {
@@ -75,9 +73,9 @@ impl Opening {
             context: Arc::clone(context),
             registry: Arc::clone(registry),
             peers: Arc::clone(peers),
-            zone: options.zone.clone(),
+            zone: context.config.zone.clone(),
             counters: Arc::clone(counters),
-            check_interval: options.range_check_interval(),
+            check_interval: context.config.range_checks(),
             events,
         });
         let disk = Disk {

@@ -20,7 +20,6 @@ use crate::membership::bootstrap::GroupBootstrap;
 use crate::membership::levels::{Level, LevelError};
 use crate::membership::peers::PeerBook;
 use crate::membership::roster::Roster;
-use crate::startup::options::NodeOptions;
 use flotilla_engine::{Engine, EngineError};
 use flotilla_keyspace::MAP_GROUP;
 use flotilla_keyspace::mvcc::{KvStateMachine, Store};
@@ -62,7 +61,6 @@ impl Sharding {
         context: &NodeContext,
         registry: &Arc<Store>,
         peers: &Arc<PeerBook>,
-        _: &NodeOptions,
         _: &Counters,
         _: Box<dyn Requests>,
     ) -> io::Result<Self> {

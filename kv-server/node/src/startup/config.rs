@@ -7,10 +7,15 @@ use std::time::Duration;
 use multiraft::liveness::{Liveness, LivenessConfig};
 #[cfg(feature = "net")]
 use multiraft::tls::ClientTls;
+#[cfg(feature = "net")]
+use multiraft::transport::{Between, PeerAccess};
+use raft_log::vfs::SharedVfs;
+use raft_log::vfs::real::SyncObserver;
 use raft_log::{GroupId, IoMode, LogOptions, NodeId, StoreId};
 use raft_node::core::{Config, ValidConfig};
 
 use crate::error::NodeError;
+use crate::files::history::HistoryConfig;
 use crate::membership::initial::{InitialCluster, InitialState};
 use crate::support::random::random_u64;
 use crate::upkeep::UpkeepConfig;
@@ -34,10 +39,11 @@ const UNCOMMITTED_BYTES_MAX: usize = 32 << 20;
 #[derive(Clone, Debug)]
 pub enum ClientTls {}
 
-/// What a node is started with.
-#[derive(Clone, Debug)]
+/// The settings of a node. By default it has the name and the URL that `flotilla server` has without flags, so either can continue with the
+/// other's directory.
+#[derive(Clone)]
 pub struct NodeConfig {
-    /// The data directory; created when missing.
+    /// The data directory; created when missing. It has no usable default.
     pub data_dir: PathBuf,
     /// The member's name.
     pub name: String,
@@ -63,7 +69,44 @@ pub struct NodeConfig {
     pub upkeep: UpkeepConfig,
     /// Protects calls to members whose URLs begin with `https`.
     pub peer_tls: Option<ClientTls>,
+    /// The secret that peers must prove, and their networks. Default none.
+    #[cfg(feature = "net")]
+    pub peer_access: PeerAccess,
+    /// The peer URL of a member whose cluster a new directory joins, in place of `initial`. That cluster must have added `peer_urls`.
+    pub join: Option<String>,
+    /// The failure domain of this member, over which the replicas of ranges are spread.
+    pub zone: Option<String>,
+    /// Between two comparisons of the replicas of each range that this member leads; never if it is zero. Default one day.
+    pub range_check_interval: Duration,
+    /// Bytes that caches and memtables take together when they are full, at least 4 MiB; 144 MiB if none. Requests in flight come on top.
+    pub memory: Option<u64>,
+    /// Compress all new tables, and not only those with history.
+    pub compresses: bool,
+    /// Remove old history as the directory says, and not as `upkeep` does.
+    pub history: Option<HistoryConfig>,
+    /// Refuse a data directory whose member belongs to a cluster of several. For programs that never call `Node::connect`: such a
+    /// member would wait for the others for ever. Without the feature `net` it is always refused.
+    pub alone: bool,
+    /// Above zero, acknowledge writes before their sync, which starts within this time. It has an effect only with `alone`.
+    pub sync_interval: Duration,
+    /// Change no file: recovery and migration happen in memory, and other read-only starts may share the directory. Leases do not expire,
+    /// and ranged transactions cannot write. The caller must propose no other writes, because they would be lost. Implies `alone`.
+    pub read_only: bool,
+    /// The file that a read-only start takes for `IDENTITY`: for a salvage that verifies its copy.
+    pub identity_file: Option<&'static str>,
+    /// Keep all files in memory, starting with none. Implies `alone`.
+    pub in_memory: bool,
+    /// No lease expires and no history is compacted: for a restore that runs the node only to fill it.
+    pub frozen: bool,
+    /// Another file system for all but the files of the engine, such as one with faults.
+    pub disk: Option<MakeVfs>,
+    /// Stands between the node and its network, for example to inject faults.
+    #[cfg(feature = "net")]
+    pub network: Option<Arc<dyn Between>>,
 }
+
+/// Makes a file system, which tells the observer how long its syncs take.
+pub type MakeVfs = Arc<dyn Fn(SyncObserver) -> SharedVfs + Send + Sync>;
 
 /// How changes are checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,15 +127,12 @@ impl Default for ChangeRules {
     }
 }
 
-impl NodeConfig {
-    /// A member alone, called as `flotilla server` calls one that is given no flags, so that either can go on with the directory.
-    /// Links to others can be added later.
-    #[must_use]
-    pub fn alone(data_dir: impl Into<PathBuf>) -> Self {
+impl Default for NodeConfig {
+    fn default() -> Self {
         let name = "default".to_owned();
         let peer_urls = vec!["http://localhost:2380".to_owned()];
         Self {
-            data_dir: data_dir.into(),
+            data_dir: PathBuf::new(),
             initial: InitialCluster::of_one(&name, &peer_urls),
             name,
             initial_state: InitialState::New,
@@ -105,7 +145,63 @@ impl NodeConfig {
             accept_suspect_tail: false,
             upkeep: UpkeepConfig::default(),
             peer_tls: None,
+            #[cfg(feature = "net")]
+            peer_access: PeerAccess::default(),
+            join: None,
+            zone: None,
+            range_check_interval: Duration::from_secs(24 * 3_600),
+            memory: None,
+            compresses: false,
+            history: None,
+            alone: false,
+            sync_interval: Duration::ZERO,
+            read_only: false,
+            identity_file: None,
+            in_memory: false,
+            frozen: false,
+            disk: None,
+            #[cfg(feature = "net")]
+            network: None,
         }
+    }
+}
+
+impl NodeConfig {
+    /// The defaults for a data directory.
+    #[must_use]
+    pub fn new(data_dir: impl Into<PathBuf>) -> Self {
+        Self {
+            data_dir: data_dir.into(),
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn range_checks(&self) -> Option<Duration> {
+        Some(self.range_check_interval).filter(|interval| !interval.is_zero() && !self.is_alone())
+    }
+
+    pub(crate) fn deferred_syncs(&self) -> Option<Duration> {
+        Some(self.sync_interval).filter(|interval| !interval.is_zero() && self.is_embedded())
+    }
+
+    /// Whether a program writes to the directory without peers.
+    pub(crate) fn is_embedded(&self) -> bool {
+        self.stays_alone() && !self.read_only
+    }
+
+    /// Whether all writes reach the directory through the node's own file system.
+    pub(crate) fn writes_real_files(&self) -> bool {
+        !self.read_only && !self.in_memory && self.disk.is_none()
+    }
+
+    /// Whether the program has excluded peers.
+    pub(crate) fn stays_alone(&self) -> bool {
+        self.alone || self.read_only || self.in_memory
+    }
+
+    /// Whether the program or the build has.
+    pub(crate) fn is_alone(&self) -> bool {
+        self.stays_alone() || cfg!(not(feature = "net"))
     }
 }
 
@@ -116,6 +212,15 @@ pub struct Observers {
     pub sync: Arc<dyn Fn(Duration) + Send + Sync>,
     /// Each flush of the engine.
     pub flush: Arc<dyn Fn(Duration) + Send + Sync>,
+}
+
+impl Default for Observers {
+    fn default() -> Self {
+        Self {
+            sync: Arc::new(drop),
+            flush: Arc::new(drop),
+        }
+    }
 }
 
 pub(crate) fn election_ticks(config: &NodeConfig) -> u64 {

@@ -1,7 +1,6 @@
 //! Nodes that end and begin again within one process, on a real disk.
 
 use std::path::Path;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message;
@@ -36,13 +35,13 @@ fn start_in(dir: &Path, initial: InitialCluster) -> Result<Node, NodeError> {
         change_rules: ChangeRules::default(),
         accept_suspect_tail: false,
         upkeep: UpkeepConfig::default(),
-        peer_tls: None,
+        ..NodeConfig::default()
     };
-    let observers = Observers {
-        sync: Arc::new(|_| ()),
-        flush: Arc::new(|_| ()),
-    };
-    Node::start(&config, Box::new(|error| panic!("{error}")), observers)
+    Node::start(
+        &config,
+        Box::new(|error| panic!("{error}")),
+        Observers::default(),
+    )
 }
 
 fn put(node: &Node, key: &str) {

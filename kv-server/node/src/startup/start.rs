@@ -39,7 +39,6 @@ use crate::sharding::Opening;
 use crate::startup::config::{
     DATA_GROUP, LOG_BYTES, NodeConfig, Observers, election_ticks, liveness, log_budget, log_options,
 };
-use crate::startup::options::NodeOptions;
 use crate::startup::pacer::{Pacer, SNAPSHOT_MADE_BYTES_PER_SECOND};
 use crate::startup::running::Running;
 use crate::upkeep::Upkeep;
@@ -52,28 +51,38 @@ use flotilla_keyspace::upkeep::AutoCompaction;
 use flotilla_keyspace::{MAP_GROUP, is_range};
 use flotilla_proto::command::KeyspaceKind;
 
+/// What an earlier attempt of this start has found.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Attempt {
+    First,
+    /// This one corrects damaged pages.
+    AfterDamage,
+    /// This one releases the reserved space.
+    AfterFullDisk,
+}
+
 impl Node {
     pub(crate) fn start_once(
         config: &NodeConfig,
-        options: NodeOptions,
+        attempt: Attempt,
         on_failure: Box<dyn FnOnce(&str) + Send>,
         observers: Observers,
     ) -> Result<Self, NodeError> {
         let counters = Arc::<Counters>::default();
         let observers = observed(observers, &counters);
-        let start = Start::lock_directory(config, &options, observers.sync)?;
+        let start = Start::lock_directory(config, attempt, observers.sync)?;
         let log = start.open_log()?;
         let snapshots = start.compare_snapshots(&log)?;
         let engine = start.open_engine(&log, &snapshots, FlushObserver(Some(observers.flush)))?;
-        if options.corrects_pages || engine.damage().is_some() {
+        if attempt == Attempt::AfterDamage || engine.damage().is_some() {
             engine.correct_pages();
         }
-        if options.compresses {
+        if config.compresses {
             engine.compress_tables();
         }
         let survey = Survey::of(engine.as_ref())?;
         let log = start.reach_engine(log, &survey)?;
-        if !options.in_memory {
+        if !config.in_memory {
             pin_contents(&start.disk, &start.config.data_dir)?;
         }
         start.run_groups(snapshots, engine, log, counters, on_failure)
@@ -81,8 +90,7 @@ impl Node {
 }
 
 /// A start that has locked its data directory. It outlives the log and the engine, so a failed start unlocks the directory last.
-struct Start<'a> {
-    options: &'a NodeOptions,
+struct Start {
     config: NodeConfig,
     retention: Retention,
     for_log: LogOptions,
@@ -97,24 +105,24 @@ struct Start<'a> {
     disk: RealFs,
 }
 
-impl<'a> Start<'a> {
+impl Start {
     /// Phase 1: locks the directory, and reads or creates its identity.
     fn lock_directory(
         config: &NodeConfig,
-        options: &'a NodeOptions,
+        attempt: Attempt,
         observe_sync: SyncObserver,
     ) -> Result<Self, NodeError> {
-        let custom = options.disk.as_ref().filter(|_| !options.read_only);
-        let custom = custom.map(|disk| (disk.0)(Arc::clone(&observe_sync)));
-        let in_memory = options
+        let custom = config.disk.as_ref().filter(|_| !config.read_only);
+        let custom = custom.map(|disk| disk(Arc::clone(&observe_sync)));
+        let in_memory = config
             .in_memory
             .then(|| Arc::new(Overlay::without_disk()) as SharedVfs);
         let custom = in_memory.or(custom);
         let on = |disk: &RealFs| -> SharedVfs {
             match &custom {
                 Some(custom) => Arc::clone(custom),
-                None if options.read_only => {
-                    Arc::new(Overlay::sharing(options.overlay_bytes(), u64::MAX).on(disk))
+                None if config.read_only => {
+                    Arc::new(Overlay::sharing(config.overlay_bytes(), u64::MAX).on(disk))
                 }
                 None => Arc::new(disk.observed(Arc::clone(&observe_sync))),
             }
@@ -130,13 +138,9 @@ impl<'a> Start<'a> {
             Err(error) if error.kind() == io::ErrorKind::NotFound => dir,
             resolved => resolved.map_err(not_found)?,
         };
-        let config = NodeConfig {
-            data_dir: dir.clone(),
-            ..config.clone()
-        };
         match disk.pinned(dir) {
-            _ if options.in_memory => {}
-            Ok(pinned) if options.writes_real_files() => {
+            _ if config.in_memory => {}
+            Ok(pinned) if config.writes_real_files() => {
                 disk = pinned.tracking(is_needed);
                 vfs = on(&disk);
             }
@@ -145,7 +149,7 @@ impl<'a> Start<'a> {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(NodeError::io("cannot open", dir, error)),
         }
-        if let Some(name) = options.identity_file.filter(|_| options.read_only) {
+        if let Some(name) = config.identity_file.filter(|_| config.read_only) {
             (vfs.rename(&dir.join(name), &dir.join("IDENTITY")))
                 .map_err(|error| NodeError::io("cannot read", &dir.join(name), error))?;
         }
@@ -154,14 +158,14 @@ impl<'a> Start<'a> {
         let lock = vfs
             .lock(&lock_path)
             .map_err(|error| NodeError::lock(dir, error))?;
-        if options.releases_reserve
+        if attempt == Attempt::AfterFullDisk
             && let Some(file) = reserve(vfs.as_ref(), dir)
         {
             warn!("the disk is full: releasing the reserved space so that the start can proceed");
             (file.set_len(0))
                 .map_err(|error| NodeError::io("cannot release the reserve in", dir, error))?;
         }
-        if !options.read_only && !options.in_memory && is_open_to_others(dir).unwrap_or(false) {
+        if !config.read_only && !config.in_memory && is_open_to_others(dir).unwrap_or(false) {
             warn!(
                 "other users of this machine may be able to read the data: restrict access with `chmod -R go= '{}'`",
                 dir.display()
@@ -174,15 +178,19 @@ impl<'a> Start<'a> {
                 "finished an interrupted recovery: this member is the only member of a new cluster"
             );
         }
-        if options.is_alone() && known_members(&vfs, dir)? > 1 {
+        if config.is_alone() && known_members(&vfs, dir)? > 1 {
             return Err(NodeError::NotAlone { dir: dir.clone() });
         }
-        let retention = options
+        let retention = config
             .history
             .map_or(Ok(Retention::All), |wish| wish.settle(&vfs, dir))?;
-        let write_ahead = WriteAhead::new(options.sync_interval().is_some());
+        let write_ahead = WriteAhead::new(config.deferred_syncs().is_some());
         let (log_vfs, vfs) = (Arc::clone(&vfs), write_ahead.wrap(vfs));
-        let (identity, peers) = identify(&vfs, &config, options)?;
+        let config = NodeConfig {
+            data_dir: dir.clone(),
+            ..config.clone()
+        };
+        let (identity, peers) = identify(&vfs, &config)?;
         vacancy::finish_forming(&vfs, dir)?;
         let peers = Arc::new(peers);
         if peers.ids().len() > 1 {
@@ -195,13 +203,12 @@ impl<'a> Start<'a> {
                     .to_owned(),
             ));
         }
-        let mut for_log = log_options(&config, identity.store, options.shares().log);
-        if options.is_alone() {
+        let mut for_log = log_options(&config, identity.store, config.shares().log);
+        if config.is_alone() {
             // Twice what a closed log keeps for a start on a full disk.
             for_log.segment_bytes_min = 512 << 10;
         }
         Ok(Self {
-            options,
             for_log,
             config,
             retention,
@@ -218,7 +225,7 @@ impl<'a> Start<'a> {
     fn disks(&self) -> Disks {
         Disks {
             vfs: Arc::clone(&self.vfs),
-            engine: match self.options.in_memory {
+            engine: match self.config.in_memory {
                 true => Arc::clone(&self.log_vfs),
                 false => Arc::new(self.disk.clone()),
             },
@@ -256,18 +263,18 @@ impl<'a> Start<'a> {
         snapshots: &SnapshotStore,
         observe_flush: FlushObserver,
     ) -> Result<Arc<dyn Engine>, NodeError> {
-        let (config, options) = (&self.config, self.options);
+        let config = &self.config;
         // Before the engine is opened, so that a start that is refused does not migrate it.
         self.check_log(log)?;
         let for_engine = LsmOptions {
             observe_flush,
-            ..options.shares().engine()
+            ..config.shares().engine()
         };
-        match options.read_only {
+        match config.read_only {
             true => engine::open_read_only(
                 &self.disk,
                 &config.data_dir,
-                options.overlay_bytes(),
+                config.overlay_bytes(),
                 for_engine,
             ),
             false => engine::open(&self.disks(), config, log, snapshots, for_engine),
@@ -308,7 +315,7 @@ impl<'a> Start<'a> {
         counters: Arc<Counters>,
         on_failure: Box<dyn FnOnce(&str) + Send>,
     ) -> Result<Node, NodeError> {
-        let (config, options, dir) = (&self.config, self.options, &self.config.data_dir);
+        let (config, dir) = (&self.config, &self.config.data_dir);
         let (vfs, peers, mut identity) = (&self.vfs, &self.peers, self.identity.clone());
         let events = Arc::new(Events::open(vfs, dir));
         let tasks = TaskThread::start()
@@ -327,7 +334,6 @@ impl<'a> Start<'a> {
             &context,
             &keyspace.store,
             peers,
-            options,
             &counters,
             Box::new(for_others.clone()),
         );
@@ -346,7 +352,7 @@ impl<'a> Start<'a> {
             groups.push(opened.group);
             others.push((opened.keyspace, opened.cuts));
         }
-        let network = Network::new(options);
+        let network = Network::new(config);
         let changed = [network.changed(), context.upkeep.changed(DATA_GROUP)];
         let to_others = for_others.clone();
         keyspace.store.on_members_changed(Box::new(move || {
@@ -357,7 +363,7 @@ impl<'a> Start<'a> {
         // Nothing can refuse the start for what is on disk any more: a refused one does not count as a run.
         identity.boot = context.boot;
         identity.write(vfs.as_ref(), dir)?;
-        if let Some(wish) = options.history {
+        if let Some(wish) = config.history {
             wish.note(vfs, dir, self.retention)?;
         }
         let for_host = HostOptions {
@@ -410,7 +416,7 @@ impl<'a> Start<'a> {
             tracked: self.tracked(),
             events: Arc::clone(&events),
         };
-        if let Some(interval) = options.sync_interval() {
+        if let Some(interval) = config.deferred_syncs() {
             self.write_ahead.follow(&log);
             // The range directory reserves timestamps, which must never be used twice.
             log.defer_syncs(interval, MAP_GROUP)?;
@@ -440,7 +446,6 @@ impl<'a> Start<'a> {
             snapshots,
             peers: self.peers,
             config: self.config,
-            retention: self.retention,
             running,
             context,
             calls,
@@ -461,8 +466,7 @@ impl<'a> Start<'a> {
         let opened = context.open(DATA_GROUP, KeyspaceKind::Etcd, Some(beginning))?;
         let roster = Roster::of(&opened.keyspace.store, peers);
         check_members(&roster, peers, identity.member, dir)?;
-        if self.options.is_alone() && !peers.is_ahead_of(roster.table.index) && roster.has_others()
-        {
+        if self.config.is_alone() && !peers.is_ahead_of(roster.table.index) && roster.has_others() {
             return Err(NodeError::NotAlone { dir: dir.clone() });
         }
         Ok(opened)
@@ -470,7 +474,7 @@ impl<'a> Start<'a> {
 
     /// The file system, if it tracks the node's files.
     fn tracked(&self) -> Option<RealFs> {
-        self.options.writes_real_files().then(|| self.disk.clone())
+        self.config.writes_real_files().then(|| self.disk.clone())
     }
 
     /// Connects the host to the node's other parts, before its first turn.
@@ -503,7 +507,7 @@ impl<'a> Start<'a> {
         core.share_disk(Box::new(move || on_same_disk.out_of_space()));
         core.take_on_full_disk(mvcc::passes_full_disk);
         let (directory, quota) = (context.directory.clone(), config.upkeep.quota_bytes);
-        let (is_embedded, members) = (self.options.is_embedded(), Arc::clone(&self.peers));
+        let (is_embedded, members) = (self.config.is_embedded(), Arc::clone(&self.peers));
         core.limit_log(Box::new(move || {
             match is_embedded && members.ids().len() <= 1 {
                 true => log_budget(directory.data_bytes(), quota),
@@ -528,26 +532,26 @@ impl<'a> Start<'a> {
         events: &Arc<Events>,
         tasks: &Arc<dyn Tasks>,
     ) -> Result<NodeContext, NodeError> {
-        let (config, options, dir) = (&self.config, self.options, &self.config.data_dir);
-        let (vfs, identity, memory) = (&self.vfs, &self.identity, options.shares());
+        let (config, dir) = (&self.config, &self.config.data_dir);
+        let (vfs, identity, memory) = (&self.vfs, &self.identity, config.shares());
         // The number of the run that begins.
         let boot = identity.boot + 1;
         let schedules = Schedules::read(vfs, dir);
-        let stored = match options.history {
+        let stored = match config.history {
             Some(_) => Some(self.retention),
             None => history::of_server(vfs.as_ref(), dir),
         };
         Ok(NodeContext {
-            retention: match (options.history, config.upkeep.auto_compaction) {
+            retention: match (config.history, config.upkeep.auto_compaction) {
                 (Some(_), _) => stored,
                 (None, AutoCompaction::Bounded(bound)) => stored.or(Some(history::within(bound))),
                 (None, _) => None,
             },
             schedules: schedules.lines.clone(),
             memory,
-            is_read_only: options.read_only,
-            is_embedded: options.is_embedded() && !options.frozen,
-            is_frozen: options.read_only || options.frozen,
+            is_read_only: config.read_only,
+            is_embedded: config.is_embedded() && !config.frozen,
+            is_frozen: config.read_only || config.frozen,
             unfinished: unfinished::read(vfs.as_ref(), dir)?,
             saved_retention: stored.unwrap_or(Retention::All),
             vfs: SharedVfs::clone(vfs),

@@ -1,22 +1,16 @@
 //! A member without others, as a program has one that keeps its data itself. Passes with and without the feature `net`.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
-use flotilla_node::{DATA_GROUP, Node, NodeConfig, NodeError, NodeOptions, Observers};
+use flotilla_node::{DATA_GROUP, Node, NodeConfig, NodeError, Observers};
 use flotilla_proto::command::{Command, command::Op};
 use flotilla_proto::etcdserverpb::{PutRequest, RangeRequest};
 use prost::Message;
 #[cfg(feature = "net")]
 use raft_log::vfs::{RealFs, Vfs};
 
-fn start(config: &NodeConfig, options: NodeOptions) -> Result<Node, NodeError> {
-    let observers = Observers {
-        sync: Arc::new(|_| ()),
-        flush: Arc::new(|_| ()),
-    };
+fn start(config: &NodeConfig) -> Result<Node, NodeError> {
     let failed = Box::new(|error: &str| panic!("{error}"));
-    Node::start_with(config, options, failed, observers)
+    Node::start(config, failed, Observers::default())
 }
 
 fn put(node: &Node, key: &'static str) {
@@ -42,10 +36,14 @@ fn keys(node: &Node) -> i64 {
 #[test]
 fn member_alone_keeps_what_is_written_whatever_memory_it_may_take() {
     let dir = tempfile::tempdir().unwrap();
-    let config = NodeConfig::alone(dir.path());
-    let less = NodeOptions::default().alone().memory(1);
-    for (run, options) in [(0, NodeOptions::default()), (1, less)] {
-        let node = start(&config, options).unwrap();
+    let config = NodeConfig::new(dir.path());
+    let less = NodeConfig {
+        alone: true,
+        memory: Some(1),
+        ..config.clone()
+    };
+    for (run, config) in [(0, config), (1, less)] {
+        let node = start(&config).unwrap();
         assert!(node.wait_until_serving().unwrap());
         assert_eq!(keys(&node), run);
         put(&node, ["a", "b"][usize::try_from(run).unwrap()]);
@@ -61,25 +59,19 @@ fn member_of_a_cluster_is_refused_by_a_program_that_does_not_link_it() {
     let of_two = NodeConfig {
         initial: flotilla_node::InitialCluster::parse("default=http://localhost:2380,b=http://b:1")
             .unwrap(),
-        ..NodeConfig::alone(dir.path())
+        ..NodeConfig::new(dir.path())
     };
-    start(&of_two, NodeOptions::default())
-        .unwrap()
-        .stop()
-        .unwrap();
+    start(&of_two).unwrap().stop().unwrap();
     let files = || RealFs::default().list(dir.path()).unwrap();
     let before = files();
-    let refused = start(
-        &NodeConfig::alone(dir.path()),
-        NodeOptions::default().alone(),
-    );
+    let refused = start(&NodeConfig {
+        alone: true,
+        ..NodeConfig::new(dir.path())
+    });
     let Err(error) = refused else {
         panic!("it was not refused");
     };
     assert!(matches!(error, NodeError::NotAlone { .. }), "{error}");
     assert_eq!(files(), before);
-    start(&of_two, NodeOptions::default())
-        .unwrap()
-        .stop()
-        .unwrap();
+    start(&of_two).unwrap().stop().unwrap();
 }

@@ -2,27 +2,25 @@
 #![expect(clippy::unwrap_used, reason = "a failed expectation is a failed test")]
 
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_node::testing::{Bug, with_bug};
-use flotilla_node::{DATA_GROUP, Node, NodeConfig, NodeOptions, Observers};
+use flotilla_node::{DATA_GROUP, Node, NodeConfig, Observers};
 use flotilla_proto::command::{Command, command::Op};
 use flotilla_proto::etcdserverpb::PutRequest;
 use multiraft::testing::capture;
 use prost::Message;
 
 fn start(dir: &Path) -> Node {
-    let observers = Observers {
-        sync: Arc::new(drop),
-        flush: Arc::new(drop),
+    let config = NodeConfig {
+        alone: true,
+        sync_interval: Duration::MAX,
+        ..NodeConfig::new(dir)
     };
-    let options = NodeOptions::default().alone().sync_every(Duration::MAX);
-    let node = Node::start_with(
-        &NodeConfig::alone(dir),
-        options,
+    let node = Node::start(
+        &config,
         Box::new(|error| panic!("{error}")),
-        observers,
+        Observers::default(),
     )
     .unwrap();
     assert!(node.wait_until_serving().unwrap());

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_node::health::{Judge, Moment, Severity};
-use flotilla_node::{DATA_GROUP, Node, NodeConfig, NodeOptions, Observers};
+use flotilla_node::{DATA_GROUP, Node, NodeConfig, Observers};
 use flotilla_proto::command::{Command, command::Op};
 use flotilla_proto::etcdserverpb::PutRequest;
 use prost::Message;
@@ -17,18 +17,17 @@ fn slow_syncs_are_told_of_after_ten_minutes_and_worse_ones_as_critical() {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
-    let observers = Observers {
-        sync: Arc::new(|_| ()),
-        flush: Arc::new(|_| ()),
-    };
     let slowness = Slowness::default();
     let disk = slowness.clone();
-    let options = NodeOptions::default()
-        .alone()
-        .on_disk(move |observer| Arc::new(SlowFs::new(disk.clone(), observer)));
-    let config = NodeConfig::alone(dir.path());
+    let config = NodeConfig {
+        alone: true,
+        disk: Some(Arc::new(move |observer| {
+            Arc::new(SlowFs::new(disk.clone(), observer))
+        })),
+        ..NodeConfig::new(dir.path())
+    };
     let failed = Box::new(|error: &str| panic!("{error}"));
-    let node = Node::start_with(&config, options, failed, observers).unwrap();
+    let node = Node::start(&config, failed, Observers::default()).unwrap();
     assert!(node.wait_until_serving().unwrap());
     let put = || {
         let op = Op::Put(PutRequest {

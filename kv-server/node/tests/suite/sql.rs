@@ -10,7 +10,7 @@ use std::thread;
 use bytes::Bytes;
 use flotilla_keyspace::ranged::{RangedAdmin, RangedError, RangedKeyspaces, RangedTransactions};
 use flotilla_node::wait::block_on;
-use flotilla_node::{InitialCluster, Node, NodeConfig, NodeOptions, Observers};
+use flotilla_node::{InitialCluster, Node, NodeConfig, Observers};
 use flotilla_proto::txn::traits::{RequestId, Transaction, Transactions};
 use flotilla_proto::v1::CreateRequest;
 use flotilla_sql_store::StoreErrorKind as Kind;
@@ -43,14 +43,9 @@ impl Members {
                 name: n.to_string(),
                 initial: InitialCluster::parse(&initial.join(",")).expect("the list is valid"),
                 peer_urls: vec![urls[n].clone()],
-                ..NodeConfig::alone(dir.path().join(n.to_string()))
+                ..NodeConfig::new(dir.path().join(n.to_string()))
             };
-            let observers = Observers {
-                sync: Arc::new(|_| ()),
-                flush: Arc::new(|_| ()),
-            };
-            let node =
-                Node::start_with(&config, NodeOptions::default(), Box::new(failed), observers);
+            let node = Node::start(&config, Box::new(failed), Observers::default());
             nodes.push(node.expect("the node starts"));
             #[cfg(feature = "net")]
             if count > 1 {

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use flotilla_keyspace::ranged::{self, RangedError, RangedKeyspaces, RangedTransactions};
 use flotilla_node::wait::block_on;
-use flotilla_node::{Node, NodeConfig, NodeOptions, Observers, Ranges};
+use flotilla_node::{Node, NodeConfig, Observers, Ranges};
 use flotilla_proto::txn::traits::{
     PageLimit, RequestId, Span, Transaction, Transactions, TxnError, TxnErrorKind,
 };
@@ -18,14 +18,12 @@ const KEYSPACE: &str = "jobs";
 /// Runs `test` on a new node. Its keyspace has two ranges, split at "m".
 fn on_node(test: impl AsyncFnOnce(Ranges) -> Result<(), TxnError>) {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let observers = Observers {
-        sync: Arc::new(|_| ()),
-        flush: Arc::new(|_| ()),
-    };
     let failed = || Box::new(|error: &str| panic!("{error}"));
-    let (config, options) = (NodeConfig::alone(dir.path()), NodeOptions::default());
-    let mut node =
-        Node::start_with(&config, options.alone(), failed(), observers).expect("the node starts");
+    let config = NodeConfig {
+        alone: true,
+        ..NodeConfig::new(dir.path())
+    };
+    let mut node = Node::start(&config, failed(), Observers::default()).expect("the node starts");
     assert!(node.wait_until_serving().expect("the node serves"));
     node.keep_keyspaces(Vec::new(), Box::new(|_: &str, _| Ok(())), failed())
         .expect("the reconciler starts");

@@ -41,7 +41,7 @@ fn run(seed: u64) -> bool {
             request: None,
             operations: [Operation::Put(key.clone(), Bytes::new())].into(),
         };
-        assert!(matches!(leaders[new].take(part).await, Taken::Yes(_)));
+        assert!(matches!(leaders[new].take(part, None).await, Taken::Yes(_)));
         assert!(!read(old).await, "the read misses a write");
     });
     schedule.run(1_000_000, || {

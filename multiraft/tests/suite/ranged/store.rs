@@ -306,7 +306,7 @@ impl Surroundings for Client {
             let (leader, part) = (Arc::clone(&leader), part.clone());
             async move {
                 let at = part.at;
-                let taken = leader.take(part).await;
+                let taken = leader.take(part, None).await;
                 if let Taken::No(_) = taken {
                     leader.ground().store.way.ranges().deny(at);
                 }

@@ -65,7 +65,7 @@ pub struct Plan {
 pub enum Formed {
     /// From the `initial` fields of its configuration, which now list the founders.
     Founder,
-    /// From the member at this URL, which has added it: see [`NodeOptions::join`](crate::NodeOptions::join).
+    /// From the member at this URL, which has added it: see [`NodeConfig::join`].
     Added(String),
 }
 

@@ -100,7 +100,7 @@ impl Shared {
                 let at = Timestamp(read.timestamp);
                 wire::told(leader.read(at, operations.into()).await)
             }
-            Op::Take(part) => wire::taken(leader.take(wire::to_part(part)?).await),
+            Op::Take(part) => wire::taken(leader.take(wire::to_part(part)?, None).await),
             Op::Close(part) => {
                 let Part {
                     at,

@@ -162,7 +162,7 @@ impl Surroundings for Client<'_> {
     async fn take(&self, range: GroupId, part: Part) -> Option<Taken> {
         let taken = match (self.terms.upload, self.ranges.serving(range)) {
             (Some(upload), _) => Box::pin(self.ranges.adopt(range, part, upload)).await?,
-            (None, Some(leader)) => leader.take(part).await,
+            (None, Some(leader)) => leader.take(part, None).await,
             (None, None) => wire::to_taken(
                 Box::pin(self.ranges.call(range, Op::Take(wire::part(&part)))).await?,
             ),

@@ -144,7 +144,7 @@ impl Shared {
                     id,
                     keys: call.number,
                 });
-                wire::taken(leader.take_with(wire::to_part(part)?, adoption).await)
+                wire::taken(leader.take(wire::to_part(part)?, adoption).await)
                     .encode_to_vec()
                     .into()
             }

@@ -12,7 +12,6 @@ use crate::error::NodeError;
 use crate::files::identity::Identity;
 use crate::membership::peers::PeerBook;
 use crate::startup::config::{DATA_GROUP, NodeConfig, Observers};
-use crate::startup::options::NodeOptions;
 use flotilla_engine::Engine;
 use flotilla_engine::lsm::salvage::Hole;
 use flotilla_engine::lsm::{LsmEngine, LsmOptions};
@@ -97,15 +96,11 @@ pub(super) fn verify(
     let start = |Identity { name, .. }| {
         let config = NodeConfig {
             name,
-            ..NodeConfig::alone(dir)
+            read_only: true,
+            identity_file: Some(super::UNVERIFIED),
+            ..NodeConfig::new(dir)
         };
-        let observers = Observers {
-            sync: Arc::new(|_| ()),
-            flush: Arc::new(|_| ()),
-        };
-        let mut options = NodeOptions::default().read_only();
-        options.identity_file = Some(super::UNVERIFIED);
-        Node::start_with(&config, options, Box::new(|_| ()), observers)
+        Node::start(&config, Box::new(|_| ()), Observers::default())
     };
     let node = match identity.map(start).transpose() {
         // A member of a cluster cannot run without its peers.

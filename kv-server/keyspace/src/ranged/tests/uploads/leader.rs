@@ -89,7 +89,7 @@ pub(super) fn adoption_is_a_write_of_its_interval_and_stays_refused() {
             request: None,
             operations,
         };
-        leader.take_with(
+        leader.take(
             part,
             Some(Adoption {
                 id: Timestamp(1),

@@ -64,6 +64,9 @@ pub enum Pause {
 ///
 /// Applying is deterministic: the same entries give the same logical state and the same outputs on every member and
 /// in every run. It reads no clock and no random number, and iterates no hash map.
+///
+/// The default methods suit a state machine that applies every entry at once. A wrapper must forward all of them: let
+/// `#[deny(clippy::missing_trait_methods)]` check that.
 pub trait StateMachine: Send + 'static {
     /// What applying a command gives back to whoever proposed it.
     type Output: Send + 'static;

@@ -282,6 +282,7 @@ impl SnapshotState for Observed {
     }
 }
 
+#[deny(clippy::missing_trait_methods)]
 impl StateMachine for Observed {
     type Output = CommandOutput;
 

@@ -120,6 +120,7 @@ impl KvStateMachine {
     }
 }
 
+#[deny(clippy::missing_trait_methods)]
 impl StateMachine for KvStateMachine {
     type Output = CommandOutput;
 

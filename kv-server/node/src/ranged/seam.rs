@@ -97,10 +97,7 @@ pub trait Member: Send + Sync + 'static {
     fn registry(&self) -> Option<GroupId>;
 
     /// The state of that group, which also has the users.
-    #[doc(hidden)]
-    fn users(&self) -> Option<&flotilla_keyspace::mvcc::Store> {
-        None
-    }
+    fn users(&self) -> Option<&flotilla_keyspace::mvcc::Store>;
 
     /// All members, ascending. None while they are changing, or this member knows only an older list.
     fn stores(&self) -> Vec<Store>;
@@ -121,26 +118,16 @@ pub trait Member: Send + Sync + 'static {
     fn has_level(&self, level: Level) -> bool;
 
     /// The typical duration of this member's recent log syncs. None without enough of them.
-    #[doc(hidden)]
-    fn sync_time(&self) -> Option<Duration> {
-        None
-    }
+    fn sync_time(&self) -> Option<Duration>;
 
     /// The rows that one log entry of a merge copies.
-    #[doc(hidden)]
-    fn merge_page_rows(&self) -> usize {
-        4_000
-    }
+    fn merge_page_rows(&self) -> usize;
 
     /// The zone that this member was started with.
-    fn zone(&self) -> Option<&str> {
-        None
-    }
+    fn zone(&self) -> Option<&str>;
 
     /// The interval between two comparisons of a range's replicas. None if this member starts none.
-    fn check_interval(&self) -> Option<Duration> {
-        None
-    }
+    fn check_interval(&self) -> Option<Duration>;
 
     /// The name of a member that has announced less than a level. A member that has announced nothing to this process does not count.
     fn member_below(&self, _level: Level) -> Option<String> {
@@ -160,58 +147,35 @@ pub trait Member: Send + Sync + 'static {
     fn note(&self, groups: &[(GroupId, Option<&Beginning>)]) -> Result<(), NodeError>;
 
     /// Whether the data directory is open read-only, so that transactions must not write.
-    fn is_read_only(&self) -> bool {
-        false
-    }
+    fn is_read_only(&self) -> bool;
 
     /// Whether the data directory was restored from a backup without that backup's ranged keyspaces.
-    fn is_restored_in_part(&self) -> bool {
-        false
-    }
+    fn is_restored_in_part(&self) -> bool;
 
     /// Whether the CORRUPT alarm of the default keyspace applies to this member. That keyspace has the users of all ranged keyspaces.
-    fn is_corrupt(&self) -> bool {
-        false
-    }
+    fn is_corrupt(&self) -> bool;
 
     /// The threads that read keys ahead of a batch.
-    fn readers(&self) -> Arc<KeyReaders> {
-        Arc::default()
-    }
+    fn readers(&self) -> Arc<KeyReaders>;
 
-    /// Tells the state machine of a range where its large entries run. By default the host thread applies them.
-    #[doc(hidden)]
-    fn place_large_entries(&self, _machine: &mut RangeMachine) {}
+    /// Tells the state machine of a range where its large entries run.
+    fn place_large_entries(&self, machine: &mut RangeMachine);
 
     /// The sizes and times of uploads.
-    #[doc(hidden)]
-    fn upload_pace(&self) -> UploadPace {
-        UploadPace {
-            piece_keys: flotilla_sql_store::upload::UPLOAD_KEYS,
-            fold_pause: Duration::ZERO,
-            patience: Duration::from_secs(30),
-        }
-    }
+    fn upload_pace(&self) -> UploadPace;
 
     /// The disk space that deletions have claimed.
-    #[doc(hidden)]
-    fn space(&self) -> Arc<SpaceClaims> {
-        Arc::default()
-    }
+    fn space(&self) -> Arc<SpaceClaims>;
 
     /// Records that a client has completed a backup of a ranged keyspace, or of the database `sql:NAME`.
-    fn backup_read(&self, _keyspace: &str) {}
+    fn backup_read(&self, keyspace: &str);
 
     /// Saves timestamps with their ages, oldest first, so that history keeps expiring after a restart. It may wait for the disk. A
     /// member that saves nothing, or fails to, only keeps the history longer.
-    fn save_ages(&self, ages: &[(Duration, Timestamp)]) {
-        let _ = ages;
-    }
+    fn save_ages(&self, ages: &[(Duration, Timestamp)]);
 
     /// Returns the ages that were saved last. It may wait for the disk.
-    fn load_ages(&self) -> Vec<(Duration, Timestamp)> {
-        Vec::new()
-    }
+    fn load_ages(&self) -> Vec<(Duration, Timestamp)>;
 
     /// The member cannot go on.
     fn fail(&self, reason: String);

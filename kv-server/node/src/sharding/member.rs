@@ -18,7 +18,7 @@ use crate::membership::bootstrap::GroupBootstrap;
 use crate::membership::levels::{Level, LevelError};
 use crate::membership::peers::PeerBook;
 use crate::membership::roster::Roster;
-use crate::ranged::{Beginning, Member, Store};
+use crate::ranged::{Beginning, Member, Store, UploadPace};
 use crate::startup::config::{CATCH_UP_ENTRIES, DATA_GROUP, core_config};
 use flotilla_keyspace::key_readers::KeyReaders;
 use flotilla_keyspace::mvcc::range::{FIRST_RANGE, RangeMachine};
@@ -52,6 +52,18 @@ impl Member for RangedMember {
 
     fn space(&self) -> Arc<mvcc::SpaceClaims> {
         Arc::clone(&self.context.space)
+    }
+
+    fn upload_pace(&self) -> UploadPace {
+        UploadPace {
+            piece_keys: flotilla_sql_store::upload::UPLOAD_KEYS,
+            fold_pause: Duration::ZERO,
+            patience: Duration::from_secs(30),
+        }
+    }
+
+    fn merge_page_rows(&self) -> usize {
+        4_000
     }
 
     fn registry(&self) -> Option<GroupId> {

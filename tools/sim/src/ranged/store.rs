@@ -127,6 +127,32 @@ impl Member for Cluster {
         self.is_read_only
     }
 
+    fn is_restored_in_part(&self) -> bool {
+        false
+    }
+
+    fn is_corrupt(&self) -> bool {
+        false
+    }
+
+    fn users(&self) -> Option<&flotilla_keyspace::mvcc::Store> {
+        None
+    }
+
+    fn zone(&self) -> Option<&str> {
+        None
+    }
+
+    fn readers(&self) -> Arc<flotilla_keyspace::key_readers::KeyReaders> {
+        Arc::default()
+    }
+
+    fn space(&self) -> Arc<flotilla_keyspace::mvcc::SpaceClaims> {
+        Arc::default()
+    }
+
+    fn backup_read(&self, _: &str) {}
+
     fn note_level(&self, _: Level) -> Result<(), LevelError> {
         Ok(())
     }

@@ -53,8 +53,8 @@ pub enum Bug {
     CommitAfterAbort,
     /// The record of an attempt goes before its values are settled.
     RecordGoneFirst,
-    /// What is read where nothing is written is read after the writes are sent.
-    ReadRangeLate,
+    /// The writes are sent although a check in a range without writes has failed.
+    WritesDespiteCheck,
     /// A range serves the keys that a split on its way takes from it.
     ServedWhileSplit,
     /// It answers about keys that a split has taken.
@@ -82,8 +82,6 @@ pub enum Bug {
     RecordGoneIsAbort,
     /// A part may come again after its attempt was aborted.
     AbortLeavesNoMark,
-    /// The log is compared with its budget before its entries are applied.
-    LogCutBeforeApply,
 }
 
 raft_log::bug_switch!(Bug);

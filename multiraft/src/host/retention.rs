@@ -7,7 +7,6 @@ use raft_node::driver::GroupError;
 use super::{HOUSEKEEPING_TICKS, HostCore};
 use crate::handle::HostHandle;
 use crate::inbox::Request;
-use crate::testing::{Bug, bug};
 use crate::{Promise, Reply};
 
 /// Segments may take half of the budget above this.
@@ -129,7 +128,7 @@ impl<S: StateMachine> HostCore<S> {
                 .get(*id)
                 .is_some_and(|slot| slot.group.applied() < *last)
         });
-        (unapplied.is_empty() || bug(Bug::LogCutBeforeApply)).then_some(budget)
+        unapplied.is_empty().then_some(budget)
     }
 
     fn compact_groups(&mut self, now: u64, batch: &mut WriteBatch) {

@@ -252,16 +252,12 @@ impl<S: Surroundings> Copy<'_, S> {
         plan: &Plan,
     ) -> Result<Option<Done>, Refusal> {
         let operations = &self.request.operations;
-        let look_early = async || match plan.early.is_empty() {
-            true => Ok(Outcomes::of(operations)),
-            false => Box::pin(Outcomes::read(self.around, at, operations, &plan.early)).await,
-        };
         // What is read elsewhere comes first: whoever ends the attempt asks for its parts, and would not know that a check failed.
-        let mut found = match bug(Bug::ReadRangeLate) {
+        let found = match plan.early.is_empty() {
             true => Outcomes::of(operations),
-            false => look_early().await?,
+            false => Box::pin(Outcomes::read(self.around, at, operations, &plan.early)).await?,
         };
-        if !found.fit() {
+        if !found.fit() && !bug(Bug::WritesDespiteCheck) {
             return self.fail(anchor, at, found).await.map(Some);
         }
         let part = |planned: &Planned, share| Part {
@@ -282,12 +278,6 @@ impl<S: Surroundings> Copy<'_, S> {
         let taken = parts.map(|(planned, share)| self.take_one(part(planned, share), plan));
         let mut taken = pin!(together(taken));
         let taken = poll_fn(|context| self.around.at_once(|| taken.as_mut().poll(context))).await;
-        if bug(Bug::ReadRangeLate) {
-            found = look_early().await?;
-            if !found.fit() {
-                return self.fail(anchor, at, found).await.map(Some);
-            }
-        }
         self.judge(anchor, at, plan, taken, found).await
     }
 

@@ -462,12 +462,6 @@ impl<G: Ground> Leader<G> {
             return Err(Halt::Final(No::Moved));
         }
         drop(view);
-        if bug(Bug::IdAfterChecks) {
-            let evaluated = self.look(gate, at, &part.operations).await?;
-            if evaluated.is_unfit {
-                return Err(Halt::Final(No::Unfit(evaluated.outcomes)));
-            }
-        }
         let mut claims = vec![attempt];
         if let Some((name, request)) = part.name() {
             let (claim, row) = self.claim_request(gate, name, &request).await?;
@@ -477,7 +471,9 @@ impl<G: Ground> Leader<G> {
                     _ => Taken::Already(row.at),
                 }));
             }
-            claims.push(claim);
+            if !bug(Bug::RequestLookedUpEarly) {
+                claims.push(claim);
+            }
         }
         let evaluated = self.look(gate, at, &part.operations).await?;
         if evaluated.is_unfit {
@@ -493,15 +489,8 @@ impl<G: Ground> Leader<G> {
         name: RequestName,
         request: &RequestId,
     ) -> Result<(Claim, Option<RequestRow>), Halt> {
-        let early = match bug(Bug::RequestLookedUpEarly) {
-            true => Some(self.ground.view()?.request(&name)?),
-            false => None,
-        };
         let claim = gate.claim(Claimed::Request(name.clone())).await;
-        let row = match early {
-            Some(row) => row,
-            None => self.known(gate, &name).await?,
-        };
+        let row = self.known(gate, &name).await?;
         if row.is_some_and(|row| row.hash != request.hash) {
             return Err(Halt::Final(No::Reused));
         }

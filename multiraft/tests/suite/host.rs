@@ -822,8 +822,4 @@ fn log_stays_whole(grown: u64) -> bool {
 fn log_is_cut_by_its_budget_but_not_while_it_is_replayed() {
     assert!(log_stays_whole(60_000));
     assert!(!log_stays_whole(20_000));
-    #[cfg(feature = "seeded-bugs")]
-    assert!(!testing::with_bug(testing::Bug::LogCutBeforeApply, || {
-        log_stays_whole(60_000)
-    }));
 }

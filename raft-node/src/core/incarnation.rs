@@ -21,7 +21,6 @@
 
 use super::message::Body;
 use super::{Core, Effects, RoleState};
-use crate::testing::{Bug, bug};
 use crate::{Index, NodeId, Term};
 
 pub use raft_log::Incarnation;
@@ -50,7 +49,7 @@ impl Core {
         if incarnation > progress.incarnation() {
             progress.begin_anew(incarnation, last_index);
         }
-        incarnation == progress.incarnation() || bug(Bug::CountLostLog)
+        incarnation == progress.incarnation()
     }
 
     /// A guarded member asks where its guard ends. If it has been started again since it caught up, it does not know that it

@@ -86,9 +86,6 @@ impl Core {
     pub(super) fn promise(&mut self) {
         if self.config.lease_ticks > 0 {
             self.promise = Promise::Made;
-            if bug(Bug::PromiseFromEarlierLook) {
-                self.date_promise();
-            }
         }
     }
 

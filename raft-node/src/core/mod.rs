@@ -294,9 +294,7 @@ impl Core {
         };
         core.draw_election_timeout();
         // What was promised before a restart is not known.
-        if !bug(Bug::PromiseEndsWithProcess) {
-            core.promise();
-        }
+        core.promise();
         if core.membership.is_sole_voter(core.config.id) {
             core.campaign(false, &mut Effects::default());
         }

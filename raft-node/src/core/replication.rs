@@ -261,26 +261,20 @@ impl Core {
         let RoleState::Leader(leader) = &self.role else {
             return;
         };
-        let reached = quorum::committed(&self.membership, |id| {
-            if id == me {
-                self.persisted
-            } else {
-                leader
-                    .progress
-                    .get(&id)
-                    .map_or(Index::ZERO, Progress::matched)
-            }
-        });
-        let reached = if bug(Bug::CommitWithoutQuorum) {
-            self.log.last_index()
-        } else if bug(Bug::LearnersCount) {
-            let mut acks: Vec<_> = leader.progress.values().map(Progress::matched).collect();
-            acks.push(self.persisted);
-            acks.sort_unstable();
-            reached.max(acks[acks.len() - (self.membership.voters.len() / 2 + 1)])
-        } else {
-            reached
+        let acked = |id: NodeId| match id == me {
+            true => self.persisted,
+            false => leader
+                .progress
+                .get(&id)
+                .map_or(Index::ZERO, Progress::matched),
         };
+        let mut reached = quorum::committed(&self.membership, acked);
+        if bug(Bug::CommitWithoutQuorum) {
+            reached = self.log.last_index();
+        }
+        if bug(Bug::LearnersCount) {
+            reached = (self.membership.learners.iter()).fold(reached, |at, id| at.max(acked(*id)));
+        }
         if reached <= self.commit
             || (self.log.term_at(reached) != Some(self.term) && !bug(Bug::CommitOlderTerm))
         {

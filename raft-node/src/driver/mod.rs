@@ -572,10 +572,7 @@ impl<S: StateMachine> Group<S> {
 
     fn apply_limit(&self) -> Index {
         if bug(Bug::ApplyBeforeSync) {
-            let info = self.log.group(self.id);
-            return self
-                .commit
-                .min(info.map_or(Index(0), |info| info.last_index));
+            return (self.log.group(self.id)).map_or(Index(0), |it| it.last_index.min(self.commit));
         }
         self.commit.min(self.core.status().persisted)
     }

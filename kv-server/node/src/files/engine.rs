@@ -14,7 +14,6 @@ use crate::files::directory::Disks;
 use crate::files::identity::{FORMAT_ENGINE, IdentityError, raise_format};
 use crate::files::overlay::Overlay;
 use crate::startup::config::NodeConfig;
-use crate::support::testing::{Bug, bug};
 use flotilla_engine::lsm::{LsmEngine, LsmOptions, RESERVE};
 use flotilla_engine::{Engine, EngineError, Trouble};
 use flotilla_keyspace::mvcc::Survey;
@@ -197,9 +196,7 @@ fn open_lsm(disks: &Disks, data_dir: &Path, options: LsmOptions) -> Result<LsmEn
         &mut claim,
     )?;
     // An engine of format 4 needs no migration, and `LsmEngine::open` migrates one without a claim.
-    if !bug(Bug::FormatNotRaised) {
-        claim()?;
-    }
+    claim()?;
     Ok(engine)
 }
 
@@ -340,9 +337,6 @@ mod tests {
             [false, true].map(format_after_open),
             [Some(FORMAT_ENGINE); 2]
         );
-        let seeded =
-            crate::support::testing::with_bug(Bug::FormatNotRaised, || format_after_open(true));
-        assert_eq!(seeded, Some(1));
     }
 
     #[test]

@@ -12,7 +12,6 @@ use crate::error::NodeError;
 use crate::files::identity::{Identity, IdentityError};
 use crate::files::text;
 use crate::files::vacancy::has_files;
-use crate::support::testing::{Bug, bug};
 
 const FILE_NAME: &str = "HISTORY";
 const KIND: &str = "flotilla-history";
@@ -30,7 +29,6 @@ fn to_line(kept: Retention) -> String {
     match kept {
         Retention::All => "revisions 0".to_owned(),
         Retention::Revisions(revisions) => format!("revisions {revisions}"),
-        Retention::Bytes(0) if bug(Bug::NoHistoryStoredAsAll) => "revisions 0".to_owned(),
         Retention::Bytes(bytes) => format!("bytes {bytes}"),
     }
 }
@@ -163,14 +161,10 @@ mod tests {
         assert_eq!(read(&fs, dir).unwrap(), None);
         let revisions = [0, 10_000, i64::MAX].map(of_revisions);
         let all = [revisions, [0, 1, u64::MAX].map(Retention::Bytes)].concat();
-        let misread = || {
-            all.iter().find(|kept| {
-                write(&fs, dir, **kept).unwrap();
-                read(&fs, dir).unwrap() != Some(**kept)
-            })
-        };
-        assert_eq!(misread(), None);
-        assert!(crate::support::testing::with_bug(Bug::NoHistoryStoredAsAll, misread).is_some());
+        for kept in all {
+            write(&fs, dir, kept).unwrap();
+            assert_eq!(read(&fs, dir).unwrap(), Some(kept));
+        }
         for bad in ["revisions -1\n", "revisions x\n", "bytes -1\n", ""] {
             text::write(&fs, dir, FILE_NAME, &text::seal(KIND, bad)).unwrap();
             let error = read(&fs, dir).unwrap_err();

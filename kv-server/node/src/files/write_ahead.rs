@@ -9,15 +9,13 @@ use std::sync::{Arc, OnceLock};
 use raft_log::Log;
 use raft_log::vfs::{Hooks, SharedVfs, Vfs, VfsFile};
 
-use crate::support::testing::{Bug, bug};
-
 /// Wraps the file systems of a node. By default it leaves them as they are.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct WriteAhead(Option<Arc<OnceLock<Log>>>);
 
 impl WriteAhead {
     pub(crate) fn new(defers_syncs: bool) -> Self {
-        Self((defers_syncs && !bug(Bug::FilesAheadOfLog)).then(Arc::default))
+        Self(defers_syncs.then(Arc::default))
     }
 
     /// The log itself must not use the result.

@@ -1,14 +1,8 @@
 //! Seeded bugs of the node and the library. They exist only with the feature `seeded-bugs`, on the thread that asks for one.
 
-/// A bug that a test must find.
+/// A bug that the power losses in `tests/faults` must find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bug {
-    /// An engine that needs no migration opens without raising the directory's format.
-    FormatNotRaised,
-    /// `HISTORY` stores "no history" as 0 revisions, which means all.
-    NoHistoryStoredAsAll,
-    /// The engine, `PEERS` and snapshots are synced before the deferred entries that they describe.
-    FilesAheadOfLog,
     /// A backup of one keyspace includes unsynced writes.
     BackupBeforeSync,
     /// A backup archive includes unsynced writes.

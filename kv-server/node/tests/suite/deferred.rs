@@ -4,7 +4,6 @@
 use std::path::Path;
 use std::time::Duration;
 
-use flotilla_node::testing::{Bug, with_bug};
 use flotilla_node::{DATA_GROUP, Node, NodeConfig, Observers};
 use flotilla_proto::command::{Command, command::Op};
 use flotilla_proto::etcdserverpb::PutRequest;
@@ -62,14 +61,5 @@ fn engine_commit_and_other_files_sync_the_log_first() {
         made.recv().unwrap().unwrap();
     };
     assert!(syncs(&node, &make_snapshot), "a snapshot");
-    node.stop().unwrap();
-}
-
-#[test]
-fn flush_ahead_of_the_log_is_found() {
-    let dir = tempfile::tempdir().unwrap();
-    let node = with_bug(Bug::FilesAheadOfLog, || start(dir.path()));
-    // Background work may sync the log by chance.
-    assert!(!(0..20).all(|_| syncs(&node, &|| node.engine.persist().unwrap())));
     node.stop().unwrap();
 }

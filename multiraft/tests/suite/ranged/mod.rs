@@ -77,7 +77,7 @@ fn seeded_bugs_are_found() {
         (Bug::AbsentWithoutRound, 755),
         (Bug::CommitAfterAbort, 1),
         (Bug::RecordGoneFirst, 0),
-        (Bug::ReadRangeLate, 0),
+        (Bug::WritesDespiteCheck, 0),
         (Bug::ServedWhileSplit, 287),
         (Bug::AnsweredOutsideBounds, 72),
         (Bug::BoundsBeforeFirstKey, 80),

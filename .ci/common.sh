@@ -108,7 +108,7 @@ with_each_light_feature() {
     "$@" -p raft-log --features sim
     "$@" -p multiraft --no-default-features --all-targets
     "$@" -p flotilla-client
-    "$@" -p flotilla-db --no-default-features --all-targets
+    "$@" -p flotilla-db --all-targets
     "$@" -p flotilla-db --no-default-features --features lean
     for feature in json postcard stream sql; do "$@" -p flotilla-db --features "$feature"; done
 }

@@ -17,7 +17,7 @@
 //!
 //! The feature `tap` adds `tap`, which listens to what members say to each other, and can make their network a bad one.
 #![cfg_attr(
-    all(feature = "lean", not(feature = "sharding")),
+    not(feature = "sharding"),
     expect(dead_code, reason = "only ranges need some of the code")
 )]
 
@@ -30,7 +30,7 @@ mod inbox;
 pub mod liveness;
 mod promise;
 mod proposer;
-#[cfg(any(feature = "sharding", not(feature = "lean")))]
+#[cfg(feature = "sharding")]
 pub mod ranged;
 pub mod reply;
 mod rests;

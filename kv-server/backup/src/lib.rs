@@ -4,7 +4,6 @@
 //! a client of a [`Cluster`] and of a [`Storage`]. `docs/manual/backup.md` is the manual, and `docs/internals/format.md` has the layout.
 //!
 //! This crate is an internal part of Flotilla: its interface may change in any release.
-#![cfg(any(feature = "sharding", not(feature = "lean")))]
 
 mod archive;
 mod bases;

@@ -31,7 +31,7 @@ impl Db {
     /// ```
     ///
     /// # Errors
-    /// [`ErrorKind::NoSpace`] or [`ErrorKind::Other`] if `to` fails; [`ErrorKind::Invalid`] in a `lean` build if there are other
+    /// [`ErrorKind::NoSpace`] or [`ErrorKind::Other`] if `to` fails; [`ErrorKind::Invalid`] in a build without `sharding` if there are other
     /// keyspaces; and as for [`Db::get`].
     pub fn backup(&self, mut to: impl Write) -> Result<i64> {
         if self.keyspace_parts().group == DATA_GROUP {
@@ -45,7 +45,7 @@ impl Db {
     }
 
     /// A lean build cannot save other keyspaces.
-    #[cfg(all(feature = "lean", not(feature = "sharding")))]
+    #[cfg(not(feature = "sharding"))]
     fn backup_with_others(&self, _: &mut dyn Write) -> Result<bool> {
         let text = "a lean build saves one keyspace in a file, and the directory has several; call `backup_keyspace` for each";
         match self.keyspaces()?.len() {
@@ -136,7 +136,7 @@ impl Db {
             file.rewind()?;
             Ok(Box::new(io::BufReader::new(file)))
         };
-        #[cfg(any(feature = "sharding", not(feature = "lean")))]
+        #[cfg(feature = "sharding")]
         {
             let mut start = Vec::new();
             let read = open().and_then(|file| file.take(8).read_to_end(&mut start));

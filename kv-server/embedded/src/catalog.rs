@@ -98,7 +98,7 @@ impl Db {
                 Registered::Map => {}
             }
         }
-        #[cfg(any(feature = "sharding", not(feature = "lean")))]
+        #[cfg(feature = "sharding")]
         for name in crate::ranged::names(&shared)? {
             add(&name, KeyspaceKind::Ranged);
         }

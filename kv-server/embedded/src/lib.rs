@@ -58,13 +58,13 @@
 //! wait for a running transaction.
 //!
 //! The features `postcard` and `json` store your own structs. `sql` adds PostgreSQL's dialect, `serve` a server for etcd's clients, and
-//! `cluster` replication; `lean` leaves out ranged keyspaces. In the repository, `docs/manual/library.md` is the manual, and `docs/manual/switch.md` shows the calls of redb,
+//! `cluster` replication; the default `sharding` ranged keyspaces. In the repository, `docs/manual/library.md` is the manual, and `docs/manual/switch.md` shows the calls of redb,
 //! sled and fjall beside these.
 #![cfg_attr(
-    all(feature = "lean", not(feature = "sharding")),
+    not(feature = "sharding"),
     expect(dead_code, reason = "only ranges need some of the code")
 )]
-#[cfg(any(feature = "sharding", not(feature = "lean")))]
+#[cfg(feature = "sharding")]
 mod archive;
 mod backup;
 mod batch;
@@ -95,7 +95,7 @@ mod options;
 mod pending;
 mod plain;
 mod proposal;
-#[cfg(any(feature = "sharding", not(feature = "lean")))]
+#[cfg(feature = "sharding")]
 mod ranged;
 mod room;
 mod salvage;
@@ -146,7 +146,7 @@ pub use map::{
 };
 pub use options::{Keep, Options};
 pub use pending::Pending;
-#[cfg(any(feature = "sharding", not(feature = "lean")))]
+#[cfg(feature = "sharding")]
 pub use ranged::{Page, Ranged, RangedChanges, RangedTxn, RangedWatch, Savepoint, Spread};
 #[cfg(feature = "serve")]
 pub use serve::Server;

@@ -6,7 +6,7 @@
 //!
 //! Front ends stand on the traits [`Keyspace`], [`LinearKeyspace`] and [`Cluster`].
 #![cfg_attr(
-    all(feature = "lean", not(feature = "sharding")),
+    not(feature = "sharding"),
     expect(dead_code, reason = "only ranges need some of the code")
 )]
 pub mod auth;
@@ -25,7 +25,7 @@ mod keyspace;
 pub mod lease;
 mod local;
 pub mod mvcc;
-#[cfg(any(feature = "sharding", not(feature = "lean")))]
+#[cfg(feature = "sharding")]
 pub mod ranged;
 #[doc(hidden)]
 pub mod replay;

@@ -13,12 +13,12 @@
 //! The links to other members come last: `Node::connect`, with the default feature `net`. It opens no socket itself; the binary
 //! does. Without the feature a node runs a member that is alone, and brings neither tokio nor TLS.
 #![cfg_attr(
-    all(feature = "lean", not(feature = "sharding")),
+    not(feature = "sharding"),
     expect(dead_code, reason = "only ranges need some of the code")
 )]
 
 #[doc(hidden)]
-#[cfg(any(feature = "sharding", not(feature = "lean")))]
+#[cfg(feature = "sharding")]
 pub mod backup;
 mod error;
 mod files;
@@ -30,13 +30,10 @@ mod net;
 #[cfg(not(feature = "net"))]
 #[path = "net/alone.rs"]
 mod net;
-#[cfg(any(feature = "sharding", not(feature = "lean")))]
+#[cfg(feature = "sharding")]
 pub mod ranged;
 mod recovery;
-#[cfg_attr(
-    all(feature = "lean", not(feature = "sharding")),
-    path = "sharding/unsharded.rs"
-)]
+#[cfg_attr(not(feature = "sharding"), path = "sharding/unsharded.rs")]
 mod sharding;
 mod startup;
 mod support;
@@ -90,7 +87,7 @@ pub use membership::initial::{InitialCluster, InitialState};
 pub use membership::levels::{Level, LevelError};
 pub use membership::peers::{PeerBook, known_members};
 pub use membership::refusals::refusal;
-#[cfg(any(feature = "sharding", not(feature = "lean")))]
+#[cfg(feature = "sharding")]
 pub use ranged::Ranges;
 pub use recovery::recover::{
     RecoverOptions, RecoveredGroup, Recovery, pending as pending_recovery, recover,
@@ -253,7 +250,7 @@ impl Node {
 
     /// All ranged keyspaces of the cluster.
     #[must_use]
-    #[cfg(any(feature = "sharding", not(feature = "lean")))]
+    #[cfg(feature = "sharding")]
     pub fn ranges(&self) -> &Ranges {
         &self.running.sharding.ranges
     }

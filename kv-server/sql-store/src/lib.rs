@@ -3,7 +3,6 @@
 //! A [`Store`] is one member's view of the cluster. Each session has a [`Connection`] to it, which owns the session's locks. The store
 //! buffers no writes and keeps no transaction: a session reads at timestamps, locks what it will write, and sends one [`Commit`].
 //! The futures need no runtime, and the traits are object safe, so no SQL code is generic over the store.
-#![cfg(any(feature = "sharding", not(feature = "lean")))]
 
 #[doc(hidden)]
 pub mod accounts;

@@ -11,7 +11,6 @@ const OF_THE_NODE: &[&str] = &[
     "flotilla-keyspace",
     "flotilla-node",
     "flotilla-proto",
-    "flotilla-sql-store",
     // Messages of commands.
     "anyhow",
     "either",
@@ -103,10 +102,14 @@ fn library_without_features_adds_only_tempfile_to_the_node_and_has_no_build_scri
     let tree = tree("flotilla-db");
     assert_eq!(
         names(&tree),
-        &of_the_node()
-            | &BTreeSet::from(["fastrand", "flotilla-backup", "flotilla-db", "tempfile"])
+        &of_the_node() | &BTreeSet::from(["fastrand", "flotilla-db", "tempfile"])
     );
-    for (_, ours) in tree.lines().filter_map(|line| line.split_once(" (/")) {
+    let default = cargo_tree("-e normal,build -p flotilla-db");
+    assert_eq!(
+        &names(&default) - &names(&tree),
+        BTreeSet::from(["flotilla-backup", "flotilla-sql-store"])
+    );
+    for (_, ours) in default.lines().filter_map(|line| line.split_once(" (/")) {
         let dir = ours.trim_end_matches(" (*)").trim_end_matches(')');
         let build = Path::new("/").join(dir).join("build.rs");
         assert!(!build.exists(), "{}", build.display());

@@ -15,7 +15,7 @@ use flotilla_keyspace::txn::{Cursor, Life, Put, Savepoint, Transaction, TxnOp, V
 use flotilla_proto::mvccpb::KeyValue;
 
 pub(crate) use self::begin::conflict;
-#[cfg(any(feature = "sharding", not(feature = "lean")))]
+#[cfg(feature = "sharding")]
 pub(crate) use self::begin::until_committed;
 use self::exclusive::{BUFFER_BYTES, Exclusive, Slot, locked};
 use crate::commands::{check_memory, too_large};

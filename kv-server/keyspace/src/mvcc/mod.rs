@@ -24,7 +24,7 @@ pub(crate) mod salvage;
 pub(crate) mod walk;
 pub(crate) mod write;
 
-#[cfg(any(feature = "sharding", not(feature = "lean")))]
+#[cfg(feature = "sharding")]
 pub use crate::ranged as range;
 #[doc(hidden)]
 pub use crate::state::admission::{

@@ -13,7 +13,7 @@ use super::log_entry::{Action, Proposed};
 use super::repair::Repair;
 use super::{expiry, txn_entry};
 
-#[cfg(any(feature = "sharding", not(feature = "lean")))]
+#[cfg(feature = "sharding")]
 pub(super) mod range {
     use super::*;
     use crate::ranged::{RangeCommand, RangeMeta};
@@ -46,7 +46,7 @@ pub(super) mod range {
     }
 }
 
-#[cfg(all(feature = "lean", not(feature = "sharding")))]
+#[cfg(not(feature = "sharding"))]
 pub(super) mod range {
     use super::*;
 

@@ -25,7 +25,7 @@ macro_rules! each {
     ($self:expr, $machine:ident => $work:expr) => {
         match $self {
             Self::Linear($machine) => $work,
-            #[cfg(any(feature = "sharding", not(feature = "lean")))]
+            #[cfg(feature = "sharding")]
             Self::Range($machine) => $work,
         }
     };
@@ -36,7 +36,7 @@ pub enum KvStateMachine {
     /// A linear keyspace, of etcd's or of Consul's kind.
     Linear(Box<LinearMachine>),
     /// A range, or the map of all ranges.
-    #[cfg(any(feature = "sharding", not(feature = "lean")))]
+    #[cfg(feature = "sharding")]
     Range(Box<crate::ranged::RangeMachine>),
 }
 
@@ -66,7 +66,7 @@ impl KvStateMachine {
     pub fn linear(&mut self) -> Option<&mut LinearMachine> {
         match self {
             Self::Linear(machine) => Some(machine),
-            #[cfg(any(feature = "sharding", not(feature = "lean")))]
+            #[cfg(feature = "sharding")]
             Self::Range(_) => None,
         }
     }

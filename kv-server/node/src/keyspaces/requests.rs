@@ -1,7 +1,7 @@
 //! The requests of the ranges to the keyspace reconciler. A trait, because the reconciler also calls the ranges.
 
 #[cfg_attr(
-    all(feature = "lean", not(feature = "sharding")),
+    not(feature = "sharding"),
     expect(dead_code, reason = "only ranges ask")
 )]
 pub(crate) trait Requests: Send + Sync {

@@ -262,7 +262,8 @@ impl Batch {
         Ok(all)
     }
 
-    /// The command for all of it; none without a change. Older members get one of etcd's where that suffices.
+    /// The command for all of it; none without a change. Puts beside deletions use a transaction of etcd's API where that suffices,
+    /// because its watchers get the puts first, and `Commit` sorts by key.
     pub(crate) fn to_proposal(&self, db: &Db, may_block: bool) -> Result<Option<Proposal>> {
         (self.reserved_put.iter()).try_for_each(|key| db.check_put(key))?;
         let deleted = self.deleted_ranges(db)?;
@@ -275,7 +276,7 @@ impl Batch {
         let puts = sorted.iter().filter(|(_, put)| put.is_some()).count();
         let is_mixed = (1..sorted.len()).contains(&puts);
         if !self.maps.is_empty()
-            || (sorted.len() > 1 && !is_mixed && db.prefers_commit(may_block))
+            || (sorted.len() > 1 && !is_mixed)
             || sorted.iter().any(needs_commit)
         {
             return commit(db, &self.maps, &sorted, &ranges, may_block).map(Some);

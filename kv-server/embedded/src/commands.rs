@@ -9,7 +9,7 @@ use flotilla_keyspace::Cluster;
 use flotilla_keyspace::mvcc::{CommandOutput, CommandResult, SpaceClaim};
 use flotilla_keyspace::txn::{Claim, Guard, WriteLock};
 use flotilla_keyspace::{Error as Refusal, reply};
-use flotilla_node::{GroupReplica, Level, LevelError, hard_memory_limit};
+use flotilla_node::{GroupReplica, Level, hard_memory_limit};
 use flotilla_proto::command::command::Op;
 use multiraft::HostError;
 
@@ -212,13 +212,6 @@ impl Db {
         Ok(Pending::waiting(shared, answer, queued, finish))
     }
 
-    /// Whether all members know the entry `Commit`, which costs less than a transaction of etcd's API. With `may_block`, the only member
-    /// records that. Released calls that mix puts and deletions must not ask: their watchers get the puts first, and `Commit` sorts by key.
-    pub(crate) fn prefers_commit(&self, may_block: bool) -> bool {
-        self.shared().has_level.load(Relaxed)
-            || (may_block && self.keyspace_parts().is_alone() && self.require_level().is_ok())
-    }
-
     /// Whether a map's descriptor may have a layout. The program on an older member could not open such a map.
     #[expect(
         clippy::disallowed_methods,
@@ -237,40 +230,6 @@ impl Db {
             }
         }
         shared.knows_layouts.load(Relaxed)
-    }
-
-    /// Precedes an entry that older members do not know.
-    pub(crate) fn require_level(&self) -> Result<()> {
-        match self.shared().has_level.load(Relaxed) {
-            true => Ok(()),
-            false => block_on(self.settle_level()),
-        }
-    }
-
-    /// The same without blocking on other members.
-    pub(crate) async fn settle_level(&self) -> Result<()> {
-        if self.shared().has_level.load(Relaxed) {
-            return Ok(());
-        }
-        self.shared().check_writable()?;
-        let settled = self
-            .shared()
-            .with_node(|node| Ok(node.require_level(Level::LIBRARY)))?;
-        if let Err(reason) = settled.await {
-            self.shared().check()?;
-            let kind = match &reason {
-                LevelError::OlderMember(_) => ErrorKind::Invalid,
-                LevelError::NoSpace(_) => ErrorKind::NoSpace,
-                _ if self.keyspace_parts().is_alone() => ErrorKind::Busy,
-                _ => ErrorKind::NoLeader,
-            };
-            let text = format!(
-                "cannot record that all members support maps, deadlines and exclusive transactions: {reason}"
-            );
-            return Err(Error::new(kind, text));
-        }
-        self.shared().has_level.store(true, Relaxed);
-        Ok(())
     }
 }
 

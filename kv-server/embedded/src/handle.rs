@@ -213,7 +213,6 @@ pub(crate) fn commit(
     ranges: &[&Span],
     may_block: bool,
 ) -> Result<Proposal> {
-    db.require_level()?;
     // One buffer holds the three lists.
     let sizes = writes
         .iter()

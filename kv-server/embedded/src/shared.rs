@@ -30,9 +30,7 @@ pub(crate) struct Shared {
     pub(crate) is_read_only: bool,
     #[cfg(any(feature = "cluster", feature = "sql"))]
     pub(crate) is_in_memory: bool,
-    /// All members have the protocol level `LIBRARY`.
-    pub(crate) has_level: AtomicBool,
-    /// They also have the level `SAFE_DEFAULTS`.
+    /// All members have the protocol level `SAFE_DEFAULTS`.
     pub(crate) knows_layouts: AtomicBool,
     /// When this member last failed to settle that level with the others.
     pub(crate) level_refused: Mutex<Option<Instant>>,
@@ -122,7 +120,6 @@ impl Shared {
             is_read_only: options.read_only,
             #[cfg(any(feature = "cluster", feature = "sql"))]
             is_in_memory: options.in_memory,
-            has_level: AtomicBool::new(false),
             knows_layouts: AtomicBool::new(false),
             level_refused: Mutex::default(),
             batch_bytes_max: options.batch_bytes_max,

@@ -47,8 +47,7 @@ impl Db {
     ///
     /// # Errors
     /// Those of `run`; [`ErrorKind::NoSpace`] if it does not fit on the disk or into the quota; and as for [`Db::put`]. In a cluster,
-    /// [`ErrorKind::Conflict`] if the other members cannot reach this one for ten seconds, and [`ErrorKind::Invalid`] while one of them runs
-    /// an older version.
+    /// [`ErrorKind::Conflict`] if the other members cannot reach this one for ten seconds.
     pub fn update<T>(&self, run: impl FnOnce(&mut Txn) -> Result<T>) -> Result<T> {
         self.try_update(run)
     }
@@ -110,7 +109,7 @@ impl Db {
     }
 
     fn begin_locked(&self) -> Result<Txn> {
-        self.require_level()?;
+        self.shared().check_writable()?;
         let lock = Arc::new(Mutex::new(Some(Exclusive::take(self, true)?)));
         // The transaction may need the space that the engine is giving back.
         for _ in (0..PAUSES_MAX).take_while(|_| self.store().would_pin_garbage()) {
@@ -204,7 +203,7 @@ impl Db {
         patience: Duration,
         has_yielded: &mut bool,
     ) -> Result<Result<()>> {
-        let logs = !self.keyspace_parts().is_alone() && self.require_level().is_ok();
+        let logs = !self.keyspace_parts().is_alone();
         let lock = Arc::new(Mutex::new(Some(Exclusive::take(self, logs)?)));
         let mut txn = Txn::new(self, self.snapshot()?, Some(Arc::clone(&lock)), false);
         let wants_commit = thread::scope(|threads| {

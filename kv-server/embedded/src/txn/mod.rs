@@ -1,6 +1,6 @@
 //! Transactions. `flotilla_keyspace::txn` has their state and their log entries; this module proposes those.
 //!
-//! Until all members know those entries, a transaction that etcd's API can express commits as a command of that API.
+//! A transaction with puts and deletions commits as a command of etcd's API if that can express it, so that watchers get the puts first.
 
 mod begin;
 mod exclusive;
@@ -289,12 +289,8 @@ impl Txn {
         self.held = None;
         drop(self.checked_state()?);
         let mut lock = self.lock.as_deref().and_then(|lock| locked(lock).take());
-        let proposal = match self.plan(lock.as_mut(), true)? {
-            Plan::Nothing => return Ok(self.snapshot.revision()),
-            Plan::Ready(proposal) => proposal,
-            Plan::NeedsLevel(totals) => {
-                self.proposal(totals, lock.as_ref(), self.db.require_level())?
-            }
+        let Some(proposal) = self.proposal(lock.as_mut())? else {
+            return Ok(self.snapshot.revision());
         };
         let revision = match lock {
             Some(lock) => {
@@ -315,35 +311,27 @@ impl Txn {
         if self.lock.is_some() {
             return self.commit();
         }
-        let proposal = match self.plan(None, false)? {
-            Plan::Nothing => return Ok(self.snapshot.revision()),
-            Plan::Ready(proposal) => proposal,
-            Plan::NeedsLevel(totals) => {
-                self.proposal(totals, None, self.db.settle_level().await)?
-            }
+        let Some(proposal) = self.proposal(None)? else {
+            return Ok(self.snapshot.revision());
         };
         (self.db.propose((&proposal, None), committed)?.await?).ok_or_else(conflict)
     }
 }
 
-enum Plan {
-    Nothing,
-    Ready(Proposal),
-    /// It should commit with an entry that older members do not know.
-    NeedsLevel(Totals),
-}
-
 /// The commit.
 impl Txn {
-    fn plan(&self, lock: Option<&mut Exclusive>, may_block: bool) -> Result<Plan> {
+    /// `None` if it has written nothing.
+    fn proposal(&self, mut lock: Option<&mut Exclusive>) -> Result<Option<Proposal>> {
         let mut state = self.checked_state()?;
         if state.is_empty() {
-            return Ok(Plan::Nothing);
+            return Ok(None);
         }
         let is_logged = lock.as_ref().is_some_and(|lock| lock.nonce() != 0);
         // One long value may leave no room for the deleted ranges in its entry.
         let is_long = state.buffered_bytes() > BUFFER_BYTES && state.deleted_ranges() > 0;
-        if let Some(lock) = lock.filter(|_| self.may_spill && state.buffered_bytes() > 0)
+        if let Some(lock) = lock
+            .as_mut()
+            .filter(|_| self.may_spill && state.buffered_bytes() > 0)
             && (state.has_spilled() || is_long)
         {
             lock.spill(&mut state)?;
@@ -352,27 +340,14 @@ impl Txn {
         let mut totals = Totals::default();
         totals.add_buffer(&state)?;
         let is_mixed = totals.puts > 0 && totals.deletes > 0;
-        let plain = (!is_logged && (is_mixed || !self.db.prefers_commit(may_block)))
-            .then(|| plain(&state, totals, COMPARED_KEYS))
-            .transpose()?;
-        let fits = |plain: &Proposal| plain.command.len() <= self.db.shared().batch_bytes_max;
-        Ok(plain
-            .flatten()
-            .filter(fits)
-            .map_or(Plan::NeedsLevel(totals), Plan::Ready))
-    }
-
-    /// `level` says whether all members know the entry.
-    fn proposal(
-        &self,
-        totals: Totals,
-        lock: Option<&Exclusive>,
-        level: Result<()>,
-    ) -> Result<Proposal> {
-        let state = self.checked_state()?;
-        if let Err(error) = level {
-            return plain(&state, totals, usize::MAX)?.ok_or(error);
+        if !is_logged
+            && is_mixed
+            && let Some(plain) = plain(&state, totals)?
+            && plain.command.len() <= self.db.shared().batch_bytes_max
+        {
+            return Ok(Some(plain));
         }
+        let lock = lock.as_deref();
         let mut commit = state.commit(lock.map_or(0, Exclusive::nonce))?;
         if prost::Message::encoded_len(&commit) > self.db.shared().batch_bytes_max {
             (commit.keys, commit.ranges, commit.reads_all) = (Bytes::new(), Bytes::new(), true);
@@ -383,7 +358,7 @@ impl Txn {
         }
         let mut proposal = Proposal::of_txn(&TxnOp::Commit(commit), demand);
         proposal.is_unlimited = self.may_spill;
-        Ok(proposal)
+        Ok(Some(proposal))
     }
 }
 
@@ -391,12 +366,12 @@ fn buffer_bytes(state: &Transaction) -> usize {
     BUFFER_BYTES >> u8::from(state.has_spilled())
 }
 
-/// The transaction as a command of etcd's API. `None` if that cannot express it, or if its ranges have more than `keys_max` keys.
-fn plain(state: &Transaction, totals: Totals, keys_max: usize) -> Result<Option<Proposal>> {
+/// The transaction as a command of etcd's API. `None` if that cannot express it, or if its ranges have more than [`COMPARED_KEYS`] keys.
+fn plain(state: &Transaction, totals: Totals) -> Result<Option<Proposal>> {
     if totals.has_deadlines || state.deleted_ranges() > 0 {
         return Ok(None);
     }
-    let Some(compares) = state.compares(keys_max)? else {
+    let Some(compares) = state.compares(COMPARED_KEYS)? else {
         return Ok(None);
     };
     let mut writes = Vec::with_capacity(totals.puts + totals.deletes);

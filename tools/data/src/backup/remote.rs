@@ -50,7 +50,7 @@ fn error_of(url: &str, status: &Status) -> CallError {
     let is_of_call = status.metadata().contains_key(FAILED);
     match status.code() {
         Code::Unimplemented => CallError::Refused(format!(
-            "{url} does not support `flotilla backup`: upgrade it, or use the client URL of its default keyspace"
+            "{url} does not support `flotilla backup`: use the client URL of its default keyspace"
         )),
         Code::PermissionDenied => CallError::Refused(format!(
             "{url}: {}; backups need the role root, or the credentials of each protected keyspace",

@@ -44,7 +44,9 @@ impl Admin {
         let (url, text) = (&self.url, status.message());
         Failure::Failed(match status.code() {
             Code::Unimplemented => {
-                format!("{url} does not support this command; upgrade that member")
+                format!(
+                    "{url} does not support this command; use the client URL of a member's default keyspace"
+                )
             }
             _ if text.starts_with("flotilla: ") => text.to_owned(),
             _ => format!("{url}: {text}"),
@@ -72,7 +74,7 @@ impl Admin {
         }
     }
 
-    /// The SQL databases. An older member has none.
+    /// The SQL databases. etcd, and the port of a single keyspace, have none.
     pub(super) async fn databases(&mut self) -> Result<Vec<pb::Database>, Failure> {
         match self.list_databases().await {
             Err(status) if status.code() == Code::Unimplemented => Ok(Vec::new()),
@@ -99,24 +101,19 @@ impl Admin {
         })
     }
 
-    /// An older member has neither quotas nor zones.
     async fn overview(&mut self) -> Result<pb::OverviewResponse, Failure> {
-        match self.client.overview(pb::OverviewRequest {}).await {
-            Ok(response) => Ok(response.into_inner()),
-            Err(status) if status.code() == Code::Unimplemented => {
-                Ok(pb::OverviewResponse::default())
-            }
-            Err(status) => Err(self.failed(&status)),
-        }
+        let response = self.client.overview(pb::OverviewRequest {}).await;
+        response
+            .map(tonic::Response::into_inner)
+            .map_err(|status| self.failed(&status))
     }
 
-    /// An older member has no such keyspaces.
     async fn restoring(&mut self) -> Result<Vec<String>, Failure> {
-        match self.client.list_restores(pb::ListRestoresRequest {}).await {
-            Ok(response) => Ok(response.into_inner().keyspaces),
-            Err(status) if status.code() == Code::Unimplemented => Ok(Vec::new()),
-            Err(status) => Err(self.failed(&status)),
-        }
+        let response = self.client.list_restores(pb::ListRestoresRequest {}).await;
+        Ok(response
+            .map_err(|status| self.failed(&status))?
+            .into_inner()
+            .keyspaces)
     }
 }
 

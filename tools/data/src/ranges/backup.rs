@@ -376,18 +376,10 @@ async fn begin_restore(
     // A closed standard error is no reason to stop a restore.
     let warn = |text: String| drop(writeln!(io::stderr(), "warning: {text}"));
     let name = settings.name.clone();
-    let obstacle = match admin.restore(Step::Begin(settings.clone())).await {
-        Ok(begun) if begun.restore != 0 => {
-            if begun.finished_upgrade {
-                warn("the restore enabled the features of this version, as `flotilla upgrade finish` does; members of older versions are refused from now on".to_owned());
-            }
-            return Ok(Some(begun.restore));
-        }
-        Ok(refused) => refused.obstacle,
-        Err(status) if status.code() == Code::Unimplemented => {
-            "the member runs an older version".to_owned()
-        }
-        Err(status) => return Err(admin.failed(&status)),
+    let begun = admin.restore(Step::Begin(settings.clone())).await;
+    let obstacle = match begun.map_err(|status| admin.failed(&status))? {
+        begun if begun.restore != 0 => return Ok(Some(begun.restore)),
+        refused => refused.obstacle,
     };
     client.create(settings).await.map_err(refused)?;
     let (first, _) = scan(client, &name, 0, Bytes::new()).await?;

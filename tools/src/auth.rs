@@ -4,6 +4,7 @@ pub(crate) mod role;
 pub(crate) mod user;
 
 use clap::{Args, Subcommand};
+use kv_server::ApiError;
 use kv_server::pb::etcdserverpb as pb;
 use pb::auth_client::AuthClient;
 use serde_json::json;
@@ -18,31 +19,33 @@ type Client = AuthClient<Caller>;
 /// The user that authentication requires, and the role that has all permissions.
 const ROOT: &str = "root";
 
-/// Remedies, by the end of etcd's error.
-const REMEDIES: [(&str, &str); 7] = [
+const REMEDIES: [(ApiError, &str); 7] = [
     (
-        "root user does not exist",
+        ApiError::RootUserNotExist,
         "run `flotilla user add root` first",
     ),
     (
-        "user name not found",
+        ApiError::UserNotFound,
         "`flotilla user list` shows the users, and `flotilla user add` creates one",
     ),
     (
-        "role name not found",
+        ApiError::RoleNotFound,
         "`flotilla role list` shows the roles, and `flotilla role add` creates one",
     ),
     (
-        "user name already exists",
+        ApiError::UserAlreadyExists,
         "`flotilla user passwd` changes its password",
     ),
     (
-        "not granted to the role",
+        ApiError::PermissionNotGranted,
         "name the keys exactly as `flotilla role get` shows them",
     ),
-    ("permission denied", "log in as a user with the role root"),
     (
-        "invalid auth management",
+        ApiError::PermissionDenied,
+        "log in as a user with the role root",
+    ),
+    (
+        ApiError::InvalidAuthManagement,
         "the user root and its role must remain while authentication is enabled",
     ),
 ];
@@ -76,8 +79,10 @@ pub(crate) fn run(args: &AuthArgs) -> Result<(), Failure> {
             Action::Status(_) => match client.auth_status(pb::AuthStatusRequest {}).await {
                 // Only enabled authentication refuses a caller.
                 Err(status)
-                    if says(&status, "user name is empty")
-                        || says(&status, "permission denied") =>
+                    if matches!(
+                        ApiError::of(&status),
+                        ApiError::UserEmpty | ApiError::PermissionDenied
+                    ) =>
                 {
                     true
                 }
@@ -94,7 +99,7 @@ pub(crate) fn run(args: &AuthArgs) -> Result<(), Failure> {
 
 async fn enable(client: &mut Client) -> Result<(), Status> {
     match client.auth_enable(pb::AuthEnableRequest {}).await {
-        Err(status) if says(&status, "does not have root role") => {}
+        Err(status) if ApiError::of(&status) == ApiError::RootRoleNotExist => {}
         response => return response.map(drop),
     }
     let (user, role) = (ROOT.to_owned(), ROOT.to_owned());
@@ -102,10 +107,6 @@ async fn enable(client: &mut Client) -> Result<(), Status> {
         .user_grant_role(pb::AuthUserGrantRoleRequest { user, role })
         .await?;
     client.auth_enable(pb::AuthEnableRequest {}).await.map(drop)
-}
-
-fn says(status: &Status, text: &str) -> bool {
-    status.message().ends_with(text)
 }
 
 /// Runs a command, and adds the remedy to its error.
@@ -118,7 +119,10 @@ fn call(
             .await
             .map_err(|status| {
                 let failure = connection.failed(&status);
-                match REMEDIES.iter().find(|(error, _)| says(&status, error)) {
+                match REMEDIES
+                    .into_iter()
+                    .find(|(error, _)| *error == ApiError::of(&status))
+                {
                     Some((_, remedy)) => failure.map(|text| format!("{text}; {remedy}")),
                     None => failure,
                 }

@@ -14,9 +14,11 @@ use std::time::{Duration, Instant};
 use clap::{Args, Command, FromArgMatches};
 use flotilla_cli_common::connect::{Connection, Connector, explain, runtime};
 use flotilla_cli_common::endpoints::{CHECK_THE_ADDRESS, START_A_SERVER};
+use flotilla_cli_common::failure::Cause;
 use flotilla_cli_common::failure::Failure;
 use flotilla_cli_common::text::shell_word;
 use flotilla_cli_common::user::{User, UserArgs};
+use kv_server::ApiError;
 use kv_server::node::{Identity, InitialCluster, NodeConfig, known_members};
 use kv_server::pb::etcdserverpb::Member;
 use multiraft::tls::ClientTls;
@@ -258,18 +260,17 @@ enum Obstacle {
 impl From<Status> for Obstacle {
     fn from(status: Status) -> Self {
         let error = status.message();
-        if error.ends_with("member URLs are invalid") {
-            return Self::Permanent(format!(
-                "{error}; with --store, this means that the cluster has to be upgraded first"
-            ));
-        }
-        if error.contains("access control is on") {
-            return Self::Permanent(format!("{error}; --join logs in with FLOTILLA_USER"));
-        }
-        if status.code() == Code::PermissionDenied || error.ends_with("user name is empty") {
-            return Self::Permanent(format!(
-                "{error}: the cluster has authentication enabled; set FLOTILLA_USER=root:PASSWORD, or {ADD_ELSEWHERE}"
-            ));
+        match ApiError::of(&status) {
+            ApiError::BadMemberUrls => return Self::Permanent(error.to_owned()),
+            ApiError::Other(Code::PermissionDenied, _) => {
+                return Self::Permanent(format!("{error}; --join logs in with FLOTILLA_USER"));
+            }
+            ApiError::PermissionDenied | ApiError::UserEmpty => {
+                return Self::Permanent(format!(
+                    "{error}: the cluster has authentication enabled; set FLOTILLA_USER=root:PASSWORD, or {ADD_ELSEWHERE}"
+                ));
+            }
+            _ => {}
         }
         let refusal = temporary_refusal(&status);
         Self::Temporary(refusal.map_or_else(|| explain(&status), str::to_owned))
@@ -287,11 +288,12 @@ struct Joiner<'a> {
 
 impl Joiner<'_> {
     fn attempt(&self) -> Result<Admission, Obstacle> {
-        let mut error = match self.runtime.block_on(self.connector.connect()) {
+        let failure = match self.runtime.block_on(self.connector.connect()) {
             Ok(connection) => return self.through_client_url(&connection),
-            Err(failure) => with_advice_for_server(&failure),
+            Err(failure) => failure,
         };
-        if error.contains("authentication failed") {
+        let mut error = with_advice_for_server(&failure);
+        if failure.cause() == Some(Cause::WrongLogin) {
             return Err(Obstacle::Permanent(format!("{error}; check FLOTILLA_USER")));
         }
         for url in &self.connector.urls {

@@ -4,6 +4,7 @@ use clap::{Args, Subcommand};
 use flotilla_cli_common::connect::{Connection, Connector};
 use flotilla_cli_common::members::{self, name_of, resolve};
 use flotilla_cli_common::table::size;
+use kv_server::ApiError;
 use kv_server::pb::etcdserverpb as pb;
 use pb::alarm_request::AlarmAction;
 use pb::kv_client::KvClient;
@@ -76,7 +77,7 @@ pub(crate) fn compact(args: &CompactArgs) -> Result<(), Failure> {
             physical: false,
         };
         let line = match KvClient::new(at.caller()).compact(request).await {
-            Err(status) if status.message().ends_with("has been compacted") => {
+            Err(status) if ApiError::of(&status) == ApiError::Compacted => {
                 format!("history before revision {revision} was already compacted")
             }
             response => answer(at, response)

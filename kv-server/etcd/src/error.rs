@@ -22,6 +22,15 @@ macro_rules! api_errors {
         }
 
         impl ApiError {
+            /// The error that a server has sent. As etcd's clients do, it recognises etcd's own by their exact text.
+            #[must_use]
+            pub fn of(status: &Status) -> Self {
+                match status.message().strip_prefix("etcdserver: ") {
+                    $(Some($text) => Self::$name,)*
+                    _ => Self::Other(status.code(), status.message().to_owned()),
+                }
+            }
+
             /// The gRPC code.
             #[must_use]
             pub fn code(&self) -> Code {

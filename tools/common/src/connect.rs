@@ -7,6 +7,7 @@ use std::error::Error as _;
 use std::time::Duration;
 
 use clap::Args;
+use kv_server::ApiError;
 use kv_server::pb::etcdserverpb::StatusRequest;
 use kv_server::pb::etcdserverpb::maintenance_client::MaintenanceClient;
 use multiraft::sockets::file_of;
@@ -19,7 +20,7 @@ use tonic::{Code, Status};
 
 use crate::Boxed;
 use crate::endpoints::{self, nobody_answers};
-use crate::failure::{Failure, chain, warn};
+use crate::failure::{Cause, Failure, chain, warn};
 use crate::tls::TlsArgs;
 use crate::user::{Caller, Token, User, UserArgs, log_in};
 
@@ -119,7 +120,11 @@ impl Connection {
 
     /// The failure of a request on this connection.
     pub fn failed(&self, status: &Status) -> Failure {
-        Failure::failed(&self.url, explain(status))
+        let is_denied = matches!(
+            ApiError::of(status),
+            ApiError::PermissionDenied | ApiError::UserEmpty
+        );
+        Failure::failed(&self.url, explain(status)).because(is_denied.then_some(Cause::Denied))
     }
 }
 
@@ -148,8 +153,19 @@ impl Connector {
             let token = timeout(self.timeout, log_in(&channel, self.user.as_ref())).await;
             let doing = format!("logging in at {url}");
             let token = token
-                .map_err(|_| Failure::failed(&doing, self.silence()))?
-                .map_err(|status| Failure::failed(&doing, explain(&status)))?;
+                .map_err(|_| Failure::failed(&doing, self.silence()).because(Cause::NoLogin))?
+                .map_err(|status| {
+                    Failure::failed(&doing, explain(&status)).because(match ApiError::of(&status) {
+                        ApiError::AuthFailed => Cause::WrongLogin,
+                        // etcd has no code for the login of a user without a password.
+                        ApiError::Other(_, text)
+                            if text.starts_with("auth: authentication failed") =>
+                        {
+                            Cause::WrongLogin
+                        }
+                        _ => Cause::NoLogin,
+                    })
+                })?;
             Ok(Connection {
                 url,
                 channel,
@@ -161,43 +177,49 @@ impl Connector {
     async fn select(&self) -> Result<(String, Channel), Failure> {
         let mut waiting = self.urls.iter();
         let mut attempts = JoinSet::new();
-        let (mut fallback, mut errors) = (None, Vec::new());
+        let (mut fallback, mut errors, mut cause) = (None, Vec::new(), None);
         loop {
             if let Some(url) = waiting.next() {
                 let (connector, url) = (self.clone(), url.clone());
                 attempts.spawn(async move {
                     let reached = timeout(connector.timeout, connector.reach(&url)).await;
-                    (url, reached.unwrap_or_else(|_| Err(connector.silence())))
+                    (
+                        url,
+                        reached.unwrap_or_else(|_| Err(Failure::Failed(connector.silence()))),
+                    )
                 });
             }
             let ended = match timeout(HEAD_START, attempts.join_next()).await {
                 Ok(Some(ended)) => ended,
-                Ok(None) => return fallback.ok_or_else(|| nobody_answers(&errors)),
+                Ok(None) => return fallback.ok_or_else(|| nobody_answers(&errors).because(cause)),
                 Err(_) => continue,
             };
             match ended.map_err(|error| Failure::failed("connecting", error))? {
                 (url, Ok(reached)) if reached.is_ready => return Ok((url, reached.channel)),
                 (url, Ok(reached)) => fallback = fallback.or(Some((url, reached.channel))),
-                (url, Err(error)) => errors.push(format!("{url}: {error}")),
+                (url, Err(failure)) => {
+                    errors.push(format!("{url}: {}", failure.text()));
+                    cause = cause.or(failure.cause());
+                }
             }
         }
     }
 
     /// An open port proves little, so this also requests the member's status, which needs no leader.
-    async fn reach(&self, url: &str) -> Result<Reached, String> {
+    async fn reach(&self, url: &str) -> Result<Reached, Failure> {
         let call_timeout = self.call_timeout;
         let configure = move |endpoint: Endpoint| match call_timeout {
             Some(limit) => endpoint.timeout(limit),
             None => endpoint,
         };
         let channel = tls::connect_url(url, self.tls.as_ref(), configure).await;
-        let channel = channel.map_err(|error| chain(&error))?;
+        let channel = channel.map_err(|error| unreached(chain(&error), false))?;
         let mut client = MaintenanceClient::new(Caller::new(channel.clone(), Token::default()));
         let is_ready = match client.status(StatusRequest {}).await {
             Ok(response) => response.get_ref().leader != 0 && !response.get_ref().is_learner,
             // Only an error of the transport has a source.
             Err(status) if status.source().is_some() || is_other_service(&status) => {
-                return Err(explain(&status));
+                return Err(unreached(explain(&status), is_other_service(&status)));
             }
             // The member may show its status only after a login.
             Err(status) => status.code() != Code::Unavailable,
@@ -208,6 +230,12 @@ impl Connector {
     fn silence(&self) -> String {
         format!("no answer in {} s", self.timeout.as_secs())
     }
+}
+
+/// The transport passes on only the text of rustls's error.
+fn unreached(error: String, is_other_service: bool) -> Failure {
+    let is_wrong = is_other_service || error.contains("invalid peer certificate");
+    Failure::Failed(error).because(is_wrong.then_some(Cause::WrongEndpoint))
 }
 
 /// A port that does not speak gRPC, such as Consul's, shows up as a framing error.
@@ -223,7 +251,7 @@ pub fn explain(status: &Status) -> String {
     match (status.source(), status.message()) {
         (Some(source), _) => chain(source),
         (None, "") => format!("the request failed with {:?} and no message", status.code()),
-        (None, text) if text.ends_with("user name is empty") => {
+        (None, text) if ApiError::of(status) == ApiError::UserEmpty => {
             format!("{text}; log in with --user")
         }
         (None, text) => text.to_owned(),

@@ -19,6 +19,8 @@ use crate::text::harmless;
 pub enum Failure {
     /// The operation failed; trying again may help. Exit code 1.
     Failed(String),
+    /// The same, with a cause on which a caller acts.
+    Because(Cause, String),
     /// Flags, environment or configuration file are wrong. Exit code 2.
     Usage(String),
     /// Data is damaged or missing; nothing was changed. Exit code 3.
@@ -27,7 +29,41 @@ pub enum Failure {
     Told,
 }
 
+/// The causes of a failure that a command treats specially.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cause {
+    /// An endpoint serves something else, or has a certificate that the client refuses.
+    WrongEndpoint,
+    /// The server refused the user's name or password.
+    WrongLogin,
+    /// The login did not complete.
+    NoLogin,
+    /// The caller lacks a permission.
+    Denied,
+    /// No ranged keyspace has the name.
+    NoKeyspace,
+    /// The cluster has removed this member.
+    Removed,
+}
+
 impl Failure {
+    /// Adds the cause to a [`Failure::Failed`].
+    #[must_use]
+    pub fn because(self, cause: impl Into<Option<Cause>>) -> Self {
+        match (self, cause.into()) {
+            (Self::Failed(text), Some(cause)) => Self::Because(cause, text),
+            (failure, _) => failure,
+        }
+    }
+
+    /// The cause, if it is a known one.
+    pub fn cause(&self) -> Option<Cause> {
+        match self {
+            Self::Because(cause, _) => Some(*cause),
+            _ => None,
+        }
+    }
+
     /// Wraps any error as [`Failure::Failed`], saying what was being done.
     pub fn failed(doing: impl Display, error: impl Display) -> Self {
         Self::Failed(format!("{doing}: {error}"))
@@ -45,13 +81,18 @@ impl Failure {
     /// Adds what went wrong after this; how the process ends stays as it is.
     pub fn then(self, next: &Self) -> Self {
         let after = next.text().to_owned();
-        self.map(|text| format!("{text}; while stopping: {after}"))
+        // The first cause no longer explains all of it.
+        match self.map(|text| format!("{text}; while stopping: {after}")) {
+            Self::Because(_, text) => Self::Failed(text),
+            failure => failure,
+        }
     }
 
     /// The same failure in other words.
     pub fn map(self, change: impl FnOnce(String) -> String) -> Self {
         match self {
             Self::Failed(text) => Self::Failed(change(text)),
+            Self::Because(cause, text) => Self::Because(cause, change(text)),
             Self::Usage(text) => Self::Usage(change(text)),
             Self::Damaged(text) => Self::Damaged(change(text)),
             Self::Told => Self::Told,
@@ -61,7 +102,10 @@ impl Failure {
     /// What is said on standard error; empty where nothing is.
     pub fn text(&self) -> &str {
         match self {
-            Self::Failed(text) | Self::Usage(text) | Self::Damaged(text) => text,
+            Self::Failed(text)
+            | Self::Because(_, text)
+            | Self::Usage(text)
+            | Self::Damaged(text) => text,
             Self::Told => "",
         }
     }
@@ -75,7 +119,7 @@ impl Failure {
     #[doc(hidden)]
     pub fn report_to(&self, output: &mut dyn Write) -> ExitCode {
         let code = match self {
-            Self::Failed(_) | Self::Told => 1,
+            Self::Failed(_) | Self::Because(..) | Self::Told => 1,
             Self::Usage(_) => 2,
             Self::Damaged(_) => 3,
         };
@@ -112,6 +156,7 @@ pub fn chain(error: &dyn Error) -> String {
 pub fn failure_of(error: NodeError) -> Failure {
     match error {
         NodeError::Config(_) | NodeError::Initial(_) => Failure::Usage(error.to_string()),
+        NodeError::Removed { .. } => Failure::Because(Cause::Removed, error.to_string()),
         _ if error.is_damage() => Failure::Damaged(error.to_string()),
         _ => Failure::Failed(error.to_string()),
     }
@@ -159,6 +204,20 @@ mod tests {
         fn source(&self) -> Option<&(dyn Error + 'static)> {
             self.1.as_deref()
         }
+    }
+
+    #[test]
+    fn cause_survives_other_words_and_changes_no_exit_code() {
+        let failure = Failure::Failed("a".to_owned()).because(Cause::Removed);
+        let failure = failure.map(|_| "b".to_owned());
+        assert_eq!(
+            (failure.cause(), failure.text()),
+            (Some(Cause::Removed), "b")
+        );
+        assert_eq!(failure.report_to(&mut io::sink()), ExitCode::from(1));
+        assert_eq!(failure.then(&Failure::Told).cause(), None);
+        let usage = Failure::Usage(String::new()).because(Cause::Denied);
+        assert_eq!(usage.report_to(&mut io::sink()), ExitCode::from(2));
     }
 
     #[test]

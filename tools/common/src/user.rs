@@ -6,6 +6,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use clap::Args;
+use kv_server::ApiError;
 use kv_server::api::Proofs;
 use kv_server::pb::etcdserverpb::AuthenticateRequest;
 use kv_server::pb::etcdserverpb::auth_client::AuthClient;
@@ -13,7 +14,7 @@ use tonic::metadata::{Ascii, BinaryMetadataValue, MetadataValue};
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
-use tonic::{Code, Request, Status};
+use tonic::{Request, Status};
 
 use crate::Boxed;
 use crate::failure::Failure;
@@ -205,10 +206,7 @@ fn log_in_boxed<'a>(
             .await
         {
             Ok(answer) => answer.into_inner().token,
-            Err(status)
-                if status.code() == Code::FailedPrecondition
-                    && status.message().ends_with("authentication is not enabled") =>
-            {
+            Err(status) if ApiError::of(&status) == ApiError::AuthNotEnabled => {
                 return Ok(Token {
                     unused: Some(request),
                     ..Token::default()

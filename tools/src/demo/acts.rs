@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use kv_server::ApiError;
 use kv_server::pb::etcdserverpb::{MemberAddRequest, MemberListRequest, MemberRemoveRequest};
 use serde::Deserialize;
 use tokio::time::sleep;
@@ -316,7 +317,7 @@ impl Demo {
             };
             match client.member_add(request).await {
                 // An earlier attempt has done it.
-                Err(status) if status.message().contains("already exists") => Ok(()),
+                Err(status) if ApiError::of(&status) == ApiError::PeerUrlExists => Ok(()),
                 added => added.map(drop),
             }
         })

@@ -1,6 +1,7 @@
 //! The requests to etcd's cluster service that `flotilla member` and `flotilla server --join` share. Each is sent once.
 
 use flotilla_cli_common::connect::Connection;
+use kv_server::ApiError;
 use kv_server::pb::etcdserverpb as pb;
 use multiraft::store_members::{STORE_URL, is_store};
 use pb::cluster_client::ClusterClient;
@@ -83,14 +84,14 @@ pub(crate) fn same_urls(one: &[String], other: &[String]) -> bool {
 
 /// Explains a refusal that changed nothing, and that ends by itself once the members have started or caught up. `None` for other errors.
 pub(crate) fn temporary_refusal(status: &Status) -> Option<&'static str> {
-    let says = |text: &str| status.message().ends_with(text);
-    if says("unhealthy cluster") {
-        Some("too few members have been connected to the leader for five seconds")
-    } else if says("not enough started members") {
-        Some("too few members have started; start or remove those that are listed as unstarted")
-    } else if says("in sync with leader") {
-        Some("the learner has not caught up with the leader")
-    } else {
-        None
+    match ApiError::of(status) {
+        ApiError::Unhealthy => {
+            Some("too few members have been connected to the leader for five seconds")
+        }
+        ApiError::NotEnoughStarted => {
+            Some("too few members have started; start or remove those that are listed as unstarted")
+        }
+        ApiError::LearnerNotReady => Some("the learner has not caught up with the leader"),
+        _ => None,
     }
 }

@@ -6,8 +6,10 @@ use std::time::Duration;
 use flotilla_backup::pb::request::Op;
 use flotilla_backup::pb::{Record, Request};
 use flotilla_backup::{CallError, Cluster, Sink};
-use flotilla_cli_common::connect::{ConnectArgs, Connection, Connector, OTHER_SERVICE, explain};
+use flotilla_cli_common::connect::{ConnectArgs, Connection, Connector, explain};
+use flotilla_cli_common::failure::Cause;
 use http::uri::PathAndQuery;
+use kv_server::ApiError;
 use kv_server::backup::{FAILED, PATH};
 use tokio::runtime::Handle;
 use tonic::client::Grpc;
@@ -58,7 +60,7 @@ fn error_of(url: &str, status: &Status) -> CallError {
         )),
         Code::Unavailable if is_of_call => CallError::Unavailable(status.message().to_owned()),
         _ if is_of_call => CallError::Refused(status.message().to_owned()),
-        _ if status.message().ends_with("user name is empty") => {
+        _ if ApiError::of(status) == ApiError::UserEmpty => {
             CallError::Refused(format!("{url}: {}", explain(status)))
         }
         _ => CallError::Unavailable(format!("{url}: {}", explain(status))),
@@ -67,13 +69,10 @@ fn error_of(url: &str, status: &Status) -> CallError {
 
 /// Whether another attempt to connect would fail in the same way.
 fn is_permanent(failure: &Failure) -> bool {
-    let causes = [
-        "authentication failed",
-        "invalid peer certificate",
-        OTHER_SERVICE,
-    ];
-    !matches!(failure, Failure::Failed(_))
-        || causes.iter().any(|cause| failure.text().contains(cause))
+    !matches!(
+        failure,
+        Failure::Failed(_) | Failure::Because(Cause::NoLogin, _)
+    )
 }
 
 impl Remote {
@@ -101,7 +100,7 @@ impl Remote {
                 failure.text().clone_into(&mut warning);
                 warn(&format!("waiting for the cluster: {warning}"));
             }
-            if warning.starts_with("logging in") {
+            if failure.cause() == Some(Cause::NoLogin) {
                 self.connector.timeout = LOGIN_MAX.min(2 * self.connector.timeout);
             }
             std::thread::sleep(CONNECT_PAUSE);

@@ -7,6 +7,7 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::{Buf, Bytes};
+use flotilla_cli_common::failure::Cause;
 use http::header::HOST;
 use http::{HeaderValue, Method, Request, Response, StatusCode, Uri};
 use http_body_util::{BodyExt, Full};
@@ -213,6 +214,9 @@ impl Consul {
         match response.status() {
             StatusCode::OK => Ok(()),
             StatusCode::PAYLOAD_TOO_LARGE => Err(WriteError::TooLarge(self.refused(response))),
+            StatusCode::FORBIDDEN => Err(WriteError::Other(
+                self.refused(response).because(Cause::Denied),
+            )),
             status if status.is_server_error() => {
                 Err(WriteError::Other(outcome_unknown(self.refused(response))))
             }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flotilla_cli_common::connect::{Connection, Connector};
+use kv_server::ApiError;
 use kv_server::pb::etcdserverpb as pb;
 use kv_server::pb::mvccpb::KeyValue;
 use kv_server::pb::mvccpb::event::EventType;
@@ -34,8 +35,6 @@ const PAGE_KEYS: i64 = 256;
 /// Retries of a request that a busy server refused, and of a watch that lost its server.
 pub(super) const RETRIES_MAX: u32 = 60;
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(500);
-/// Parts of the messages with which a server refuses a request for its size.
-const TOO_LARGE: [&str; 3] = ["too large", "too many operations", "larger than max"];
 
 pub(super) struct Etcd {
     connector: Connector,
@@ -96,7 +95,7 @@ impl Etcd {
                 Ok(response) => return Ok(response.into_inner()),
                 Err(status) => status,
             };
-            if status.message().ends_with("too many requests") && retries < RETRIES_MAX {
+            if ApiError::of(&status) == ApiError::TooManyRequests && retries < RETRIES_MAX {
                 sleep(RETRY_PAUSE);
             } else if status.code() != Code::Unauthenticated
                 || retries > 0
@@ -114,8 +113,8 @@ impl Etcd {
     }
 
     fn failed(&self, status: &Status) -> Failure {
-        let advice = match status.message() {
-            text if text.ends_with("has been compacted") && self.revision == 0 => {
+        let advice = match ApiError::of(status) {
+            ApiError::Compacted if self.revision == 0 => {
                 "; the server compacted the snapshot while it was being read, so run the command again"
             }
             _ => "",
@@ -444,7 +443,12 @@ impl Store for Etcd {
             response.map(drop)
         };
         written.map_err(|status| {
-            let is_too_large = TOO_LARGE.iter().any(|part| status.message().contains(part));
+            let is_too_large = match ApiError::of(&status) {
+                ApiError::RequestTooLarge | ApiError::TooManyOps => true,
+                // gRPC's own refusal has a code that stands for other errors too.
+                ApiError::Other(Code::ResourceExhausted, text) => text.contains("larger than max"),
+                _ => false,
+            };
             let advice = match is_too_large && records.len() == 1 {
                 true => "; the server's --max-request-bytes sets the limit",
                 false => "",

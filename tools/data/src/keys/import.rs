@@ -9,6 +9,7 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use clap::{Args, ValueEnum};
+use flotilla_cli_common::failure::Cause;
 use prost::Message;
 
 use super::out::{Progress, count_of_keys};
@@ -22,8 +23,6 @@ const BATCH_KEYS_MAX: usize = 128;
 const BATCH_BYTES_MAX: usize = 256 << 10;
 /// A key of this size may exceed a server's limit by itself.
 const LARGE_BYTES: usize = 1 << 10;
-/// Parts of the messages with which a server denies a write, which it would deny again.
-const DENIED: [&str; 3] = ["permission denied", "user name is empty", "403 Forbidden"];
 const NONE_KNOWN: &str = "no key is known to be imported";
 
 #[derive(Args)]
@@ -275,7 +274,7 @@ impl Batch<'_> {
                 Err(error) => {
                     let is_too_large = matches!(error, WriteError::TooLarge(_));
                     let failure = Failure::from(error);
-                    let is_denied = DENIED.iter().any(|part| failure.text().contains(part));
+                    let is_denied = failure.cause() == Some(Cause::Denied);
                     self.is_refused = is_too_large || is_denied;
                     // The server does not tell which key of the batch it refused.
                     let (first, last) = (&self.records[0].place, &self.records[count - 1].place);

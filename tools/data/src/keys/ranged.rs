@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flotilla_cli_common::connect::{Connection, Connector};
+use flotilla_cli_common::failure::Cause;
 use flotilla_client::{Client, Error, ErrorKind, Options, Page};
 use tokio::runtime::Runtime;
 
@@ -49,6 +50,7 @@ pub(super) fn failed(error: Error) -> Failure {
         _ => "",
     };
     Failure::Failed(format!("{error}{advice}"))
+        .because((error.kind() == ErrorKind::Denied).then_some(Cause::Denied))
 }
 
 /// Visits the keys with a prefix. `read` returns the page from a start up to an end, each of which is empty for no bound.

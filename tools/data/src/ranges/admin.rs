@@ -6,6 +6,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use flotilla_cli_common::connect::Connection;
+use flotilla_cli_common::failure::Cause;
 use flotilla_client::Client;
 use kv_server::pb_ranged as pb;
 use pb::admin_client::AdminClient;
@@ -31,6 +32,10 @@ pub(super) struct Admin {
     patience: Duration,
 }
 
+fn has_reason(status: &Status, reason: &str) -> bool {
+    (status.metadata().get("flotilla-reason")).is_some_and(|sent| sent == reason)
+}
+
 impl Admin {
     pub(super) fn new(connection: &Connection, patience: Duration) -> Self {
         Self {
@@ -51,6 +56,7 @@ impl Admin {
             _ if text.starts_with("flotilla: ") => text.to_owned(),
             _ => format!("{url}: {text}"),
         })
+        .because(has_reason(status, "NO_KEYSPACE").then_some(Cause::NoKeyspace))
     }
 
     /// Sends one step of a restore, and retries it after errors that may pass.
@@ -61,8 +67,7 @@ impl Admin {
                 Ok(response) => return Ok(response.into_inner()),
                 Err(status) => status,
             };
-            let is_busy =
-                (status.metadata().get("flotilla-reason")).is_some_and(|why| why == "BUSY");
+            let is_busy = has_reason(&status, "BUSY");
             let may_pass = matches!(
                 status.code(),
                 Code::Unavailable | Code::Unknown | Code::Cancelled

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use clap::Args;
 use flotilla_cli_common::connect::{ConnectArgs, Connection, runtime};
+use flotilla_cli_common::failure::Cause;
 use flotilla_cli_common::{http, members};
 use flotilla_client::{Client, Error, ErrorKind, Options};
 use kv_server::pb_ranged as pb;
@@ -133,6 +134,7 @@ impl ServerArgs {
             _ if text.ends_with("user name is empty") => format!("{text}; log in with --user"),
             _ => text,
         })
+        .because((error.kind() == ErrorKind::NoKeyspace).then_some(Cause::NoKeyspace))
     }
 
     /// The same for work that may fail in other ways too.
@@ -181,7 +183,7 @@ impl ServerArgs {
     /// Replaces the server's advice to create a missing keyspace, if a SQL database has its name.
     pub(super) fn suggest_database(&self, name: &str, failure: Failure) -> Failure {
         let is_database = || self.keyspace(&format!("{DATABASE_PREFIX}{name}")).is_ok();
-        match failure.text().contains("no ranged keyspace") && is_database() {
+        match failure.cause() == Some(Cause::NoKeyspace) && is_database() {
             true => Failure::Failed(format!(
                 "no ranged keyspace {name:?}; for the SQL database of that name, write \"{DATABASE_PREFIX}{name}\""
             )),

@@ -64,7 +64,7 @@ pub use handle::HostHandle;
 pub use host::{HostCore, HostOptions, Outbox, Turn};
 pub use inbox::InboxLimits;
 #[cfg(feature = "net")]
-pub use multiraft_net::{sockets, tls, urls};
+pub use multiraft_net::{sockets, text, tls, urls};
 pub use proposer::Proposer;
 pub use snapshots::{
     Cut, HOLD_TICKS, Pace, SnapshotSetup, SnapshotState, install, restore,

@@ -9,6 +9,7 @@ compile_error!(
 
 mod resolver;
 pub mod sockets;
+pub mod text;
 pub mod tls;
 pub mod urls;
 

@@ -23,19 +23,18 @@ pub(super) struct Contents {
 pub(super) fn read(path: &Path) -> Result<Contents, String> {
     let wrong = |error: String| format!("configuration file {}: {error}", path.display());
     let bytes = fs::read(path).map_err(|error| wrong(error.to_string()))?;
-    parse(path, text(&bytes).map_err(wrong)?)
+    parse(path, &text(&bytes).map_err(wrong)?)
 }
 
-/// The text of a file, without the mark that some editors put before it.
-fn text(bytes: &[u8]) -> Result<&str, String> {
-    let bytes = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
-    if bytes.starts_with(b"\xff\xfe") || bytes.starts_with(b"\xfe\xff") || bytes.contains(&0) {
-        return Err("it is in UTF-16 or UTF-32; save it as UTF-8".to_owned());
+fn text(bytes: &[u8]) -> Result<String, String> {
+    let text = multiraft::text::decode(bytes)?;
+    match text.contains('\0') {
+        true => Err(
+            "it has NUL bytes, as UTF-32 and UTF-16 without a byte-order mark do; save it as UTF-8"
+                .to_owned(),
+        ),
+        false => Ok(text),
     }
-    std::str::from_utf8(bytes).map_err(|error| {
-        let line = line_at(bytes, error.valid_up_to());
-        format!("line {line} is not in UTF-8; save the file as UTF-8")
-    })
 }
 
 fn line_at(text: &[u8], offset: usize) -> usize {
@@ -247,14 +246,13 @@ mod tests {
     #[test]
     fn text_is_what_editors_save_or_a_message_that_names_the_encoding() {
         let utf16 = |text: &str| text.encode_utf16().flat_map(u16::to_le_bytes).collect();
-        assert_eq!(text(b"\xef\xbb\xbfname: a"), Ok("name: a"));
-        assert_eq!(text("name: \u{e9}".as_bytes()), Ok("name: \u{e9}"));
         let with_mark: Vec<u8> = utf16("\u{feff}name: a");
         let without_mark: Vec<u8> = utf16("name: a");
-        for bytes in [with_mark, without_mark] {
-            assert!(text(&bytes).unwrap_err().contains("UTF-16"));
+        for bytes in [b"\xef\xbb\xbfname: a", &with_mark[..]] {
+            assert_eq!(text(bytes).unwrap(), "name: a");
         }
+        assert!(text(&without_mark).unwrap_err().contains("UTF-16"));
         let error = text(b"name: a\n# caf\xe9\n").unwrap_err();
-        assert!(error.starts_with("line 2 is not in UTF-8"), "{error}");
+        assert!(error.starts_with("line 2: not valid UTF-8"), "{error}");
     }
 }

@@ -53,28 +53,5 @@ pub(super) fn content(path: &Path) -> Result<String, Error> {
     if bytes.len() as u64 > BYTES_MAX {
         return Err(wrong(path, format!("larger than {BYTES_MAX} bytes")));
     }
-    text(bytes).map_err(|why| wrong(path, why))
-}
-
-/// Decodes a file. Some editors write UTF-16, and say so in its first two bytes.
-fn text(bytes: Vec<u8>) -> Result<String, String> {
-    let read: Option<fn([u8; 2]) -> u16> = match bytes.get(..2) {
-        Some([0xff, 0xfe]) => Some(u16::from_le_bytes),
-        Some([0xfe, 0xff]) => Some(u16::from_be_bytes),
-        _ => None,
-    };
-    if let Some(read) = read {
-        let (units, rest) = bytes.as_chunks();
-        let units: Vec<u16> = units.iter().copied().map(read).collect();
-        let text = String::from_utf16(&units).ok().filter(|_| rest.is_empty());
-        return text.ok_or_else(|| "neither UTF-8 nor UTF-16".to_owned());
-    }
-    String::from_utf8(bytes).map_err(|error| {
-        let valid = error.utf8_error().valid_up_to();
-        let line = error.as_bytes()[..valid]
-            .iter()
-            .filter(|byte| **byte == b'\n');
-        let line = line.count() + 1;
-        format!("line {line}: not valid UTF-8; save the file as UTF-8")
-    })
+    multiraft::text::decode(&bytes).map_err(|why| wrong(path, why))
 }

@@ -13,8 +13,6 @@ use rustls::{Error, InconsistentKeys};
 use super::KeyPairFiles;
 use super::parts::Parts;
 
-const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
-
 #[expect(
     clippy::disallowed_methods,
     reason = "certificates are no data of the store: no simulator and no recovery knows them"
@@ -25,8 +23,9 @@ pub(super) fn read(path: &Path) -> Result<Vec<u8>, String> {
 
 /// The lines of a file, without spaces around them.
 pub(super) fn lines(bytes: &[u8]) -> Vec<u8> {
-    let bytes = bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(bytes);
-    let lines = bytes.split(|byte| matches!(byte, b'\n' | b'\r'));
+    // Bundles of certificates have comments in any encoding, so invalid bytes are no error here.
+    let (text, ..) = encoding_rs::UTF_8.decode(bytes);
+    let lines = text.as_bytes().split(|byte| matches!(byte, b'\n' | b'\r'));
     lines
         .map(<[u8]>::trim_ascii)
         .collect::<Vec<_>>()
@@ -35,12 +34,13 @@ pub(super) fn lines(bytes: &[u8]) -> Vec<u8> {
 
 fn pem(path: &Path) -> Result<Vec<u8>, String> {
     let bytes = read(path)?;
-    let cure = match bytes.as_slice() {
-        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => "is text in UTF-16; save it as UTF-8",
-        [0x30, 0x80..=0xff, ..] => "is DER; convert it to PEM with openssl",
-        _ => return Ok(lines(&bytes)),
-    };
-    Err(format!("{} {cure}", path.display()))
+    match bytes.as_slice() {
+        [0x30, 0x80..=0xff, ..] => Err(format!(
+            "{} is DER; convert it to PEM with openssl",
+            path.display()
+        )),
+        _ => Ok(lines(&bytes)),
+    }
 }
 
 pub(super) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {

@@ -3,9 +3,10 @@
 //! The first characters tell the formats apart. A byte-order mark selects UTF-8 or UTF-16, which PowerShell's `>` writes.
 
 use std::cell::Cell;
-use std::io::{self, BufRead, BufReader, BufWriter, Cursor, Read, Seek, Write};
+use std::io::{self, BufRead, BufReader, Read};
 
 use bytes::Bytes;
+use multiraft::text::Text;
 use serde_json::{Map, Value};
 
 use super::json::each_element;
@@ -32,16 +33,13 @@ pub(super) struct Allows {
 
 /// Visits all keys of the input, each with its place. Messages do not name the input.
 pub(super) fn read(input: &mut dyn Read, allows: Allows, visit: Visit<'_>) -> Result<(), Failure> {
-    let mut head = Vec::new();
-    let read = Read::take(&mut *input, HEAD_BYTES).read_to_end(&mut head);
+    let (mut input, mut head) = (
+        Text::new(BufReader::with_capacity(64 << 10, input)),
+        Vec::new(),
+    );
+    let read = (&mut input).take(HEAD_BYTES).read_to_end(&mut head);
     read.map_err(unreadable)?;
-    if let [0xff, 0xfe, rest @ ..] | [0xfe, 0xff, rest @ ..] = head.as_slice() {
-        let mut units = BufReader::new(Read::chain(rest, input));
-        let mut text = from_utf16(&mut units, head[0] == 0xfe).map_err(unreadable)?;
-        return self::read(&mut text, allows, visit);
-    }
-    let head = head.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&head);
-    let mut input = BufReader::new(Cursor::new(head).chain(input));
+    let mut input = BufReader::new(head.as_slice().chain(input));
     let is_etcdctl = |rest: &[u8]| {
         let is_first = |field: &&str| rest.trim_ascii_start().starts_with(field.as_bytes());
         ETCDCTL_FIELDS.iter().any(is_first)
@@ -58,38 +56,6 @@ fn unreadable(error: io::Error) -> Failure {
         io::ErrorKind::InvalidData => Failure::Damaged(error.to_string()),
         _ => Failure::Failed(error.to_string()),
     }
-}
-
-/// Converts to UTF-8, in a temporary file.
-fn from_utf16(input: &mut dyn BufRead, is_big_endian: bool) -> io::Result<std::fs::File> {
-    let invalid = |line: u64| {
-        let text = format!("line {line}: invalid UTF-16");
-        io::Error::new(io::ErrorKind::InvalidData, text)
-    };
-    let mut next = |line: u64| -> io::Result<Option<u16>> {
-        if input.fill_buf()?.is_empty() {
-            return Ok(None);
-        }
-        let mut unit = [0; 2];
-        input.read_exact(&mut unit).map_err(|_| invalid(line))?;
-        Ok(Some(match is_big_endian {
-            true => u16::from_be_bytes(unit),
-            false => u16::from_le_bytes(unit),
-        }))
-    };
-    let (mut text, mut line) = (BufWriter::new(tempfile::tempfile()?), 1);
-    while let Some(first) = next(line)? {
-        let is_pair = (0xd800..0xdc00).contains(&first);
-        let second = if is_pair { next(line)? } else { None };
-        let mut decoded = char::decode_utf16(std::iter::once(first).chain(second));
-        let character = decoded.next().and_then(Result::ok);
-        let character = character.ok_or_else(|| invalid(line))?;
-        text.write_all(character.encode_utf8(&mut [0; 4]).as_bytes())?;
-        line += u64::from(character == '\n');
-    }
-    let mut file = text.into_inner()?;
-    file.rewind()?;
-    Ok(file)
 }
 
 fn accept(parsed: Result<Record, String>, place: String, visit: Visit<'_>) -> Result<(), Failure> {

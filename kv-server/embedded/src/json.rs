@@ -150,7 +150,7 @@ impl<K, V> fmt::Debug for Table<K, V> {
 }
 
 impl Db {
-    /// A table of JSON values. New programs should use [`Db::map`], which has more types and calls.
+    /// A table of JSON values. Use [`Db::map`] instead: a later release may remove tables, and the changelog shows how to move one into a map.
     ///
     /// It has all keys that begin with `name/`. A transaction uses tables through [`Txn::table`], and a batch through [`Table::key`]
     /// and [`Table::value`].

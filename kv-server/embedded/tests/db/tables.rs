@@ -2,7 +2,7 @@
 
 use std::ops::Bound::{Excluded, Unbounded};
 
-use flotilla::{Db, ErrorKind, Result};
+use flotilla::{Db, ErrorKind, Json, Map, Result};
 
 fn keys<K, V>(rows: impl Iterator<Item = Result<(K, V)>>) -> Vec<K> {
     rows.map(|row| row.unwrap().0).collect()
@@ -93,4 +93,52 @@ fn program_in_the_manual_is_the_example() {
     let example = include_str!("../../examples/queue.rs");
     let program = &example[example.find("use flotilla").unwrap()..];
     assert!(include_str!("../../../../docs/reference/library.md").contains(program));
+}
+
+#[derive(Debug, PartialEq, serde::Serialize, serde::Deserialize)]
+struct Job {
+    task: String,
+}
+
+fn copy_to_map(db: &Db) -> flotilla::Result<()> {
+    const JOBS: Map<'_, u64, Json<Job>> = Map::new("jobs");
+    let table = db.table::<u64, Job>("jobs");
+    db.update(|txn| {
+        for row in table.iter() {
+            let (id, job) = row?;
+            txn.map(JOBS)?.put(id, &job)?;
+            txn.delete(table.key(&id));
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn function_in_the_changelog_moves_a_table_into_a_map_or_changes_nothing() {
+    let source = include_str!("tables.rs");
+    let function = source[source.find("fn copy_to_map").unwrap()..]
+        .split("\n\n")
+        .next();
+    assert!(include_str!("../../../../CHANGELOG.md").contains(function.unwrap()));
+
+    let db = Db::temporary().unwrap();
+    let (table, map) = (
+        db.table::<u64, Job>("jobs"),
+        Map::<u64, Json<Job>>::new("jobs"),
+    );
+    // Together they exceed the buffer of a transaction.
+    let job = |id: u64| Job {
+        task: id.to_string().repeat(20_000),
+    };
+    let row = |id| (table.key(&id), table.value(&job(id)).unwrap());
+    db.load((0..120).map(row)).unwrap();
+    db.put("jobs/other", "1").unwrap();
+    assert_eq!(super::kind(copy_to_map(&db)), ErrorKind::Invalid);
+    assert_eq!((db.count(..).unwrap(), db.maps().unwrap().len()), (121, 0));
+
+    db.delete("jobs/other").unwrap();
+    copy_to_map(&db).unwrap();
+    let rows = db.map(map).unwrap().iter().map(Result::unwrap);
+    assert!(rows.eq((0..120).map(|id| (id, job(id)))));
+    assert_eq!(db.count(..).unwrap(), 0);
 }

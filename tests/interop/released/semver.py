@@ -2,7 +2,7 @@
 
     semver.py manifest CHECKOUT RELEASE              prints a package that depends on the libraries of CHECKOUT
     semver.py checked CHECKOUT                       prints the crates whose API later versions must keep
-    semver.py compare EXCEPTIONS CURRENT RELEASE...  compares directories of rustdoc JSON
+    semver.py compare EXCEPTIONS CURRENT RELEASE     compares directories of rustdoc JSON
 
 It closes two gaps of cargo-semver-checks. The tool does not follow re-exports from other crates, so `Libraries` merges the crates of a
 checkout and gives the tool one self-contained crate for each library. The tool does not compare types, so `Signatures` does.
@@ -22,18 +22,11 @@ from typing import Any
 
 Json = Any
 
-# Packages in these directories are not for users.
-INTERNAL_DIRECTORIES = {"benches", "tests", "tools"}
+# All other packages are internal. Their items count only where these re-export them.
+PROMISED = {"flotilla-client", "flotilla-db", "raft-log"}
 INTERNAL_FEATURES = {"default", "fuzzing", "lean", "processes", "seeded-bugs"}
 # The keys of rustdoc JSON whose numbers are item ids.
 ID_KEYS = {"id", "parent", "items", "fields", "tuple", "variants", "impls", "implementations"}
-
-
-def is_checked(package: Json, checkout: Path) -> bool:
-    # The simulator ships in the binary. It is checked in the releases in which a feature separates the test harness from it.
-    if package["name"] == "flotilla-tests":
-        return "processes" in package["features"]
-    return Path(package["manifest_path"]).relative_to(checkout).parts[0] not in INTERNAL_DIRECTORIES
 
 
 def library_packages(checkout: Path) -> dict[str, Json]:
@@ -46,7 +39,7 @@ def library_packages(checkout: Path) -> dict[str, Json]:
         if "lib" in target["kind"]
     }
     found: dict[str, Json] = {}
-    pending = [name for name, package in libraries.items() if is_checked(package, checkout)]
+    pending = sorted(PROMISED)
     while pending:
         name = pending.pop()
         if name in libraries and name not in found:
@@ -56,7 +49,7 @@ def library_packages(checkout: Path) -> dict[str, Json]:
 
 
 def print_checked(checkout: Path) -> None:
-    print(*(package["crate"] for package in library_packages(checkout).values() if is_checked(package, checkout)), sep="\n")
+    print(*(package["crate"] for name, package in library_packages(checkout).items() if name in PROMISED), sep="\n")
 
 
 def print_manifest(checkout: Path, release: Path) -> None:
@@ -64,7 +57,7 @@ def print_manifest(checkout: Path, release: Path) -> None:
     print('[package]\nname = "user"\nedition = "2024"\n[workspace]\n[profile.dev]\ndebug = false\n[dependencies]')
     released = library_packages(release)
     for name, package in library_packages(checkout).items():
-        features = sorted(set(released[name]["features"]) - INTERNAL_FEATURES) if name in released else []
+        features = sorted(set(released[name]["features"]) - INTERNAL_FEATURES) if name in PROMISED else []
         path = str(Path(package["manifest_path"]).parent)
         print(f"{name} = {{ path = {json.dumps(path)}, default-features = false, features = {json.dumps(features)} }}")
 
@@ -369,19 +362,13 @@ def tool_breaks(library: str, release: Libraries, current: Libraries, scratch: P
     return breaks
 
 
-def compare(exceptions_file: Path, current_directory: Path, release_directories: list[Path]) -> bool:
-    current = Libraries(current_directory)
-    breaks: dict[str, str] = {}
-    for directory in release_directories:
-        print(f"{directory.name}:", flush=True)
-        release = Libraries(directory)
-        found = signature_breaks(release, current)
-        for library in release.roots:
-            found |= tool_breaks(library, release, current, current_directory.parent)
-        breaks |= {f"{directory.name} {name}": detail for name, detail in found.items()}
+def compare(exceptions_file: Path, current_directory: Path, release_directory: Path) -> bool:
+    current, release = Libraries(current_directory), Libraries(release_directory)
+    breaks = signature_breaks(release, current)
+    for library in release.roots:
+        breaks |= tool_breaks(library, release, current, current_directory.parent)
 
-    compared = tuple(f"{directory.name} " for directory in release_directories)
-    exceptions = [line for line in exceptions_file.read_text().splitlines() if line.startswith(compared)]
+    exceptions = [line for line in exceptions_file.read_text().splitlines() if line and not line.startswith("#")]
     unexpected = [name for name in sorted(breaks) if not any(fnmatchcase(name, pattern) for pattern in exceptions)]
     unused = [pattern for pattern in exceptions if not any(fnmatchcase(name, pattern) for name in breaks)]
     for name in unexpected:
@@ -400,7 +387,7 @@ if __name__ == "__main__":
             print_manifest(Path(checkout), Path(release))
         case ["checked", checkout]:
             print_checked(Path(checkout))
-        case ["compare", exceptions, current, *releases] if releases:
-            sys.exit(0 if compare(Path(exceptions), Path(current), [Path(release) for release in releases]) else 1)
+        case ["compare", exceptions, current, release]:
+            sys.exit(0 if compare(Path(exceptions), Path(current), Path(release)) else 1)
         case _:
             sys.exit(__doc__)

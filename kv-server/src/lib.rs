@@ -15,14 +15,10 @@ mod services;
 mod sql;
 #[cfg(feature = "sql")]
 mod sql_page;
-mod view;
 
 /// etcd's calls, and the parts that they stand on.
 pub mod api {
     pub use flotilla_etcd::api::*;
-
-    #[expect(deprecated, reason = "programs of release `eb54525` import it")]
-    pub use crate::view::View;
 
     /// etcd's calls over a keyspace that this member holds a copy of: `R` orders its commands, and `C` knows the cluster around it.
     pub type EtcdApi<R, C> = flotilla_etcd::api::EtcdApi<LocalKeyspace<R>, C>;

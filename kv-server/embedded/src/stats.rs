@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use flotilla_keyspace::Cluster as _;
+
 use crate::{Db, Result};
 
 /// Numbers about a database at one moment.

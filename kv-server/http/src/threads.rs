@@ -8,7 +8,6 @@
 use std::future::Future;
 use std::io;
 use std::net::{SocketAddr, TcpStream as StdStream};
-use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::thread::{Builder as ThreadBuilder, JoinHandle};
@@ -70,10 +69,6 @@ pub struct Endpoints {
     /// Receives the connections that begin with a zero byte.
     other: Option<Arc<dyn Protocol>>,
 }
-
-// Released API, which `dyn Protocol` would remove. The methods only pass `other` on to the threads, so a caller's panic cannot damage it.
-impl UnwindSafe for Endpoints {}
-impl RefUnwindSafe for Endpoints {}
 
 /// What is served at some listeners.
 pub struct Endpoint<S> {

@@ -20,7 +20,7 @@ use crate::node::{Front, GroupReplica, NodeView, Ranges};
 use crate::pb::etcdserverpb::watch_server::WatchServer;
 use crate::server::{
     Metrics, ServerHandle, ServerOptions, ServerParts, UnaryMethod, WatchOptions, WatchService,
-    access_of, serve_extended,
+    access_of, serve,
 };
 
 /// Threads for reads of ranges.
@@ -71,7 +71,7 @@ pub fn serve_front(
         parts.services = parts.services.add_service(ranged).add_service(admin);
     }
     let browsers = serving.setup.browsers;
-    serve_extended((listeners, Vec::new()), parts, browsers, Vec::new(), sql)
+    serve((listeners, Vec::new()), parts, browsers, Vec::new(), sql)
         .map_err(StartError::io(UNSERVED))
 }
 
@@ -233,7 +233,7 @@ impl Serving {
             progress_interval: setup.progress_interval,
             ..WatchOptions::new(cluster, member)
         };
-        let watches = WatchService::beside(&api, &metrics, watches);
+        let watches = WatchService::new(&api, &metrics, watches);
         let mut all = self.metrics.lock().unwrap_or_else(PoisonError::into_inner);
         all.push(Arc::clone(&metrics));
         drop(all);

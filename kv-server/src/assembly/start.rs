@@ -21,7 +21,7 @@ use crate::exposure::{Exposure, Role, verifies};
 use crate::health::{self, Expected, Live};
 use crate::locate::{self, LocateResponse};
 use crate::node::{Front, KeyspaceKind, Node, NodeView, Serve, WantedKeyspace, cluster_of};
-use crate::server::{Doors, Metrics, ServerHandle, ShowPage, serve_extended};
+use crate::server::{self, Doors, Metrics, ServerHandle, ShowPage};
 
 /// How long a start waits until its URLs are known to all members.
 const PUBLISH_WAIT: Duration = Duration::from_secs(5);
@@ -142,7 +142,7 @@ pub(super) fn serve(
         consul.as_ref(),
     )?;
     let locator = locate::method(located, Arc::clone(&node.keyspace.store), Arc::clone(&api));
-    let handle = serve_extended(
+    let handle = server::serve(
         (listeners.calls, listeners.http),
         parts,
         browsers,

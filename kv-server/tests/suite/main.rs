@@ -3,7 +3,6 @@
 mod alarms;
 mod assembly;
 mod compatibility;
-mod deprecated;
 mod forwarding;
 mod leases;
 mod release;

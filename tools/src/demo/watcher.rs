@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
+use kv_server::api::Cluster as _;
 use kv_server::node::health::Monitor;
 use kv_server::node::{DATA_GROUP, Keyspace, Node, NodeView};
 use multiraft::tap::{Lead, Tap};

@@ -13,7 +13,7 @@ use super::metrics::Metrics;
 use super::options::ServerParts;
 use super::ui::{self, ShowPage};
 use crate::api::Api;
-use flotilla_http::{BrowserRules, Endpoint, Endpoints, Protocol, Server, Service};
+use flotilla_http::{BrowserRules, Endpoint, Endpoints, Protocol, Server};
 
 /// A server that runs.
 pub struct ServerHandle {
@@ -63,7 +63,7 @@ impl Doors {
         self.open_apart(listeners, Vec::new(), parts, Vec::new())
     }
 
-    /// As [`serve_to`].
+    /// As [`serve`].
     fn open_apart<A: Api>(
         &self,
         listeners: Vec<Listener>,
@@ -139,40 +139,15 @@ impl Doors {
     }
 }
 
-/// All that is served for a keyspace, for an [`Endpoint`] that it shares with another front end.
-pub fn service<A: Api>(parts: ServerParts<A>) -> impl Service {
-    Dispatch::new(parts).without_page()
-}
-
-/// Serves all listeners until the handle is shut down.
+/// Serves all listeners until the handle is shut down. If there are `http` listeners, they serve pages and the JSON gateway, and the
+/// others serve only gRPC. `browsers` also applies to all that the same threads serve later.
+///
+/// `methods` are the unary RPCs of other front ends, whose other RPCs are among the services of `parts`. The `other` protocol shares the
+/// `listeners`.
 ///
 /// # Errors
 /// Of the sockets; a thread cannot be started.
-pub fn serve<A: Api>(listeners: Vec<Listener>, parts: ServerParts<A>) -> io::Result<ServerHandle> {
-    serve_to(listeners, Vec::new(), parts, BrowserRules::default())
-}
-
-/// The same with rules of one's own for web sites, which hold for all that is served later by the same threads too. Where there
-/// are listeners for `http`, pages and the JSON gateway are served there, and gRPC alone on the others.
-///
-/// # Errors
-/// Of the sockets; a thread cannot be started.
-pub fn serve_to<A: Api>(
-    listeners: Vec<Listener>,
-    http: Vec<Listener>,
-    parts: ServerParts<A>,
-    browsers: BrowserRules,
-) -> io::Result<ServerHandle> {
-    serve_extended((listeners, http), parts, browsers, Vec::new(), None)
-}
-
-/// Like [`serve_to`], and also serves unary RPCs of other front ends. Their other RPCs are among the services of `parts`. The `other`
-/// protocol shares the `listeners`.
-///
-/// # Errors
-/// Of the sockets; a thread cannot be started.
-#[doc(hidden)]
-pub fn serve_extended<A: Api>(
+pub fn serve<A: Api>(
     (listeners, http): (Vec<Listener>, Vec<Listener>),
     parts: ServerParts<A>,
     browsers: BrowserRules,

@@ -2,7 +2,6 @@
 
 mod auth;
 mod authority;
-mod beside;
 mod http2;
 mod lease;
 mod page;
@@ -28,6 +27,11 @@ use pb::cluster_client::ClusterClient;
 use pb::kv_client::KvClient;
 use pb::maintenance_client::MaintenanceClient;
 
+pub(super) fn serve_on(listener: TcpListener, parts: ServerParts<MemberApi>) -> ServerHandle {
+    let listeners = (vec![listener.into()], Vec::new());
+    serve(listeners, parts, BrowserRules::default(), Vec::new(), None).unwrap()
+}
+
 fn start() -> (ServerHandle, Arc<Member>) {
     start_with(1_000)
 }
@@ -35,7 +39,7 @@ fn start() -> (ServerHandle, Arc<Member>) {
 fn start_with(election_ms: u64) -> (ServerHandle, Arc<Member>) {
     let (parts, state) = parts(election_ms);
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    (serve(vec![listener.into()], parts).unwrap(), state)
+    (serve_on(listener, parts), state)
 }
 
 fn parts(election_ms: u64) -> (ServerParts<MemberApi>, Arc<Member>) {

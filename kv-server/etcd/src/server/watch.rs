@@ -15,7 +15,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prometheus::IntCounterVec;
-use raft_log::NodeId;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, Interval, MissedTickBehavior, Sleep, interval, sleep};
 use tokio_stream::Stream;
@@ -26,20 +25,18 @@ use super::methods::{Call, code_label};
 use super::metrics::{Metrics, WatchGauges};
 use super::tallies::{Place, Positions};
 use crate::ApiError;
+use crate::api::EtcdApi;
 use crate::api::admission::{Admission, LEADER_LOST_LOOKS, Needs};
-use crate::api::{EtcdApi, Replica, ScanPool};
-use crate::auth::{Authenticator, Caller};
+use crate::auth::Caller;
 use crate::pb::etcdserverpb::watch_request::RequestUnion;
 use crate::pb::etcdserverpb::watch_server::Watch;
 use crate::pb::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use crate::pb::mvccpb::KeyValue;
-use crate::watch::{Feed, FeedOptions, Lookup, Signal, Step, StoreState, WatchHub};
+use crate::watch::{Feed, FeedOptions, Lookup, Signal, Step, StoreState};
 use flotilla_keyspace::auth::Access;
-use flotilla_keyspace::mvcc::{Store, Watched};
+use flotilla_keyspace::mvcc::Watched;
 use flotilla_keyspace::watch::Subscription;
-use flotilla_keyspace::{
-    BEFORE_AT_ONCE, Cluster, Error, LinearKeyspace, LocalKeyspace, LocalState,
-};
+use flotilla_keyspace::{BEFORE_AT_ONCE, Cluster, Error, LinearKeyspace};
 
 /// Requests taken from a stream before its answers get their turn.
 const REQUESTS_PER_TURN: usize = 64;
@@ -93,55 +90,13 @@ struct Shared<K> {
 }
 
 /// The gRPC service; to be wrapped into a `WatchServer` and added to the services of the server.
-pub struct WatchService<K = LocalKeyspace<Arc<dyn Replica>>>(Arc<Shared<K>>);
-
-impl WatchService {
-    /// Serves what `store` holds and `hub` is told. `scans` walks through history; `replica` knows term and leader.
-    #[must_use]
-    pub fn new(
-        hub: Arc<WatchHub>,
-        store: Arc<Store>,
-        replica: Arc<dyn Replica>,
-        scans: Arc<ScanPool>,
-        metrics: &Metrics,
-        options: WatchOptions,
-    ) -> Self {
-        let state = LocalState {
-            members: Arc::clone(&store),
-            store,
-            lessor: Arc::default(),
-            events: hub,
-        };
-        let keyspace = LocalKeyspace::new(replica, NodeId(options.member_id), state, scans);
-        let admission = Admission {
-            keyspace,
-            authenticator: None,
-            default: None,
-        };
-        Self::with(admission, metrics, options)
-    }
-
-    /// Knows users by `authenticator`. To be called before it serves.
-    #[must_use]
-    pub fn with_authenticator(mut self, authenticator: Arc<Authenticator>) -> Self {
-        let shared = Arc::get_mut(&mut self.0).expect("it does not serve yet");
-        shared.admission.authenticator = Some(authenticator);
-        self
-    }
-}
+pub struct WatchService<K>(Arc<Shared<K>>);
 
 impl<K: LinearKeyspace> WatchService<K> {
-    /// Serves the keyspace of an api, and lets in whom that lets in.
+    /// Serves the keyspace of `api`, and admits the same callers.
     #[must_use]
-    pub fn beside<C: Cluster>(
-        api: &EtcdApi<K, C>,
-        metrics: &Metrics,
-        options: WatchOptions,
-    ) -> Self {
-        Self::with(api.admission().clone(), metrics, options)
-    }
-
-    fn with(admission: Admission<K>, metrics: &Metrics, options: WatchOptions) -> Self {
+    pub fn new<C: Cluster>(api: &EtcdApi<K, C>, metrics: &Metrics, options: WatchOptions) -> Self {
+        let admission = api.admission().clone();
         assert!(options.reads_max > 0, "nobody could catch up");
         let keyspace = &admission.keyspace;
         keyspace.events().start(keyspace.revisions().newest);
@@ -608,7 +563,7 @@ mod tests {
     #[tokio::test]
     async fn publication_before_the_relay_runs_wakes_the_stream() {
         let (api, member) = api();
-        let service = WatchService::beside(&api, &Metrics::new(), WatchOptions::new(5, 7));
+        let service = WatchService::new(&api, &Metrics::new(), WatchOptions::new(5, 7));
         let woken = Arc::new(Woken::default());
         let lane = service.0.lane();
         lane.wakers().insert(0, Waker::from(Arc::clone(&woken)));

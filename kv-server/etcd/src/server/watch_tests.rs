@@ -11,6 +11,7 @@ use tonic::service::Routes;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status, Streaming};
 
+use super::tests::serve_on;
 use super::*;
 use crate::api::testing::{Member, api_of};
 use crate::pb::command::{LeaseGrant, command::Op};
@@ -36,7 +37,7 @@ fn start_with(hub: WatchHub, adjust: impl FnOnce(&mut WatchOptions)) -> Rig {
     let metrics = Arc::new(Metrics::new());
     let mut options = WatchOptions::new(5, 7);
     adjust(&mut options);
-    let service = WatchService::beside(&api, &metrics, options);
+    let service = WatchService::new(&api, &metrics, options);
     let parts = ServerParts {
         api,
         hub: member.keyspace.hub.clone(),
@@ -46,7 +47,7 @@ fn start_with(hub: WatchHub, adjust: impl FnOnce(&mut WatchOptions)) -> Rig {
     };
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     Rig {
-        server: serve(vec![listener.into()], parts).unwrap(),
+        server: serve_on(listener, parts),
         member,
         metrics,
     }

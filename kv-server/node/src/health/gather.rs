@@ -22,7 +22,7 @@ use crate::membership::roster::Roster;
 use crate::sharding::Sharding;
 use crate::support::clock::now;
 use flotilla_keyspace::mvcc::{KvStateMachine, MAP_NAME};
-use flotilla_keyspace::{FIRST_RANGE, MAP_GROUP};
+use flotilla_keyspace::{Cluster as _, FIRST_RANGE, MAP_GROUP};
 
 /// What a leader says of others counts for so long.
 const TOLD_FOR: Duration = Duration::from_secs(5);

@@ -128,14 +128,6 @@ impl NodeView {
         corrupt.map(|(_, replica)| replica).collect()
     }
 
-    /// The id of this member, for the deprecated `kv_server::api::View`.
-    #[doc(hidden)]
-    #[inline]
-    #[must_use]
-    pub fn member_id(&self) -> u64 {
-        self.member
-    }
-
     /// The number of completed syncs, while the log is waiting for another one and the disk has free space.
     #[doc(hidden)]
     #[must_use]
@@ -161,31 +153,6 @@ impl AsRef<LocalState> for NodeView {
 
 fn no_reclaim(error: EngineError) -> Error {
     Error::Full(error.to_string())
-}
-
-/// `kv_server::api` has two traits with these methods, `Cluster` and the deprecated `View`. Inherent methods take precedence, so a call is
-/// not ambiguous in a program that imports both.
-#[doc(hidden)]
-impl NodeView {
-    pub fn members(&self) -> Vec<pb::Member> {
-        Cluster::members(self)
-    }
-
-    pub fn alarms(&self) -> Vec<pb::AlarmMember> {
-        Cluster::alarms(self)
-    }
-
-    pub fn data_size(&self) -> DataSize {
-        Cluster::data_size(self)
-    }
-
-    pub fn quota_bytes(&self) -> u64 {
-        Cluster::quota_bytes(self)
-    }
-
-    pub fn check_space(&self, bytes: usize) -> Result<(), Error> {
-        Cluster::check_space(self, bytes)
-    }
 }
 
 impl Cluster for NodeView {

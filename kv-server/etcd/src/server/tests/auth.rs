@@ -13,7 +13,7 @@ use tonic::{Code, Status};
 use super::page::{ask, page};
 use super::*;
 use crate::ApiError;
-use crate::api::{Api, Replica, ScanPool};
+use crate::api::Api;
 use crate::pb::authpb::UserAddOptions;
 use crate::pb::etcdserverpb as pb;
 use crate::pb::v3lockpb::{LockRequest, lock_server::Lock};
@@ -497,17 +497,7 @@ async fn next(answers: &mut tonic::Streaming<pb::WatchResponse>) -> pb::WatchRes
 #[tokio::test]
 async fn watch_sees_what_its_user_may_read_for_as_long() {
     let (rig, root, alice) = Rig::enabled().await;
-    // As a program has it that serves watches without the api.
-    let replica = Arc::clone(&rig.member) as Arc<dyn Replica>;
-    let service = WatchService::new(
-        Arc::clone(&rig.member.keyspace.hub),
-        Arc::clone(&rig.member.keyspace.store),
-        replica,
-        Arc::new(ScanPool::start("flotilla-scan", 1, 4).unwrap()),
-        &rig.metrics,
-        WatchOptions::new(5, 7),
-    )
-    .with_authenticator(Arc::clone(&rig.authenticator));
+    let service = WatchService::new(&rig.api, &rig.metrics, WatchOptions::new(5, 7));
     let parts = ServerParts {
         api: Arc::clone(&rig.api),
         hub: Arc::clone(&rig.member.keyspace.hub),
@@ -516,7 +506,7 @@ async fn watch_sees_what_its_user_may_read_for_as_long() {
         options: ServerOptions::default(),
     };
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let server = serve(vec![listener.into()], parts).unwrap();
+    let server = serve_on(listener, parts);
     let address = server.local_addrs()[0];
     let channel = Channel::from_shared(format!("http://{address}")).unwrap();
     let channel = channel.connect().await.unwrap();
@@ -599,7 +589,7 @@ async fn probes_need_no_user() {
         options: ServerOptions::default(),
     };
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let server = serve(vec![listener.into()], parts).unwrap();
+    let server = serve_on(listener, parts);
     for path in ["/health", "/livez", "/readyz", "/metrics", "/version"] {
         assert_eq!(http(server.local_addrs()[0], "GET", path).0, 200, "{path}");
     }
@@ -618,7 +608,7 @@ async fn settings_and_slow_calls_are_for_root_and_the_rest_needs_no_user() {
         options: ServerOptions::default(),
     };
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let server = serve(vec![listener.into()], parts).unwrap();
+    let server = serve_on(listener, parts);
     let at = server.local_addrs()[0];
     for (path, expected) in [
         (

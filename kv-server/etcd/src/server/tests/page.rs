@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 
-use super::{parts, serve};
+use super::{parts, serve_on};
 use crate::server::{PageOptions, PageSetting, ServerHandle, ShowPage};
 
 /// Status line with headers, and body.
@@ -35,7 +35,7 @@ fn start(show: ShowPage) -> ServerHandle {
     let (parts, _) = parts(1_000);
     parts.metrics.show_page(page(show));
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    serve(vec![listener.into()], parts).unwrap()
+    serve_on(listener, parts)
 }
 
 #[test]

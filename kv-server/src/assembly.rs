@@ -22,7 +22,7 @@ pub use self::error::StartError;
 pub use self::front::serve_front;
 pub use self::setup::{FrontSetup, Listeners, ServerSetup, SqlSetup};
 use self::start::{OnFailure, serve};
-use crate::consul::{Configuration, ConsulSetup, Datacenters, PreparedConsul};
+use crate::consul::{ConsulSetup, Datacenters, PreparedConsul};
 use crate::exposure::{Exposure, Role};
 use crate::health::{Expected, Live};
 use crate::node::health::Monitor;
@@ -226,13 +226,6 @@ impl Server {
     #[must_use]
     pub fn monitor(&self) -> &Arc<Monitor> {
         self.node.monitor()
-    }
-
-    /// Registers services and checks for Consul's clients anew, as its configuration files have them now.
-    pub fn load_definitions(&self, configuration: Configuration) {
-        if let Some(consul) = &self.consul {
-            consul.load(configuration);
-        }
     }
 
     /// Reads Consul's configuration files again, as `PUT /v1/agent/reload` does. The log has the outcome.

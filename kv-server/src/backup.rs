@@ -19,7 +19,6 @@ use tonic_prost::ProstCodec;
 
 use crate::api::{AllKeyspaces, EtcdApi};
 use crate::node::backup::{Backups, CallError};
-use crate::node::{GroupReplica, NodeView};
 use crate::server::on_behalf_of;
 
 /// The gRPC path.
@@ -38,7 +37,7 @@ const STALLED: Duration = Duration::from_secs(600);
 #[derive(Clone)]
 struct Service {
     backups: Backups,
-    api: Arc<EtcdApi<GroupReplica, NodeView>>,
+    api: Arc<EtcdApi>,
     calls: Arc<Semaphore>,
 }
 
@@ -109,7 +108,7 @@ impl ServerStreamingService<Call> for Service {
     }
 }
 
-pub(crate) fn routes(backups: Backups, api: Arc<EtcdApi<GroupReplica, NodeView>>) -> axum::Router {
+pub(crate) fn routes(backups: Backups, api: Arc<EtcdApi>) -> axum::Router {
     let calls = Arc::new(Semaphore::new(CALLS_MAX));
     let service = Service {
         backups,

@@ -21,16 +21,15 @@ use std::time::Duration;
 pub use flotilla_consul::configuration::{self, Configuration};
 pub use flotilla_consul::{Agent, Limits, Ports, Scripts, log_layer};
 #[doc(hidden)]
-pub use flotilla_consul::{client, compiled::serve_unformed};
+pub use flotilla_consul::{client, serve_unformed};
 #[doc(hidden)]
 pub use setup::complete;
 pub use setup::{ConsulSetup, PreparedConsul};
 
-use flotilla_consul::compiled::{self, Local, Process, Warnings};
 use flotilla_consul::configuration::Checked;
-use flotilla_consul::{Consul, dns};
+use flotilla_consul::{Consul, Process, Warnings, dns};
 use flotilla_http::{Endpoint, Endpoints};
-use flotilla_keyspace::{LocalState, ScanPool};
+use flotilla_keyspace::ScanPool;
 use multiraft::tls::Listener;
 use multiraft::transport::TransportWatcher;
 use multiraft::urls::host_of;
@@ -42,10 +41,10 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tracing::{error, info, warn};
 
-use crate::api::{Api as _, EtcdApi};
+use crate::api::EtcdApi;
 use crate::auth::Caller;
 use crate::exposure::{Exposure, Role};
-use crate::node::{Front, GroupReplica, KeyspaceKind, Node, NodeView, WantedKeyspace};
+use crate::node::{Front, KeyspaceKind, Node, NodeView, WantedKeyspace};
 use crate::server::ServerOptions;
 use crate::services::Services;
 use node_name::{Fronts, Unclaimed, claim_name};
@@ -70,7 +69,7 @@ pub(crate) struct Beside {
     /// The members, and the access control that protects them.
     pub(crate) view: NodeView,
     /// The default keyspace, whose users protect the datacenters while they have no ACLs.
-    pub(crate) api: Arc<EtcdApi<GroupReplica, NodeView>>,
+    pub(crate) api: Arc<EtcdApi>,
     pub(crate) exposure: Arc<Exposure>,
     pub(crate) endpoints: Endpoints,
     pub(crate) scans: Arc<ScanPool>,
@@ -82,8 +81,6 @@ pub(crate) struct Beside {
 enum Event {
     /// A datacenter is there.
     Here(String, Box<Front>),
-    /// A program has replaced the definitions.
-    Load(Box<Configuration>),
     /// The files are to be read again. The sender is dropped when that is done.
     Reload(SyncSender<()>),
 }
@@ -171,7 +168,6 @@ impl Datacenters {
             own,
             files,
             process,
-            to_load: None,
             must_reload: false,
             beside,
         };
@@ -223,12 +219,6 @@ impl Datacenters {
         for wanted in &self.wanted {
             node.want_keyspace(KeyspaceKind::Consul, wanted.clone());
         }
-    }
-
-    /// Registers services and checks anew, as Consul's files have them now.
-    pub(crate) fn load(&self, configuration: Configuration) {
-        // A server that stops registers nothing more.
-        let _ = self.events.send(Event::Load(Box::new(configuration)));
     }
 
     /// Reads the files again, and waits for a limited time until their definitions are registered.
@@ -286,8 +276,6 @@ struct Work {
     /// As at the start. The front end takes them.
     files: Checked,
     process: Process,
-    /// Definitions that the front end has not received yet.
-    to_load: Option<Configuration>,
     must_reload: bool,
     beside: Beside,
 }
@@ -303,10 +291,9 @@ impl Work {
         while fronts.len() < self.listeners.len() {
             match events.recv().await {
                 Some(Event::Here(name, front)) => {
-                    let keyspace = self.local(&front);
+                    let keyspace = front.local(Arc::clone(&self.beside.scans));
                     fronts.insert(name, (front.keyspace.group, keyspace));
                 }
-                Some(Event::Load(files)) => self.to_load = Some(*files),
                 Some(Event::Reload(_)) => self.must_reload = true,
                 None => return Ok(()),
             }
@@ -325,18 +312,16 @@ impl Work {
                 // The channel has room for this one message.
                 let _ = started.as_ref().map(|started| started.try_send(()));
             }
-            if let Some(consul) = &consul {
-                if std::mem::take(&mut self.must_reload) {
-                    compiled::reload(consul);
-                }
-                if let Some(files) = self.to_load.take() {
-                    compiled::define(consul, &files);
-                }
+            if let Some(consul) = &consul
+                && std::mem::take(&mut self.must_reload)
+            {
+                // The log and the warnings name the reasons of a refusal.
+                let _ = consul.read_files();
             }
             let pause = match claimed {
                 Ok(()) => {
                     let consul = consul.as_ref().expect("the first claim has started it");
-                    let loaded = compiled::register(consul).await.err();
+                    let loaded = consul.register().await.err();
                     if loaded.is_some() && wrong != loaded {
                         let reason = loaded.as_deref();
                         warn!(
@@ -373,7 +358,6 @@ impl Work {
             drop(reloading.take());
             match timeout(pause, events.recv()).await {
                 Err(_) | Ok(Some(Event::Here(..))) => {}
-                Ok(Some(Event::Load(files))) => self.to_load = Some(*files),
                 Ok(Some(Event::Reload(done))) => (self.must_reload, reloading) = (true, Some(done)),
                 Ok(None) => return Ok(()),
             }
@@ -381,34 +365,30 @@ impl Work {
     }
 
     /// Starts the front end, which serves no listener yet.
-    fn start(&mut self, fronts: &Fronts) -> Result<Arc<Consul<Local>>, String> {
+    fn start(&mut self, fronts: &Fronts) -> Result<Arc<Consul>, String> {
         // The first one that was registered has the tokens of all.
         let mut fronts: Vec<_> = fronts.iter().collect();
         fronts.cold_sort_by_key(|(_, (group, _))| *group);
         let datacenters = fronts.into_iter();
         let datacenters = datacenters.map(|(name, (_, keyspace))| (name.clone(), keyspace.clone()));
         let members = Arc::new(self.beside.view.clone());
-        let started = compiled::start(
-            self.agent.clone(),
-            datacenters.collect(),
-            members,
-            self.local(&self.default),
-        );
-        let consul =
-            started.map_err(|error| format!("starting the thread of Consul's agent: {error}"))?;
+        let default = self.default.local(Arc::clone(&self.beside.scans));
+        let consul = Consul::new(self.agent.clone(), datacenters.collect(), members, default);
+        let started = consul.start();
+        started.map_err(|error| format!("starting the thread of Consul's agent: {error}"))?;
         share_credentials(&consul, &self.beside.api);
         if let Some(links) = &self.links {
             links.admit_with(consul.admission());
         }
         let files = std::mem::take(&mut self.files);
-        compiled::configure(&consul, &self.own, files, self.process.clone());
+        consul.configure(&self.own, files, self.process.clone());
         Ok(consul)
     }
 
     /// Serves all sockets, and then logs that they are ready.
-    fn serve(&mut self, consul: &Arc<Consul<Local>>) -> Result<Option<dns::Server>, String> {
+    fn serve(&mut self, consul: &Arc<Consul>) -> Result<Option<dns::Server>, String> {
         let dns = self.dns.take().map(|(sockets, options)| {
-            let resolver = compiled::resolver(options, Arc::clone(consul));
+            let resolver = dns::Resolver::new(options, Arc::clone(consul));
             dns::Server::serve(sockets, resolver)
         });
         let dns = (dns.transpose()).map_err(|error| format!("serving Consul's DNS: {error}"))?;
@@ -437,39 +417,22 @@ impl Work {
         }
         Ok(dns)
     }
-
-    /// A keyspace for the front end.
-    fn local(&self, front: &Front) -> Local {
-        let state: &LocalState = front.view.as_ref();
-        let scans = Arc::clone(&self.beside.scans);
-        let mut local = Local::new(
-            Arc::new(front.replica.clone()),
-            self.member,
-            state.clone(),
-            scans,
-        );
-        local.read_keys_with(Arc::clone(&front.keyspace.readers));
-        local
-    }
 }
 
 /// Lets Consul's API accept a login of root, and etcd's API a management token.
-fn share_credentials(consul: &Arc<Consul<Local>>, api: &Arc<EtcdApi<GroupReplica, NodeView>>) {
+fn share_credentials(consul: &Arc<Consul>, api: &Arc<EtcdApi>) {
     // A strong reference would close a cycle.
     let weak = Arc::downgrade(consul);
     api.accept_consul_tokens(Box::new(move |secret| match weak.upgrade() {
-        Some(consul) => compiled::is_management_token(consul, secret),
+        Some(consul) => consul.is_management_token(secret),
         None => Box::pin(async { false }),
     }));
     let api = Arc::clone(api);
-    compiled::accept_root(
-        consul,
-        Box::new(move |token| {
-            let caller = api.called_by(Caller {
-                token: Some(token),
-                common_name: None,
-            });
-            Box::pin(async move { caller.check_root().await.is_ok() })
-        }),
-    );
+    consul.accept_root(Box::new(move |token| {
+        let caller = api.called_by(Caller {
+            token: Some(token),
+            common_name: None,
+        });
+        Box::pin(async move { caller.check_root().await.is_ok() })
+    }));
 }

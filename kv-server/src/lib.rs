@@ -16,16 +16,8 @@ mod sql;
 #[cfg(feature = "sql")]
 mod sql_page;
 
-/// etcd's calls, and the parts that they stand on.
-pub mod api {
-    pub use flotilla_etcd::api::*;
-
-    /// etcd's calls over a keyspace that this member holds a copy of: `R` orders its commands, and `C` knows the cluster around it.
-    pub type EtcdApi<R, C> = flotilla_etcd::api::EtcdApi<LocalKeyspace<R>, C>;
-}
-
 pub use flotilla_engine as engine;
-pub use flotilla_etcd::{ApiError, auth, codec, error, pb, server, urls, watch};
+pub use flotilla_etcd::{ApiError, api, auth, codec, error, pb, server, urls, watch};
 pub use flotilla_http as http;
 #[doc(hidden)]
 pub use flotilla_keyspace::import;

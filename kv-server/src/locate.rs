@@ -11,7 +11,7 @@ use tonic::{Request, Response, Status};
 use crate::ApiError;
 use crate::api::EtcdApi;
 use crate::mvcc::Store;
-use crate::node::{GroupReplica, KeyspaceKind, NodeView};
+use crate::node::KeyspaceKind;
 use crate::server::{UnaryMethod, access_of};
 
 /// The gRPC path.
@@ -52,7 +52,7 @@ pub struct LocateResponse {
 pub(crate) fn method(
     served: BTreeMap<String, LocateResponse>,
     registry: Arc<Store>,
-    api: Arc<EtcdApi<GroupReplica, NodeView>>,
+    api: Arc<EtcdApi>,
 ) -> UnaryMethod {
     let served = Arc::new(served);
     UnaryMethod::new(PATH, move |request: Request<LocateRequest>| async move {

@@ -7,16 +7,15 @@ use std::time::Duration;
 use axum::Router;
 use bytes::Bytes;
 use flotilla_http::Protocol;
-use flotilla_keyspace::{Keyspace as _, LocalKeyspace};
+use flotilla_keyspace::LocalKeyspace;
 use flotilla_postgres::{Options, Server, Users};
 use flotilla_sql::store::Pending;
 use flotilla_sql::{Engine, Limits};
-use raft_log::NodeId;
 use tokio::time::timeout;
 
 use crate::api::ScanPool;
 use crate::auth::{AuthState, Authenticator};
-use crate::node::{Front, GroupReplica, Ranges};
+use crate::node::{Front, Ranges};
 use crate::server::Metrics;
 use crate::sql_page::{self, Api};
 
@@ -25,7 +24,7 @@ const BARRIER_WAIT: Duration = Duration::from_secs(5);
 
 /// The users of the default keyspace.
 pub(crate) struct KeyspaceUsers {
-    keyspace: LocalKeyspace<GroupReplica>,
+    keyspace: LocalKeyspace,
     authenticator: Arc<Authenticator>,
     barrier_max: Duration,
 }
@@ -37,9 +36,8 @@ impl KeyspaceUsers {
         authenticator: Arc<Authenticator>,
         election_ms: u64,
     ) -> Self {
-        let (replica, state) = (front.replica.clone(), front.view.as_ref().clone());
         Self {
-            keyspace: LocalKeyspace::new(replica, NodeId(front.member), state, scans),
+            keyspace: front.local(scans),
             authenticator,
             barrier_max: BARRIER_WAIT + 2 * Duration::from_millis(election_ms),
         }

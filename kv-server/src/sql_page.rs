@@ -27,10 +27,9 @@ use tonic::{Code, Status};
 
 use crate::ApiError;
 use crate::api::EtcdApi;
-use crate::node::{GroupReplica, NodeView};
 use crate::server::access_of;
 
-pub(crate) type Api = Arc<EtcdApi<GroupReplica, NodeView>>;
+pub(crate) type Api = Arc<EtcdApi>;
 
 /// Rows of each database: one for each range of each table.
 const ROWS_MAX: usize = 500;

@@ -10,7 +10,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_keyspace::consul::{Catalog, ConsulKeyspace, Kind, Subject};
+use flotilla_keyspace::consul::{Catalog, Kind, Subject};
 use flotilla_keyspace::watch::KeyRange;
 use http::header::AGE;
 use http::{HeaderName, HeaderValue};
@@ -52,24 +52,24 @@ impl View<'_> {
 }
 
 /// Where a question is answered, and for whom.
-pub(crate) struct Asked<'a, K: ConsulKeyspace> {
-    pub(crate) server: &'a Arc<Consul<K>>,
-    pub(crate) datacenter: &'a Arc<Datacenter<K>>,
+pub(crate) struct Asked<'a> {
+    pub(crate) server: &'a Arc<Consul>,
+    pub(crate) datacenter: &'a Arc<Datacenter>,
     pub(crate) caller: &'a Caller,
     pub(crate) subject: &'a Subject,
 }
 
 /// Reads an answer. For what is in the catalog a function of a [`View`] will do; see [`Call::ask`].
-pub(crate) trait Read<K: ConsulKeyspace>: Send + Sync + 'static {
+pub(crate) trait Read: Send + Sync + 'static {
     /// Reads the answer as this member has it. It has an index.
-    fn read(&self, asked: Asked<'_, K>) -> impl Future<Output = Outcome> + Send;
+    fn read(&self, asked: Asked<'_>) -> impl Future<Output = Outcome> + Send;
 }
 
 /// Boxed, so that all routes of the catalog share one copy of the code below.
 type OfCatalog = Box<dyn Fn(&View<'_>) -> Outcome + Send + Sync>;
 
-impl<K: ConsulKeyspace> Read<K> for OfCatalog {
-    async fn read(&self, asked: Asked<'_, K>) -> Outcome {
+impl Read for OfCatalog {
+    async fn read(&self, asked: Asked<'_>) -> Outcome {
         let catalog = asked.datacenter.keyspace.catalog();
         let view = View {
             catalog: &catalog,
@@ -88,7 +88,7 @@ impl<K: ConsulKeyspace> Read<K> for OfCatalog {
     }
 }
 
-impl<K: ConsulKeyspace> Call<K> {
+impl Call {
     /// Answers with what a function finds in the catalog, now or after a change.
     ///
     /// # Errors
@@ -105,7 +105,7 @@ impl<K: ConsulKeyspace> Call<K> {
     ///
     /// # Errors
     /// As [`Self::ask`].
-    pub(crate) async fn ask_with(self, subject: Subject, read: impl Read<K>) -> Outcome {
+    pub(crate) async fn ask_with(self, subject: Subject, read: impl Read) -> Outcome {
         let index = self.parameters.number("index", "Invalid index")?;
         let since = match (&subject, index.filter(|index| *index > 0)) {
             // Its clients compute the index from the newest event, so that it is no count.
@@ -119,7 +119,7 @@ impl<K: ConsulKeyspace> Call<K> {
     ///
     /// # Errors
     /// Those of the parameters and of the function; 500 without a leader, unless the client wants any answer.
-    pub(crate) async fn ask_now(self, subject: Subject, read: impl Read<K>) -> Outcome {
+    pub(crate) async fn ask_now(self, subject: Subject, read: impl Read) -> Outcome {
         self.ask_since(subject, None, read).await
     }
 
@@ -127,18 +127,13 @@ impl<K: ConsulKeyspace> Call<K> {
     ///
     /// # Errors
     /// As [`Self::ask`].
-    pub(crate) async fn ask_hashed(self, subject: Subject, read: impl Read<K>) -> Outcome {
+    pub(crate) async fn ask_hashed(self, subject: Subject, read: impl Read) -> Outcome {
         let hash = self.parameters.get("hash").filter(|hash| !hash.is_empty());
         let since = hash.map(|hash| Since::Hash(hash.into_owned()));
         self.ask_since(subject, since, read).await
     }
 
-    async fn ask_since(
-        self,
-        subject: Subject,
-        since: Option<Since>,
-        read: impl Read<K>,
-    ) -> Outcome {
+    async fn ask_since(self, subject: Subject, since: Option<Since>, read: impl Read) -> Outcome {
         let wait = self.parameters.duration("wait", "Invalid wait time")?;
         // The cache of an agent is this member's own state, where changes come by themselves.
         let is_cached = matches!(subject, Subject::Service(_)) && self.parameters.has("cached");
@@ -195,9 +190,9 @@ fn key(parameters: &Parameters, caller: &Caller, style: Style, node: &str) -> St
 }
 
 /// What a client wants to know.
-struct Question<K: ConsulKeyspace, R> {
-    server: Arc<Consul<K>>,
-    datacenter: Arc<Datacenter<K>>,
+struct Question<R> {
+    server: Arc<Consul>,
+    datacenter: Arc<Datacenter>,
     caller: Caller,
     subject: Subject,
     consistency: Consistency,
@@ -206,7 +201,7 @@ struct Question<K: ConsulKeyspace, R> {
     read: R,
 }
 
-impl<K: ConsulKeyspace, R: Read<K>> Question<K, R> {
+impl<R: Read> Question<R> {
     /// The answer as this member has it, in the form that the client wants.
     async fn answer(&self, caller: &Caller) -> Outcome {
         let asked = Asked {
@@ -251,7 +246,7 @@ impl<K: ConsulKeyspace, R: Read<K>> Question<K, R> {
     }
 }
 
-impl<K: ConsulKeyspace, R: Read<K>> Evaluate for Question<K, R> {
+impl<R: Read> Evaluate for Question<R> {
     fn evaluate(self: Arc<Self>) -> Pin<Box<dyn Future<Output = Outcome> + Send>> {
         Box::pin(async move {
             crate::quarantine::check(&self.server, &self.datacenter)?;
@@ -272,8 +267,8 @@ impl<K: ConsulKeyspace, R: Read<K>> Evaluate for Question<K, R> {
 }
 
 /// Answers once there is news, or when the time is over.
-async fn news<K: ConsulKeyspace, R: Read<K>>(
-    question: Arc<Question<K, R>>,
+async fn news<R: Read>(
+    question: Arc<Question<R>>,
     key: String,
     since: Since,
     wait: Duration,

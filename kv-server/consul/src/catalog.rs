@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use flotilla_keyspace::consul::{
-    Check, CheckOperation, ConsulKeyspace, Node, NodeOperation, Op, Service, ServiceOperation,
-    Subject, Verb,
+    Check, CheckOperation, Node, NodeOperation, Op, Service, ServiceOperation, Subject, Verb,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -26,7 +25,7 @@ use crate::shape::{
 };
 use crate::{tags, uuid};
 
-pub(crate) fn routes<K: ConsulKeyspace>() -> Vec<Route<K>> {
+pub(crate) fn routes() -> Vec<Route> {
     vec![
         put("/v1/catalog/register", register),
         put("/v1/catalog/deregister", deregister),
@@ -39,13 +38,13 @@ pub(crate) fn routes<K: ConsulKeyspace>() -> Vec<Route<K>> {
     ]
 }
 
-async fn datacenters<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+async fn datacenters(call: Call) -> Outcome {
     let names = call.server.datacenters.iter();
     let names: BTreeSet<&str> = names.map(|datacenter| datacenter.name.as_str()).collect();
     Ok(Answer::json(&names))
 }
 
-async fn nodes<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+async fn nodes(call: Call) -> Outcome {
     let selection = Selection::of(&call, &filter::CATALOG_NODE)?;
     call.ask(Subject::Nodes, move |view| {
         let nodes = view
@@ -63,7 +62,7 @@ async fn nodes<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     .await
 }
 
-async fn services<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+async fn services(call: Call) -> Outcome {
     let selection = Selection::of(&call, &filter::CATALOG_SERVICE)?;
     // The names alone change less often than what else may be asked about.
     let asks_more = ["filter", "node-meta"];
@@ -159,7 +158,7 @@ impl<'a> CatalogService<'a> {
     }
 }
 
-async fn service<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+async fn service(call: Call) -> Outcome {
     let name = call.name_or("Missing service name")?.to_owned();
     let selection = Selection::of(&call, &filter::CATALOG_SERVICE)?;
     call.ask(Subject::Service(name.clone()), move |view| {
@@ -180,7 +179,7 @@ struct NodeServices<N, S> {
     services: S,
 }
 
-async fn node<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+async fn node(call: Call) -> Outcome {
     services_of(call, |found| {
         let found = found.map(|(node, services)| {
             let services = Object(services);
@@ -191,7 +190,7 @@ async fn node<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     .await
 }
 
-async fn node_services<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+async fn node_services(call: Call) -> Outcome {
     services_of(call, |found| {
         // An object also for an unknown node: clients look into it without a check.
         let (node, services) = found.unzip();
@@ -206,8 +205,8 @@ async fn node_services<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
 
 type NodeAndServices<'a> = (NodeShape<'a>, Vec<(&'a str, ServiceShape<'a>)>);
 
-async fn services_of<K: ConsulKeyspace>(
-    call: Call<K>,
+async fn services_of(
+    call: Call,
     answer: impl Fn(Option<NodeAndServices<'_>>) -> Answer + Send + Sync + 'static,
 ) -> Outcome {
     let name = call.name_or("Missing node name")?.to_owned();
@@ -253,7 +252,7 @@ struct Registration {
 
 /// Turns a call to the datacenter that its body names, if any, with the token's rules there. Then waits until this member has all rows: a
 /// change and its permission depend on them.
-async fn enter<K: ConsulKeyspace>(call: &mut Call<K>, name: &str) -> Result<(), Failure> {
+async fn enter(call: &mut Call, name: &str) -> Result<(), Failure> {
     if !name.is_empty() {
         let named = call.server.datacenter(name);
         call.datacenter = Arc::clone(named.ok_or(Failure::internal("No path to datacenter"))?);
@@ -263,7 +262,7 @@ async fn enter<K: ConsulKeyspace>(call: &mut Call<K>, name: &str) -> Result<(), 
     call.datacenter.fresh().await
 }
 
-async fn register<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
+async fn register(mut call: Call) -> Outcome {
     let sent = call.json_value().await?;
     json::refuse_misspelt_checks(&sent)?;
     let body: Registration = json::decode(sent)?;
@@ -364,7 +363,7 @@ struct Removal {
     check_id: String,
 }
 
-async fn deregister<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
+async fn deregister(mut call: Call) -> Outcome {
     let sent = call.json_value().await?;
     let is_id = |value: &Value| value.as_str().is_some_and(|id| !id.is_empty());
     let spelling = json::refuse_misspelt(&sent, &["ServiceID", "CheckID"], is_id);

@@ -2,9 +2,7 @@
 //!
 //! Nobody measures it: all nodes are at the same place until a client says otherwise, and its word is only given back.
 
-use flotilla_keyspace::consul::{
-    Catalog, ConsulKeyspace, Document, DocumentOperation, Kind, Op, Subject, Verb,
-};
+use flotilla_keyspace::consul::{Catalog, Document, DocumentOperation, Kind, Op, Subject, Verb};
 use serde::{Deserialize, Serialize};
 
 use crate::answer::{Answer, Failure, Outcome};
@@ -16,7 +14,7 @@ use crate::route::{Route, get, put};
 /// The names of the settings that hold what clients said.
 const SETTING: &str = "coordinate/";
 
-pub(crate) fn routes<K: ConsulKeyspace>() -> Vec<Route<K>> {
+pub(crate) fn routes() -> Vec<Route> {
     vec![
         get("/v1/coordinate/datacenters", datacenters),
         get("/v1/coordinate/nodes", nodes),
@@ -68,7 +66,7 @@ fn entry<'a>(catalog: &Catalog, node: &'a str) -> Entry<'a> {
     }
 }
 
-async fn nodes<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+async fn nodes(call: Call) -> Outcome {
     call.ask(Subject::Nodes, |view| {
         let nodes = view.catalog.nodes();
         let nodes = nodes.filter(|node| view.shows(Resource::Node, &node.name));
@@ -78,7 +76,7 @@ async fn nodes<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     .await
 }
 
-async fn node<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+async fn node(call: Call) -> Outcome {
     let name = call.name_or("Missing node name")?.to_owned();
     call.caller.check(Resource::Node, &name, Access::Read)?;
     call.ask(Subject::Node(name.clone()), move |view| {
@@ -100,7 +98,7 @@ struct Area<'a> {
 }
 
 /// The servers of each datacenter.
-async fn datacenters<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+async fn datacenters(call: Call) -> Outcome {
     let all = &call.server.datacenters;
     let catalogs: Vec<_> = all.iter().map(|own| own.keyspace.catalog()).collect();
     let areas = all.iter().zip(&catalogs).map(|(datacenter, catalog)| Area {
@@ -121,7 +119,7 @@ struct Update {
     coord: Coordinate,
 }
 
-async fn update<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
+async fn update(mut call: Call) -> Outcome {
     let Update { node, coord } = call.json().await?;
     call.caller.check(Resource::Node, &node, Access::Write)?;
     if coord.vec.len() != DIMENSIONS {

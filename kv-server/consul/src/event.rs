@@ -5,7 +5,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use flotilla_keyspace::consul::{
-    Catalog, ConsulKeyspace, Document, DocumentOperation, Kind, Op, Subject, Verb, Why,
+    Catalog, Document, DocumentOperation, Kind, Op, Subject, Verb, Why,
 };
 use regex::Regex;
 use serde::{Deserialize, Serialize};
@@ -27,7 +27,7 @@ const PATTERN_MAX: usize = 64 << 10;
 /// Two members may give their events the same number; one of them tries again.
 const TRIES_MAX: usize = 16;
 
-pub(crate) fn routes<K: ConsulKeyspace>() -> Vec<Route<K>> {
+pub(crate) fn routes() -> Vec<Route> {
     vec![
         put("/v1/event/fire/NAME", fire),
         get("/v1/event/list", list),
@@ -137,7 +137,7 @@ fn operation(verb: Verb, number: u64, body: Vec<u8>) -> Op {
     Op::Document(DocumentOperation { verb, document })
 }
 
-async fn fire<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
+async fn fire(mut call: Call) -> Outcome {
     let name = call.name_or("Missing name")?.to_owned();
     call.caller.check(Resource::Event, &name, Access::Write)?;
     let payload = call.body(PAYLOAD_MAX).await?;
@@ -176,7 +176,7 @@ async fn fire<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
     Err(Failure::internal("too many events at once"))
 }
 
-async fn list<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+async fn list(call: Call) -> Outcome {
     let name = call.parameters.get("name").filter(|name| !name.is_empty());
     let name = name.map(|name| name.into_owned());
     let owner = call.owner().clone();

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use flotilla_keyspace::consul::{Check, ConsulKeyspace, PASSING, Subject};
+use flotilla_keyspace::consul::{Check, PASSING, Subject};
 use serde::Serialize;
 
 use crate::answer::{Answer, Failure, Outcome};
@@ -15,7 +15,7 @@ use crate::route::{Route, get};
 use crate::selection::{Instance, Selection};
 use crate::shape::{CheckShape, NodeShape, ServiceShape};
 
-pub(crate) fn routes<K: ConsulKeyspace>() -> Vec<Route<K>> {
+pub(crate) fn routes() -> Vec<Route> {
     vec![
         get("/v1/health/node/NODE", node),
         get("/v1/health/checks/NAME", checks),
@@ -33,7 +33,7 @@ struct Entry<'a> {
     checks: Vec<CheckShape<'a>>,
 }
 
-async fn service<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+async fn service(call: Call) -> Outcome {
     let name = call.name_or("Missing service name")?.to_owned();
     let selection = Selection::of(&call, &filter::HEALTH_SERVICE)?;
     let only_passing = passing(&call)?;
@@ -63,7 +63,7 @@ async fn service<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
 }
 
 /// The parameter's presence counts, unless it says no.
-fn passing<K: ConsulKeyspace>(call: &Call<K>) -> Result<bool, Failure> {
+fn passing(call: &Call) -> Result<bool, Failure> {
     match call.parameters.get("passing").as_deref() {
         None | Some("0" | "f" | "F" | "false" | "FALSE" | "False") => Ok(false),
         Some("" | "1" | "t" | "T" | "true" | "TRUE" | "True") => Ok(true),
@@ -71,7 +71,7 @@ fn passing<K: ConsulKeyspace>(call: &Call<K>) -> Result<bool, Failure> {
     }
 }
 
-async fn checks<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+async fn checks(call: Call) -> Outcome {
     let name = call.name_or("Missing service name")?.to_owned();
     let selection = Selection::of(&call, &filter::CHECK)?;
     call.ask(Subject::Service(name.clone()), move |view| {
@@ -87,7 +87,7 @@ async fn checks<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     .await
 }
 
-async fn node<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+async fn node(call: Call) -> Outcome {
     let name = call.name_or("Missing node name")?.to_owned();
     let selection = Selection::of(&call, &filter::CHECK)?;
     call.ask(Subject::Node(name.clone()), move |view| {
@@ -108,7 +108,7 @@ fn status(state: &str) -> Result<Option<String>, Failure> {
     }
 }
 
-async fn state<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+async fn state(call: Call) -> Outcome {
     let wanted = status(call.name_or("Missing check state")?)?;
     let selection = Selection::of(&call, &filter::CHECK)?;
     // A node may come to match without a change of its checks.

@@ -10,7 +10,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::{BufMut, Bytes, BytesMut};
 use flotilla_keyspace::consul::{
-    ConsulKeyspace, Entry, KeyOperation, KeyQuery, KeyVerb, KeysRead, Op, Subject, Why,
+    Entry, KeyOperation, KeyQuery, KeyVerb, KeysRead, Op, Subject, Why,
 };
 use http::{HeaderName, HeaderValue, Method};
 
@@ -29,7 +29,7 @@ const ENTRY_BYTES: usize = 192;
 
 pub(crate) const PATTERN: &str = "/v1/kv/KEY";
 
-pub(crate) fn routes<K: ConsulKeyspace>() -> Vec<Route<K>> {
+pub(crate) fn routes() -> Vec<Route> {
     let methods = [Method::GET, Method::PUT, Method::DELETE];
     let mut routes: Vec<_> = methods.map(|method| route(method, PATTERN, answer)).into();
     // Consul sends clients from there to the path with a slash.
@@ -38,7 +38,7 @@ pub(crate) fn routes<K: ConsulKeyspace>() -> Vec<Route<K>> {
 }
 
 /// Answers all methods.
-pub(crate) async fn answer<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+pub(crate) async fn answer(call: Call) -> Outcome {
     match call.method {
         Method::PUT => write(call).await,
         Method::DELETE => remove(call).await,
@@ -51,7 +51,7 @@ fn name(key: &[u8]) -> Cow<'_, str> {
     String::from_utf8_lossy(key)
 }
 
-async fn read<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+async fn read(call: Call) -> Outcome {
     let parameters = &call.parameters;
     let key = call.name.clone();
     let (query, subject) = if parameters.has("keys") {
@@ -82,8 +82,8 @@ struct Keys {
     is_raw: bool,
 }
 
-impl<K: ConsulKeyspace> Read<K> for Keys {
-    async fn read(&self, asked: Asked<'_, K>) -> Outcome {
+impl Read for Keys {
+    async fn read(&self, asked: Asked<'_>) -> Outcome {
         let caller = asked.caller;
         match &self.query {
             KeyQuery::One(key) => caller.check(Resource::Key, &name(key), Access::Read)?,
@@ -201,7 +201,7 @@ fn conflict(parameters: &Parameters) -> Failure {
     Failure::bad(format!("Conflicting flags: {}", flags.join("&")))
 }
 
-async fn write<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
+async fn write(mut call: Call) -> Outcome {
     if call.name.is_empty() {
         return Err(Failure::bad("Missing key name"));
     }
@@ -234,7 +234,7 @@ async fn write<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
     change(&call, operation).await
 }
 
-async fn remove<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+async fn remove(call: Call) -> Outcome {
     let parameters = &call.parameters;
     let mut operation = KeyOperation {
         key: call.name.clone(),
@@ -265,7 +265,7 @@ async fn remove<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
 }
 
 /// Does one operation. Whether it took effect is the answer, unless the request makes no sense.
-async fn change<K: ConsulKeyspace>(call: &Call<K>, operation: KeyOperation) -> Outcome {
+async fn change(call: &Call, operation: KeyOperation) -> Outcome {
     let is_removal = operation.verb() == KeyVerb::DeleteCas;
     let refusals = match call.datacenter.commit([Op::Key(operation)]).await? {
         Ok(_) => return Ok(Answer::yes(true)),

@@ -1,6 +1,6 @@
 //! Consul's clients in front of a keyspace: its HTTP API, its agent with health checks, and its DNS.
 //!
-//! It stands on [`ConsulKeyspace`](flotilla_keyspace::consul::ConsulKeyspace) alone, and knows neither the node nor other front ends.
+//! It stands on [`LocalKeyspace`](flotilla_keyspace::LocalKeyspace) alone, and knows neither the node nor other front ends.
 //!
 //! A request comes to [`Front`], which finds its handler in a table. Reads go through `ask`, which also waits for changes; writes
 //! are lists of operations that one log entry holds.
@@ -20,8 +20,6 @@ mod catalog_log;
 mod catalogs;
 #[doc(hidden)]
 pub mod client;
-#[doc(hidden)]
-pub mod compiled;
 pub mod configuration;
 mod coordinate;
 pub mod dns;
@@ -69,6 +67,9 @@ mod tests;
 mod txn;
 mod uuid;
 
+pub use assembly::serve_unformed;
+pub use live::{Process, Warnings};
+pub use permission::IsRoot;
 pub use probe::Scripts;
 pub use server::{Agent, Consul, Limits, Ports};
 pub use service::Front;

@@ -9,13 +9,12 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
 
-use flotilla_keyspace::consul::ConsulKeyspace;
 use multiraft::transport::PeerAccess;
 use serde_json::{Value, json};
 use tracing::{info, warn};
 
 use crate::answer::Failure;
-use crate::configuration::{Checked, Configuration};
+use crate::configuration::Checked;
 use crate::gossip_key::Challenges;
 use crate::server::{Agent, Consul, Datacenter};
 
@@ -189,9 +188,9 @@ impl Live {
     }
 }
 
-impl<K: ConsulKeyspace> Consul<K> {
+impl Consul {
     /// Sets the configuration that the server starts with. Its definitions belong to `datacenter`.
-    pub(crate) fn configure(&self, datacenter: &str, files: Checked, process: Process) {
+    pub fn configure(&self, datacenter: &str, files: Checked, process: Process) {
         if let Some(datacenter) = self.datacenter(datacenter) {
             self.of_files.get_or_init(|| Arc::clone(datacenter));
         }
@@ -199,27 +198,16 @@ impl<K: ConsulKeyspace> Consul<K> {
         self.adopt(&mut lock(&self.live.state), Arc::clone(files));
     }
 
-    /// Replaces the definitions, and keeps all settings.
-    pub(crate) fn define(&self, files: &Configuration) {
-        let mut state = lock(&self.live.state);
-        let next = match &state.current {
-            Some(current) => current.with_definitions_of(files),
-            None => Checked::of(files.clone(), &self.agent.files),
-        };
-        next.log();
-        self.adopt(&mut state, Arc::new(next));
-    }
-
     /// Reads the files again, and applies the settings that need no leader.
     ///
     /// # Errors
     /// One line for each reason to refuse the files. Nothing has changed then.
-    pub(crate) fn read_files(&self) -> Result<(), String> {
+    pub fn read_files(&self) -> Result<(), String> {
         // Of two concurrent reloads, the one that reads last must win.
         let mut state = lock(&self.live.state);
         let next = match self.live.start.get() {
             Some((start, _)) => start.read_again(),
-            None => Checked::of(Configuration::default(), &self.agent.files).read_again(),
+            None => Ok(Checked::default()),
         };
         state.refusal.clear();
         let next = next.inspect_err(|reasons| {
@@ -247,8 +235,6 @@ impl<K: ConsulKeyspace> Consul<K> {
         match &state.current {
             // The agent was created with the other settings.
             None => self.live.set_dns_token(&secret(&new.acl.dns)),
-            // A program has built the configuration, so no file can have changed.
-            Some(_) if next.sources.is_empty() => {}
             // A token that was set through the API stays until the files change that token.
             Some(current) => {
                 let old = &current.configuration;
@@ -289,7 +275,7 @@ impl<K: ConsulKeyspace> Consul<K> {
     }
 }
 
-impl<K> Datacenter<K> {
+impl Datacenter {
     /// The agent with the node metadata of the last reload.
     pub(crate) fn current<'a>(&self, agent: &'a Agent) -> Cow<'a, Agent> {
         let meta = self.node_meta.read();

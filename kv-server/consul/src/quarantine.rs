@@ -3,7 +3,6 @@
 //! The keyspace itself refuses keys and writes. The catalog is read from memory without a call that can fail, so the front end checks the
 //! alarm before it dispatches a request, and again before it responds to a blocking query.
 
-use flotilla_keyspace::consul::ConsulKeyspace;
 use http::Method;
 
 use crate::answer::Failure;
@@ -30,10 +29,7 @@ pub(crate) fn is_exempt(method: &Method, pattern: &str, parameters: &Parameters)
 }
 
 /// Fails if the alarm applies to a datacenter on this member, or to the one that holds the ACL tokens.
-pub(crate) fn check<K: ConsulKeyspace>(
-    server: &Consul<K>,
-    datacenter: &Datacenter<K>,
-) -> Result<(), Failure> {
+pub(crate) fn check(server: &Consul, datacenter: &Datacenter) -> Result<(), Failure> {
     if server.authority.is_some() {
         server.home().keyspace.check_sound()?;
     }

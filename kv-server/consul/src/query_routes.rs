@@ -1,9 +1,7 @@
 //! `/v1/query`: prepared queries are written, read and executed.
 
 use bytes::Bytes;
-use flotilla_keyspace::consul::{
-    ConsulKeyspace, Document, DocumentOperation, Kind, Op, Subject, Verb, Why,
-};
+use flotilla_keyspace::consul::{Document, DocumentOperation, Kind, Op, Subject, Verb, Why};
 use http::Method;
 use rand::SeedableRng;
 use rand::rngs::{StdRng, SysRng};
@@ -23,7 +21,7 @@ use crate::{duration, refusal, uuid};
 /// Stands for a token that its reader may not know.
 const HIDDEN: &str = "<hidden>";
 
-pub(crate) fn routes<K: ConsulKeyspace>() -> Vec<Route<K>> {
+pub(crate) fn routes() -> Vec<Route> {
     vec![
         route(Method::POST, "/v1/query", create),
         get("/v1/query", list),
@@ -40,7 +38,7 @@ fn unknown() -> Failure {
 }
 
 /// An id as it is stored.
-fn id_of<K: ConsulKeyspace>(call: &Call<K>) -> Result<String, Failure> {
+fn id_of(call: &Call) -> Result<String, Failure> {
     Ok(call.name_or("Missing query ID")?.to_ascii_lowercase())
 }
 
@@ -58,7 +56,7 @@ struct Created<'a> {
     id: &'a str,
 }
 
-async fn create<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
+async fn create(mut call: Call) -> Outcome {
     let mut query: Definition = call.json().await?;
     if !query.id.is_empty() {
         return Err(Failure::bad(
@@ -70,7 +68,7 @@ async fn create<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
     Ok(Answer::json(&Created { id: &query.id }))
 }
 
-async fn update<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
+async fn update(mut call: Call) -> Outcome {
     let id = id_of(&call)?;
     let mut query: Definition = call.json().await?;
     query.id = id;
@@ -87,7 +85,7 @@ async fn update<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
     Ok(Answer::nothing())
 }
 
-async fn stored<K: ConsulKeyspace>(call: &Call<K>, id: &str) -> Result<Stored, Failure> {
+async fn stored(call: &Call, id: &str) -> Result<Stored, Failure> {
     call.datacenter.fresh().await?;
     let catalog = call.datacenter.keyspace.catalog();
     let document = catalog.document(Kind::PreparedQuery, id.as_bytes());
@@ -95,7 +93,7 @@ async fn stored<K: ConsulKeyspace>(call: &Call<K>, id: &str) -> Result<Stored, F
     stored.ok_or_else(unknown)
 }
 
-async fn store<K: ConsulKeyspace>(call: &Call<K>, query: &Definition) -> Result<(), Failure> {
+async fn store(call: &Call, query: &Definition) -> Result<(), Failure> {
     let name = &query.name;
     if !name.is_empty() || query.is_template() {
         call.caller.check(Resource::Query, name, Access::Write)?;
@@ -112,12 +110,7 @@ async fn store<K: ConsulKeyspace>(call: &Call<K>, query: &Definition) -> Result<
     write(call, query, body.into(), Verb::Set).await
 }
 
-async fn write<K: ConsulKeyspace>(
-    call: &Call<K>,
-    query: &Definition,
-    body: Bytes,
-    verb: Verb,
-) -> Result<(), Failure> {
+async fn write(call: &Call, query: &Definition, body: Bytes, verb: Verb) -> Result<(), Failure> {
     let document = Document {
         kind: Kind::PreparedQuery as i32,
         name: query.id.clone().into(),
@@ -138,7 +131,7 @@ async fn write<K: ConsulKeyspace>(
     }
 }
 
-async fn delete<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+async fn delete(call: Call) -> Outcome {
     let query = stored(&call, &id_of(&call)?).await?.definition;
     if !may(&call.caller, &query, Access::Write) {
         call.caller
@@ -177,7 +170,7 @@ fn shown(mut query: Definition, caller: &Caller) -> Definition {
 
 const SUBJECT: Subject = Subject::Documents(Kind::PreparedQuery);
 
-async fn list<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+async fn list(call: Call) -> Outcome {
     call.ask(SUBJECT, |view| {
         let documents = view.catalog.documents(Kind::PreparedQuery);
         let stored = documents.filter_map(|document| Stored::of(document));
@@ -192,7 +185,7 @@ async fn list<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     .await
 }
 
-async fn read<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+async fn read(call: Call) -> Outcome {
     let id = id_of(&call)?;
     call.ask(SUBJECT, move |view| {
         let document = view.catalog.document(Kind::PreparedQuery, id.as_bytes());
@@ -215,7 +208,7 @@ fn find(view: &View<'_>, name: &str) -> Result<std::sync::Arc<Definition>, Failu
     found.map_err(Failure::bad)?.ok_or_else(unknown)
 }
 
-async fn explain<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+async fn explain(call: Call) -> Outcome {
     #[derive(Serialize)]
     #[serde(rename_all = "PascalCase")]
     struct Explained {
@@ -265,7 +258,7 @@ struct Execution {
     limit: usize,
 }
 
-async fn execute<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+async fn execute(call: Call) -> Outcome {
     let limit = call.parameters.number("limit", "Invalid limit")?;
     let limit = limit.filter(|limit| *limit > 0).unwrap_or(u64::MAX);
     let execution = Execution {
@@ -277,8 +270,8 @@ async fn execute<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     call.ask_now(SUBJECT, execution).await
 }
 
-impl<K: ConsulKeyspace> Read<K> for Execution {
-    async fn read(&self, asked: Asked<'_, K>) -> Outcome {
+impl Read for Execution {
+    async fn read(&self, asked: Asked<'_>) -> Outcome {
         let catalog = asked.datacenter.keyspace.catalog();
         let query = Queries::of(&catalog).find(&self.name);
         let query = query.map_err(Failure::bad)?.ok_or_else(unknown)?;

@@ -1,6 +1,6 @@
 //! What is not served, with a text that says so; and the little of it that clients look at before they do anything else.
 
-use flotilla_keyspace::consul::{ConsulKeyspace, Subject};
+use flotilla_keyspace::consul::Subject;
 use http::{Method, StatusCode};
 use serde::Serialize;
 
@@ -52,7 +52,7 @@ const REMOVED: [&str; 6] = [
     "/v1/acl/list",
 ];
 
-pub(crate) fn routes<K: ConsulKeyspace>() -> Vec<Route<K>> {
+pub(crate) fn routes() -> Vec<Route> {
     let mut routes = vec![
         get("/v1/agent/connect/ca/roots", roots),
         route(Method::PUT, "/v1/agent/join/ADDRESS", join),
@@ -68,39 +68,39 @@ pub(crate) fn routes<K: ConsulKeyspace>() -> Vec<Route<K>> {
     routes
 }
 
-async fn empty<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+async fn empty(call: Call) -> Outcome {
     let name = call.name_or("Missing service name")?.to_owned();
     let nothing: [(); 0] = [];
     call.ask(Subject::Service(name), move |_| Ok(Answer::json(&nothing)))
         .await
 }
 
-async fn join<K: ConsulKeyspace>(_: Call<K>) -> Outcome {
+async fn join(_: Call) -> Outcome {
     Err(Failure::missing(
         "flotilla: `consul join` is not supported; set retry_join on the agent or server that is to join, and restart it",
     ))
 }
 
-async fn mesh<K: ConsulKeyspace>(_: Call<K>) -> Outcome {
+async fn mesh(_: Call) -> Outcome {
     Err(Failure::missing(
         "flotilla: the service mesh is not supported",
     ))
 }
 
-async fn auth_method<K: ConsulKeyspace>(_: Call<K>) -> Outcome {
+async fn auth_method(_: Call) -> Outcome {
     Err(Failure::missing(
         "flotilla: auth methods and binding rules are not supported; create tokens with /v1/acl/token",
     ))
 }
 
 /// As for a method that is unknown, and for a token that comes from none.
-async fn log_in<K: ConsulKeyspace>(_: Call<K>) -> Outcome {
+async fn log_in(_: Call) -> Outcome {
     Err(Failure::forbidden(
         "flotilla: auth methods are not supported",
     ))
 }
 
-async fn removed<K: ConsulKeyspace>(_: Call<K>) -> Outcome {
+async fn removed(_: Call) -> Outcome {
     let text = "flotilla: this call was removed in Consul 1.11; use tokens, policies and roles";
     Err(Failure::new(StatusCode::GONE, text))
 }
@@ -124,7 +124,7 @@ const ROOT_ID: &str = "1e:ce:5d:54:49:13:a0:16:e8:80:c5:cd:46:13:f2:73:7d:a0:be:
 /// The domain of names in certificates of a mesh.
 const TRUST_DOMAIN: &str = "flotilla.consul";
 
-async fn roots<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+async fn roots(call: Call) -> Outcome {
     #[derive(Serialize)]
     #[serde(rename_all = "PascalCase")]
     struct Roots {

@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{ThreadId, current};
 use std::time::Duration;
 
-use flotilla_keyspace::consul::{Change, ConsulKeyspace, Follower, News};
+use flotilla_keyspace::consul::{Change, Follower, News};
 use flotilla_keyspace::watch::{Interests, KeyRange, Token};
 use http::StatusCode;
 use raft_log::sort::ColdSort;
@@ -64,12 +64,12 @@ pub(crate) trait Evaluate: Send + Sync {
 }
 
 /// The room that a query takes among all that wait.
-pub(crate) struct Waiting<K: ConsulKeyspace>(Arc<Consul<K>>);
+pub(crate) struct Waiting(Arc<Consul>);
 
-impl<K: ConsulKeyspace> Waiting<K> {
+impl Waiting {
     /// # Errors
     /// 429: as many wait as may.
-    pub(crate) fn begin(server: &Arc<Consul<K>>) -> Result<Self, Failure> {
+    pub(crate) fn begin(server: &Arc<Consul>) -> Result<Self, Failure> {
         let others = server.waiting.fetch_add(1, Ordering::Relaxed);
         let room = Self(Arc::clone(server));
         if others >= server.agent.limits.waiting_max {
@@ -80,7 +80,7 @@ impl<K: ConsulKeyspace> Waiting<K> {
     }
 }
 
-impl<K: ConsulKeyspace> Drop for Waiting<K> {
+impl Drop for Waiting {
     fn drop(&mut self) {
         self.0.waiting.fetch_sub(1, Ordering::Relaxed);
     }
@@ -92,9 +92,9 @@ pub(crate) struct Relays(Mutex<Vec<(ThreadId, Arc<Relay>)>>);
 
 impl Relays {
     /// Adds a client that waits for news on this thread. Queries of the same key have the same answers.
-    pub(crate) fn join<K: ConsulKeyspace>(
+    pub(crate) fn join(
         &self,
-        (server, datacenter): (&Arc<Consul<K>>, &Arc<Datacenter<K>>),
+        (server, datacenter): (&Arc<Consul>, &Arc<Datacenter>),
         key: &str,
         question: Arc<dyn Evaluate>,
         since: &Since,
@@ -366,21 +366,21 @@ fn copy(outcome: &Outcome) -> Outcome {
 }
 
 /// The task behind a relay.
-struct Run<K: ConsulKeyspace> {
+struct Run {
     relay: Arc<Relay>,
-    server: Arc<Consul<K>>,
-    datacenter: Arc<Datacenter<K>>,
+    server: Arc<Consul>,
+    datacenter: Arc<Datacenter>,
     leader_seen: Instant,
 }
 
-impl<K: ConsulKeyspace> Drop for Run<K> {
+impl Drop for Run {
     /// Also when its runtime ends first: then nobody on this thread waits.
     fn drop(&mut self) {
         self.relay.state().is_over = true;
     }
 }
 
-impl<K: ConsulKeyspace> Run<K> {
+impl Run {
     async fn follow(mut self, mut follower: Follower) {
         let mut ticks = interval(STEP);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);

@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use flotilla_http::Received;
-use flotilla_keyspace::consul::ConsulKeyspace;
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderName, Method};
 use http_body_util::BodyExt;
@@ -27,10 +26,10 @@ pub(crate) const JSON_MAX: usize = 1 << 20;
 pub(crate) const TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
 
 /// A request for a handler.
-pub(crate) struct Call<K: ConsulKeyspace> {
-    pub(crate) server: Arc<Consul<K>>,
+pub(crate) struct Call {
+    pub(crate) server: Arc<Consul>,
     /// The one that `dc` names, or that of the listener.
-    pub(crate) datacenter: Arc<Datacenter<K>>,
+    pub(crate) datacenter: Arc<Datacenter>,
     pub(crate) caller: Caller,
     /// The client agent that forwarded the request.
     pub(crate) client: Option<Box<Owner>>,
@@ -55,7 +54,7 @@ pub(crate) enum Consistency {
     Stale,
 }
 
-impl<K: ConsulKeyspace> Call<K> {
+impl Call {
     /// The agent that the request acts for: the client agent that forwarded it, or else this member.
     pub(crate) fn owner(&self) -> &Owner {
         (self.client.as_deref()).unwrap_or(&self.datacenter.local.owner)

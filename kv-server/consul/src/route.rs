@@ -8,7 +8,6 @@ use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
 
-use flotilla_keyspace::consul::ConsulKeyspace;
 use http::Method;
 use raft_log::sort::ColdSort;
 
@@ -16,21 +15,21 @@ use crate::answer::Outcome;
 use crate::request::Call;
 
 type Answering = Pin<Box<dyn Future<Output = Outcome> + Send>>;
-type Handler<K> = Box<dyn Fn(Call<K>) -> Answering + Send + Sync>;
+type Handler = Box<dyn Fn(Call) -> Answering + Send + Sync>;
 
 /// A method of a path, and what answers it.
-pub(crate) struct Route<K: ConsulKeyspace> {
+pub(crate) struct Route {
     pub(crate) method: Method,
     pub(crate) pattern: &'static str,
-    handler: Handler<K>,
+    handler: Handler,
 }
 
 /// Answers a method of a path with a handler.
-pub(crate) fn route<K: ConsulKeyspace, F: Future<Output = Outcome> + Send + 'static>(
+pub(crate) fn route<F: Future<Output = Outcome> + Send + 'static>(
     method: Method,
     pattern: &'static str,
-    handler: impl Fn(Call<K>) -> F + Send + Sync + 'static,
-) -> Route<K> {
+    handler: impl Fn(Call) -> F + Send + Sync + 'static,
+) -> Route {
     Route {
         method,
         pattern,
@@ -39,32 +38,32 @@ pub(crate) fn route<K: ConsulKeyspace, F: Future<Output = Outcome> + Send + 'sta
 }
 
 /// Answers GET, and HEAD.
-pub(crate) fn get<K: ConsulKeyspace, F: Future<Output = Outcome> + Send + 'static>(
+pub(crate) fn get<F: Future<Output = Outcome> + Send + 'static>(
     pattern: &'static str,
-    handler: impl Fn(Call<K>) -> F + Send + Sync + 'static,
-) -> Route<K> {
+    handler: impl Fn(Call) -> F + Send + Sync + 'static,
+) -> Route {
     route(Method::GET, pattern, handler)
 }
 
 /// Answers PUT.
-pub(crate) fn put<K: ConsulKeyspace, F: Future<Output = Outcome> + Send + 'static>(
+pub(crate) fn put<F: Future<Output = Outcome> + Send + 'static>(
     pattern: &'static str,
-    handler: impl Fn(Call<K>) -> F + Send + Sync + 'static,
-) -> Route<K> {
+    handler: impl Fn(Call) -> F + Send + Sync + 'static,
+) -> Route {
     route(Method::PUT, pattern, handler)
 }
 
-impl<K: ConsulKeyspace> Route<K> {
+impl Route {
     /// Calls the handler.
-    pub(crate) fn answer(&self, call: Call<K>) -> Answering {
+    pub(crate) fn answer(&self, call: Call) -> Answering {
         (self.handler)(call)
     }
 }
 
 /// All routes.
-pub(crate) struct Table<K: ConsulKeyspace> {
+pub(crate) struct Table {
     /// By their first part behind the version. In each list the longest fixed part comes first, so that the most exact pattern is found.
-    areas: BTreeMap<&'static str, Vec<Path<K>>>,
+    areas: BTreeMap<&'static str, Vec<Path>>,
 }
 
 /// The part of a path that says what it is about.
@@ -74,12 +73,12 @@ fn area(path: &str) -> &str {
 }
 
 /// A path with its methods.
-pub(crate) struct Path<K: ConsulKeyspace> {
+pub(crate) struct Path {
     pattern: Pattern,
-    pub(crate) routes: Vec<Route<K>>,
+    pub(crate) routes: Vec<Route>,
 }
 
-impl<K: ConsulKeyspace> fmt::Debug for Table<K> {
+impl fmt::Debug for Table {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_list().entries(self.names()).finish()
     }
@@ -127,11 +126,11 @@ impl Pattern {
     }
 }
 
-impl<K: ConsulKeyspace> Table<K> {
+impl Table {
     /// # Panics
     /// If a route is there twice.
-    pub(crate) fn new(routes: impl IntoIterator<Item = Route<K>>) -> Self {
-        let mut areas = BTreeMap::<_, Vec<Path<K>>>::new();
+    pub(crate) fn new(routes: impl IntoIterator<Item = Route>) -> Self {
+        let mut areas = BTreeMap::<_, Vec<Path>>::new();
         for route in routes {
             let pattern = Pattern::of(route.pattern);
             let paths = areas.entry(area(route.pattern)).or_default();
@@ -154,8 +153,8 @@ impl<K: ConsulKeyspace> Table<K> {
     }
 
     /// The methods of a path, and the part of it that stands where the pattern has capitals.
-    pub(crate) fn find<'a>(&self, path: &'a str) -> Option<(&Path<K>, &'a str)> {
-        let found = |own: &'_ Path<K>| own.pattern.matches(path);
+    pub(crate) fn find<'a>(&self, path: &'a str) -> Option<(&Path, &'a str)> {
+        let found = |own: &'_ Path| own.pattern.matches(path);
         let mut paths = self.areas.get(area(path))?.iter();
         paths.find_map(|own| found(own).map(|name| (own, name)))
     }
@@ -168,9 +167,9 @@ impl<K: ConsulKeyspace> Table<K> {
     }
 }
 
-impl<K: ConsulKeyspace> Path<K> {
+impl Path {
     /// The route of a method.
-    pub(crate) fn find(&self, method: &Method) -> Option<&Route<K>> {
+    pub(crate) fn find(&self, method: &Method) -> Option<&Route> {
         self.routes.iter().find(|route| route.method == method)
     }
 

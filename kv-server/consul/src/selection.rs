@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use flotilla_keyspace::consul::{ConsulKeyspace, Node, Service};
+use flotilla_keyspace::consul::{Node, Service};
 use serde::Serialize;
 
 use crate::answer::Failure;
@@ -38,7 +38,7 @@ impl Selection {
     ///
     /// # Errors
     /// 400 for a filter that is none.
-    pub(crate) fn of<K: ConsulKeyspace>(call: &Call<K>, fields: &Field) -> Result<Self, Failure> {
+    pub(crate) fn of(call: &Call, fields: &Field) -> Result<Self, Failure> {
         let parameters = &call.parameters;
         let pair = |text: &str| {
             let (key, value) = text.split_once(':').unwrap_or((text, ""));

@@ -2,14 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
-use flotilla_keyspace::consul::{Answer as Done, ConsulKeyspace, Op, Operation, Operations};
+use flotilla_keyspace::consul::{Answer as Done, Op, Operation, Operations};
 use flotilla_keyspace::mvcc::CommandResult;
-use flotilla_keyspace::{Cluster, Error};
+use flotilla_keyspace::{Cluster, Error, LocalKeyspace};
 use flotilla_proto::command::command::Op as Command;
 use http::{HeaderName, HeaderValue};
 use tokio::time::timeout;
@@ -66,8 +65,6 @@ pub struct Agent {
     pub names_host_in_gauges: bool,
     /// The networks whose clients may write, such as `10.0.0.0/8`; empty for all.
     pub allow_write_http_from: Vec<String>,
-    /// The files and directories that the configuration is read from, for clients that ask to read it again.
-    pub files: Vec<PathBuf>,
 }
 
 impl fmt::Debug for Agent {
@@ -143,15 +140,14 @@ impl Default for Agent {
             acl: None,
             names_host_in_gauges: false,
             allow_write_http_from: Vec::new(),
-            files: Vec::new(),
         }
     }
 }
 
 /// A keyspace of Consul's kind under its name.
-pub(crate) struct Datacenter<K> {
+pub(crate) struct Datacenter {
     pub(crate) name: String,
-    pub(crate) keyspace: K,
+    pub(crate) keyspace: LocalKeyspace,
     pub(crate) relays: Relays,
     /// What this member has registered there.
     pub(crate) local: Local,
@@ -168,7 +164,7 @@ pub(crate) struct Contact {
     pub(crate) millis: u64,
 }
 
-impl<K: ConsulKeyspace> Datacenter<K> {
+impl Datacenter {
     /// How far an answer without the leader may lag.
     pub(crate) fn contact(&self) -> Contact {
         let millis = self.keyspace.last_contact().as_millis();
@@ -274,19 +270,19 @@ pub(crate) fn list(operations: impl IntoIterator<Item = Op>) -> Operations {
 }
 
 /// Consul's API in front of some keyspaces, as one member serves it.
-pub struct Consul<K: ConsulKeyspace> {
+pub struct Consul {
     pub(crate) agent: Agent,
-    pub(crate) datacenters: Vec<Arc<Datacenter<K>>>,
+    pub(crate) datacenters: Vec<Arc<Datacenter>>,
     /// The datacenter that has the services and checks of files, once they were loaded.
-    pub(crate) of_files: OnceLock<Arc<Datacenter<K>>>,
+    pub(crate) of_files: OnceLock<Arc<Datacenter>>,
     pub(crate) cluster: Arc<dyn Cluster>,
     /// The keyspace whose leader changes the members; that of a datacenter may be another member.
-    pub(crate) membership: K,
+    pub(crate) membership: LocalKeyspace,
     /// Runs the health checks of this member.
     pub(crate) runner: Runner,
     /// An error for names of networks that are none: a server does not start with it.
     pub(crate) networks: Result<Vec<Network>, String>,
-    pub(crate) table: Table<K>,
+    pub(crate) table: Table,
     /// None while everybody may do everything.
     pub(crate) authority: Option<Box<dyn Authority>>,
     /// Decides in its place while the default keyspace has authentication enabled.
@@ -302,19 +298,19 @@ pub struct Consul<K: ConsulKeyspace> {
     pub(crate) is_stopping: AtomicBool,
 }
 
-impl<K: ConsulKeyspace> fmt::Debug for Consul<K> {
+impl fmt::Debug for Consul {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Consul").finish_non_exhaustive()
     }
 }
 
-impl<K: ConsulKeyspace> Consul<K> {
-    pub(crate) fn datacenter(&self, name: &str) -> Option<&Arc<Datacenter<K>>> {
+impl Consul {
+    pub(crate) fn datacenter(&self, name: &str) -> Option<&Arc<Datacenter>> {
         self.datacenters.iter().find(|own| own.name == name)
     }
 
     /// The datacenter that has the tokens of all.
-    pub(crate) fn home(&self) -> &Arc<Datacenter<K>> {
+    pub(crate) fn home(&self) -> &Arc<Datacenter> {
         &self.datacenters[0]
     }
 

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use flotilla_http::{ClientAddress, Content, Received, Service, Transport};
-use flotilla_keyspace::consul::ConsulKeyspace;
 use http::header::{ALLOW, CONNECTION};
 use http::{HeaderValue, Method, Request, Response, StatusCode, Version};
 
@@ -34,7 +33,7 @@ const NEED_NO_TOKEN: [&str; 5] = [
 ];
 
 /// All routes of the API. Each module has a function that lists its own.
-pub(crate) fn table<K: ConsulKeyspace>() -> Table<K> {
+pub(crate) fn table() -> Table {
     let routes = [
         acl::routes(),
         vec![get("/", root)],
@@ -57,17 +56,17 @@ pub(crate) fn table<K: ConsulKeyspace>() -> Table<K> {
     Table::new(routes.into_iter().flatten())
 }
 
-async fn root<K: ConsulKeyspace>(_: Call<K>) -> Outcome {
+async fn root(_: Call) -> Outcome {
     Ok(Answer::text("Consul Agent"))
 }
 
 /// The API for listeners of one datacenter.
-pub struct Front<K: ConsulKeyspace> {
-    server: Arc<Consul<K>>,
-    datacenter: Arc<Datacenter<K>>,
+pub struct Front {
+    server: Arc<Consul>,
+    datacenter: Arc<Datacenter>,
 }
 
-impl<K: ConsulKeyspace> fmt::Debug for Front<K> {
+impl fmt::Debug for Front {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Front")
             .field("datacenter", &self.datacenter.name)
@@ -75,7 +74,7 @@ impl<K: ConsulKeyspace> fmt::Debug for Front<K> {
     }
 }
 
-impl<K: ConsulKeyspace> Service for Front<K> {
+impl Service for Front {
     type Body = Stream;
 
     /// Blocking queries do.
@@ -113,8 +112,8 @@ impl<K: ConsulKeyspace> Service for Front<K> {
     }
 }
 
-impl<K: ConsulKeyspace> Front<K> {
-    pub(crate) fn new(server: Arc<Consul<K>>, datacenter: Arc<Datacenter<K>>) -> Self {
+impl Front {
+    pub(crate) fn new(server: Arc<Consul>, datacenter: Arc<Datacenter>) -> Self {
         Self { server, datacenter }
     }
 
@@ -231,9 +230,9 @@ impl<K: ConsulKeyspace> Front<K> {
     /// The datacenter that a request names, or else `own`.
     fn datacenter<'a>(
         &'a self,
-        own: &'a Arc<Datacenter<K>>,
+        own: &'a Arc<Datacenter>,
         parameters: &Parameters,
-    ) -> Result<&'a Arc<Datacenter<K>>, Failure> {
+    ) -> Result<&'a Arc<Datacenter>, Failure> {
         for only in ["ns", "partition"] {
             let other = parameters.get(only);
             if other.is_some_and(|other| !matches!(&*other, "" | "default")) {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use flotilla_keyspace::consul::{Behavior, ConsulKeyspace, Op, SERF_HEALTH, Session, Subject};
+use flotilla_keyspace::consul::{Behavior, Op, SERF_HEALTH, Session, Subject};
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
@@ -24,7 +24,7 @@ const TTL_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 /// A new leader counts leases after a moment.
 const LEADING_POLL: Duration = Duration::from_millis(50);
 
-pub(crate) fn routes<K: ConsulKeyspace>() -> Vec<Route<K>> {
+pub(crate) fn routes() -> Vec<Route> {
     vec![
         put("/v1/session/create", create),
         put("/v1/session/destroy/ID", destroy),
@@ -137,7 +137,7 @@ fn ttl(text: &str, ttl_min: Duration) -> Result<Duration, Failure> {
     Ok(ttl)
 }
 
-async fn create<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
+async fn create(mut call: Call) -> Outcome {
     let body: Creation = call.json().await?;
     let session = body.session(&call.owner().node, call.server.agent.limits.session_ttl_min)?;
     call.caller
@@ -156,7 +156,7 @@ struct Created {
 }
 
 /// The id in the path. The name of a session would else look like a session that has ended.
-fn id_of<K: ConsulKeyspace>(call: &Call<K>) -> Result<&str, Failure> {
+fn id_of(call: &Call) -> Result<&str, Failure> {
     let id = call.name_or("Missing session")?;
     match id.len() {
         36 => Ok(id),
@@ -166,7 +166,7 @@ fn id_of<K: ConsulKeyspace>(call: &Call<K>) -> Result<&str, Failure> {
     }
 }
 
-async fn destroy<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+async fn destroy(call: Call) -> Outcome {
     let id = id_of(&call)?.to_owned();
     if call.caller.rules.is_some() {
         call.datacenter.fresh().await?;
@@ -183,7 +183,7 @@ async fn destroy<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     }
 }
 
-async fn renew<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+async fn renew(call: Call) -> Outcome {
     let id = id_of(&call)?;
     let datacenter = &call.datacenter;
     // The leader decides whether a lease exists, so a session that this member knows needs no read barrier.
@@ -199,7 +199,7 @@ async fn renew<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
             .check(Resource::Session, &session.node, Access::Write)?;
         let renewed = timeout(LEADER_WAIT, async {
             loop {
-                if let Some(seconds) = datacenter.keyspace.renew_session(session.lease).await? {
+                if let Some(seconds) = datacenter.keyspace.renew_lease(session.lease).await? {
                     return Ok::<_, Failure>(seconds);
                 }
                 sleep(LEADING_POLL).await;
@@ -212,7 +212,7 @@ async fn renew<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     Err(Failure::missing(format!("Session id '{id}' not found")))
 }
 
-async fn info<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+async fn info(call: Call) -> Outcome {
     let id = id_of(&call)?.to_owned();
     call.ask(Subject::Sessions, move |view| {
         let session = view.catalog.session(&id);
@@ -226,7 +226,7 @@ async fn info<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     .await
 }
 
-async fn of_node<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+async fn of_node(call: Call) -> Outcome {
     let node = call.name_or("Missing node name")?.to_owned();
     call.ask(Subject::Node(node.clone()), move |view| {
         let stored = view.catalog.node_in_any_case(&node);
@@ -239,7 +239,7 @@ async fn of_node<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     .await
 }
 
-async fn list<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+async fn list(call: Call) -> Outcome {
     call.ask(Subject::Sessions, |view| {
         let sessions = view.catalog.sessions();
         let shown = sessions.filter(|session| view.shows(Resource::Session, &session.node));

@@ -6,9 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use flotilla_keyspace::consul::{
-    ConsulKeyspace, Op, RestoreOperation, RestoreStep as Step, Subject, Why,
-};
+use flotilla_keyspace::consul::{Op, RestoreOperation, RestoreStep as Step, Subject, Why};
 use http_body_util::BodyExt;
 
 use crate::answer::{Answer, Failure, Outcome};
@@ -20,11 +18,11 @@ use crate::request::Call;
 use crate::route::{Route, get, put};
 use crate::server::Datacenter;
 
-pub(crate) fn routes<K: ConsulKeyspace>() -> Vec<Route<K>> {
+pub(crate) fn routes() -> Vec<Route> {
     vec![get("/v1/snapshot", save), put("/v1/snapshot", restore)]
 }
 
-async fn save<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+async fn save(call: Call) -> Outcome {
     // It has the secrets of all tokens.
     call.caller.check(Resource::Acl, "", Access::Write)?;
     call.ask_now(Subject::Tree(Bytes::new()), Saved).await
@@ -32,8 +30,8 @@ async fn save<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
 
 struct Saved;
 
-impl<K: ConsulKeyspace> Read<K> for Saved {
-    async fn read(&self, asked: Asked<'_, K>) -> Outcome {
+impl Read for Saved {
+    async fn read(&self, asked: Asked<'_>) -> Outcome {
         let keyspace = &asked.datacenter.keyspace;
         let (archive, term) = (keyspace.archive()?, keyspace.term());
         let index = archive.index();
@@ -55,7 +53,7 @@ impl<K: ConsulKeyspace> Read<K> for Saved {
     }
 }
 
-async fn restore<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
+async fn restore(mut call: Call) -> Outcome {
     call.caller.check(Resource::Acl, "", Access::Write)?;
     let archives = &call.server.archives;
     let upload = archives
@@ -84,7 +82,7 @@ async fn restore<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
 }
 
 /// Removes the rows of the former state, some by each entry. What a failure leaves is removed after the next restore.
-async fn sweep<K: ConsulKeyspace>(datacenter: Arc<Datacenter<K>>) {
+async fn sweep(datacenter: Arc<Datacenter>) {
     let operation = || RestoreOperation {
         id: String::new(),
         step: Some(Step::Sweep(true)),
@@ -102,10 +100,7 @@ async fn sweep<K: ConsulKeyspace>(datacenter: Arc<Datacenter<K>>) {
     }
 }
 
-async fn take<K: ConsulKeyspace>(
-    datacenter: &Datacenter<K>,
-    operation: RestoreOperation,
-) -> Result<(), Failure> {
+async fn take(datacenter: &Datacenter, operation: RestoreOperation) -> Result<(), Failure> {
     let taken = datacenter.commit([Op::Restore(operation)]).await?;
     taken
         .map(drop)

@@ -1,7 +1,6 @@
 //! `/v1/status`: who leads a datacenter, and who may.
 
 use flotilla_http::Content;
-use flotilla_keyspace::consul::ConsulKeyspace;
 use http::header::CONTENT_TYPE;
 use http::{Response, StatusCode};
 use raft_log::NodeId;
@@ -11,7 +10,7 @@ use crate::request::Call;
 use crate::route::{Route, get};
 use crate::server::{Consul, Datacenter};
 
-pub(crate) fn routes<K: ConsulKeyspace>() -> Vec<Route<K>> {
+pub(crate) fn routes() -> Vec<Route> {
     vec![
         get("/v1/status/leader", leader),
         get("/v1/status/peers", peers),
@@ -39,12 +38,12 @@ pub(crate) fn unformed(path: &str) -> Response<Content<Stream>> {
         .expect("the headers are valid")
 }
 
-async fn leader<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+async fn leader(call: Call) -> Outcome {
     let leader = leader_of(&call.server, &call.datacenter);
     Ok(Answer::json(&leader.unwrap_or_default()))
 }
 
-async fn peers<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+async fn peers(call: Call) -> Outcome {
     let voters = call.datacenter.keyspace.status().voters;
     let addresses = voters.into_iter();
     let addresses = addresses.filter_map(|voter| address(&call.server, &call.datacenter, voter));
@@ -52,20 +51,13 @@ async fn peers<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
 }
 
 /// The host and the port of the member that leads, as far as this one knows.
-pub(crate) fn leader_of<K: ConsulKeyspace>(
-    server: &Consul<K>,
-    datacenter: &Datacenter<K>,
-) -> Option<String> {
+pub(crate) fn leader_of(server: &Consul, datacenter: &Datacenter) -> Option<String> {
     let leader = datacenter.keyspace.status().leader?;
     address(server, datacenter, leader)
 }
 
 /// Where a member listens for others.
-pub(crate) fn address<K: ConsulKeyspace>(
-    server: &Consul<K>,
-    datacenter: &Datacenter<K>,
-    member: NodeId,
-) -> Option<String> {
+pub(crate) fn address(server: &Consul, datacenter: &Datacenter, member: NodeId) -> Option<String> {
     if member == datacenter.keyspace.status().node {
         let host = &server.agent.address;
         let port = server.agent.ports.server;

@@ -21,49 +21,19 @@ use flotilla_http::{Content, Received, Service};
 use flotilla_keyspace::consul::{
     Check, CheckOperation, Node, NodeOperation, Op, PASSING, SERF_HEALTH,
 };
-use flotilla_keyspace::testing::{self, Member};
-use flotilla_keyspace::{Cluster, DataSize, Error, LocalKeyspace};
-use flotilla_proto::etcdserverpb::{AlarmMember, Member as ClusterMember};
+use flotilla_keyspace::testing::{self, FakeCluster, Member};
 use http::{HeaderMap, Request};
 use http_body_util::BodyExt;
 use serde_json::Value;
 
 use crate::{Agent, Consul, Front};
 
-/// A cluster of which nothing is known.
-struct NoCluster;
-
-impl Cluster for NoCluster {
-    fn members(&self) -> Vec<ClusterMember> {
-        Vec::new()
-    }
-
-    fn alarms(&self) -> Vec<AlarmMember> {
-        Vec::new()
-    }
-
-    fn data_size(&self) -> DataSize {
-        DataSize::default()
-    }
-
-    fn quota_bytes(&self) -> u64 {
-        0
-    }
-
-    fn check_space(&self, _: usize) -> Result<(), Error> {
-        Ok(())
-    }
-}
-
-/// The keyspace of tests.
-pub(crate) type Keyspace = LocalKeyspace<Arc<Member>>;
-
 /// A client of the datacenter `dc1`, whose only node is that of the agent.
 pub(crate) struct Client {
-    pub(crate) server: Arc<Consul<Keyspace>>,
+    pub(crate) server: Arc<Consul>,
     /// What is behind the keyspace: time passes when it says so.
     pub(crate) member: Arc<Member>,
-    front: Front<Keyspace>,
+    front: Front,
 }
 
 /// An answer with all of its body.
@@ -86,8 +56,8 @@ impl Client {
         let name = agent.node.clone();
         let server = Consul::new(
             agent,
-            [("dc1".to_owned(), keyspace.clone())],
-            Arc::new(NoCluster),
+            vec![("dc1".to_owned(), keyspace.clone())],
+            Arc::new(FakeCluster::default()),
             keyspace,
         );
         let front = server.front("dc1").unwrap();

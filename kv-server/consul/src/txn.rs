@@ -7,8 +7,8 @@ use base64::alphabet;
 use base64::engine::general_purpose::{GeneralPurpose, PAD};
 use bytes::{BufMut, Bytes, BytesMut};
 use flotilla_keyspace::consul::{
-    Check, CheckOperation, ConsulKeyspace, KeyOperation, KeyVerb, Node, NodeOperation, Op, Row,
-    ServiceOperation, Verb,
+    Check, CheckOperation, KeyOperation, KeyVerb, Node, NodeOperation, Op, Row, ServiceOperation,
+    Verb,
 };
 use http::StatusCode;
 use serde::de::{Deserialize, Deserializer, Error, Visitor};
@@ -34,7 +34,7 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
     PAD.with_decode_allow_trailing_bits(true),
 );
 
-pub(crate) fn routes<K: ConsulKeyspace>() -> Vec<Route<K>> {
+pub(crate) fn routes() -> Vec<Route> {
     vec![put("/v1/txn", txn)]
 }
 
@@ -229,7 +229,7 @@ fn row_verb(kind: &str, verb: &str) -> Result<i32, String> {
     Ok(verb.into())
 }
 
-async fn txn<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
+async fn txn(mut call: Call) -> Outcome {
     let limits = call.server.agent.limits;
     let body = call
         .body(limits.txn_max_req_len.max(limits.kv_max_value_size))

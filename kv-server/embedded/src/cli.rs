@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use flotilla_keyspace::Keyspace as _;
 use flotilla_keyspace::consul::{self, KeyOperation, KeyQuery, KeyVerb, Operation, Operations};
 use flotilla_keyspace::mvcc::CommandResult;
 use flotilla_node::{KeyspaceKind, WantedKeyspace};

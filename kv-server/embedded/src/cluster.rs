@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::sync::mpsc;
 use std::time::Duration;
 
-use flotilla_keyspace::{Cluster as _, Error as Refusal, Keyspace};
+use flotilla_keyspace::{Cluster as _, Error as Refusal};
 use flotilla_node::forming::former;
 use flotilla_node::testing::{Bug, is_on};
 use flotilla_node::{InitialCluster, InitialState, Node, NodeConfig, refusal as refusal_of};

@@ -12,7 +12,7 @@ use flotilla_keyspace::Error as Refusal;
 use flotilla_keyspace::mvcc::{CommandResult, Store};
 use flotilla_keyspace::watch::WatchHub;
 use flotilla_keyspace::{LocalKeyspace, reply};
-use flotilla_node::{GroupReplica, Identity};
+use flotilla_node::Identity;
 use flotilla_proto::command::command::Op;
 use flotilla_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use flotilla_proto::etcdserverpb::{CompactionRequest, Compare, ResponseHeader};
@@ -643,7 +643,7 @@ impl Db {
     /// Asks the keyspace as a front end does, also where another member leads.
     pub(crate) fn ask<T, F: Future<Output = std::result::Result<T, Refusal>>>(
         &self,
-        ask: impl FnOnce(LocalKeyspace<GroupReplica>) -> F,
+        ask: impl FnOnce(LocalKeyspace) -> F,
     ) -> Result<T> {
         let answer = block_on(ask(self.keyspace.as_root()));
         answer.map_err(|error| match error {

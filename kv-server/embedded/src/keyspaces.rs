@@ -10,8 +10,8 @@ use bytes::Bytes;
 use flotilla_keyspace::auth::Access;
 use flotilla_keyspace::mvcc::{self, Cause, Demand, KEYSPACES_MAX, KvStateMachine, Store};
 use flotilla_keyspace::watch::WatchHub;
-use flotilla_keyspace::{Keyspace as _, LocalKeyspace, LocalState, ScanPool};
-use flotilla_node::{Front, GroupReplica, KeyspaceKind, Node, NodeView, WantedKeyspace};
+use flotilla_keyspace::{LocalKeyspace, LocalState, ScanPool};
+use flotilla_node::{Front, KeyspaceKind, Node, NodeView, WantedKeyspace};
 use multiraft::{HostHandle, Proposer};
 use raft_log::{GroupId, NodeId};
 
@@ -47,7 +47,7 @@ pub(crate) struct Keyspace {
     pub(crate) store: Arc<Store>,
     pub(crate) hub: Arc<WatchHub>,
     /// The same as front ends have it.
-    local: LocalKeyspace<GroupReplica>,
+    local: LocalKeyspace,
     pub(crate) view: NodeView,
     pub(crate) handle: HostHandle<KvStateMachine>,
     pub(crate) proposer: Proposer<KvStateMachine>,
@@ -80,7 +80,7 @@ impl Keyspace {
             ScanPool::start("flotilla-scan", 1, SCANS_QUEUED_MAX).expect("no thread is started");
         let state: &LocalState = front.view.as_ref();
         let local = LocalKeyspace::new(
-            front.replica.clone(),
+            Arc::new(front.replica.clone()),
             NodeId(front.member),
             state.clone(),
             Arc::new(scans),
@@ -119,7 +119,7 @@ impl Keyspace {
     }
 
     /// As front ends have it, for a caller who may do everything.
-    pub(crate) fn as_root(&self) -> LocalKeyspace<GroupReplica> {
+    pub(crate) fn as_root(&self) -> LocalKeyspace {
         match self.root() {
             Some(root) => self.local.as_user(root),
             None => self.local.clone(),

@@ -5,7 +5,6 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::thread;
 use std::time::{Duration, SystemTime};
 
-use flotilla_keyspace::LinearKeyspace;
 use flotilla_keyspace::mvcc::Demand;
 use flotilla_keyspace::txn::{Expire, Life, TxnOp};
 use flotilla_proto::command::{LeaseGrant, command::Op};

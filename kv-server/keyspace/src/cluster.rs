@@ -19,62 +19,29 @@ pub trait Cluster: Send + Sync + 'static {
 
     /// Whether a Consul datacenter is under the CORRUPT alarm of the whole cluster. Consul's API has no alarms, so the default keyspace
     /// lists and clears that alarm. For other keyspaces the result is false.
-    #[doc(hidden)]
-    fn has_corrupt_datacenter(&self) -> bool {
-        false
-    }
+    fn has_corrupt_datacenter(&self) -> bool;
 
     /// Clears the alarms that [`Self::has_corrupt_datacenter`] reports, and returns whether there were any. After an error some may remain.
-    #[doc(hidden)]
-    fn disarm_datacenters(&self) -> Pin<Box<dyn Future<Output = Result<bool, Error>> + Send>> {
-        Box::pin(std::future::ready(Ok(false)))
-    }
+    fn disarm_datacenters(&self) -> Pin<Box<dyn Future<Output = Result<bool, Error>> + Send>>;
 
     /// The id of the cluster, if it is known.
-    #[doc(hidden)]
-    fn cluster_id(&self) -> Option<u64> {
-        None
-    }
+    fn cluster_id(&self) -> Option<u64>;
 
     /// The kinds of access control that are on, in any keyspace or front end.
-    #[doc(hidden)]
-    fn protections(&self) -> Protections {
-        Protections::default()
-    }
+    fn protections(&self) -> Protections;
 
     /// Waits until this member has applied what the other etcd and Consul keyspaces have committed, so that [`Self::protections`] is
     /// current. It fails if one of them has not started here, or has no leader.
-    #[doc(hidden)]
-    fn catch_up_others(&self) -> Pin<Box<dyn Future<Output = Result<(), Error>> + Send>> {
-        Box::pin(std::future::ready(Ok(())))
-    }
+    fn catch_up_others(&self) -> Pin<Box<dyn Future<Output = Result<(), Error>> + Send>>;
 
     /// The users of each other etcd keyspace that has authentication enabled.
-    #[doc(hidden)]
-    fn other_users(&self) -> Vec<Arc<AuthState>> {
-        Vec::new()
-    }
-
-    /// Records that all members support stores, or says which do not.
-    #[doc(hidden)]
-    fn allow_stores(&self) -> Result<(), Error> {
-        Err(Error::Refused("this cluster cannot have stores".to_owned()))
-    }
-
-    /// Whether all members are known to store SCRAM verifiers with users.
-    #[doc(hidden)]
-    fn stores_verifiers(&self) -> bool {
-        false
-    }
+    fn other_users(&self) -> Vec<Arc<AuthState>>;
 
     /// Records durably that this member is about to request its own removal, or with `false` that the request was refused. Blocks.
     ///
     /// # Errors
     /// The record cannot be written.
-    #[doc(hidden)]
-    fn note_leaving(&self, _is_leaving: bool) -> Result<(), Error> {
-        Ok(())
-    }
+    fn note_leaving(&self, is_leaving: bool) -> Result<(), Error>;
 
     /// The bytes of the keyspace on this member.
     fn data_size(&self) -> DataSize;
@@ -82,55 +49,32 @@ pub trait Cluster: Send + Sync + 'static {
     /// The quota that these may not pass; 0 for none.
     fn quota_bytes(&self) -> u64;
 
-    /// The bytes that the disk has left for the data. Without an implementation they are not known.
-    fn room_bytes(&self) -> Option<u64> {
-        None
-    }
+    /// The bytes that the disk has left for the data, if that is known.
+    fn room_bytes(&self) -> Option<u64>;
 
     /// Whether this member's log has no room for another segment, or the disk of the only member is full.
-    #[doc(hidden)]
-    fn lacks_room_for_logins(&self) -> bool {
-        false
-    }
+    fn lacks_room_for_logins(&self) -> bool;
 
     /// A client has read a backup of this keyspace to its end.
-    fn backup_read(&self) {}
+    fn backup_read(&self);
 
     /// A client has read a backup of a Consul datacenter to its end.
-    fn datacenter_backup_read(&self, _name: &str) {}
+    fn datacenter_backup_read(&self, name: &str);
 
     /// The keyspaces that a backup of this one leaves out, as messages name them: `staging`, `dc1 (Consul)`, `bank (ranged)`.
-    fn other_keyspaces(&self) -> Vec<String> {
-        Vec::new()
-    }
+    fn other_keyspaces(&self) -> Vec<String>;
 
-    /// Refuses a request that adds about so many bytes, when there is no room for them here.
-    ///
-    /// # Errors
-    /// [`Error::NoSpace`].
-    fn check_space(&self, bytes: usize) -> Result<(), Error>;
-
-    /// Whether the keyspace's own admission already applies the limits of [`Self::check_space`].
-    #[doc(hidden)]
-    fn limits_its_keyspace(&self) -> bool {
-        false
-    }
-
-    /// Asks that the space of removed data is given back. Without an implementation there is none.
+    /// Asks that the space of removed data is given back.
     ///
     /// # Errors
     /// [`Error::Full`] on a disk without room for it.
-    fn request_reclaim(&self) -> Result<(), Error> {
-        Ok(())
-    }
+    fn request_reclaim(&self) -> Result<(), Error>;
 
     /// True until that is done.
     ///
     /// # Errors
     /// As for [`Self::request_reclaim`].
-    fn is_reclaiming(&self) -> Result<bool, Error> {
-        Ok(false)
-    }
+    fn is_reclaiming(&self) -> Result<bool, Error>;
 }
 
 /// The bytes of a keyspace on a member.

@@ -4,7 +4,7 @@
 //! do, [`upkeep`] decides what is due without being asked. A [`Replica`] orders commands. No runtime, no socket and no clock but a few
 //! named ones is needed: front ends bring those.
 //!
-//! Front ends stand on the traits [`Keyspace`], [`LinearKeyspace`] and [`Cluster`].
+//! Front ends use a [`LocalKeyspace`], and the [`Cluster`] around it.
 #![cfg_attr(
     not(feature = "sharding"),
     expect(dead_code, reason = "only ranges need some of the code")
@@ -21,7 +21,6 @@ pub mod ids;
 #[doc(hidden)]
 pub mod import;
 pub mod key_readers;
-mod keyspace;
 pub mod lease;
 mod local;
 pub mod mvcc;
@@ -46,8 +45,7 @@ pub mod watch;
 
 pub use cluster::{Cluster, DataSize};
 pub use error::Error;
-pub use keyspace::{BEFORE_AT_ONCE, KeySink, Keyspace, LinearKeyspace, Revisions};
-pub use local::{LocalKeyspace, LocalState};
+pub use local::{BEFORE_AT_ONCE, KeySink, LocalKeyspace, LocalState, Revisions};
 pub use multiraft::reply;
 pub use replica::Replica;
 pub use scan::ScanPool;

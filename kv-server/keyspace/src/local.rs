@@ -1,11 +1,12 @@
-//! A keyspace that this member holds a copy of: a replica that orders commands, and the state that they make.
+//! A keyspace that this member holds a copy of: a replica that orders commands, and the state that they make. Front ends see
+//! neither the engine nor the log. They also set the deadlines, by dropping a future that takes too long.
 //!
 //! Single keys are read where [`KeyReaders`] say, short lists that are in memory on the thread that asks, and everything else by the
 //! scan pool. A read is judged before it, and refused if users or roles changed meanwhile.
 //!
 //! Under the CORRUPT alarm, every call that reads or changes clients' data fails, whichever front end makes it. Alarms, users, members and
 //! hashes stay available, because an operator needs them for the repair. The catalog and the archive of a Consul keyspace are not checked
-//! here: their reader calls [`Keyspace::check_sound`].
+//! here: their reader calls [`LocalKeyspace::check_sound`].
 
 mod consul;
 mod linear;
@@ -28,8 +29,10 @@ use crate::state::tables::alarms::changes_data;
 use crate::state::tables::lock::changes_keys;
 use crate::state::write_lock::Claim;
 use crate::watch::WatchHub;
-use crate::{Error, Keyspace, Replica, ScanPool};
+use crate::{Error, Replica, ScanPool};
 use flotilla_proto::command::{Command, command::Op};
+
+pub use linear::{BEFORE_AT_ONCE, KeySink, Revisions};
 
 const ON_A_STORE: &str =
     "this member is a store, and holds no etcd or Consul data; send the request to a voter";
@@ -62,14 +65,15 @@ impl LocalState {
     }
 }
 
-/// See the module.
-pub struct LocalKeyspace<R> {
-    parts: Arc<Parts<R>>,
+/// A keyspace on behalf of one caller. Cheap to clone.
+#[derive(Clone)]
+pub struct LocalKeyspace {
+    parts: Arc<Parts>,
     access: Access,
 }
 
-struct Parts<R> {
-    replica: R,
+struct Parts {
+    replica: Arc<dyn Replica>,
     member: NodeId,
     state: LocalState,
     scans: Arc<ScanPool>,
@@ -77,19 +81,15 @@ struct Parts<R> {
     command_bytes_max: usize,
 }
 
-impl<R> Clone for LocalKeyspace<R> {
-    fn clone(&self) -> Self {
-        Self {
-            parts: Arc::clone(&self.parts),
-            access: self.access.clone(),
-        }
-    }
-}
-
-impl<R: Replica> LocalKeyspace<R> {
-    /// The keyspace on a member, for everybody until [`Keyspace::as_user`] says otherwise.
+impl LocalKeyspace {
+    /// The keyspace on a member, for everybody until [`Self::as_user`] says otherwise.
     #[must_use]
-    pub fn new(replica: R, member: NodeId, state: LocalState, scans: Arc<ScanPool>) -> Self {
+    pub fn new(
+        replica: Arc<dyn Replica>,
+        member: NodeId,
+        state: LocalState,
+        scans: Arc<ScanPool>,
+    ) -> Self {
         let parts = Parts {
             replica,
             member,
@@ -104,7 +104,7 @@ impl<R: Replica> LocalKeyspace<R> {
         }
     }
 
-    fn parts_mut(&mut self) -> &mut Parts<R> {
+    fn parts_mut(&mut self) -> &mut Parts {
         Arc::get_mut(&mut self.parts).expect("settings are made before the first clone")
     }
 
@@ -119,6 +119,7 @@ impl<R: Replica> LocalKeyspace<R> {
         self.parts_mut().command_bytes_max = bytes_max;
     }
 
+    #[inline]
     fn store(&self) -> &Arc<Store> {
         &self.parts.state.store
     }
@@ -126,8 +127,8 @@ impl<R: Replica> LocalKeyspace<R> {
     /// Admits a command that changes clients' data. With `true` the caller must also pass [`Store::claim_space`], which reads keys.
     ///
     /// # Errors
-    /// As [`Keyspace::check_sound`], and [`Error::NoSpace`] if the disk or the quota has no room.
-    #[doc(hidden)]
+    /// As [`Self::check_sound`], and [`Error::NoSpace`] if the disk or the quota has no room.
+    #[inline]
     pub fn admit(&self, demand: Demand) -> Result<bool, Error> {
         self.check_sound()?;
         self.store().admit(demand)
@@ -168,27 +169,34 @@ impl<R: Replica> LocalKeyspace<R> {
             None => command.encode_to_vec().into(),
         }
     }
-}
 
-impl<R: Replica> Keyspace for LocalKeyspace<R> {
-    fn as_user(&self, access: Access) -> Self {
+    /// The same on behalf of another caller: reads are judged, and commands name it.
+    #[must_use]
+    pub fn as_user(&self, access: Access) -> Self {
         let parts = Arc::clone(&self.parts);
         Self { parts, access }
     }
 
-    fn auth_enabled(&self) -> bool {
+    /// True while every call needs a user.
+    #[must_use]
+    pub fn auth_enabled(&self) -> bool {
         self.store().auth_enabled()
     }
 
-    fn users(&self) -> Arc<AuthState> {
+    /// Users and roles.
+    #[must_use]
+    pub fn users(&self) -> Arc<AuthState> {
         self.store().auth()
     }
 
-    fn auth_changes(&self) -> u64 {
+    /// Another number after each change of them, in this run.
+    #[must_use]
+    pub fn auth_changes(&self) -> u64 {
         self.store().auth_changes()
     }
 
-    async fn commit(&self, op: Op) -> Result<CommandResult, Error> {
+    /// Has all members apply a command. Once the future has begun, dropping it leaves the outcome open.
+    pub async fn commit(&self, op: Op) -> Result<CommandResult, Error> {
         let mut needs_claim = false;
         if changes_data(&op) {
             needs_claim = self.admit(Demand::of(&op))?;
@@ -230,11 +238,15 @@ impl<R: Replica> Keyspace for LocalKeyspace<R> {
         }
     }
 
-    fn large_writes(&self) -> std::ops::Range<u64> {
+    /// How often this member has finished work on a large write, up to how often it has started such work. If the end of one result exceeds
+    /// the start of an earlier one, it was working in between, and [`Self::commit`] deserves more time.
+    #[must_use]
+    pub fn large_writes(&self) -> std::ops::Range<u64> {
         self.store().large_writes.counts()
     }
 
-    async fn fresh(&self) -> Result<(), Error> {
+    /// Waits until this member has applied all that was acknowledged before the call, whoever acknowledged it.
+    pub async fn fresh(&self) -> Result<(), Error> {
         if self.parts.replica.read_now() {
             return Ok(());
         }
@@ -245,11 +257,13 @@ impl<R: Replica> Keyspace for LocalKeyspace<R> {
         Ok(done?)
     }
 
-    async fn are_users_current(&self) -> bool {
+    /// Whether the users and roles are current although [`Self::fresh`] fails, because this member cannot apply its log.
+    pub async fn are_users_current(&self) -> bool {
         self.preview(Backlog::changes_users).await == Ok(false)
     }
 
-    async fn ask_leader(&self, call: Bytes) -> Result<Bytes, Error> {
+    /// Lets the leader do something that is no command: see `peer.proto`. It may be done twice.
+    pub async fn ask_leader(&self, call: Bytes) -> Result<Bytes, Error> {
         let (sender, receiver) = reply::channel();
         let reply = Box::new(move |answer| sender.send(answer));
         self.parts.replica.call_leader(call, reply);
@@ -257,19 +271,26 @@ impl<R: Replica> Keyspace for LocalKeyspace<R> {
         Ok(answer?)
     }
 
-    fn hand_over(&self, to: NodeId) {
+    /// Asks this member to hand its leadership over; [`Self::status`] shows what came of it.
+    pub fn hand_over(&self, to: NodeId) {
         self.parts.replica.hand_over(to);
     }
 
-    fn status(&self) -> GroupStatus {
+    /// The group as last published.
+    #[must_use]
+    pub fn status(&self) -> GroupStatus {
         self.parts.replica.status()
     }
 
-    fn term(&self) -> u64 {
+    /// The current term.
+    #[must_use]
+    pub fn term(&self) -> u64 {
         self.parts.replica.term()
     }
 
-    fn is_learner(&self) -> bool {
+    /// True when this member has no vote, and gets none by itself.
+    #[must_use]
+    pub fn is_learner(&self) -> bool {
         let joins = || {
             let row = self.parts.state.members.member(self.parts.member);
             row.is_some_and(|row| row.joins_as_voter)
@@ -277,7 +298,9 @@ impl<R: Replica> Keyspace for LocalKeyspace<R> {
         self.parts.replica.learns() && !joins()
     }
 
-    fn check_sound(&self) -> Result<(), Error> {
+    /// Refuses everything while the data of this member, or of all, is known to be damaged.
+    #[inline]
+    pub fn check_sound(&self) -> Result<(), Error> {
         let (LocalState { store, members, .. }, member) = (&self.parts.state, self.parts.member.0);
         // Consul's API has no alarms, so those of the default keyspace apply to a datacenter too.
         match store.is_corrupt(member) || (store.is_consul() && members.is_corrupt(member)) {

@@ -1,10 +1,9 @@
 //! One replicated group, as the front end and the leases use it: they propose commands, and ask whether local state is fresh.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use multiraft::{GroupStatus, HostError, Reply};
+use multiraft::{GroupStatus, Reply};
 use raft_log::NodeId;
 
 use crate::mvcc::CommandOutput;
@@ -20,34 +19,20 @@ pub trait Replica: Send + Sync + 'static {
     /// True when that holds now.
     fn read_now(&self) -> bool;
 
-    /// As [`multiraft::HostHandle::preview_barrier`]. Without an implementation it waits until the entries are applied.
-    #[doc(hidden)]
-    fn preview_barrier(&self, _covers_proposals: bool, done: Reply<()>) {
-        self.read_barrier(done);
-    }
+    /// As [`multiraft::HostHandle::preview_barrier`].
+    fn preview_barrier(&self, covers_proposals: bool, done: Reply<()>);
 
-    /// Lets the leader do what leases and changes of the members need, possibly twice. `reply` is called once. Without
-    /// an implementation there is no other member.
-    fn call_leader(&self, payload: Bytes, reply: Reply<Bytes>) {
-        drop(payload);
-        reply(Err(HostError::NotLeader(None)));
-    }
+    /// Lets the leader do what leases and changes of the members need, possibly twice. `reply` is called once.
+    fn call_leader(&self, payload: Bytes, reply: Reply<Bytes>);
 
-    /// Asks this member to hand its leadership over; [`Self::status`] shows what came of it. Without an implementation
-    /// nothing does.
-    fn hand_over(&self, to: NodeId) {
-        let _ = to;
-    }
+    /// Asks this member to hand its leadership over; [`Self::status`] shows what came of it.
+    fn hand_over(&self, to: NodeId);
 
-    /// True when this member gets the log and does not vote. Without an implementation it votes.
-    fn learns(&self) -> bool {
-        false
-    }
+    /// True when this member gets the log and does not vote.
+    fn learns(&self) -> bool;
 
-    /// The time since this member heard its leader. Without an implementation there is no other member to hear.
-    fn last_contact(&self) -> Duration {
-        Duration::ZERO
-    }
+    /// The time since this member heard its leader.
+    fn last_contact(&self) -> Duration;
 
     /// The group as last published.
     fn status(&self) -> GroupStatus;
@@ -55,47 +40,5 @@ pub trait Replica: Send + Sync + 'static {
     /// The current term; each answer carries it, so an implementation may have a cheaper way than the whole status.
     fn term(&self) -> u64 {
         self.status().term.0
-    }
-}
-
-impl<R: Replica + ?Sized> Replica for Arc<R> {
-    fn propose(&self, payload: Bytes, reply: Reply<CommandOutput>) {
-        (**self).propose(payload, reply);
-    }
-
-    fn read_barrier(&self, done: Reply<()>) {
-        (**self).read_barrier(done);
-    }
-
-    fn read_now(&self) -> bool {
-        (**self).read_now()
-    }
-
-    fn preview_barrier(&self, covers_proposals: bool, done: Reply<()>) {
-        (**self).preview_barrier(covers_proposals, done);
-    }
-
-    fn call_leader(&self, payload: Bytes, reply: Reply<Bytes>) {
-        (**self).call_leader(payload, reply);
-    }
-
-    fn hand_over(&self, to: NodeId) {
-        (**self).hand_over(to);
-    }
-
-    fn learns(&self) -> bool {
-        (**self).learns()
-    }
-
-    fn last_contact(&self) -> Duration {
-        (**self).last_contact()
-    }
-
-    fn status(&self) -> GroupStatus {
-        (**self).status()
-    }
-
-    fn term(&self) -> u64 {
-        (**self).term()
     }
 }

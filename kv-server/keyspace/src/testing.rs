@@ -4,7 +4,11 @@
 //! question is answered `false` at compile time.
 
 #[cfg(feature = "testing")]
+mod cluster;
+#[cfg(feature = "testing")]
 mod consul;
+#[cfg(feature = "testing")]
+pub use cluster::FakeCluster;
 #[cfg(feature = "testing")]
 pub use consul::{Member, consul};
 

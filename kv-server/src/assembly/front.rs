@@ -16,7 +16,7 @@ use crate::auth::{Authenticator, Tokens};
 use crate::backup::WholeCluster;
 use crate::health::{AllMetrics, Live};
 use crate::node::backup::Backups;
-use crate::node::{Front, GroupReplica, NodeView, Ranges};
+use crate::node::{Front, Ranges};
 use crate::pb::etcdserverpb::watch_server::WatchServer;
 use crate::server::{
     Metrics, ServerHandle, ServerOptions, ServerParts, UnaryMethod, WatchOptions, WatchService,
@@ -31,10 +31,7 @@ const SCANS_QUEUED_MAX: usize = 1_024;
 const SCANS_OF_WATCHES_MAX: usize = 4;
 
 /// The server for PostgreSQL's clients, and the routes from which the web page reads about it.
-type Sql = (
-    Arc<dyn Protocol>,
-    axum::Router<Arc<EtcdApi<GroupReplica, NodeView>>>,
-);
+type Sql = (Arc<dyn Protocol>, axum::Router<Arc<EtcdApi>>);
 
 /// Serves a keyspace of a node that runs in this process already, with `election_ms` as the node has it. The default keyspace also
 /// serves `ranges` and SQL, whose users are its own; those of `default` protect any other that has none. Close the keyspace's watches before [`ServerHandle::shutdown`], so that they end
@@ -78,7 +75,7 @@ pub fn serve_front(
 /// The services of ranged keyspaces, whose users are those of the default keyspace.
 pub(super) fn ranged(
     ranges: Ranges,
-    api: &Arc<EtcdApi<GroupReplica, NodeView>>,
+    api: &Arc<EtcdApi>,
     options: &ServerOptions,
 ) -> (
     RangedServer<RangedService<Ranges>>,
@@ -116,7 +113,7 @@ pub(super) struct Serving {
     /// For the pages of the other keyspaces; those of the default one have it by themselves.
     pub(super) live: Option<Arc<Live>>,
     /// The default keyspace, once it is served. Its users protect the others.
-    pub(super) default: Option<Arc<EtcdApi<GroupReplica, NodeView>>>,
+    pub(super) default: Option<Arc<EtcdApi>>,
 }
 
 impl Serving {
@@ -188,11 +185,7 @@ impl Serving {
         None
     }
 
-    fn api(
-        &self,
-        front: &Front,
-        authenticator: Arc<Authenticator>,
-    ) -> EtcdApi<GroupReplica, NodeView> {
+    fn api(&self, front: &Front, authenticator: Arc<Authenticator>) -> EtcdApi {
         let options = ApiOptions {
             max_request_bytes: self.setup.options.max_request_bytes,
             max_txn_ops: self.setup.txn_ops_max,
@@ -200,9 +193,8 @@ impl Serving {
             changes_members: front.is_default,
             ..ApiOptions::new(front.cluster, front.member)
         };
-        let (view, scans) = (Arc::new(front.view.clone()), Arc::clone(&self.scans));
-        let api = EtcdApi::new(front.replica.clone(), view, scans, options);
-        let api = api.with_key_readers(Arc::clone(&front.keyspace.readers));
+        let keyspace = front.local(Arc::clone(&self.scans));
+        let api = EtcdApi::new(keyspace, Arc::new(front.view.clone()), options);
         let api = api.with_authenticator(authenticator);
         let api = api.with_all_keyspaces(front.is_default.then(|| Arc::clone(&self.whole_cluster)));
         match &self.default {
@@ -217,7 +209,7 @@ impl Serving {
         front: Front,
         metrics: Arc<Metrics>,
         authenticator: Arc<Authenticator>,
-    ) -> ServerParts<EtcdApi<GroupReplica, NodeView>> {
+    ) -> ServerParts {
         let api = self.api(&front, authenticator);
         let Front {
             cluster,
@@ -250,11 +242,7 @@ impl Serving {
     }
 
     /// The services of a keyspace beside the default one: its users are its own.
-    pub(super) fn parts_of(
-        &self,
-        name: &str,
-        front: Front,
-    ) -> ServerParts<EtcdApi<GroupReplica, NodeView>> {
+    pub(super) fn parts_of(&self, name: &str, front: Front) -> ServerParts {
         let remembered = &front.keyspace.tokens;
         remembered.keep_for(self.setup.token_ttl);
         let tokens = match &self.setup.signed {

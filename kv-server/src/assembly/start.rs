@@ -15,7 +15,6 @@ use tracing::{info, warn};
 use super::error::{StartError, UNSERVED};
 use super::front::{Serving, ranged};
 use super::setup::{Listeners, ServerSetup, SqlSetup};
-use crate::api::Api as _;
 use crate::consul::{Beside, Datacenters, Entrance, Listening};
 use crate::exposure::{Exposure, Role, verifies};
 use crate::health::{self, Expected, Live};

@@ -2,10 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_consul::compiled::Local;
-use flotilla_keyspace::Keyspace as _;
+use flotilla_keyspace::LocalKeyspace;
 use flotilla_keyspace::consul::liveness::{agent_id, is_alive, release};
-use flotilla_keyspace::consul::{ConsulKeyspace as _, Kind, Operation, Operations};
+use flotilla_keyspace::consul::{Kind, Operation, Operations};
 use flotilla_keyspace::mvcc::CommandResult;
 use flotilla_proto::command::command::Op;
 use raft_log::{GroupId, NodeId};
@@ -14,7 +13,7 @@ use tracing::warn;
 use crate::node::{NameTaken, claim};
 
 /// Datacenters by name, each with its group.
-pub(super) type Fronts = BTreeMap<String, (GroupId, Local)>;
+pub(super) type Fronts = BTreeMap<String, (GroupId, LocalKeyspace)>;
 
 /// Makes the node's name this member's in all datacenters.
 pub(super) async fn claim_name(
@@ -69,7 +68,7 @@ pub(super) async fn claim_name(
 }
 
 async fn commit(
-    keyspace: &Local,
+    keyspace: &LocalKeyspace,
     ops: Vec<flotilla_keyspace::consul::Op>,
 ) -> Result<(), Unclaimed> {
     let operations = ops.into_iter().map(|op| Operation { op: Some(op) });

@@ -3,7 +3,7 @@
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-use kv_server::api::{Api, ApiOptions, EtcdApi, ScanPool};
+use kv_server::api::{ApiOptions, EtcdApi, ScanPool};
 use kv_server::node::{Front, KeyspaceKind, Node, NodeConfig, Observers, WantedKeyspace};
 use kv_server::pb::command::{Command, SetAlarm, command::Op};
 use kv_server::pb::etcdserverpb::alarm_request::AlarmAction;
@@ -70,7 +70,7 @@ async fn datacenters_under_the_alarm_of_the_cluster_are_disarmed_through_the_def
     // Request timeouts grow with it.
     options.election_ms = 30_000;
     let scans = Arc::new(ScanPool::start("flotilla-scan", 1, 16).unwrap());
-    let api = EtcdApi::new(front.replica, Arc::new(front.view), scans, options);
+    let api = EtcdApi::new(front.local(scans), Arc::new(front.view), options);
     let call = async |action, alarm| api.alarm(request(action, alarm)).await.unwrap().alarms;
     let raised = [AlarmMember {
         member_id: 0,

@@ -6,7 +6,6 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use kv_server::api::Replica;
 use kv_server::engine::memory::MemoryEngine;
 use kv_server::lease::{LeaseCalls, Lessor, decode_answer, encode_call};
@@ -14,12 +13,13 @@ use kv_server::mvcc::{
     self, CommandOutput, CommandResult, EventSink, KvOptions, KvStateMachine, RevisionEvents,
     Sinks, Store,
 };
+use kv_server::node::GroupReplica;
 use kv_server::pb::command::{Command, LeaseGrant, command::Op};
 use kv_server::pb::etcdserverpb::PutRequest;
 use kv_server::pb::peer::lease_call;
 use multiraft::forward::{ForwardLimits, Forwarding, Outcomes};
 use multiraft::testing::{Cluster, Packet, capture, open_group};
-use multiraft::{GroupStatus, HostError, HostHandle, HostOptions, Reply};
+use multiraft::{HostError, HostOptions};
 use prost::Message as _;
 use raft_log::{GroupId, NodeId};
 use raft_node::core::Config;
@@ -35,34 +35,8 @@ impl EventSink for NoWatchers {
     fn compacted(&self, _: i64) {}
 }
 
-/// The group as a member's front end sees it.
-#[derive(Clone)]
-struct Member(HostHandle<KvStateMachine>);
-
-impl Replica for Member {
-    fn propose(&self, payload: Bytes, reply: Reply<CommandOutput>) {
-        self.0.propose(GROUP, payload, reply);
-    }
-
-    fn read_barrier(&self, done: Reply<()>) {
-        self.0.read_barrier(GROUP, done);
-    }
-
-    fn read_now(&self) -> bool {
-        self.0.read_now(GROUP)
-    }
-
-    fn call_leader(&self, payload: Bytes, reply: Reply<Bytes>) {
-        self.0.call_leader(GROUP, payload, reply);
-    }
-
-    fn status(&self) -> GroupStatus {
-        self.0.status(GROUP).unwrap()
-    }
-}
-
 struct Node {
-    member: Member,
+    member: GroupReplica,
     lessor: Arc<Lessor>,
     store: Arc<Store>,
 }
@@ -92,7 +66,10 @@ fn start(cluster: &mut Cluster<KvStateMachine>, id: NodeId) -> Node {
     let log = cluster.open_log(id);
     let group = open_group(&log, &MEMBERS, config, 100, machine);
     let node = cluster.start(id, log, vec![group], HostOptions::default());
-    let member = Member(node.handle.clone());
+    let member = GroupReplica {
+        handle: node.handle.clone(),
+        group: GROUP,
+    };
     node.core.forward(Forwarding {
         outcomes,
         stamp: mvcc::stamp,

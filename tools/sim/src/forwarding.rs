@@ -2,6 +2,7 @@
 //! which the leader proposes for a call carry tags, so that the oracle knows them.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use flotilla_etcd::api;
@@ -62,6 +63,18 @@ impl api::Replica for Replica {
 
     fn call_leader(&self, payload: Bytes, reply: Reply<Bytes>) {
         self.handle.call_leader(GROUP, payload, reply);
+    }
+
+    fn hand_over(&self, to: NodeId) {
+        self.handle.transfer(GROUP, to);
+    }
+
+    fn learns(&self) -> bool {
+        self.handle.learns(GROUP)
+    }
+
+    fn last_contact(&self) -> Duration {
+        Duration::ZERO
     }
 
     fn status(&self) -> GroupStatus {

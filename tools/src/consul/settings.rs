@@ -157,7 +157,6 @@ pub(super) fn node(config: &ServerConfig, given: Configuration) -> Agent {
         acl,
         names_host_in_gauges: !given.disable_hostname.unwrap_or(false),
         allow_write_http_from: given.allow_write_http_from,
-        files: config.consul.files.clone(),
     }
 }
 

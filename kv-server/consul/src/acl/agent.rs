@@ -1,6 +1,5 @@
 //! `/v1/agent/token`: the secrets that an agent has of its own, until it is started again.
 
-use flotilla_keyspace::consul::ConsulKeyspace;
 use serde::Deserialize;
 
 use super::enabled;
@@ -14,7 +13,7 @@ struct Body {
     token: String,
 }
 
-pub(super) async fn set_token<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
+pub(super) async fn set_token(mut call: Call) -> Outcome {
     enabled(&mut call)?;
     let node = &call.server.agent.node;
     call.caller.check(Resource::Agent, node, Access::Write)?;

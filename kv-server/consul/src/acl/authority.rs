@@ -8,7 +8,8 @@ use std::collections::HashMap;
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
-use flotilla_keyspace::consul::{Catalog, ConsulKeyspace, Kind, Op};
+use flotilla_keyspace::LocalKeyspace;
+use flotilla_keyspace::consul::{Catalog, Kind, Op};
 use flotilla_proto::command::command::Op as Command;
 use tokio::time::timeout;
 
@@ -28,9 +29,9 @@ const KEPT_MAX: usize = 10_000;
 const RECOVERY: &str = "agent-recovery";
 
 /// The tokens of a cluster.
-pub(crate) struct Tokens<K> {
+pub(crate) struct Tokens {
     /// The keyspace that they are in.
-    home: K,
+    home: LocalKeyspace,
     home_name: String,
     /// This member's node.
     node: String,
@@ -48,7 +49,7 @@ struct Kept {
     permissions: HashMap<(String, String), Arc<Permissions>>,
 }
 
-impl<K> fmt::Debug for Tokens<K> {
+impl fmt::Debug for Tokens {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Tokens").finish_non_exhaustive()
     }
@@ -103,9 +104,9 @@ impl permission::Rules for Permissions {
     }
 }
 
-impl<K: ConsulKeyspace> Tokens<K> {
+impl Tokens {
     /// Knows the tokens in a keyspace.
-    pub(crate) fn new(home: K, home_name: &str, node: &str, options: Options) -> Self {
+    pub(crate) fn new(home: LocalKeyspace, home_name: &str, node: &str, options: Options) -> Self {
         Self {
             home,
             home_name: home_name.to_owned(),
@@ -253,7 +254,7 @@ impl<K: ConsulKeyspace> Tokens<K> {
     }
 }
 
-impl<K: ConsulKeyspace> Authority for Tokens<K> {
+impl Authority for Tokens {
     fn rules<'a>(&'a self, secret: &'a str, datacenter: &'a str) -> Looking<'a> {
         Box::pin(self.look_up(secret, datacenter))
     }

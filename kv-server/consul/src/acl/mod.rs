@@ -21,7 +21,7 @@ mod tokens;
 use std::sync::Arc;
 
 use flotilla_keyspace::consul::{
-    Catalog, ConsulKeyspace, Kind, Op, Operation, Operations, Refusal, Row, Subject, Why,
+    Catalog, Kind, Op, Operation, Operations, Refusal, Row, Subject, Why,
 };
 use flotilla_keyspace::sha256::Sha256;
 use http::Method;
@@ -41,7 +41,7 @@ use record::Token;
 use reset::Reset;
 use store::{Store, Stored};
 
-pub(crate) fn routes<K: ConsulKeyspace>() -> Vec<Route<K>> {
+pub(crate) fn routes() -> Vec<Route> {
     let own = vec![
         put("/v1/acl/bootstrap", bootstrap),
         put("/v1/agent/token/NAME", agent::set_token),
@@ -62,14 +62,14 @@ pub(crate) fn routes<K: ConsulKeyspace>() -> Vec<Route<K>> {
 ///
 /// # Errors
 /// 401 while everybody may do everything; 403.
-fn begin<K: ConsulKeyspace>(call: &mut Call<K>, access: Access) -> Result<(), Failure> {
+fn begin(call: &mut Call, access: Access) -> Result<(), Failure> {
     enabled(call)?;
     call.caller.check(Resource::Acl, "", access)
 }
 
 /// Answers with what a function finds, now or after a change. The permission is looked up again each time: it may have gone meanwhile.
-async fn read<K: ConsulKeyspace>(
-    mut call: Call<K>,
+async fn read(
+    mut call: Call,
     kind: Kind,
     read: impl Fn(&View<'_>) -> Outcome + Send + Sync + 'static,
 ) -> Outcome {
@@ -81,7 +81,7 @@ async fn read<K: ConsulKeyspace>(
     .await
 }
 
-fn enabled<K: ConsulKeyspace>(call: &mut Call<K>) -> Result<(), Failure> {
+fn enabled(call: &mut Call) -> Result<(), Failure> {
     if call.server.authority.is_none() {
         return Err(Failure::new(
             http::StatusCode::UNAUTHORIZED,
@@ -100,11 +100,7 @@ fn operations(operations: Vec<Op>) -> Operations {
 }
 
 /// Writes documents together. The first operations may come too late, as others write at the same time: each has an answer for that.
-async fn write<K: ConsulKeyspace>(
-    call: &Call<K>,
-    operations: Vec<Op>,
-    late: &[Failure],
-) -> Result<Vec<Row>, Failure> {
+async fn write(call: &Call, operations: Vec<Op>, late: &[Failure]) -> Result<Vec<Row>, Failure> {
     let refusals = match call.datacenter.commit(operations).await? {
         Ok(rows) => return Ok(rows),
         Err(refusals) => refusals,
@@ -205,7 +201,7 @@ struct Bootstrap {
 }
 
 /// Gives the first token to the first client that asks. It needs none: so it is for a cluster that nobody else reaches yet.
-async fn bootstrap<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
+async fn bootstrap(mut call: Call) -> Outcome {
     enabled(&mut call)?;
     let body: Bootstrap = call.json().await?;
     let secret = match body.bootstrap_secret {
@@ -252,7 +248,7 @@ async fn bootstrap<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
 }
 
 /// There is one copy of all tokens for all datacenters, and nothing to replicate.
-async fn replication<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
+async fn replication(mut call: Call) -> Outcome {
     enabled(&mut call)?;
     const NEVER: &str = "0001-01-01T00:00:00Z";
     let status = serde_json::json!({

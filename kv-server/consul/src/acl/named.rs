@@ -1,6 +1,6 @@
 //! Policies and roles both have a name beside the id, and routes that create, read, change, list and delete them.
 
-use flotilla_keyspace::consul::{ConsulKeyspace, Kind};
+use flotilla_keyspace::consul::Kind;
 use http::Method;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -54,16 +54,14 @@ pub(super) trait Named:
 }
 
 /// The routes by the paths of one without its id, by its id, by its name, and of all.
-pub(super) fn routes<K: ConsulKeyspace, T: Named>(
-    [new, by_id, by_name, all]: [&'static str; 4],
-) -> Vec<Route<K>> {
+pub(super) fn routes<T: Named>([new, by_id, by_name, all]: [&'static str; 4]) -> Vec<Route> {
     vec![
-        put(new, create::<K, T>),
-        get(by_id, read::<K, T>),
-        get(by_name, read_by_name::<K, T>),
-        put(by_id, update::<K, T>),
-        route(Method::DELETE, by_id, delete::<K, T>),
-        get(all, list::<K, T>),
+        put(new, create::<T>),
+        get(by_id, read::<T>),
+        get(by_name, read_by_name::<T>),
+        put(by_id, update::<T>),
+        route(Method::DELETE, by_id, delete::<T>),
+        get(all, list::<T>),
     ]
 }
 
@@ -75,7 +73,7 @@ struct Sent {
 }
 
 /// The record that a client sends, and the id in it.
-async fn receive<K: ConsulKeyspace, T: Named>(call: &mut Call<K>) -> Result<(String, T), Failure> {
+async fn receive<T: Named>(call: &mut Call) -> Result<(String, T), Failure> {
     let body = call.body(BODY_MAX).await?;
     let Sent { id } = json::read(&body)?;
     let mut record = T::read(&body)?;
@@ -86,7 +84,7 @@ async fn receive<K: ConsulKeyspace, T: Named>(call: &mut Call<K>) -> Result<(Str
 }
 
 /// The id in a path, of a record that clients may change.
-fn changeable<K: ConsulKeyspace, T: Named>(call: &Call<K>) -> Result<String, Failure> {
+fn changeable<T: Named>(call: &Call) -> Result<String, Failure> {
     let id = call.name_or("Missing ID")?;
     if T::built_in().iter().any(|own| own.id == id) {
         let text = format!("{} {id:?} is built in and cannot be changed", T::TITLE);
@@ -95,9 +93,9 @@ fn changeable<K: ConsulKeyspace, T: Named>(call: &Call<K>) -> Result<String, Fai
     Ok(id.to_owned())
 }
 
-async fn create<K: ConsulKeyspace, T: Named>(mut call: Call<K>) -> Outcome {
+async fn create<T: Named>(mut call: Call) -> Outcome {
     begin(&mut call, Access::Write)?;
-    let (id, record) = receive::<K, T>(&mut call).await?;
+    let (id, record) = receive::<T>(&mut call).await?;
     if !id.is_empty() {
         let text = format!("Cannot specify the ID when creating a new {}", T::TITLE);
         return Err(Failure::bad(text));
@@ -105,10 +103,10 @@ async fn create<K: ConsulKeyspace, T: Named>(mut call: Call<K>) -> Outcome {
     save(&call, Stored::new(uuid::draw()?, record), None).await
 }
 
-async fn update<K: ConsulKeyspace, T: Named>(mut call: Call<K>) -> Outcome {
+async fn update<T: Named>(mut call: Call) -> Outcome {
     begin(&mut call, Access::Write)?;
-    let id = changeable::<K, T>(&call)?;
-    let (other, record) = receive::<K, T>(&mut call).await?;
+    let id = changeable::<T>(&call)?;
+    let (other, record) = receive::<T>(&mut call).await?;
     if !other.is_empty() && other != id {
         let text = format!("{} ID in URL and payload do not match", T::TITLE);
         return Err(Failure::bad(text));
@@ -120,11 +118,7 @@ async fn update<K: ConsulKeyspace, T: Named>(mut call: Call<K>) -> Outcome {
     save(&call, stored, Some(before.name())).await
 }
 
-async fn save<K: ConsulKeyspace, T: Named>(
-    call: &Call<K>,
-    stored: Stored<T>,
-    before: Option<&str>,
-) -> Outcome {
+async fn save<T: Named>(call: &Call, stored: Stored<T>, before: Option<&str>) -> Outcome {
     let (title, name) = (T::TITLE, stored.record.name());
     let taken = format!("Invalid {title}: A {title} with Name {name:?} already exists");
     let taken = Failure::bad(taken);
@@ -138,9 +132,9 @@ async fn save<K: ConsulKeyspace, T: Named>(
     answer(Store(&catalog), written(stored, &rows))
 }
 
-async fn delete<K: ConsulKeyspace, T: Named>(mut call: Call<K>) -> Outcome {
+async fn delete<T: Named>(mut call: Call) -> Outcome {
     begin(&mut call, Access::Write)?;
-    let id = changeable::<K, T>(&call)?;
+    let id = changeable::<T>(&call)?;
     call.datacenter.fresh().await?;
     let stored = Store(&call.datacenter.keyspace.catalog()).named::<T>(&id)?;
     if let Some(stored) = stored {
@@ -149,19 +143,19 @@ async fn delete<K: ConsulKeyspace, T: Named>(mut call: Call<K>) -> Outcome {
     Ok(Answer::yes(true))
 }
 
-async fn read<K: ConsulKeyspace, T: Named>(call: Call<K>) -> Outcome {
+async fn read<T: Named>(call: Call) -> Outcome {
     let id = call.name_or("Missing ID")?.to_owned();
     tokens::check_uuid(&format!("{} ID", T::TITLE), &id)?;
-    find::<K, T>(call, move |_| Some(id.clone())).await
+    find::<T>(call, move |_| Some(id.clone())).await
 }
 
-async fn read_by_name<K: ConsulKeyspace, T: Named>(call: Call<K>) -> Outcome {
+async fn read_by_name<T: Named>(call: Call) -> Outcome {
     let name = call.name_or("Missing Name")?.to_owned();
-    find::<K, T>(call, move |store| store.id_of::<T>(&name)).await
+    find::<T>(call, move |store| store.id_of::<T>(&name)).await
 }
 
-async fn find<K: ConsulKeyspace, T: Named>(
-    call: Call<K>,
+async fn find<T: Named>(
+    call: Call,
     id: impl Fn(Store<'_>) -> Option<String> + Send + Sync + 'static,
 ) -> Outcome {
     super::read(call, T::KIND, move |view| {
@@ -180,7 +174,7 @@ fn answer<T: Named>(store: Store<'_>, mut stored: Stored<T>) -> Outcome {
     Ok(Answer::json(&Shown::whole(&stored)))
 }
 
-async fn list<K: ConsulKeyspace, T: Named>(call: Call<K>) -> Outcome {
+async fn list<T: Named>(call: Call) -> Outcome {
     let policy = call.parameters.get("policy").unwrap_or_default();
     let policy = policy.into_owned();
     super::read(call, T::KIND, move |view| {

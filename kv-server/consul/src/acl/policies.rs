@@ -1,6 +1,6 @@
 //! Policies as clients send and read them, and the templates that stand for policies.
 
-use flotilla_keyspace::consul::{ConsulKeyspace, Kind};
+use flotilla_keyspace::consul::Kind;
 
 use super::named::{self, Named};
 use super::record::{Policy, TemplatedPolicy, Variables};
@@ -15,8 +15,8 @@ use crate::route::Route;
 use crate::rules::{Rules, portable};
 use crate::uuid;
 
-pub(super) fn routes<K: ConsulKeyspace>() -> Vec<Route<K>> {
-    named::routes::<K, Policy>([
+pub(super) fn routes() -> Vec<Route> {
+    named::routes::<Policy>([
         "/v1/acl/policy",
         "/v1/acl/policy/ID",
         "/v1/acl/policy/name/NAME",
@@ -78,7 +78,7 @@ impl Named for Policy {
     }
 }
 
-pub(super) async fn templates<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
+pub(super) async fn templates(mut call: Call) -> Outcome {
     begin(&mut call, Access::Read)?;
     let all = templates::ALL
         .iter()
@@ -87,14 +87,14 @@ pub(super) async fn templates<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
     Ok(Answer::json(&all))
 }
 
-pub(super) async fn template<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
+pub(super) async fn template(mut call: Call) -> Outcome {
     begin(&mut call, Access::Read)?;
     let name = call.name_or("Missing templated policy Name")?;
     Ok(Answer::json(templates::find(name)?))
 }
 
 /// The policy that a template would be for a name.
-pub(super) async fn preview<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
+pub(super) async fn preview(mut call: Call) -> Outcome {
     begin(&mut call, Access::Read)?;
     let name = call.name_or("Missing templated policy Name")?.to_owned();
     let variables: Variables = call.json().await?;

@@ -1,6 +1,6 @@
 //! Roles as clients send and read them.
 
-use flotilla_keyspace::consul::{ConsulKeyspace, Kind};
+use flotilla_keyspace::consul::Kind;
 use serde::Deserialize;
 
 use super::named::{self, Named};
@@ -10,8 +10,8 @@ use crate::answer::Failure;
 use crate::json;
 use crate::route::Route;
 
-pub(super) fn routes<K: ConsulKeyspace>() -> Vec<Route<K>> {
-    named::routes::<K, Role>([
+pub(super) fn routes() -> Vec<Route> {
+    named::routes::<Role>([
         "/v1/acl/role",
         "/v1/acl/role/ID",
         "/v1/acl/role/name/NAME",

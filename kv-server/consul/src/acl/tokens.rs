@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_keyspace::consul::{ConsulKeyspace, Kind, Subject};
+use flotilla_keyspace::consul::{Kind, Subject};
 use http::Method;
 use serde::{Deserialize, Serialize};
 
@@ -24,7 +24,7 @@ const TTL_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 /// Bytes of a body: a token has references, and no rules.
 const BODY_MAX: usize = 512 << 10;
 
-pub(super) fn routes<K: ConsulKeyspace>() -> Vec<Route<K>> {
+pub(super) fn routes() -> Vec<Route> {
     vec![
         put("/v1/acl/token", create),
         get("/v1/acl/token/self", read_self),
@@ -93,7 +93,7 @@ fn expiration(body: &Body, now: i64) -> Result<Option<String>, Failure> {
     Ok(Some(time::text(end)))
 }
 
-async fn read_body<K: ConsulKeyspace>(call: &mut Call<K>) -> Result<(Body, Grants), Failure> {
+async fn read_body(call: &mut Call) -> Result<(Body, Grants), Failure> {
     let body = call.body(BODY_MAX).await?;
     Ok((json::read(&body)?, json::read(&body)?))
 }
@@ -115,7 +115,7 @@ fn grant(
     Ok(())
 }
 
-async fn create<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
+async fn create(mut call: Call) -> Outcome {
     let named = Arc::clone(&call.datacenter);
     begin(&mut call, Access::Write)?;
     let (body, grants) = read_body(&mut call).await?;
@@ -142,7 +142,7 @@ async fn create<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
     save_new(&call, accessor, token).await
 }
 
-async fn save_new<K: ConsulKeyspace>(call: &Call<K>, accessor: String, token: Token) -> Outcome {
+async fn save_new(call: &Call, accessor: String, token: Token) -> Outcome {
     let token = Stored::new(accessor, token);
     if token.id == store::ANONYMOUS {
         return Err(Failure::bad("Invalid Token: AccessorID is already in use"));
@@ -167,7 +167,7 @@ fn named(store: Store<'_>, accessor: &str) -> Result<Stored<Token>, Failure> {
     token.ok_or(Failure::forbidden("ACL not found"))
 }
 
-async fn update<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
+async fn update(mut call: Call) -> Outcome {
     begin(&mut call, Access::Write)?;
     let accessor = call.name_or("Missing token AccessorID")?.to_owned();
     let (body, grants) = read_body(&mut call).await?;
@@ -189,7 +189,7 @@ async fn update<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
     answer(Store(&catalog), &written(token, &rows), true)
 }
 
-async fn clone<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
+async fn clone(mut call: Call) -> Outcome {
     begin(&mut call, Access::Write)?;
     let accessor = call.name_or("Missing token AccessorID")?.to_owned();
     let (body, _) = read_body(&mut call).await?;
@@ -204,7 +204,7 @@ async fn clone<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
     save_new(&call, uuid::draw()?, token).await
 }
 
-async fn delete<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
+async fn delete(mut call: Call) -> Outcome {
     begin(&mut call, Access::Write)?;
     let accessor = call.name_or("Missing token AccessorID")?;
     if accessor == store::ANONYMOUS {
@@ -219,7 +219,7 @@ async fn delete<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
     Ok(Answer::yes(true))
 }
 
-async fn read<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+async fn read(call: Call) -> Outcome {
     let accessor = call.name_or("Missing token AccessorID")?.to_owned();
     let is_expanded = call.parameters.has("expanded");
     let server = Arc::clone(&call.server);
@@ -240,7 +240,7 @@ async fn read<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
 }
 
 /// Needs no permission but the secret itself.
-async fn read_self<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
+async fn read_self(mut call: Call) -> Outcome {
     enabled(&mut call)?;
     let secret = Arc::clone(&call.caller.secret);
     call.ask(Subject::Documents(Kind::Token), move |view| {
@@ -276,7 +276,7 @@ impl By {
     }
 }
 
-async fn list<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+async fn list(call: Call) -> Outcome {
     let of = |name| {
         let value = call.parameters.get(name);
         value.filter(|value| !value.is_empty()).map(Cow::into_owned)

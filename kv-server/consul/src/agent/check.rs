@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use flotilla_keyspace::consul::ConsulKeyspace;
 use serde::Deserialize;
 use tokio::time::timeout;
 
@@ -23,7 +22,7 @@ use crate::shape::CheckShape;
 /// A client's word is heard at once. It waits so long at most until everybody else can know.
 pub(crate) const TOLD_WAIT: Duration = Duration::from_secs(1);
 
-pub(super) fn routes<K: ConsulKeyspace>() -> Vec<Route<K>> {
+pub(super) fn routes() -> Vec<Route> {
     vec![
         get("/v1/agent/checks", list),
         put("/v1/agent/check/register", register),
@@ -41,7 +40,7 @@ pub(crate) fn unknown(id: &str) -> Failure {
     ))
 }
 
-async fn list<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+async fn list(call: Call) -> Outcome {
     let selection = Selection::of(&call, &filter::AGENT_CHECK)?;
     let catalog = call.datacenter.keyspace.catalog();
     let mut checks = call.owner().checks(&catalog);
@@ -53,7 +52,7 @@ async fn list<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     Ok(Answer::json(&Object(shapes.collect())))
 }
 
-async fn register<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
+async fn register(mut call: Call) -> Outcome {
     let definition: CheckDefinition = call.json().await?;
     let (owner, catalog) = (call.owner(), call.datacenter.keyspace.catalog());
     let (resource, name) = match owner.service(&catalog, &definition.service_id) {
@@ -67,7 +66,7 @@ async fn register<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
     Ok(Answer::nothing())
 }
 
-async fn deregister<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+async fn deregister(call: Call) -> Outcome {
     let id = call.name_or("Missing check ID")?;
     let catalog = call.datacenter.keyspace.catalog();
     let check = call.owner().check(&catalog, id);
@@ -78,19 +77,19 @@ async fn deregister<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     Ok(Answer::nothing())
 }
 
-async fn pass<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+async fn pass(call: Call) -> Outcome {
     note(call, Status::Passing).await
 }
 
-async fn warn<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+async fn warn(call: Call) -> Outcome {
     note(call, Status::Warning).await
 }
 
-async fn fail<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+async fn fail(call: Call) -> Outcome {
     note(call, Status::Critical).await
 }
 
-async fn note<K: ConsulKeyspace>(call: Call<K>, status: Status) -> Outcome {
+async fn note(call: Call, status: Status) -> Outcome {
     let note = call.parameters.get("note").unwrap_or_default().into_owned();
     hear(&call, status, &note).await
 }
@@ -110,7 +109,7 @@ impl Update {
     }
 }
 
-async fn update<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
+async fn update(mut call: Call) -> Outcome {
     let update: Update = call.json().await?;
     hear(&call, update.status()?, &update.output).await
 }
@@ -120,7 +119,7 @@ pub(crate) fn without_ttl(id: &str) -> Failure {
 }
 
 /// Takes a client's word, also without a leader: the catalog has it as soon as it can.
-async fn hear<K: ConsulKeyspace>(call: &Call<K>, status: Status, output: &str) -> Outcome {
+async fn hear(call: &Call, status: Status, output: &str) -> Outcome {
     let id = call.name_or("Missing check ID")?;
     let local = &call.datacenter.local;
     let catalog = call.datacenter.keyspace.catalog();

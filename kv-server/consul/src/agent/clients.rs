@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use flotilla_keyspace::consul::liveness::{AGENT_TTL, agent_id, is_alive, release, set_health};
 use flotilla_keyspace::consul::{
-    Catalog, Check, CheckOperation, ConsulKeyspace, Document, DocumentOperation, Kind, Node, Op,
-    PASSING, SERF_HEALTH, Subject, Verb,
+    Catalog, Check, CheckOperation, Document, DocumentOperation, Kind, Node, Op, PASSING,
+    SERF_HEALTH, Subject, Verb,
 };
 use http::{Method, StatusCode};
 use prost::Message;
@@ -45,7 +45,7 @@ const FOR_NODE: [&str; 6] = [
     "maintenance",
 ];
 
-pub(super) fn routes<K: ConsulKeyspace>() -> Vec<Route<K>> {
+pub(super) fn routes() -> Vec<Route> {
     vec![
         put(protocol::ALIVE, alive),
         route(Method::DELETE, protocol::ALIVE, leave),
@@ -56,7 +56,7 @@ pub(super) fn routes<K: ConsulKeyspace>() -> Vec<Route<K>> {
     ]
 }
 
-fn cluster_id<K: ConsulKeyspace>(server: &Consul<K>) -> String {
+fn cluster_id(server: &Consul) -> String {
     let id = server.cluster.cluster_id();
     id.map(|id| format!("{id:x}")).unwrap_or_default()
 }
@@ -65,10 +65,10 @@ fn cluster_id<K: ConsulKeyspace>(server: &Consul<K>) -> String {
 ///
 /// # Errors
 /// 421 if this member does not serve it, or belongs to another cluster.
-pub(crate) fn datacenter<'a, K: ConsulKeyspace>(
-    server: &'a Consul<K>,
+pub(crate) fn datacenter<'a>(
+    server: &'a Consul,
     identity: &Identity,
-) -> Result<&'a Arc<Datacenter<K>>, Failure> {
+) -> Result<&'a Arc<Datacenter>, Failure> {
     if !identity.cluster.is_empty() && identity.cluster != cluster_id(server) {
         return Err(Failure::new(
             StatusCode::MISDIRECTED_REQUEST,
@@ -106,9 +106,9 @@ pub(crate) fn needs_node(pattern: &str) -> Result<bool, Failure> {
 ///
 /// # Errors
 /// 403 if the agent's token lacks `node:write`. 500 if the agent does not hold the node.
-pub(crate) async fn verify<K: ConsulKeyspace>(
-    server: &Consul<K>,
-    datacenter: &Datacenter<K>,
+pub(crate) async fn verify(
+    server: &Consul,
+    datacenter: &Datacenter,
     identity: &Identity,
 ) -> Result<(), Failure> {
     authorize(server, datacenter, identity).await?;
@@ -125,9 +125,9 @@ pub(crate) async fn verify<K: ConsulKeyspace>(
     }
 }
 
-async fn authorize<K: ConsulKeyspace>(
-    server: &Consul<K>,
-    datacenter: &Datacenter<K>,
+async fn authorize(
+    server: &Consul,
+    datacenter: &Datacenter,
     identity: &Identity,
 ) -> Result<(), Failure> {
     let agent = server
@@ -154,13 +154,13 @@ fn holds(catalog: &Catalog, identity: &Identity) -> bool {
 }
 
 /// Whether an agent holds its node, and the node is alive.
-pub(crate) fn is_registered<K: ConsulKeyspace>(own: &Datacenter<K>, identity: &Identity) -> bool {
+pub(crate) fn is_registered(own: &Datacenter, identity: &Identity) -> bool {
     let catalog = own.keyspace.catalog();
     holds(&catalog, identity) && is_alive(&catalog, &identity.node)
 }
 
 /// The authorised agent of a request to one of its own routes.
-async fn agent_of<K: ConsulKeyspace>(call: &Call<K>) -> Result<Identity, Failure> {
+async fn agent_of(call: &Call) -> Result<Identity, Failure> {
     let identity = Identity::of(&call.headers)?.ok_or_else(only_agents)?;
     authorize(&call.server, &call.datacenter, &identity).await?;
     Ok(identity)
@@ -171,7 +171,7 @@ fn only_agents() -> Failure {
 }
 
 /// The node of a request that [`verify`] has verified.
-fn client_of<K: ConsulKeyspace>(call: &Call<K>) -> Result<&Owner, Failure> {
+fn client_of(call: &Call) -> Result<&Owner, Failure> {
     // The proof holds for the agent's own datacenter.
     let client = call
         .client
@@ -180,10 +180,7 @@ fn client_of<K: ConsulKeyspace>(call: &Call<K>) -> Result<&Owner, Failure> {
     client.ok_or_else(only_agents)
 }
 
-async fn commit<K: ConsulKeyspace>(
-    datacenter: &Datacenter<K>,
-    operations: Vec<Op>,
-) -> Result<(), Failure> {
+async fn commit(datacenter: &Datacenter, operations: Vec<Op>) -> Result<(), Failure> {
     if operations.is_empty() {
         return Ok(());
     }
@@ -193,13 +190,13 @@ async fn commit<K: ConsulKeyspace>(
     datacenter.fresh().await
 }
 
-async fn alive<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
+async fn alive(mut call: Call) -> Outcome {
     let body = call.body(JSON_MAX).await?;
     let renewed = timeout(HEARTBEAT_WAIT, renew(&call, &body)).await;
     Ok(Answer::json(&renewed.map_err(|_| Failure::no_leader())??))
 }
 
-async fn renew<K: ConsulKeyspace>(call: &Call<K>, body: &[u8]) -> Result<Renewal, Failure> {
+async fn renew(call: &Call, body: &[u8]) -> Result<Renewal, Failure> {
     let (server, datacenter) = (&call.server, &call.datacenter);
     let (identity, keyspace) = (agent_of(call).await?, &datacenter.keyspace);
     let known = call.parameters.number("unchanged", "Invalid index")?;
@@ -343,7 +340,7 @@ fn evict(catalog: &Catalog, node: &str, claim: &Document) -> Vec<Op> {
 }
 
 /// Removes the node of a failed client agent. None if no client agent has that name.
-pub(super) async fn force_leave<K: ConsulKeyspace>(call: &Call<K>, node: &str) -> Option<Outcome> {
+pub(super) async fn force_leave(call: &Call, node: &str) -> Option<Outcome> {
     let catalog = call.datacenter.keyspace.catalog();
     let claim = claim_of(&catalog, node).filter(|claim| agent_id(claim).is_some())?;
     let done = match is_alive(&catalog, node) {
@@ -357,7 +354,7 @@ pub(super) async fn force_leave<K: ConsulKeyspace>(call: &Call<K>, node: &str) -
     Some(done.map(|()| Answer::nothing()))
 }
 
-async fn leave<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+async fn leave(call: Call) -> Outcome {
     let (identity, datacenter) = (agent_of(&call).await?, &call.datacenter);
     datacenter.fresh().await?;
     let catalog = datacenter.keyspace.catalog();
@@ -367,7 +364,7 @@ async fn leave<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     Ok(Answer::nothing())
 }
 
-async fn rows<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+async fn rows(call: Call) -> Outcome {
     let owner = client_of(&call)?;
     call.datacenter.fresh().await?;
     let catalog = call.datacenter.keyspace.catalog();
@@ -391,7 +388,7 @@ async fn rows<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
 }
 
 /// The agent's token suffices. If results needed the token of their service, a failed service would stay passing once that token expired.
-async fn change<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
+async fn change(mut call: Call) -> Outcome {
     let changes: Changes = protocol::decode(&call.body(CHANGES_BYTES_MAX).await?)?;
     let node = &client_of(&call)?.node;
     let catalog = call.datacenter.keyspace.catalog();
@@ -418,7 +415,7 @@ async fn change<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
     Ok(Answer::nothing())
 }
 
-async fn permit<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+async fn permit(call: Call) -> Outcome {
     let given = |name| call.parameters.get(name).unwrap_or_default();
     let resource = match &*given("resource") {
         "agent" => Resource::Agent,
@@ -435,7 +432,7 @@ async fn permit<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     Ok(Answer::nothing())
 }
 
-async fn alias<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+async fn alias(call: Call) -> Outcome {
     let given = |name| call.parameters.get(name).unwrap_or_default().into_owned();
     let alias = Alias {
         node: given("node"),

@@ -6,7 +6,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use flotilla_keyspace::consul::ConsulKeyspace;
 use raft_log::sort::ColdSort;
 use rustix::process::{Signal, getpid, kill_process};
 use serde::de::DeserializeOwned;
@@ -31,7 +30,7 @@ pub(crate) const ORIGIN: Origin = Origin {
 };
 
 /// `PUT /v1/agent/reload`: reads the files again, as a hangup signal does.
-pub(super) async fn reload<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+pub(super) async fn reload(call: Call) -> Outcome {
     let agent = &call.server.agent;
     call.caller
         .check(Resource::Agent, &agent.node, Access::Write)?;
@@ -42,7 +41,7 @@ pub(super) async fn reload<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
 }
 
 /// `PUT /v1/agent/leave`: ends the server as an operator's signal does, once its calls are answered. It stays a member of its cluster.
-pub(super) async fn leave<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+pub(super) async fn leave(call: Call) -> Outcome {
     let node = &call.server.agent.node;
     call.caller.check(Resource::Agent, node, Access::Write)?;
     let ended = kill_process(getpid(), Signal::TERM);
@@ -54,7 +53,7 @@ pub(super) async fn leave<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
 ///
 /// # Errors
 /// One line for each definition that is not registered.
-pub(crate) async fn load_all<K: ConsulKeyspace>(server: &Consul<K>) -> Result<(), String> {
+async fn load_all(server: &Consul) -> Result<(), String> {
     load(server).await?;
     let progress = server.live.progress.lock().await;
     let all = progress.of.iter().flat_map(|files| &files.registrations);
@@ -79,7 +78,7 @@ pub(crate) async fn load_all<K: ConsulKeyspace>(server: &Consul<K>) -> Result<()
 ///
 /// # Errors
 /// Something is still pending.
-pub(crate) async fn load<K: ConsulKeyspace>(server: &Consul<K>) -> Result<(), String> {
+pub(crate) async fn load(server: &Consul) -> Result<(), String> {
     let mut progress = server.live.progress.lock().await;
     let (Some(files), Some(datacenter)) = (server.live.current(), server.of_files.get()) else {
         return Ok(());
@@ -111,9 +110,9 @@ pub(crate) async fn load<K: ConsulKeyspace>(server: &Consul<K>) -> Result<(), St
     outcome
 }
 
-async fn advance<K: ConsulKeyspace>(
-    server: &Consul<K>,
-    datacenter: &Datacenter<K>,
+async fn advance(
+    server: &Consul,
+    datacenter: &Datacenter,
     files: &Checked,
     progress: &mut Progress,
 ) -> Result<(), Failure> {
@@ -169,9 +168,9 @@ async fn advance<K: ConsulKeyspace>(
     first_failure.map_or(Ok(()), Err)
 }
 
-async fn register_one<K: ConsulKeyspace>(
-    server: &Consul<K>,
-    datacenter: &Datacenter<K>,
+async fn register_one(
+    server: &Consul,
+    datacenter: &Datacenter,
     one: &Registration,
     progress: &mut Progress,
 ) -> Result<(), Failure> {
@@ -192,8 +191,8 @@ async fn register_one<K: ConsulKeyspace>(
 }
 
 /// Removes the services and checks that earlier files defined and the current ones do not.
-async fn remove_undefined<K: ConsulKeyspace>(
-    datacenter: &Datacenter<K>,
+async fn remove_undefined(
+    datacenter: &Datacenter,
     files: &Checked,
     progress: &Progress,
 ) -> Result<(), Failure> {

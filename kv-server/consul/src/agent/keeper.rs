@@ -7,8 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_keyspace::consul::{
-    Catalog, Check, CheckOperation, ConsulKeyspace, News, Node, Op, PASSING, SERF_HEALTH, Service,
-    Verb, Why,
+    Catalog, Check, CheckOperation, News, Node, Op, PASSING, SERF_HEALTH, Service, Verb, Why,
 };
 use tokio::select;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -105,7 +104,7 @@ pub(super) fn outdated(agent: &Agent, catalog: &Catalog) -> Vec<Op> {
 }
 
 /// Works until the keyspace closes.
-pub(super) async fn keep<K: ConsulKeyspace>(datacenter: Arc<Datacenter<K>>, agent: Agent) {
+pub(super) async fn keep(datacenter: Arc<Datacenter>, agent: Agent) {
     let (keyspace, local) = (&datacenter.keyspace, &datacenter.local);
     let mut changes = keyspace.changes().follow();
     let mut is_registered = false;
@@ -140,11 +139,7 @@ pub(super) async fn keep<K: ConsulKeyspace>(datacenter: Arc<Datacenter<K>>, agen
 }
 
 /// Has this member in the catalog, also after somebody has removed it. True once it has been there as it is now.
-async fn stay<K: ConsulKeyspace>(
-    datacenter: &Datacenter<K>,
-    agent: &Agent,
-    is_registered: bool,
-) -> bool {
+async fn stay(datacenter: &Datacenter, agent: &Agent, is_registered: bool) -> bool {
     // Rows of an earlier start may not have come here yet.
     if !is_registered && datacenter.fresh().await.is_err() {
         return false;
@@ -165,7 +160,7 @@ async fn stay<K: ConsulKeyspace>(
 }
 
 /// Brings all results to the catalog. False if some have to be tried again.
-async fn tell<K: ConsulKeyspace>(datacenter: &Datacenter<K>) -> bool {
+async fn tell(datacenter: &Datacenter) -> bool {
     let told = &datacenter.local.told;
     loop {
         let batch = told.take(BATCH_MAX);
@@ -203,7 +198,7 @@ async fn tell<K: ConsulKeyspace>(datacenter: &Datacenter<K>) -> bool {
 }
 
 /// A batch as operations on the rows that there are: checks that were removed meanwhile do not come back.
-fn operations<K: ConsulKeyspace>(datacenter: &Datacenter<K>, batch: &Batch) -> Vec<Op> {
+fn operations(datacenter: &Datacenter, batch: &Batch) -> Vec<Op> {
     let catalog = datacenter.keyspace.catalog();
     let node = &datacenter.local.owner.node;
     let changed = batch.changed.iter().filter_map(|(id, outcome)| {

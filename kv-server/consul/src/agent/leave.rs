@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_keyspace::auth::protection::Permit;
-use flotilla_keyspace::consul::{ConsulKeyspace, SERF_HEALTH};
+use flotilla_keyspace::consul::SERF_HEALTH;
 use flotilla_proto::peer::member_call::Op;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
@@ -24,7 +24,7 @@ const ATTEMPTS: usize = 32;
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
 /// Removes this member from its cluster; the node then stops by itself, once no group needs its vote. The last voter only stops.
-pub(super) async fn leave<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+pub(super) async fn leave(call: Call) -> Outcome {
     let node = &call.server.agent.node;
     call.caller.check(Resource::Agent, node, Access::Write)?;
     let permit = permit(&call)?;
@@ -41,7 +41,7 @@ pub(super) async fn leave<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
 }
 
 /// Waits until no datacenter needs the vote of a member that has left. That member stops soon, and does not return with its data.
-async fn wait_until_alone<K: ConsulKeyspace>(server: &Consul<K>) -> Result<(), Failure> {
+async fn wait_until_alone(server: &Consul) -> Result<(), Failure> {
     for _ in 0..ATTEMPTS {
         let mut datacenters = server.datacenters.iter();
         if datacenters.all(|one| one.keyspace.status().voters.len() <= 1) {
@@ -55,10 +55,7 @@ async fn wait_until_alone<K: ConsulKeyspace>(server: &Consul<K>) -> Result<(), F
 }
 
 /// Returns false if this member is the last voter.
-async fn remove_self<K: ConsulKeyspace>(
-    server: &Consul<K>,
-    permit: Permit,
-) -> Result<bool, Failure> {
+async fn remove_self(server: &Consul, permit: Permit) -> Result<bool, Failure> {
     let me = server.membership.status().node;
     let is_last = || server.membership.status().voters == [me];
     if is_last() {
@@ -94,17 +91,14 @@ async fn remove_self<K: ConsulKeyspace>(
     )))
 }
 
-async fn note_leaving<K: ConsulKeyspace>(
-    server: &Consul<K>,
-    is_leaving: bool,
-) -> Result<(), Failure> {
+async fn note_leaving(server: &Consul, is_leaving: bool) -> Result<(), Failure> {
     let cluster = Arc::clone(&server.cluster);
     let noted = spawn_blocking(move || cluster.note_leaving(is_leaving)).await;
     Ok(noted.map_err(|error| Failure::internal(format!("flotilla: cannot leave: {error}")))??)
 }
 
 /// Removes a failed client agent, or a failed member from the cluster. The leader then removes its node from the catalog, so `?prune` changes nothing.
-pub(super) async fn force_leave<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+pub(super) async fn force_leave(call: Call) -> Outcome {
     call.caller.check(Resource::Operator, "", Access::Write)?;
     let name = call.name_or("Missing node name")?;
     let datacenter = &call.datacenter;

@@ -1,6 +1,6 @@
 //! Maintenance: a critical check that an operator sets on a service or on the whole node, so that nobody is sent there.
 
-use flotilla_keyspace::consul::{CRITICAL, Check, ConsulKeyspace};
+use flotilla_keyspace::consul::{CRITICAL, Check};
 
 use super::register::{SERVICE_MAINTENANCE, apply};
 use super::service::unknown;
@@ -19,7 +19,7 @@ pub(super) fn is_of(check: &Check) -> bool {
 }
 
 /// `PUT /v1/agent/service/maintenance/ID`
-pub(super) async fn service<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+pub(super) async fn service(call: Call) -> Outcome {
     let id = call.name_or("Missing service ID")?;
     let is_on = is_on(&call.parameters)?;
     let catalog = call.datacenter.keyspace.catalog();
@@ -38,7 +38,7 @@ pub(super) async fn service<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
 }
 
 /// `PUT /v1/agent/maintenance`
-pub(super) async fn node<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+pub(super) async fn node(call: Call) -> Outcome {
     let is_on = is_on(&call.parameters)?;
     let node = &call.owner().node;
     call.caller.check(Resource::Node, node, Access::Write)?;
@@ -59,12 +59,7 @@ pub(crate) fn is_on(parameters: &Parameters) -> Result<bool, Failure> {
     }
 }
 
-async fn switch<K: ConsulKeyspace>(
-    call: &Call<K>,
-    check: Check,
-    is_on: bool,
-    what: &str,
-) -> Outcome {
+async fn switch(call: &Call, check: Check, is_on: bool, what: &str) -> Outcome {
     let node = &call.owner().node;
     let reason = call
         .parameters

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use flotilla_keyspace::consul::liveness::{agent_id, is_alive};
-use flotilla_keyspace::consul::{Catalog, ConsulKeyspace, Kind, Node, PASSING, SERF_HEALTH};
+use flotilla_keyspace::consul::{Catalog, Kind, Node, PASSING, SERF_HEALTH};
 use rustix::system::uname;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -26,7 +26,7 @@ const ALIVE: u8 = 1;
 const FAILED: u8 = 4;
 const GOSSIP_PORT: i64 = 8301;
 
-pub(super) fn routes<K: ConsulKeyspace>() -> Vec<Route<K>> {
+pub(super) fn routes() -> Vec<Route> {
     vec![
         get("/v1/agent/self", own),
         get("/v1/agent/members", members),
@@ -133,7 +133,7 @@ fn own_member(catalog: &Catalog, datacenter: &str, agent: &Agent) -> Member {
     })
 }
 
-async fn members<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+async fn members(call: Call) -> Outcome {
     let selection = Selection::of(&call, &filter::MEMBER)?;
     let (server, mut members) = (&call.server, Vec::new());
     if call.parameters.has("wan") {
@@ -155,7 +155,7 @@ async fn members<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     Ok(Answer::json(&members))
 }
 
-async fn own<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+async fn own(call: Call) -> Outcome {
     let (server, datacenter) = (&call.server, &call.datacenter);
     let agent = &server.agent;
     call.caller
@@ -226,7 +226,7 @@ fn describe(
 }
 
 /// Numbers for people, as texts.
-fn stats<K: ConsulKeyspace>(server: &Consul<K>, datacenter: &Datacenter<K>) -> Value {
+fn stats(server: &Consul, datacenter: &Datacenter) -> Value {
     let status = datacenter.keyspace.status();
     let catalog = datacenter.keyspace.catalog();
     let is_leader = status.leader == Some(status.node);
@@ -250,7 +250,7 @@ fn stats<K: ConsulKeyspace>(server: &Consul<K>, datacenter: &Datacenter<K>) -> V
     })
 }
 
-async fn version<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+async fn version(call: Call) -> Outcome {
     Ok(Answer::json(&json!({
         "SHA": "flotilla",
         "BuildDate": "1970-01-01T00:00:00Z",
@@ -259,7 +259,7 @@ async fn version<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     })))
 }
 
-async fn host<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+async fn host(call: Call) -> Outcome {
     call.caller.check(Resource::Operator, "", Access::Read)?;
     Ok(describe_host())
 }

@@ -22,14 +22,12 @@ use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use flotilla_keyspace::consul::ConsulKeyspace;
-
-pub(crate) use files::{load, load_all};
+pub(crate) use files::load;
 
 use crate::route::{Route, put};
 use crate::server::Consul;
 
-pub(crate) fn routes<K: ConsulKeyspace>() -> Vec<Route<K>> {
+pub(crate) fn routes() -> Vec<Route> {
     let own = vec![
         put("/v1/agent/maintenance", maintenance::node),
         put("/v1/agent/reload", files::reload),
@@ -50,7 +48,7 @@ pub(crate) fn routes<K: ConsulKeyspace>() -> Vec<Route<K>> {
 ///
 /// # Errors
 /// The thread for it cannot be started.
-pub(crate) fn start<K: ConsulKeyspace>(server: &Consul<K>) -> io::Result<()> {
+pub(crate) fn start(server: &Consul) -> io::Result<()> {
     let work = server.datacenters.iter().map(|datacenter| {
         let kept = keeper::keep(Arc::clone(datacenter), server.agent.clone());
         Box::pin(kept) as Pin<Box<dyn Future<Output = ()> + Send>>

@@ -3,9 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_keyspace::consul::{
-    CRITICAL, Catalog, Check, ConsulKeyspace, Op, Row, SERF_HEALTH, Service,
-};
+use flotilla_keyspace::consul::{CRITICAL, Catalog, Check, Op, Row, SERF_HEALTH, Service};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -174,16 +172,16 @@ fn check_meta(meta: &BTreeMap<String, String>) -> Result<(), Failure> {
 }
 
 /// Writes the registrations of one agent, on behalf of a caller.
-pub(crate) struct Registrar<'a, K> {
+pub(crate) struct Registrar<'a> {
     /// This member.
     pub(crate) agent: &'a Agent,
-    pub(crate) datacenter: &'a Datacenter<K>,
+    pub(crate) datacenter: &'a Datacenter,
     pub(crate) owner: &'a Owner,
     pub(crate) caller: &'a Caller,
 }
 
-impl<'a, K: ConsulKeyspace> Registrar<'a, K> {
-    pub(super) fn of(call: &'a Call<K>) -> Self {
+impl<'a> Registrar<'a> {
+    pub(super) fn of(call: &'a Call) -> Self {
         Self {
             agent: &call.server.agent,
             datacenter: &call.datacenter,
@@ -344,10 +342,7 @@ pub(crate) fn check_row(
 }
 
 /// Has all members apply operations, and this one run its checks by them before the caller goes on: the next request may be about one.
-pub(super) async fn apply<K: ConsulKeyspace>(
-    datacenter: &Datacenter<K>,
-    operations: Vec<Op>,
-) -> Result<(), Failure> {
+pub(super) async fn apply(datacenter: &Datacenter, operations: Vec<Op>) -> Result<(), Failure> {
     crate::tags::check_copies(&datacenter.keyspace.catalog(), &operations)?;
     let rows = datacenter.commit(operations).await?;
     let rows = rows.map_err(|refusals| refusal::failure(&refusals))?;

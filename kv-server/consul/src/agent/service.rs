@@ -1,6 +1,6 @@
 //! `/v1/agent/service` and its relatives: the services that this member has registered.
 
-use flotilla_keyspace::consul::{Check, ConsulKeyspace, Service, Subject};
+use flotilla_keyspace::consul::{Check, Service, Subject};
 use http::StatusCode;
 use http::header::ACCEPT;
 use serde::Serialize;
@@ -20,7 +20,7 @@ use crate::route::{Route, get, put};
 use crate::selection::Selection;
 use crate::shape::{CheckShape, ServiceShape};
 
-pub(super) fn routes<K: ConsulKeyspace>() -> Vec<Route<K>> {
+pub(super) fn routes() -> Vec<Route> {
     vec![
         get("/v1/agent/services", list),
         get("/v1/agent/service/ID", one),
@@ -39,14 +39,14 @@ pub(crate) fn unknown(id: &str) -> Failure {
     ))
 }
 
-async fn register<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
+async fn register(mut call: Call) -> Outcome {
     let definition = ServiceDefinition::of(call.json_value().await?)?;
     let origin = Origin::of(&call.parameters);
     Registrar::of(&call).service(definition, origin).await?;
     Ok(Answer::nothing())
 }
 
-async fn deregister<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+async fn deregister(call: Call) -> Outcome {
     let id = call.name_or("Missing service ID")?;
     let catalog = call.datacenter.keyspace.catalog();
     let service = call.owner().service(&catalog, id);
@@ -59,7 +59,7 @@ async fn deregister<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     Ok(Answer::nothing())
 }
 
-async fn list<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+async fn list(call: Call) -> Outcome {
     let selection = Selection::of(&call, &filter::AGENT_SERVICE)?;
     let datacenter = &call.datacenter;
     let catalog = datacenter.keyspace.catalog();
@@ -88,8 +88,8 @@ struct One {
     id: String,
 }
 
-impl<K: ConsulKeyspace> Read<K> for One {
-    async fn read(&self, asked: Asked<'_, K>) -> Outcome {
+impl Read for One {
+    async fn read(&self, asked: Asked<'_>) -> Outcome {
         let datacenter = asked.datacenter;
         let catalog = datacenter.keyspace.catalog();
         let service = self.owner.service(&catalog, &self.id);
@@ -107,7 +107,7 @@ impl<K: ConsulKeyspace> Read<K> for One {
     }
 }
 
-async fn one<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+async fn one(call: Call) -> Outcome {
     let id = call.name_or("Missing service ID")?.to_owned();
     let owner = call.owner().clone();
     call.ask_hashed(Subject::Node(owner.node.clone()), One { owner, id })
@@ -163,7 +163,7 @@ fn code(status: &str) -> StatusCode {
     }
 }
 
-fn wants_text<K: ConsulKeyspace>(call: &Call<K>) -> bool {
+fn wants_text(call: &Call) -> bool {
     let accepted = call.headers.get(ACCEPT).map(|value| value.as_bytes());
     match call.parameters.get("format").as_deref() {
         Some(format) => format == "text",
@@ -171,7 +171,7 @@ fn wants_text<K: ConsulKeyspace>(call: &Call<K>) -> bool {
     }
 }
 
-async fn health_of_id<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+async fn health_of_id(call: Call) -> Outcome {
     let id = call.name_or("Missing serviceID")?;
     let catalog = call.datacenter.keyspace.catalog();
     let service = call.owner().service(&catalog, id);
@@ -196,7 +196,7 @@ async fn health_of_id<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     Ok(answer.with_status(code))
 }
 
-async fn health_of_name<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+async fn health_of_name(call: Call) -> Outcome {
     let name = call.name_or("Missing service Name")?;
     call.caller.check(Resource::Service, name, Access::Read)?;
     let catalog = call.datacenter.keyspace.catalog();

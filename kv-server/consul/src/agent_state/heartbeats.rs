@@ -4,8 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use flotilla_keyspace::Cluster;
-use flotilla_keyspace::consul::ConsulKeyspace;
+use flotilla_keyspace::{Cluster, LocalKeyspace};
 use multiraft::urls::host_of;
 use raft_log::NodeId;
 use tokio::sync::watch;
@@ -51,9 +50,9 @@ impl Heartbeats {
     ///
     /// # Errors
     /// 500 without a leader.
-    pub(crate) async fn renew<K: ConsulKeyspace>(
+    pub(crate) async fn renew(
         &self,
-        keyspace: &K,
+        keyspace: &LocalKeyspace,
         cluster: &Arc<dyn Cluster>,
         node: &str,
     ) -> Result<Arc<Renewed>, Failure> {
@@ -78,10 +77,10 @@ impl Heartbeats {
     }
 }
 
-async fn send<K: ConsulKeyspace>(
+async fn send(
     state: &Mutex<State>,
     due: Option<Instant>,
-    keyspace: &K,
+    keyspace: &LocalKeyspace,
     cluster: &dyn Cluster,
 ) -> Result<Arc<Renewed>, Failure> {
     if let Some(due) = due {
@@ -99,7 +98,7 @@ async fn send<K: ConsulKeyspace>(
 }
 
 /// A server that listens on all addresses is listed with the host of its peer URL.
-fn servers<K: ConsulKeyspace>(keyspace: &K, cluster: &dyn Cluster) -> Vec<String> {
+fn servers(keyspace: &LocalKeyspace, cluster: &dyn Cluster) -> Vec<String> {
     let mut all = Vec::new();
     for member in cluster.members() {
         let peer = member.peer_ur_ls.iter().find_map(|url| host_of(url));

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use multiraft::transport::PeerAccess;
 use tracing::{info, warn};
 
-use super::definitions::{self, Registration};
+use super::definitions::Registration;
 use super::table::{self, Use};
 use super::{Configuration, reader};
 
@@ -119,8 +119,6 @@ pub struct Checked {
     /// Keys that the table lists as ignored, but that this program obeys.
     obeyed: Vec<&'static str>,
     pub(super) settings: BTreeMap<&'static str, Setting>,
-    /// False if a program built the configuration, so that `settings` is empty.
-    pub(super) has_settings: bool,
 }
 
 impl fmt::Debug for Checked {
@@ -143,25 +141,6 @@ impl Checked {
             });
             lines.collect::<Vec<_>>().join("\n")
         })
-    }
-
-    /// Validates the definitions of a configuration that a program has built, or has read from `paths`.
-    #[must_use]
-    pub fn of(configuration: Configuration, paths: &[PathBuf]) -> Self {
-        let mut checked = Self {
-            sources: paths.iter().cloned().map(Source::Path).collect(),
-            ..Self::default()
-        };
-        definitions::replace(&mut checked, &configuration);
-        checked.configuration = configuration;
-        checked
-    }
-
-    /// The same settings with other definitions.
-    pub(crate) fn with_definitions_of(&self, other: &Configuration) -> Self {
-        let mut checked = self.clone();
-        definitions::replace(&mut checked, other);
-        checked
     }
 
     /// The setting of a key, if a source has it.
@@ -233,7 +212,7 @@ impl Checked {
             next.obey(name);
         }
         let mut refusals = Vec::new();
-        for (name, usage) in table::keys().filter(|_| self.has_settings) {
+        for (name, usage) in table::keys() {
             let (old, new) = (self.settings.get(name), next.settings.get(name));
             let is_same = old.map(|one| &one.value) == new.map(|one| &one.value);
             let Some(place) = new.or(old).filter(|_| !is_same).map(Setting::place) else {

@@ -6,7 +6,6 @@ use std::path::PathBuf;
 
 use serde_json::{Map, Value};
 
-use super::Configuration;
 use super::checked::{Checked, Note, Severity, place};
 use super::fields::{self, CHECK, SERVICE};
 use super::reader::File;
@@ -146,14 +145,6 @@ pub(super) fn take(
         list.push(definition);
     }
     mistakes
-}
-
-/// Replaces all registrations by those of a configuration that a program has built.
-pub(super) fn replace(checked: &mut Checked, by: &Configuration) {
-    let services = by.services.iter().map(|one| (Subject::Service, one));
-    let all = services.chain(by.checks.iter().map(|one| (Subject::Check, one)));
-    let all = all.map(|(subject, one)| Registration::new(subject, one, &|_| None));
-    checked.registrations = all.collect();
 }
 
 /// Notes each definition that replaces an earlier one with the same id.

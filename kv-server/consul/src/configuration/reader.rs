@@ -366,7 +366,6 @@ impl Reader {
             checked.notes.push(note);
         }
         definitions::note_duplicates(&mut checked);
-        checked.has_settings = true;
         match mistakes.is_empty() {
             true => Ok(checked),
             false => Err(mistakes),

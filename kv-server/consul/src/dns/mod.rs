@@ -30,7 +30,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use flotilla_keyspace::consul::{Catalog, ConsulKeyspace};
+use flotilla_keyspace::consul::Catalog;
 use hickory_proto::rr::Name;
 
 use crate::catalogs::Catalogs;
@@ -41,7 +41,7 @@ pub(crate) use message::{Way, encode, size_max};
 pub use resolver::Resolver;
 pub use server::{Server, Sockets};
 
-impl<K: ConsulKeyspace> Catalogs for Arc<Consul<K>> {
+impl Catalogs for Arc<Consul> {
     fn is_corrupt(&self) -> bool {
         let mut datacenters = self.datacenters.iter();
         datacenters.any(|datacenter| datacenter.keyspace.check_sound().is_err())
@@ -67,11 +67,7 @@ impl<K: ConsulKeyspace> Catalogs for Arc<Consul<K>> {
 }
 
 /// The rules of a token that this member knows. DNS queries do not wait for the leader, which an unknown token would need.
-fn known_caller<K: ConsulKeyspace>(
-    server: &Consul<K>,
-    secret: Arc<str>,
-    datacenter: &str,
-) -> Option<Caller> {
+fn known_caller(server: &Consul, secret: Arc<str>, datacenter: &str) -> Option<Caller> {
     let looked_up = pin!(server.caller(secret, datacenter));
     match looked_up.poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(caller) => caller.ok(),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_keyspace::consul::{Catalog, ConsulKeyspace};
+use flotilla_keyspace::consul::Catalog;
 use hickory_proto::rr::Name;
 use http::Method;
 use prost::Message;
@@ -25,7 +25,7 @@ use crate::server::Consul;
 /// A query with its settings.
 const QUERY_BYTES_MAX: usize = 256 << 10;
 
-pub(crate) fn routes<K: ConsulKeyspace>() -> Vec<Route<K>> {
+pub(crate) fn routes() -> Vec<Route> {
     vec![route(Method::POST, protocol::DNS, resolve)]
 }
 
@@ -97,12 +97,12 @@ impl Query {
 }
 
 /// The catalogs, for the token of a request instead of this member's DNS token.
-struct OfRequest<K: ConsulKeyspace> {
-    server: Arc<Consul<K>>,
+struct OfRequest {
+    server: Arc<Consul>,
     secret: Arc<str>,
 }
 
-impl<K: ConsulKeyspace> Catalogs for OfRequest<K> {
+impl Catalogs for OfRequest {
     fn catalog(&self, datacenter: &str) -> Option<Arc<Catalog>> {
         self.server.catalog(datacenter)
     }
@@ -124,7 +124,7 @@ impl<K: ConsulKeyspace> Catalogs for OfRequest<K> {
     }
 }
 
-async fn resolve<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
+async fn resolve(mut call: Call) -> Outcome {
     let query: Query = protocol::decode(&call.body(QUERY_BYTES_MAX).await?)?;
     let options = query.options(&call.datacenter.name, &call.owner().node);
     let options = options.ok_or(Failure::bad("flotilla: the DNS settings are invalid"))?;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use flotilla_keyspace::consul::{Catalog, ConsulKeyspace};
+use flotilla_keyspace::consul::Catalog;
 use hickory_proto::op::Query;
 use hickory_proto::rr::rdata::{CNAME, SOA};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
@@ -52,7 +52,7 @@ pub(super) enum Unknown {
 impl Resolver {
     /// Answers from the datacenters that this member serves.
     #[must_use]
-    pub fn new<K: ConsulKeyspace>(options: Options, consul: Arc<Consul<K>>) -> Self {
+    pub fn new(options: Options, consul: Arc<Consul>) -> Self {
         Self::of(options, consul)
     }
 

@@ -5,7 +5,7 @@
 //! the redirect without the body, and lose the write.
 
 use bytes::Bytes;
-use flotilla_keyspace::consul::{ConsulKeyspace, KeyQuery};
+use flotilla_keyspace::consul::KeyQuery;
 use http::header::LOCATION;
 use http::{HeaderValue, StatusCode};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
@@ -25,10 +25,7 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
 ///
 /// # Errors
 /// Those of a read.
-pub(super) async fn redirect<K: ConsulKeyspace>(
-    call: &Call<K>,
-    query: &KeyQuery,
-) -> Result<Option<Answer>, Failure> {
+pub(super) async fn redirect(call: &Call, query: &KeyQuery) -> Result<Option<Answer>, Failure> {
     let Some(clean) = cleaned(&call.name) else {
         return Ok(None);
     };
@@ -47,11 +44,7 @@ pub(super) async fn redirect<K: ConsulKeyspace>(
 }
 
 /// Whether a read like `asked`, but of `key`, would return a key to this caller.
-async fn is_readable<K: ConsulKeyspace>(
-    call: &Call<K>,
-    key: &Bytes,
-    asked: &KeyQuery,
-) -> Result<bool, Failure> {
+async fn is_readable(call: &Call, key: &Bytes, asked: &KeyQuery) -> Result<bool, Failure> {
     let caller = &call.caller;
     let query = match asked {
         KeyQuery::One(_) => KeyQuery::One(key.clone()),

@@ -11,7 +11,6 @@ use std::fmt::Write;
 use std::fs;
 use std::sync::atomic::Ordering;
 
-use flotilla_keyspace::consul::ConsulKeyspace;
 use raft_log::sort::ColdSort;
 use rustix::system::uname;
 use serde::Serialize;
@@ -25,7 +24,7 @@ use crate::server::Consul;
 
 pub(crate) use monitor::stream as stream_log;
 
-pub(crate) fn routes<K: ConsulKeyspace>() -> Vec<Route<K>> {
+pub(crate) fn routes() -> Vec<Route> {
     vec![
         get("/v1/agent/metrics", metrics),
         get("/v1/agent/monitor", monitor::monitor),
@@ -85,7 +84,7 @@ pub(crate) fn of_client(
     report(gauges, parameters, names_host)
 }
 
-fn gauges<K: ConsulKeyspace>(server: &Consul<K>) -> Vec<Gauge<'_>> {
+fn gauges(server: &Consul) -> Vec<Gauge<'_>> {
     let mut gauges = of_process(server.waiting.load(Ordering::Relaxed));
     for datacenter in &server.datacenters {
         let group = datacenter.keyspace.status();
@@ -165,7 +164,7 @@ fn memory_bytes() -> Option<u64> {
     Some(kib.parse::<u64>().ok()? << 10)
 }
 
-async fn metrics<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+async fn metrics(call: Call) -> Outcome {
     let agent = &call.server.agent;
     call.caller
         .check(Resource::Agent, &agent.node, Access::Read)?;

@@ -5,7 +5,6 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use flotilla_http::BoxError;
-use flotilla_keyspace::consul::ConsulKeyspace;
 use http::StatusCode;
 use http_body_util::BodyExt;
 use hyper::body::{Body, Frame};
@@ -30,7 +29,7 @@ impl Body for Following {
     }
 }
 
-pub(super) async fn monitor<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+pub(super) async fn monitor(call: Call) -> Outcome {
     let node = &call.server.agent.node;
     call.caller.check(Resource::Agent, node, Access::Read)?;
     stream(call.server.number(), &call.parameters)

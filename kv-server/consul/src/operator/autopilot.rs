@@ -5,9 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use flotilla_keyspace::consul::{
-    ConsulKeyspace, Document, DocumentOperation, Kind, Op, Subject, Verb, Why,
-};
+use flotilla_keyspace::consul::{Document, DocumentOperation, Kind, Op, Subject, Verb, Why};
 use http::StatusCode;
 use serde::{Deserialize, Serialize, Serializer};
 
@@ -26,7 +24,7 @@ const NAME: &[u8] = b"autopilot";
 /// Go's time of nothing.
 const NEVER: &str = "0001-01-01T00:00:00Z";
 
-pub(super) fn routes<K: ConsulKeyspace>() -> Vec<Route<K>> {
+pub(super) fn routes() -> Vec<Route> {
     vec![
         get(PATH, read),
         put(PATH, write),
@@ -77,7 +75,7 @@ impl Default for Settings {
     }
 }
 
-async fn read<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+async fn read(call: Call) -> Outcome {
     call.caller.check(Resource::Operator, "", Access::Read)?;
     call.ask(Subject::Documents(Kind::Setting), |view| {
         let stored = view.catalog.document(Kind::Setting, NAME);
@@ -94,7 +92,7 @@ async fn read<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     .await
 }
 
-async fn write<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
+async fn write(mut call: Call) -> Outcome {
     call.caller.check(Resource::Operator, "", Access::Write)?;
     let index = call.parameters.number("cas", "Error parsing cas value")?;
     let settings: Settings = call.json().await?;
@@ -137,7 +135,7 @@ struct Health {
 }
 
 impl Health {
-    async fn of<K: ConsulKeyspace>(call: &Call<K>) -> Result<Self, crate::answer::Failure> {
+    async fn of(call: &Call) -> Result<Self, crate::answer::Failure> {
         call.caller.check(Resource::Operator, "", Access::Read)?;
         if call.consistency()? != Consistency::Stale {
             call.datacenter.fresh().await?;
@@ -162,7 +160,7 @@ fn serf_status(server: &Server) -> &'static str {
     if server.is_alive { "alive" } else { "failed" }
 }
 
-async fn health<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+async fn health(call: Call) -> Outcome {
     #[derive(Serialize)]
     #[serde(rename_all = "PascalCase")]
     struct Report<'a> {
@@ -216,7 +214,7 @@ async fn health<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     })
 }
 
-async fn state<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+async fn state(call: Call) -> Outcome {
     #[derive(Serialize)]
     #[serde(rename_all = "PascalCase")]
     struct State<'a> {

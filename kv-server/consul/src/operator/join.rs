@@ -3,11 +3,9 @@
 //! A member receives all keys and tokens. So where clients need credentials, a server needs a verified peer certificate or a token with
 //! `operator:write`. It never takes over the id of a member that has run: an operator must remove that member first.
 
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 use flotilla_keyspace::auth::protection::{Credential, Permit};
-use flotilla_keyspace::consul::ConsulKeyspace;
-use flotilla_keyspace::{LocalKeyspace, Replica};
 use flotilla_proto::etcdserverpb::Member;
 use flotilla_proto::peer::{AddMember, member_call};
 use http::StatusCode;
@@ -25,28 +23,24 @@ use crate::server::{Consul, LEADER_WAIT};
 
 const CERTIFICATE: &str = "a peer certificate (tls.internal_rpc.verify_incoming on all servers)";
 
-impl Consul<LocalKeyspace<Arc<dyn Replica>>> {
+impl Consul {
     /// The handler of requests to join.
-    #[doc(hidden)]
     pub fn admission(self: &Arc<Self>) -> Admit {
-        admission(Arc::downgrade(self))
-    }
-}
-
-/// The reference is weak, because the transport outlives the front end.
-fn admission<K: ConsulKeyspace>(server: Weak<Consul<K>>) -> Admit {
-    Box::new(move |request, is_verified| {
-        let server = server.upgrade();
-        Box::pin(async move {
-            let server = server.ok_or_else(|| JoinError::Later("it is stopping".to_owned()))?;
-            match timeout(LEADER_WAIT, server.membership.fresh()).await {
+        // The reference is weak, because the transport outlives the front end.
+        let server = Arc::downgrade(self);
+        Box::new(move |request, is_verified| {
+            let server = server.upgrade();
+            Box::pin(async move {
+                let server = server.ok_or_else(|| JoinError::Later("it is stopping".to_owned()))?;
+                match timeout(LEADER_WAIT, server.membership.fresh()).await {
                     Ok(Ok(())) => admit(&server, request, is_verified).await,
                     _ => Err(JoinError::Later(
                         "the cluster has no leader; start a majority of its members, or see `flotilla recover`".to_owned(),
                     )),
                 }
+            })
         })
-    })
+    }
 }
 
 fn later(failure: Failure) -> JoinError {
@@ -54,8 +48,8 @@ fn later(failure: Failure) -> JoinError {
 }
 
 /// The caller has passed a read barrier.
-async fn admit<K: ConsulKeyspace>(
-    server: &Consul<K>,
+async fn admit(
+    server: &Consul,
     mut request: JoinRequest,
     is_verified: bool,
 ) -> Result<(), JoinError> {
@@ -93,8 +87,8 @@ async fn admit<K: ConsulKeyspace>(
     Ok(())
 }
 
-async fn authorize<K: ConsulKeyspace>(
-    server: &Consul<K>,
+async fn authorize(
+    server: &Consul,
     token: &str,
     datacenter: &str,
     is_verified: bool,

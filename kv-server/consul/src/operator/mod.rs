@@ -16,7 +16,6 @@ pub(crate) mod servers;
 mod tests;
 mod usage;
 
-use flotilla_keyspace::consul::ConsulKeyspace;
 use http::Method;
 
 pub(crate) use raft::{change_members, permit, remove_member};
@@ -25,7 +24,7 @@ use crate::answer::{Failure, Outcome};
 use crate::request::Call;
 use crate::route::{Route, route};
 
-pub(crate) fn routes<K: ConsulKeyspace>() -> Vec<Route<K>> {
+pub(crate) fn routes() -> Vec<Route> {
     let methods = [Method::GET, Method::POST, Method::PUT, Method::DELETE];
     let keyring = methods.map(|method| route(method, "/v1/operator/keyring", keyring));
     let routes = [raft::routes(), autopilot::routes(), usage::routes()];
@@ -33,7 +32,7 @@ pub(crate) fn routes<K: ConsulKeyspace>() -> Vec<Route<K>> {
 }
 
 /// Consul has keys for the gossip between its members.
-async fn keyring<K: ConsulKeyspace>(_: Call<K>) -> Outcome {
+async fn keyring(_: Call) -> Outcome {
     Err(Failure::internal(
         "flotilla: members do not gossip, so there is no gossip keyring; TLS protects their connections",
     ))

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flotilla_keyspace::auth::protection::{Credential, Permit};
-use flotilla_keyspace::consul::ConsulKeyspace;
 use flotilla_proto::peer::{MemberAnswer, MemberCall, member_call};
 use http::Method;
 use prost::Message;
@@ -22,7 +21,7 @@ use crate::server::{Consul, Datacenter, LEADER_WAIT};
 /// Between two looks at who leads.
 const POLL: Duration = Duration::from_millis(10);
 
-pub(super) fn routes<K: ConsulKeyspace>() -> Vec<Route<K>> {
+pub(super) fn routes() -> Vec<Route> {
     vec![
         get("/v1/operator/raft/configuration", configuration),
         route(Method::POST, "/v1/operator/raft/transfer-leader", transfer),
@@ -50,7 +49,7 @@ struct RaftServer {
     last_index: u64,
 }
 
-async fn configuration<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+async fn configuration(call: Call) -> Outcome {
     call.caller.check(Resource::Operator, "", Access::Read)?;
     if call.consistency()? != Consistency::Stale {
         call.datacenter.fresh().await?;
@@ -73,7 +72,7 @@ async fn configuration<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     }))
 }
 
-async fn transfer<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+async fn transfer(call: Call) -> Outcome {
     #[derive(Serialize)]
     #[serde(rename_all = "PascalCase")]
     struct Transferred {
@@ -119,7 +118,7 @@ async fn transfer<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
 }
 
 /// Waits until another member leads, or it is clear that it does not.
-async fn hand_over<K: ConsulKeyspace>(datacenter: &Datacenter<K>, to: NodeId) -> bool {
+async fn hand_over(datacenter: &Datacenter, to: NodeId) -> bool {
     let keyspace = &datacenter.keyspace;
     let moved = async {
         let mut has_begun = false;
@@ -143,7 +142,7 @@ async fn hand_over<K: ConsulKeyspace>(datacenter: &Datacenter<K>, to: NodeId) ->
 }
 
 /// Removes a member from the whole cluster: all of its keyspaces have the same members.
-async fn remove<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+async fn remove(call: Call) -> Outcome {
     call.caller.check(Resource::Operator, "", Access::Write)?;
     let permit = permit(&call)?;
     let get = |name: &str| call.parameters.get(name).filter(|value| !value.is_empty());
@@ -167,12 +166,12 @@ async fn remove<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
 }
 
 /// Whether a secret that the ACLs have accepted identifies its sender. A default policy of `allow` accepts strangers too.
-pub(super) fn is_credential<K: ConsulKeyspace>(server: &Consul<K>, secret: &str) -> bool {
+pub(super) fn is_credential(server: &Consul, secret: &str) -> bool {
     server.authority.is_some() && !["", "anonymous"].contains(&secret)
 }
 
 /// Refuses a caller who may not change the members. The handler has checked the ACL rule of its route.
-pub(crate) fn permit<K: ConsulKeyspace>(call: &Call<K>) -> Result<Permit, Failure> {
+pub(crate) fn permit(call: &Call) -> Result<Permit, Failure> {
     // The default token of the server or of a client agent is not the caller's.
     let credential = match secret(&call.headers, &call.parameters) {
         _ if call.headers.contains_key(crate::protocol::ANONYMOUS) => Credential::Anonymous,
@@ -185,11 +184,7 @@ pub(crate) fn permit<K: ConsulKeyspace>(call: &Call<K>) -> Result<Permit, Failur
 }
 
 /// Asks the leader of the default keyspace to remove a member.
-pub(crate) async fn remove_member<K: ConsulKeyspace>(
-    server: &Consul<K>,
-    permit: Permit,
-    member: NodeId,
-) -> Outcome {
+pub(crate) async fn remove_member(server: &Consul, permit: Permit, member: NodeId) -> Outcome {
     let changed = change_members(server, permit, member_call::Op::Remove(member.0)).await?;
     changed
         .map(|()| Answer::nothing())
@@ -198,8 +193,8 @@ pub(crate) async fn remove_member<K: ConsulKeyspace>(
 
 /// Asks the leader of the default keyspace for a change of the members. The inner error is the leader's refusal; after the outer one the
 /// outcome is unknown.
-pub(crate) async fn change_members<K: ConsulKeyspace>(
-    server: &Consul<K>,
+pub(crate) async fn change_members(
+    server: &Consul,
     _: Permit,
     op: member_call::Op,
 ) -> Result<Result<(), String>, Failure> {

@@ -1,6 +1,6 @@
 //! The members of a datacenter's group, by the names that Consul's clients know.
 
-use flotilla_keyspace::consul::{Catalog, ConsulKeyspace, Node, PASSING, SERF_HEALTH};
+use flotilla_keyspace::consul::{Catalog, Node, PASSING, SERF_HEALTH};
 use raft_log::NodeId;
 
 use crate::server::{Consul, Datacenter};
@@ -27,10 +27,7 @@ pub(crate) struct Server {
 }
 
 /// All members of a datacenter's group: those that vote, and then the others.
-pub(crate) fn servers<K: ConsulKeyspace>(
-    server: &Consul<K>,
-    datacenter: &Datacenter<K>,
-) -> Vec<Server> {
+pub(crate) fn servers(server: &Consul, datacenter: &Datacenter) -> Vec<Server> {
     let group = datacenter.keyspace.status();
     let catalog = datacenter.keyspace.catalog();
     let members = server.cluster.members();

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flotilla_keyspace::consul::{Catalog, ConsulKeyspace, Subject};
+use flotilla_keyspace::consul::{Catalog, Subject};
 use serde::Serialize;
 
 use crate::answer::{Answer, Outcome};
@@ -27,7 +27,7 @@ const KINDS: [&str; 6] = [
 /// Stands for a plain service that can do what a proxy does for others.
 const NATIVE: &str = "connect-native";
 
-pub(super) fn routes<K: ConsulKeyspace>() -> Vec<Route<K>> {
+pub(super) fn routes() -> Vec<Route> {
     vec![get("/v1/operator/usage", usage)]
 }
 
@@ -81,15 +81,15 @@ struct Usage {
     is_global: bool,
 }
 
-async fn usage<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+async fn usage(call: Call) -> Outcome {
     call.caller.check(Resource::Operator, "", Access::Read)?;
     let is_global = call.parameters.has("global");
     call.ask_now(Subject::ServiceNames, Usage { is_global })
         .await
 }
 
-impl<K: ConsulKeyspace> Read<K> for Usage {
-    async fn read(&self, asked: Asked<'_, K>) -> Outcome {
+impl Read for Usage {
+    async fn read(&self, asked: Asked<'_>) -> Outcome {
         #[derive(Serialize)]
         #[serde(rename_all = "PascalCase")]
         struct Report<'a> {

@@ -4,8 +4,6 @@ use http::Request;
 use serde_json::{Value, json};
 
 use super::{Client, Reply};
-use crate::configuration::{Configuration, Definition};
-use crate::{Agent, Scripts};
 
 async fn register(client: &Client, body: Value) -> Reply {
     let path = "/v1/agent/service/register";
@@ -382,52 +380,14 @@ async fn member_is_shown_as_clients_expect_it() {
     assert_eq!((reply.status, reply.text()), (404, "critical"));
 }
 
-#[tokio::test]
-async fn services_of_files_come_and_go_with_them() {
-    let client = Client::new().await;
-    registered(&client, json!({"Name": "own"})).await;
-    let define = |body: Value| Definition {
-        path: "web.json".into(),
-        body,
-    };
-    let web = json!({"name": "web", "checks": [{"args": ["true"], "interval": "10s"}]});
-    let mut files = Configuration {
-        services: vec![define(web)],
-        checks: vec![define(json!({"name": "memory", "ttl": "1m"}))],
-        ..Configuration::default()
-    };
-    let refused = client.server.load("dc1", &files).await.unwrap_err();
-    assert!(
-        refused.starts_with("web.json: Scripts are disabled"),
-        "{refused}"
-    );
-    let agent = Agent {
-        scripts: Scripts::OfFiles,
-        ..Agent::default()
-    };
-    let client = Client::of(agent).await;
-    registered(&client, json!({"Name": "own"})).await;
-    for _ in 0..2 {
-        client.server.load("dc1", &files).await.unwrap();
-        let services = client.get("/v1/agent/services").await.json();
-        assert_eq!(names(&services), ["own", "web"]);
-        assert_eq!(names(&checks(&client).await), ["memory", "service:web"]);
-    }
-    (files.services, files.checks) = (Vec::new(), Vec::new());
-    client.server.load("dc1", &files).await.unwrap();
-    let services = client.get("/v1/agent/services").await.json();
-    assert_eq!(names(&services), ["own"]);
-    assert_eq!(checks(&client).await, json!({}));
-}
-
 #[tokio::test(start_paused = true)]
 async fn restarted_agent_accepts_ttl_updates_before_its_background_task_runs() {
     let mut client = Client::new().await;
     registered(&client, json!({"Name": "web", "Check": {"TTL": "1h"}})).await;
     for verb in ["pass", "warn", "fail", "update"] {
         let keyspace = client.server.datacenters[0].keyspace.clone();
-        let datacenters = [("dc1".to_owned(), keyspace.clone())];
-        let cluster = std::sync::Arc::new(super::NoCluster);
+        let datacenters = vec![("dc1".to_owned(), keyspace.clone())];
+        let cluster = std::sync::Arc::new(super::FakeCluster::default());
         let restarted = crate::Consul::new(crate::Agent::default(), datacenters, cluster, keyspace);
         client.front = restarted.front("dc1").unwrap();
         let path = format!("/v1/agent/check/{verb}/service:web");

@@ -10,9 +10,9 @@ use serde_json::json;
 use tempfile::TempDir;
 
 use super::{Client, Reply};
-use crate::Agent;
 use crate::configuration::{Checked, Source};
 use crate::live::{Process, Warnings};
+use crate::{Agent, Scripts};
 
 const DENY: &str =
     r#"acl { enabled = true default_policy = "deny" tokens { initial_management = "root" } }"#;
@@ -34,6 +34,10 @@ impl Started {
             acl: given.acl.options(),
             default_token: given.acl.default.clone().unwrap_or_default(),
             meta: given.node_meta.clone(),
+            scripts: match given.enable_local_script_checks {
+                Some(true) => Scripts::OfFiles,
+                _ => Scripts::Never,
+            },
             ..Agent::default()
         })
         .await;
@@ -95,6 +99,28 @@ async fn wrong_definitions_are_skipped_and_all_others_registered() {
         .await;
     crate::agent::load(&server.client.server).await.unwrap();
     assert!(server.ids("services").await.is_empty());
+}
+
+#[tokio::test]
+async fn services_of_files_come_and_go_with_them() {
+    const WEB: &str = r#"service { name = "web" checks = [{ args = ["true"] interval = "10s" }] }
+        check { name = "memory" ttl = "1m" }"#;
+    const SCRIPTS: &str = "enable_local_script_checks = true\n";
+    let refused = Started::with("").await.reload(WEB).await;
+    let text = refused.text();
+    assert!(text.contains("a.hcl:1: Scripts are disabled"), "{text}");
+
+    let server = Started::with(SCRIPTS).await;
+    let (path, own) = ("/v1/agent/service/register", r#"{"Name": "own"}"#);
+    assert_eq!(server.client.put(path, own).await.status, 200);
+    for _ in 0..2 {
+        assert_eq!(server.reload(&format!("{SCRIPTS}{WEB}")).await.status, 200);
+        assert_eq!(server.ids("services").await, ["own", "web"]);
+        assert_eq!(server.ids("checks").await, ["memory", "service:web"]);
+    }
+    assert_eq!(server.reload(SCRIPTS).await.status, 200);
+    assert_eq!(server.ids("services").await, ["own"]);
+    assert!(server.ids("checks").await.is_empty());
 }
 
 #[tokio::test]

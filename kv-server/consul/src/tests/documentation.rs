@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Client, Keyspace};
+use super::Client;
 use crate::service::table;
 
 const PAGE: &str = concat!(
@@ -40,7 +40,7 @@ fn table_has_the_endpoints_of_the_router_and_no_others() {
     let documented: Vec<String> = documented().into_iter().map(|(name, _)| name).collect();
     let names: BTreeSet<String> = documented.iter().cloned().collect();
     assert_eq!(names.len(), documented.len(), "one is there twice");
-    let table = table::<Keyspace>();
+    let table = table();
     let routes = table.names().filter(|(_, path)| *path != "/");
     let routes: BTreeSet<String> = routes
         .map(|(method, path)| format!("{method} {path}"))

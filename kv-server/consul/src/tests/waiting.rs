@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use flotilla_keyspace::consul::ConsulKeyspace;
 use tokio::task::{JoinHandle, yield_now};
 use tokio::time::Instant;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::ApiError;
 use crate::auth::{Authenticator, Caller};
-use flotilla_keyspace::Keyspace;
+use flotilla_keyspace::LocalKeyspace;
 use flotilla_keyspace::auth::Access;
 
 /// Looks for a leader in a row that find none until it counts as lost; one per election timeout.
@@ -40,14 +40,14 @@ impl Needs {
 
 /// A keyspace, and what knows its users.
 #[derive(Clone)]
-pub(crate) struct Admission<K> {
-    pub(crate) keyspace: K,
+pub(crate) struct Admission {
+    pub(crate) keyspace: LocalKeyspace,
     pub(crate) authenticator: Option<Arc<Authenticator>>,
     /// That of the default keyspace, if this is another one.
     pub(crate) default: Option<Arc<Self>>,
 }
 
-impl<K: Keyspace> Admission<K> {
+impl Admission {
     /// True when this member knows a leader.
     pub(crate) fn has_leader(&self) -> bool {
         self.keyspace.status().leader.is_some()

@@ -20,21 +20,18 @@ use std::time::Duration;
 
 use flotilla_http::Transport;
 use multiraft::HostError;
-use raft_log::NodeId;
 use tokio::time::{error::Elapsed, timeout};
 use tonic::Code;
 
 use super::admission::Admission;
-use super::{Replica, ScanPool};
 use crate::ApiError;
 use crate::api::Proofs;
 use crate::auth::{Authenticator, Caller};
 use crate::pb::command::command::Op;
 use crate::pb::etcdserverpb as pb;
 use flotilla_keyspace::auth::Access;
-use flotilla_keyspace::key_readers::KeyReaders;
 use flotilla_keyspace::mvcc::CommandResult;
-use flotilla_keyspace::{Cluster, Error, LinearKeyspace, LocalKeyspace, LocalState};
+use flotilla_keyspace::{Cluster, Error, LocalKeyspace};
 
 pub use owner::IsManagementToken;
 pub use range_stream::RangeCursor;
@@ -88,21 +85,21 @@ impl ApiOptions {
     }
 }
 
-/// [`Api`](super::Api) over one keyspace and its cluster, on behalf of one caller.
-pub struct EtcdApi<K, C> {
-    shared: Arc<Shared<K, C>>,
+/// etcd's calls over one keyspace and its cluster, on behalf of one caller. The header of each response is complete.
+pub struct EtcdApi {
+    shared: Arc<Shared>,
     caller: Caller,
     transport: Transport,
     proofs: Option<Arc<Proofs>>,
 }
 
 /// The parts that all callers have in common.
-pub struct Shared<K, C> {
-    admission: Admission<K>,
+pub struct Shared {
+    admission: Admission,
     /// The API of the default keyspace, if this is another one.
-    default: Option<Arc<EtcdApi<K, C>>>,
+    default: Option<Arc<EtcdApi>>,
     is_management_token: OnceLock<IsManagementToken>,
-    cluster: Arc<C>,
+    cluster: Arc<dyn Cluster>,
     options: ApiOptions,
     snapshots: snapshot::Streams,
     all_keyspaces: Option<Arc<dyn AllKeyspaces>>,
@@ -112,10 +109,10 @@ pub struct Shared<K, C> {
     failed_read_indexes: AtomicU64,
 }
 
-impl<K, C> Deref for EtcdApi<K, C> {
-    type Target = Shared<K, C>;
+impl Deref for EtcdApi {
+    type Target = Shared;
 
-    fn deref(&self) -> &Shared<K, C> {
+    fn deref(&self) -> &Shared {
         &self.shared
     }
 }
@@ -129,29 +126,15 @@ impl Drop for Pending<'_> {
     }
 }
 
-impl<R: Replica, C: Cluster + AsRef<LocalState>> EtcdApi<LocalKeyspace<R>, C> {
-    /// Over a keyspace that this member holds a copy of, whose state `cluster` has. `scans` reads ranges.
-    pub fn new(replica: R, cluster: Arc<C>, scans: Arc<ScanPool>, options: ApiOptions) -> Self {
-        let state: &LocalState = (*cluster).as_ref();
-        let member = NodeId(options.member_id);
-        let mut keyspace = LocalKeyspace::new(replica, member, state.clone(), scans);
-        keyspace.limit_commands(options.max_request_bytes);
-        Self::over(keyspace, cluster, options)
-    }
-
-    /// The threads that read single keys while that takes long. Without them the thread that asks always does. To be called before the
-    /// first clone.
+impl EtcdApi {
+    /// Limits the commands of `keyspace`, which must not have a clone yet.
     #[must_use]
-    pub fn with_key_readers(mut self, readers: Arc<KeyReaders>) -> Self {
-        let admission = &mut self.shared_mut().admission;
-        admission.keyspace.read_keys_with(readers);
-        self
-    }
-}
-
-impl<K: LinearKeyspace, C: Cluster> EtcdApi<K, C> {
-    /// Over any keyspace, which refuses commands that are too long itself.
-    pub fn over(keyspace: K, cluster: Arc<C>, options: ApiOptions) -> Self {
+    pub fn new(
+        mut keyspace: LocalKeyspace,
+        cluster: Arc<dyn Cluster>,
+        options: ApiOptions,
+    ) -> Self {
+        keyspace.limit_commands(options.max_request_bytes);
         let admission = Admission {
             keyspace,
             authenticator: None,
@@ -200,22 +183,18 @@ impl<K: LinearKeyspace, C: Cluster> EtcdApi<K, C> {
         self.shared_mut().admission.authenticator = Some(authenticator);
         self
     }
-}
 
-impl<K, C> EtcdApi<K, C> {
-    fn shared_mut(&mut self) -> &mut Shared<K, C> {
+    fn shared_mut(&mut self) -> &mut Shared {
         Arc::get_mut(&mut self.shared).expect("settings are made before the first clone")
     }
 
     /// The same way in for watches.
-    pub(crate) fn admission(&self) -> &Admission<K> {
+    pub(crate) fn admission(&self) -> &Admission {
         &self.shared.admission
     }
-}
 
-impl<K: LinearKeyspace, C: Cluster> EtcdApi<K, C> {
     /// The keyspace for everybody: for what is not judged, or was before.
-    pub(crate) fn keyspace(&self) -> &K {
+    pub(crate) fn keyspace(&self) -> &LocalKeyspace {
         &self.admission.keyspace
     }
 
@@ -230,18 +209,12 @@ impl<K: LinearKeyspace, C: Cluster> EtcdApi<K, C> {
     }
 
     /// The keyspace on behalf of who calls.
-    async fn as_caller(&self) -> Result<K, ApiError> {
+    async fn as_caller(&self) -> Result<LocalKeyspace, ApiError> {
         Ok(self.keyspace().as_user(self.access().await?))
     }
 
     /// Has a command applied on behalf of who calls.
     async fn propose(&self, op: Op) -> Result<CommandResult, ApiError> {
-        // A program may bring a `Cluster` with limits of its own.
-        if !self.cluster.limits_its_keyspace()
-            && let adds @ 1.. = flotilla_keyspace::mvcc::Demand::of(&op).adds
-        {
-            self.cluster.check_space(adds)?;
-        }
         let keyspace = self.as_caller().await?;
         self.pending.fetch_add(1, Ordering::Relaxed);
         let _pending = Pending(&self.pending);

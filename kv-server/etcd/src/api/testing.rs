@@ -2,6 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use bytes::Bytes;
 use multiraft::{GroupStatus, HostError, Reply};
@@ -10,12 +11,12 @@ use raft_log::{Index, NodeId};
 use raft_node::core::Membership;
 use raft_node::{EntryKind, TickContext};
 
-use super::{ApiOptions, Cluster, DataSize, EtcdApi, LocalKeyspace, LocalState, Replica, ScanPool};
+use super::{ApiOptions, EtcdApi, LocalKeyspace, LocalState, Replica, ScanPool};
 use crate::pb::command::{MemberChange, PublishMember, SetAlarm, command::Op};
 use crate::pb::etcdserverpb as pb;
 use crate::watch::testing::{Keyspace, TERM};
-use flotilla_keyspace::Error;
 use flotilla_keyspace::mvcc::CommandOutput;
+use flotilla_keyspace::testing::FakeCluster;
 use flotilla_keyspace::watch::WatchHub;
 
 /// Member 7 of a group that knows member 8, too.
@@ -25,8 +26,7 @@ pub(crate) struct Member {
     /// Proposals of the lessor; applied before the next one of a client.
     queue: Mutex<Vec<Bytes>>,
     pub(crate) no_leader: AtomicBool,
-    /// Its disk.
-    pub(crate) full: AtomicBool,
+    pub(crate) cluster: Arc<FakeCluster>,
     /// It does not vote.
     pub(crate) learns: AtomicBool,
     /// Member 8 leads.
@@ -51,12 +51,22 @@ impl Member {
             lessor: Arc::clone(&keyspace.lessor),
             events: Arc::clone(&keyspace.hub),
         };
+        let cluster = Arc::new(FakeCluster {
+            member: Some(pb::Member {
+                id: 7,
+                name: "default".to_owned(),
+                ..Default::default()
+            }),
+            store: Some(Arc::clone(&keyspace.store)),
+            ..FakeCluster::default()
+        });
+        (keyspace.store).limit_space(Arc::<FakeCluster>::downgrade(&cluster));
         let member = Self {
             keyspace,
             state,
             queue: Mutex::default(),
             no_leader: AtomicBool::default(),
-            full: AtomicBool::default(),
+            cluster,
             learns: AtomicBool::default(),
             follows: AtomicBool::default(),
             calls: Mutex::default(),
@@ -164,6 +174,16 @@ impl Replica for Member {
         self.learns.load(Ordering::SeqCst)
     }
 
+    fn preview_barrier(&self, _: bool, done: Reply<()>) {
+        self.read_barrier(done);
+    }
+
+    fn hand_over(&self, _: NodeId) {}
+
+    fn last_contact(&self) -> Duration {
+        Duration::ZERO
+    }
+
     /// With an entry that is committed and not applied, and one that is neither.
     fn status(&self) -> GroupStatus {
         let lost = self.no_leader.load(Ordering::SeqCst);
@@ -186,70 +206,23 @@ impl Replica for Member {
     }
 }
 
-impl AsRef<LocalState> for Member {
-    fn as_ref(&self) -> &LocalState {
-        &self.state
-    }
-}
-
-impl Cluster for Member {
-    fn members(&self) -> Vec<pb::Member> {
-        let name = "default".to_owned();
-        vec![pb::Member {
-            id: 7,
-            name,
-            ..Default::default()
-        }]
-    }
-
-    fn alarms(&self) -> Vec<pb::AlarmMember> {
-        let mut alarms = self.keyspace.store.alarms();
-        if self.full.load(Ordering::SeqCst) {
-            alarms.push(pb::AlarmMember {
-                member_id: 7,
-                alarm: pb::AlarmType::Nospace.into(),
-            });
-        }
-        alarms
-    }
-
-    fn data_size(&self) -> DataSize {
-        DataSize {
-            bytes: 4096,
-            in_use: 2048,
-        }
-    }
-
-    fn quota_bytes(&self) -> u64 {
-        8192
-    }
-
-    fn check_space(&self, _bytes: usize) -> Result<(), Error> {
-        match self.full.load(Ordering::SeqCst) {
-            true => Err(Error::NoSpace),
-            false => Ok(()),
-        }
-    }
-}
-
-pub(crate) type MemberApi = EtcdApi<LocalKeyspace<Arc<Member>>, Member>;
-
 /// An api whose first write is revision 2, and the member behind it.
-pub(crate) fn api() -> (Arc<MemberApi>, Arc<Member>) {
+pub(crate) fn api() -> (Arc<EtcdApi>, Arc<Member>) {
     api_with(1_000)
 }
 
 /// The same, with an election timeout of the test's.
-pub(crate) fn api_with(election_ms: u64) -> (Arc<MemberApi>, Arc<Member>) {
+pub(crate) fn api_with(election_ms: u64) -> (Arc<EtcdApi>, Arc<Member>) {
     let member = Member::new(WatchHub::new());
     let api = api_of(&member, election_ms);
     (Arc::new(api), member)
 }
 
 /// The api of a member.
-pub(crate) fn api_of(member: &Arc<Member>, election_ms: u64) -> MemberApi {
+pub(crate) fn api_of(member: &Arc<Member>, election_ms: u64) -> EtcdApi {
     let mut options = ApiOptions::new(5, 7);
     options.election_ms = election_ms;
     let scans = Arc::new(ScanPool::start("flotilla-scan", 1, 4).expect("threads can be started"));
-    EtcdApi::new(Arc::clone(member), Arc::clone(member), scans, options)
+    let keyspace = LocalKeyspace::new(member.clone(), NodeId(7), member.state.clone(), scans);
+    EtcdApi::new(keyspace, member.cluster.clone(), options)
 }

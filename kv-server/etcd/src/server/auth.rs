@@ -1,15 +1,14 @@
-//! The Auth service over an [`Api`]: it translates and counts, as the others do.
+//! The Auth service over an [`EtcdApi`](crate::api::EtcdApi): it translates and counts, as the others do.
 
 use tonic::Request;
 
 use super::calls::Answer;
 use super::grpc::Front;
 use super::methods::Call;
-use crate::api::Api;
 use crate::pb::etcdserverpb as pb;
 
 #[tonic::async_trait]
-impl<A: Api> pb::auth_server::Auth for Front<A> {
+impl pb::auth_server::Auth for Front {
     async fn auth_enable(
         &self,
         request: Request<pb::AuthEnableRequest>,

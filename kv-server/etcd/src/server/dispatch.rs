@@ -34,7 +34,7 @@ use super::recipes::Recipes;
 use super::streams;
 use super::ui::{self, KeyspacePage, Page};
 use super::unary::{self, Asked, Given, Services, Unary};
-use crate::api::Api;
+use crate::api::EtcdApi;
 use crate::codec::with_written_keys;
 use crate::pb::health::health_server::HealthServer;
 use flotilla_http::{Content, Received, Refusal, Service};
@@ -55,9 +55,9 @@ fn unknown_call(path: &str) -> Status {
 }
 
 /// Answers with a page what no service claims, or with a status where it is a call.
-fn with_pages<A: Api>(
+fn with_pages(
     services: Router,
-    (api, metrics): (Arc<A>, Arc<Metrics>),
+    (api, metrics): (Arc<EtcdApi>, Arc<Metrics>),
     unclaimed: fn(&str) -> Status,
 ) -> Router {
     services.fallback(move |request: PageRequest| {
@@ -143,7 +143,7 @@ impl Dispatch {
         Self { methods, ..self }
     }
 
-    pub(super) fn new<A: Api>(parts: ServerParts<A>) -> Self {
+    pub(super) fn new(parts: ServerParts) -> Self {
         let limit = parts.options.message_bytes_max();
         let items_max = items::limit(parts.api.txn_ops_max());
         let has_gateway = parts.options.json_gateway;
@@ -176,7 +176,7 @@ impl Dispatch {
     }
 
     /// The pages alone, without a call.
-    pub(super) fn pages<A: Api>(api: Arc<A>, metrics: Arc<Metrics>) -> Self {
+    pub(super) fn pages(api: Arc<EtcdApi>, metrics: Arc<Metrics>) -> Self {
         let page = KeyspacePage {
             api: Arc::clone(&api),
             metrics: Arc::clone(&metrics),

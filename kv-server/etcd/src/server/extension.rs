@@ -13,7 +13,6 @@ use super::unary::{self, Answer, Asked};
 use crate::api::EtcdApi;
 use flotilla_http::Transport;
 use flotilla_keyspace::auth::Access;
-use flotilla_keyspace::{Cluster, LinearKeyspace};
 
 /// A unary RPC of another service, served on the same path as etcd's own, which costs less than tonic's.
 #[doc(hidden)]
@@ -45,10 +44,7 @@ const PATIENCE: Duration = Duration::from_secs(1);
 ///
 /// # Errors
 /// A token that is not known.
-pub async fn access_of<K: LinearKeyspace, C: Cluster>(
-    api: &EtcdApi<K, C>,
-    request: &Request<()>,
-) -> Result<Access, Status> {
+pub async fn access_of(api: &EtcdApi, request: &Request<()>) -> Result<Access, Status> {
     let caller = caller_of(request);
     let admission = api.admission();
     admission.catch_up(&caller, PATIENCE).await;

@@ -1,4 +1,4 @@
-//! The gRPC services over an [`Api`]: KV, Cluster, Maintenance and health. They translate and count, nothing else. The
+//! The gRPC services over an [`EtcdApi`]: KV, Cluster, Maintenance and health. They translate and count, nothing else. The
 //! Lease service, which streams, has a file of its own, and so has the Auth service.
 
 use std::pin::Pin;
@@ -20,7 +20,7 @@ use super::snapshot::Parts;
 use super::ui::Read;
 use crate::ApiError;
 use crate::api::admission::Needs;
-use crate::api::{Api, is_sorted};
+use crate::api::{EtcdApi, is_sorted};
 use crate::auth::Caller;
 use crate::codec::WrittenKeys;
 use crate::pb::etcdserverpb as pb;
@@ -53,8 +53,8 @@ pub(super) fn caller_of<T>(request: &Request<T>) -> Caller {
 }
 
 /// One api as gRPC services.
-pub(super) struct Front<A> {
-    pub(super) api: Arc<A>,
+pub(super) struct Front {
+    pub(super) api: Arc<EtcdApi>,
     pub(super) calls: Arc<Calls>,
 }
 
@@ -66,25 +66,25 @@ pub(super) fn wants_leader<T>(request: &Request<T>) -> bool {
         .is_some_and(|value| value == "true")
 }
 
-impl<A: Api> Front<A> {
-    pub(super) fn new(api: Arc<A>, calls: Arc<Calls>) -> Self {
+impl Front {
+    pub(super) fn new(api: Arc<EtcdApi>, calls: Arc<Calls>) -> Self {
         Self { api, calls }
     }
 
     /// For calls that a learner does not serve.
-    pub(super) fn admit<T>(&self, call: Call, request: Request<T>) -> Result<(A, T), Status> {
+    pub(super) fn admit<T>(&self, call: Call, request: Request<T>) -> Result<(EtcdApi, T), Status> {
         let (voter, leader) = (true, wants_leader(&request));
         self.admit_where(call, Needs { voter, leader }, request)
     }
 
     /// For what a learner serves as well.
-    fn admit_at_learner<T>(&self, call: Call, request: Request<T>) -> Result<(A, T), Status> {
+    fn admit_at_learner<T>(&self, call: Call, request: Request<T>) -> Result<(EtcdApi, T), Status> {
         let (voter, leader) = (false, wants_leader(&request));
         self.admit_where(call, Needs { voter, leader }, request)
     }
 
     /// For calls that no leader is needed for.
-    fn admit_voter<T>(&self, call: Call, request: Request<T>) -> Result<(A, T), Status> {
+    fn admit_voter<T>(&self, call: Call, request: Request<T>) -> Result<(EtcdApi, T), Status> {
         let (voter, leader) = (true, false);
         self.admit_where(call, Needs { voter, leader }, request)
     }
@@ -94,7 +94,7 @@ impl<A: Api> Front<A> {
         call: Call,
         needs: Needs,
         request: Request<T>,
-    ) -> Result<(A, T), Status> {
+    ) -> Result<(EtcdApi, T), Status> {
         // The clients of a store's ranges have to log in and to list the members.
         let is_exempt =
             || matches!(call, Call::Authenticate | Call::MemberList) && self.api.is_store();
@@ -151,13 +151,13 @@ impl<A: Api> Front<A> {
     }
 
     /// The api on behalf of who calls, and what is asked of it.
-    fn called<T>(&self, request: Request<T>) -> (A, T) {
-        (on_behalf_of(&*self.api, &request), request.into_inner())
+    fn called<T>(&self, request: Request<T>) -> (EtcdApi, T) {
+        (on_behalf_of(&self.api, &request), request.into_inner())
     }
 }
 
 /// The API on behalf of the sender of a request.
-pub fn on_behalf_of<A: Api, T>(api: &A, request: &Request<T>) -> A {
+pub fn on_behalf_of<T>(api: &EtcdApi, request: &Request<T>) -> EtcdApi {
     let mut api = api.called_by(caller_of(request));
     let transport = request.extensions().get::<Transport>().copied();
     let proofs = crate::api::Proofs::of(request.metadata());
@@ -177,8 +177,8 @@ fn has_range(txn: &pb::TxnRequest) -> bool {
 }
 
 #[tonic::async_trait]
-impl<A: Api> pb::kv_server::Kv for Front<A> {
-    type RangeStreamStream = Chunks<A>;
+impl pb::kv_server::Kv for Front {
+    type RangeStreamStream = Chunks;
 
     async fn range(&self, request: Request<pb::RangeRequest>) -> Answer<pb::RangeResponse> {
         let serializable = request.get_ref().serializable;
@@ -283,7 +283,7 @@ impl<A: Api> pb::kv_server::Kv for Front<A> {
 }
 
 #[tonic::async_trait]
-impl<A: Api> pb::cluster_server::Cluster for Front<A> {
+impl pb::cluster_server::Cluster for Front {
     async fn member_list(
         &self,
         request: Request<pb::MemberListRequest>,
@@ -339,7 +339,7 @@ impl<A: Api> pb::cluster_server::Cluster for Front<A> {
 }
 
 #[tonic::async_trait]
-impl<A: Api> pb::maintenance_server::Maintenance for Front<A> {
+impl pb::maintenance_server::Maintenance for Front {
     type SnapshotStream = Parts;
 
     async fn alarm(&self, request: Request<pb::AlarmRequest>) -> Answer<pb::AlarmResponse> {

@@ -12,7 +12,7 @@ use super::extension::UnaryMethod;
 use super::metrics::Metrics;
 use super::options::ServerParts;
 use super::ui::{self, ShowPage};
-use crate::api::Api;
+use crate::api::EtcdApi;
 use flotilla_http::{BrowserRules, Endpoint, Endpoints, Protocol, Server};
 
 /// A server that runs.
@@ -55,20 +55,20 @@ impl Doors {
     ///
     /// # Errors
     /// Of the sockets; the server has stopped.
-    pub fn open<A: Api>(
+    pub fn open(
         &self,
         listeners: Vec<Listener>,
-        parts: ServerParts<A>,
+        parts: ServerParts,
     ) -> io::Result<Vec<SocketAddr>> {
         self.open_apart(listeners, Vec::new(), parts, Vec::new())
     }
 
     /// As [`serve`].
-    fn open_apart<A: Api>(
+    fn open_apart(
         &self,
         listeners: Vec<Listener>,
         http: Vec<Listener>,
-        parts: ServerParts<A>,
+        parts: ServerParts,
         methods: Vec<UnaryMethod>,
     ) -> io::Result<Vec<SocketAddr>> {
         let (options, traffic, show) = (
@@ -123,10 +123,10 @@ impl Doors {
     ///
     /// # Errors
     /// Of the sockets; the server has stopped.
-    pub fn open_pages<A: Api>(
+    pub fn open_pages(
         &self,
         listeners: Vec<Listener>,
-        api: Arc<A>,
+        api: Arc<EtcdApi>,
         metrics: Arc<Metrics>,
     ) -> io::Result<Vec<SocketAddr>> {
         let (traffic, show) = (metrics.traffic(), metrics.page().show);
@@ -147,9 +147,9 @@ impl Doors {
 ///
 /// # Errors
 /// Of the sockets; a thread cannot be started.
-pub fn serve<A: Api>(
+pub fn serve(
     (listeners, http): (Vec<Listener>, Vec<Listener>),
-    parts: ServerParts<A>,
+    parts: ServerParts,
     browsers: BrowserRules,
     methods: Vec<UnaryMethod>,
     other: Option<Arc<dyn Protocol>>,

@@ -15,14 +15,14 @@ use super::grpc::{Front, wants_leader};
 use super::methods::Call;
 use super::series::RequestType;
 use crate::ApiError;
-use crate::api::Api;
+use crate::api::EtcdApi;
 use crate::pb::etcdserverpb as pb;
 
 type Boxed<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 #[tonic::async_trait]
-impl<A: Api> pb::lease_server::Lease for Front<A> {
-    type LeaseKeepAliveStream = KeepAlives<A>;
+impl pb::lease_server::Lease for Front {
+    type LeaseKeepAliveStream = KeepAlives;
 
     async fn lease_grant(
         &self,
@@ -81,8 +81,8 @@ impl<A: Api> pb::lease_server::Lease for Front<A> {
 }
 
 /// The answers to one client's keepalives.
-pub(super) struct KeepAlives<A> {
-    api: Arc<A>,
+pub(super) struct KeepAlives {
+    api: Arc<EtcdApi>,
     inbound: Streaming<pb::LeaseKeepAliveRequest>,
     /// The answer under way.
     answer: Option<Boxed<Result<pb::LeaseKeepAliveResponse, ApiError>>>,
@@ -92,9 +92,9 @@ pub(super) struct KeepAlives<A> {
     outcome: Option<Outcome>,
 }
 
-impl<A: Api> KeepAlives<A> {
+impl KeepAlives {
     fn new(
-        api: Arc<A>,
+        api: Arc<EtcdApi>,
         inbound: Streaming<pb::LeaseKeepAliveRequest>,
         wants_leader: bool,
         outcome: Outcome,
@@ -121,7 +121,7 @@ impl<A: Api> KeepAlives<A> {
     }
 }
 
-impl<A: Api> Stream for KeepAlives<A> {
+impl Stream for KeepAlives {
     type Item = Result<pb::LeaseKeepAliveResponse, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {

@@ -1,6 +1,6 @@
 //! etcd's services on RPC threads: one port for gRPC, JSON and plain pages.
 //!
-//! Started with an [`Api`](crate::api::Api) and what else is to be served. It opens no data directory.
+//! Started with an [`EtcdApi`](crate::api::EtcdApi) and what else is to be served. It opens no data directory.
 
 mod auth;
 mod calls;

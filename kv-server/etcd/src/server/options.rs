@@ -6,6 +6,7 @@ use std::time::Duration;
 use tonic::service::Routes;
 
 use super::metrics::Metrics;
+use crate::api::EtcdApi;
 use flotilla_http::ConnectionOptions;
 use flotilla_keyspace::watch::WatchHub;
 
@@ -13,9 +14,9 @@ use flotilla_keyspace::watch::WatchHub;
 const MESSAGE_OVERHEAD_BYTES: usize = 512 << 10;
 
 /// What is served.
-pub struct ServerParts<A> {
+pub struct ServerParts {
     /// The calls of all services but those in `services`.
-    pub api: Arc<A>,
+    pub api: Arc<EtcdApi>,
     /// The events for which locks and elections wait.
     pub hub: Arc<WatchHub>,
     /// Counts calls, and answers `/metrics`.

@@ -11,7 +11,7 @@ use rustix::process::{Resource, getrlimit};
 use super::health;
 use super::metrics::Metrics;
 use crate::ApiError;
-use crate::api::{Api, Gauges, STORAGE_VERSION, VERSION};
+use crate::api::{EtcdApi, Gauges, STORAGE_VERSION, VERSION};
 use crate::pb::etcdserverpb as pb;
 
 /// What the pages look at of a request.
@@ -48,7 +48,7 @@ impl Line {
 }
 
 /// Answers with the page that a request asks for.
-pub(super) async fn answer<A: Api>(api: &A, metrics: &Metrics, line: &Line) -> PageResponse {
+pub(super) async fn answer(api: &EtcdApi, metrics: &Metrics, line: &Line) -> PageResponse {
     let path = line.path.as_str();
     let (head, check) = match path[1.min(path.len())..].split_once('/') {
         Some((head, check)) => (head, check),
@@ -132,7 +132,7 @@ fn variables(gauges: &Gauges) -> PageResponse {
     .into_response()
 }
 
-async fn health<A: Api>(api: &A, metrics: &Metrics, line: &Line) -> PageResponse {
+async fn health(api: &EtcdApi, metrics: &Metrics, line: &Line) -> PageResponse {
     let asks = |name| line.values(name).next().and(metrics.health());
     if let Some(source) = asks("follow") {
         return health::follow(source);
@@ -157,7 +157,7 @@ async fn health<A: Api>(api: &A, metrics: &Metrics, line: &Line) -> PageResponse
     (status, axum::Json(body)).into_response()
 }
 
-async fn unhealthy<A: Api>(api: &A, line: &Line, serializable: bool) -> Option<String> {
+async fn unhealthy(api: &EtcdApi, line: &Line, serializable: bool) -> Option<String> {
     for member in api.alarms() {
         // Another member's damage is no reason to take this one out of service.
         let elsewhere = member.alarm() == pb::AlarmType::Corrupt && api.is_sound();
@@ -174,7 +174,7 @@ async fn unhealthy<A: Api>(api: &A, line: &Line, serializable: bool) -> Option<S
 }
 
 /// The read by which etcd's probes look whether a member serves: a key that nobody writes.
-async fn read<A: Api>(api: &A, serializable: bool) -> Result<(), String> {
+async fn read(api: &EtcdApi, serializable: bool) -> Result<(), String> {
     let key = "health".into();
     let request = pb::RangeRequest {
         key,
@@ -198,7 +198,7 @@ async fn read<A: Api>(api: &A, serializable: bool) -> Result<(), String> {
     }
 }
 
-async fn check<A: Api>(api: &A, metrics: &Metrics, name: &str) -> Result<(), String> {
+async fn check(api: &EtcdApi, metrics: &Metrics, name: &str) -> Result<(), String> {
     match name {
         "progress" => {
             let stall = metrics.health().and_then(|source| source.stall());
@@ -223,8 +223,8 @@ async fn check<A: Api>(api: &A, metrics: &Metrics, name: &str) -> Result<(), Str
     }
 }
 
-async fn checks<A: Api>(
-    api: &A,
+async fn checks(
+    api: &EtcdApi,
     metrics: &Metrics,
     (page, all): (&str, &[&str]),
     only: &str,

@@ -14,24 +14,24 @@ use tonic::{Code, Status};
 
 use super::calls::Outcome;
 use crate::ApiError;
-use crate::api::{Api, RangeCursor};
+use crate::api::{EtcdApi, RangeCursor};
 use crate::pb::etcdserverpb as pb;
 
 type Next = Result<(pb::RangeResponse, Option<RangeCursor>), ApiError>;
 
 /// The parts of one range.
-pub(super) struct Chunks<A> {
-    api: Arc<A>,
+pub(super) struct Chunks {
+    api: Arc<EtcdApi>,
     /// None once the last part was sent.
     next: Option<Pin<Box<dyn Future<Output = Next> + Send>>>,
     /// None once the stream has ended.
     outcome: Option<Outcome>,
 }
 
-impl<A: Api> Chunks<A> {
+impl Chunks {
     /// The first part is read before anything is sent: what is refused has no answer but a status. With the bytes of that part.
     pub(super) async fn begin(
-        api: Arc<A>,
+        api: Arc<EtcdApi>,
         request: pb::RangeRequest,
         mut outcome: Outcome,
     ) -> Result<(Self, usize), Status> {
@@ -62,7 +62,7 @@ impl<A: Api> Chunks<A> {
     }
 }
 
-impl<A: Api> Stream for Chunks<A> {
+impl Stream for Chunks {
     type Item = Result<pb::RangeStreamResponse, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {

@@ -11,7 +11,6 @@ use tonic::server::Grpc;
 use tower::service_fn;
 
 use super::unary::Services;
-use crate::api::Api;
 use crate::codec::SizedCodec;
 use crate::pb::etcdserverpb::kv_server::Kv;
 use crate::pb::etcdserverpb::lease_server::Lease;
@@ -19,7 +18,7 @@ use crate::pb::etcdserverpb::maintenance_server::Maintenance;
 use crate::pb::v3electionpb::election_server::Election;
 
 /// Adds the streaming RPCs to `router`, except Watch, which is a service of its own.
-pub(super) fn add<A: Api>(router: Router, services: &Services<A>, bytes_max: usize) -> Router {
+pub(super) fn add(router: Router, services: &Services, bytes_max: usize) -> Router {
     macro_rules! stream {
         ($kind:ident, $service:ident.$method:ident) => {{
             let service = Arc::clone(&services.$service);

@@ -17,7 +17,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Request};
 
 use super::*;
-use crate::api::testing::{Member, MemberApi, api_with};
+use crate::api::testing::{Member, api_with};
 use crate::api::{Details, Gauges};
 use crate::pb::etcdserverpb as pb;
 use crate::pb::health::HealthCheckRequest;
@@ -27,7 +27,7 @@ use pb::cluster_client::ClusterClient;
 use pb::kv_client::KvClient;
 use pb::maintenance_client::MaintenanceClient;
 
-pub(super) fn serve_on(listener: TcpListener, parts: ServerParts<MemberApi>) -> ServerHandle {
+pub(super) fn serve_on(listener: TcpListener, parts: ServerParts) -> ServerHandle {
     let listeners = (vec![listener.into()], Vec::new());
     serve(listeners, parts, BrowserRules::default(), Vec::new(), None).unwrap()
 }
@@ -42,7 +42,7 @@ fn start_with(election_ms: u64) -> (ServerHandle, Arc<Member>) {
     (serve_on(listener, parts), state)
 }
 
-fn parts(election_ms: u64) -> (ServerParts<MemberApi>, Arc<Member>) {
+fn parts(election_ms: u64) -> (ServerParts, Arc<Member>) {
     let (api, state) = api_with(election_ms);
     let parts = ServerParts {
         api,
@@ -160,12 +160,12 @@ fn health_pages_follow_leader_and_alarms() {
     );
     assert_eq!(http(at, "GET", "/readyz/other").0, 404);
 
-    state.full.store(true, Ordering::SeqCst);
+    state.cluster.is_full.store(true, Ordering::SeqCst);
     let full = r#"{"health":"false","reason":"ALARM NOSPACE"}"#;
     assert_eq!(http(at, "GET", "/health"), (503, full.into()));
     assert_eq!(http(at, "GET", "/health?exclude=NOSPACE").0, 200);
 
-    state.full.store(false, Ordering::SeqCst);
+    state.cluster.is_full.store(false, Ordering::SeqCst);
     state.set_corrupt(true);
     let corrupt = r#"{"health":"false","reason":"ALARM CORRUPT"}"#;
     assert_eq!(http(at, "GET", "/health"), (503, corrupt.into()));
@@ -299,7 +299,7 @@ fn metrics_have_the_names_of_etcds_alerts_and_dashboard() {
         kv.put(put_of(10_000)).await.unwrap();
         kv.put(pb::PutRequest::default()).await.unwrap_err();
     });
-    state.full.store(true, Ordering::SeqCst);
+    state.cluster.is_full.store(true, Ordering::SeqCst);
     let (_, page) = http(at, "GET", "/metrics");
     let put = r#"grpc_method="Put",grpc_service="etcdserverpb.KV",grpc_type="unary""#;
     let watch = r#"grpc_method="Watch",grpc_service="etcdserverpb.Watch",grpc_type="bidi_stream""#;

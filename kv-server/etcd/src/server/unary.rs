@@ -24,7 +24,6 @@ use super::items;
 use super::limit::Limited;
 use super::methods::Call;
 use super::recipes::Recipes;
-use crate::api::Api;
 use crate::codec::{self, HEAD_BYTES};
 use crate::pb::etcdserverpb as pb;
 use crate::pb::v3electionpb::election_server::Election;
@@ -49,12 +48,12 @@ pub(super) trait Unary: Send + Sync {
 }
 
 /// The services that have such calls.
-pub(super) struct Services<A> {
-    pub(super) front: Arc<Front<A>>,
-    pub(super) recipes: Arc<Recipes<A>>,
+pub(super) struct Services {
+    pub(super) front: Arc<Front>,
+    pub(super) recipes: Arc<Recipes>,
 }
 
-impl<A: Api> Unary for Services<A> {
+impl Unary for Services {
     fn call(&self, call: Call, asked: Asked) -> Answer {
         macro_rules! ask {
             ($service:ident.$method:ident) => {{

@@ -36,7 +36,7 @@ use crate::watch::{Feed, FeedOptions, Lookup, Signal, Step, StoreState};
 use flotilla_keyspace::auth::Access;
 use flotilla_keyspace::mvcc::Watched;
 use flotilla_keyspace::watch::Subscription;
-use flotilla_keyspace::{BEFORE_AT_ONCE, Cluster, Error, LinearKeyspace};
+use flotilla_keyspace::{BEFORE_AT_ONCE, Error, LocalKeyspace};
 
 /// Requests taken from a stream before its answers get their turn.
 const REQUESTS_PER_TURN: usize = 64;
@@ -79,8 +79,8 @@ impl WatchOptions {
     }
 }
 
-struct Shared<K> {
-    admission: Admission<K>,
+struct Shared {
+    admission: Admission,
     reads: Arc<Semaphore>,
     options: WatchOptions,
     lanes: Mutex<Vec<(ThreadId, Weak<Lane>)>>,
@@ -90,12 +90,12 @@ struct Shared<K> {
 }
 
 /// The gRPC service; to be wrapped into a `WatchServer` and added to the services of the server.
-pub struct WatchService<K>(Arc<Shared<K>>);
+pub struct WatchService(Arc<Shared>);
 
-impl<K: LinearKeyspace> WatchService<K> {
+impl WatchService {
     /// Serves the keyspace of `api`, and admits the same callers.
     #[must_use]
-    pub fn new<C: Cluster>(api: &EtcdApi<K, C>, metrics: &Metrics, options: WatchOptions) -> Self {
+    pub fn new(api: &EtcdApi, metrics: &Metrics, options: WatchOptions) -> Self {
         let admission = api.admission().clone();
         assert!(options.reads_max > 0, "nobody could catch up");
         let keyspace = &admission.keyspace;
@@ -112,8 +112,8 @@ impl<K: LinearKeyspace> WatchService<K> {
     }
 }
 
-impl<K: LinearKeyspace> Shared<K> {
-    fn keyspace(&self) -> &K {
+impl Shared {
+    fn keyspace(&self) -> &LocalKeyspace {
         &self.admission.keyspace
     }
 
@@ -224,11 +224,7 @@ impl Lane {
 
 /// Passes the hub's wake-up on to the streams of a thread, and looks for the leader on their behalf. Ends with the last
 /// of them.
-async fn relay<K: LinearKeyspace>(
-    shared: Arc<Shared<K>>,
-    lane: Weak<Lane>,
-    mut signal: Subscription<Signal>,
-) {
+async fn relay(shared: Arc<Shared>, lane: Weak<Lane>, mut signal: Subscription<Signal>) {
     let mut looks: Interval = interval(shared.options.election);
     looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut leaderless = 0;
@@ -256,8 +252,8 @@ async fn relay<K: LinearKeyspace>(
 type Job<T> = Pin<Box<dyn Future<Output = Result<T, Error>> + Send>>;
 
 /// The answers of one stream.
-pub struct Answers<K: LinearKeyspace> {
-    shared: Arc<Shared<K>>,
+pub struct Answers {
+    shared: Arc<Shared>,
     lane: Arc<Lane>,
     number: u64,
     feed: Feed,
@@ -280,13 +276,13 @@ pub struct Answers<K: LinearKeyspace> {
 }
 
 #[tonic::async_trait]
-impl<K: LinearKeyspace> Watch for WatchService<K> {
-    type WatchStream = Answers<K>;
+impl Watch for WatchService {
+    type WatchStream = Answers;
 
     async fn watch(
         &self,
         request: Request<Streaming<WatchRequest>>,
-    ) -> Result<Response<Answers<K>>, Status> {
+    ) -> Result<Response<Answers>, Status> {
         let shared = Arc::clone(&self.0);
         let keyspace = shared.keyspace();
         let needs = Needs {
@@ -330,7 +326,7 @@ impl<K: LinearKeyspace> Watch for WatchService<K> {
     }
 }
 
-impl<K: LinearKeyspace> Answers<K> {
+impl Answers {
     /// Takes requests as long as their answers find room. Returns false when there may be more of them.
     fn take_requests(&mut self, context: &mut Context<'_>) -> Result<bool, Status> {
         for _ in 0..REQUESTS_PER_TURN {
@@ -481,7 +477,7 @@ impl<K: LinearKeyspace> Answers<K> {
     }
 }
 
-impl<K: LinearKeyspace> Stream for Answers<K> {
+impl Stream for Answers {
     type Item = Result<WatchResponse, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
@@ -508,7 +504,7 @@ impl<K: LinearKeyspace> Stream for Answers<K> {
     }
 }
 
-impl<K: LinearKeyspace> Drop for Answers<K> {
+impl Drop for Answers {
     /// The stream is over: its watchers go with it.
     fn drop(&mut self) {
         self.lane.wakers().remove(&self.number);
@@ -529,8 +525,8 @@ fn in_full(error: &ApiError) -> String {
 }
 
 /// Runs a read of the scan pool when its turn comes.
-async fn in_turn<K, T, F: Future<Output = Result<T, Error>>>(
-    shared: &Shared<K>,
+async fn in_turn<T, F: Future<Output = Result<T, Error>>>(
+    shared: &Shared,
     read: impl Fn() -> F,
 ) -> Result<T, Error> {
     let _turn = shared.reads.acquire().await;

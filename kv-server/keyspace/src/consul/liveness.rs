@@ -127,7 +127,7 @@ impl Liveness {
     /// Records heartbeats after a read barrier, and returns the nodes that it refuses. None if this member does not lead.
     pub(crate) fn renew_at(
         &self,
-        replica: &impl Replica,
+        replica: &dyn Replica,
         nodes: Vec<String>,
     ) -> Option<Vec<String>> {
         // The published status may be older than the barrier; the term is not.

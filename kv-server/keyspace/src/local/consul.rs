@@ -8,18 +8,20 @@ use prost::Message;
 use raft_log::NodeId;
 
 use super::LocalKeyspace;
+use crate::Error;
 use crate::consul::liveness::AgentNodes;
-use crate::consul::{
-    Answer, Archive, Catalog, Changes, ConsulKeyspace, KeyQuery, KeysRead, Operations,
-};
-use crate::{Error, Keyspace, LinearKeyspace, Replica};
+use crate::consul::{Answer, Archive, Catalog, Changes, KeyQuery, KeysRead, Operations};
 
-impl<R: Replica> ConsulKeyspace for LocalKeyspace<R> {
-    fn catalog(&self) -> Arc<Catalog> {
+/// The calls of a Consul keyspace. Its commands are `Op::Consul`, and their results `CommandResult::Consul`.
+impl LocalKeyspace {
+    /// Everything but the keys, as last applied here. It costs a reference count, and stays as it is.
+    #[must_use]
+    pub fn catalog(&self) -> Arc<Catalog> {
         self.store().catalog()
     }
 
-    async fn keys(&self, query: KeyQuery) -> Result<KeysRead, Error> {
+    /// Reads keys as last applied here: call [`Self::fresh`] before for a linearizable answer.
+    pub async fn keys(&self, query: KeyQuery) -> Result<KeysRead, Error> {
         self.check_sound()?;
         if let KeyQuery::One(_) = query {
             let read = move |store: &crate::mvcc::Store| store.keys(&query);
@@ -33,37 +35,40 @@ impl<R: Replica> ConsulKeyspace for LocalKeyspace<R> {
         self.read(move |store| store.keys(&query)).await
     }
 
-    async fn look(&self, operations: Operations) -> Result<Answer, Error> {
+    /// Runs operations that only read, as last applied here and without a command. All of them see one moment.
+    pub async fn look(&self, operations: Operations) -> Result<Answer, Error> {
         self.check_sound()?;
         self.read(move |store| store.look(operations)).await
     }
 
-    fn archive(&self) -> Result<Box<dyn Archive>, Error> {
+    /// All of it as last applied here, to be kept by clients. [`RestoreOperation`]s put it in force again.
+    ///
+    /// # Errors
+    /// An internal error when the engine fails.
+    pub fn archive(&self) -> Result<Box<dyn Archive>, Error> {
         self.store().archive()
     }
 
-    fn last_contact(&self) -> Duration {
+    /// The time since this member heard its leader: nothing if it leads itself.
+    #[must_use]
+    pub fn last_contact(&self) -> Duration {
         self.parts.replica.last_contact()
     }
 
-    fn changes(&self) -> &Arc<Changes> {
+    /// The newest changes, as they come.
+    #[must_use]
+    pub fn changes(&self) -> &Arc<Changes> {
         self.store().changes()
     }
 
-    async fn renew(&self, lease: i64) -> Result<Option<i64>, Error> {
-        self.keep_alive(lease).await
-    }
-
-    async fn renew_session(&self, lease: i64) -> Result<Option<i64>, Error> {
-        self.renew_lease(lease).await
-    }
-
-    async fn renew_agents(&self, nodes: Vec<String>) -> Result<Vec<String>, Error> {
+    /// Reports heartbeats of client agents to the leader, and passes a read barrier. Returns the nodes that the leader refuses, because
+    /// their expiry is in flight.
+    pub async fn renew_agents(&self, nodes: Vec<String>) -> Result<Vec<String>, Error> {
         self.check_sound()?;
         if !self.other_leads()? {
             self.fresh().await?;
             let liveness = self.parts.state.lessor.agents();
-            let refused = liveness.renew_at(&self.parts.replica, nodes);
+            let refused = liveness.renew_at(&*self.parts.replica, nodes);
             return Ok(refused.ok_or(HostError::LeaderChanged)?);
         }
         let call = AgentNodes { nodes }.encode_to_vec();
@@ -77,7 +82,9 @@ impl<R: Replica> ConsulKeyspace for LocalKeyspace<R> {
         Ok(refused.nodes)
     }
 
-    fn client_urls(&self, member: NodeId) -> Vec<String> {
+    /// The URLs at which a member serves this keyspace.
+    #[must_use]
+    pub fn client_urls(&self, member: NodeId) -> Vec<String> {
         self.store().member(member).unwrap_or_default().client_urls
     }
 }

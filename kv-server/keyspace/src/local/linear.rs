@@ -6,12 +6,12 @@ use bytes::Bytes;
 use raft_log::Term;
 
 use super::LocalKeyspace;
+use crate::Error;
 use crate::auth::{check_range, check_txn};
 use crate::lease::{Renewal, clear_checkpoint, decode_answer, encode_call};
-use crate::mvcc::{Backlog, Backup, History, LeaseInfo, RangePart, Scan, Store, Tally, Watched};
+use crate::mvcc::{Backlog, Backup, LeaseInfo, RangePart, Scan, Store, Tally, Watched};
 use crate::scan::answered;
 use crate::watch::{KeyRange, Token, WatchHub};
-use crate::{BEFORE_AT_ONCE, Error, KeySink, Keyspace, LinearKeyspace, Replica, Revisions};
 use flotilla_proto::etcdserverpb::request_op::Request;
 use flotilla_proto::etcdserverpb::{
     HashKvResponse, RangeRequest, RangeResponse, TxnRequest, TxnResponse,
@@ -19,7 +19,30 @@ use flotilla_proto::etcdserverpb::{
 use flotilla_proto::mvccpb::KeyValue;
 use flotilla_proto::peer::lease_call;
 
-impl<R: Replica> LocalKeyspace<R> {
+/// Former values of keys that need no other thread to be looked up.
+pub const BEFORE_AT_ONCE: usize = 8;
+
+/// Where the revisions of a keyspace stand.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Revisions {
+    /// The newest one.
+    pub newest: i64,
+    /// Reads below this one fail; -1 before the first compaction.
+    pub compacted: i64,
+    /// Compaction has removed what it may up to this one.
+    pub removed: i64,
+}
+
+/// Takes the keys of a list one by one, so that a front end has them in memory once, as it sends them.
+pub trait KeySink: Default + Send + 'static {
+    /// The next key.
+    fn push(&mut self, kv: KeyValue);
+
+    /// All keys of the next part, which another thread has read.
+    fn append(&mut self, others: Self);
+}
+
+impl LocalKeyspace {
     /// Refuses an answer that was read while users or roles changed, as etcd does.
     fn still<T>(&self, answer: T) -> Result<T, Error> {
         match self.access.who() {
@@ -71,8 +94,11 @@ fn points(request: &TxnRequest) -> Option<usize> {
     are_points.then(|| request.compare.len() + request.success.len() + request.failure.len())
 }
 
-impl<R: Replica> LinearKeyspace for LocalKeyspace<R> {
-    fn revisions(&self) -> Revisions {
+/// The calls of an etcd keyspace. The headers of responses carry only the revision.
+impl LocalKeyspace {
+    /// Where its revisions stand.
+    #[must_use]
+    pub fn revisions(&self) -> Revisions {
         let store = self.store();
         Revisions {
             newest: store.revision(),
@@ -81,7 +107,8 @@ impl<R: Replica> LinearKeyspace for LocalKeyspace<R> {
         }
     }
 
-    async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Error> {
+    /// Reads a key or a range.
+    pub async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Error> {
         self.check_sound()?;
         (self.access).check(|state, who| check_range(state, who, &request))?;
         let store = self.store();
@@ -101,7 +128,11 @@ impl<R: Replica> LinearKeyspace for LocalKeyspace<R> {
         self.still(response)
     }
 
-    async fn list<S: KeySink>(&self, request: RangeRequest) -> Result<(RangeResponse, S), Error> {
+    /// The same, and long lists are in the sink rather than in the answer.
+    pub async fn list<S: KeySink>(
+        &self,
+        request: RangeRequest,
+    ) -> Result<(RangeResponse, S), Error> {
         self.check_sound()?;
         if request.range_end.is_empty() || request.count_only {
             return Ok((self.range(request).await?, S::default()));
@@ -134,7 +165,9 @@ impl<R: Replica> LinearKeyspace for LocalKeyspace<R> {
         self.still(found)
     }
 
-    async fn part(
+    /// The first keys of a range that has an end: at most so many, and no more once there are so many bytes of them. Limit, order and
+    /// filters of the request do not count.
+    pub async fn part(
         &self,
         request: RangeRequest,
         keys_max: usize,
@@ -147,7 +180,8 @@ impl<R: Replica> LinearKeyspace for LocalKeyspace<R> {
         self.still(part)
     }
 
-    async fn read_txn(&self, request: TxnRequest) -> Result<TxnResponse, Error> {
+    /// Runs a transaction that only reads, without a command.
+    pub async fn read_txn(&self, request: TxnRequest) -> Result<TxnResponse, Error> {
         self.check_sound()?;
         (self.access).check(|state, who| check_txn(state, who, &request, &|_| Ok(())))?;
         let keys = points(&request);
@@ -159,11 +193,15 @@ impl<R: Replica> LinearKeyspace for LocalKeyspace<R> {
         self.still(response)
     }
 
-    fn events(&self) -> &Arc<WatchHub> {
+    /// The newest changes, as they come.
+    #[must_use]
+    pub fn events(&self) -> &Arc<WatchHub> {
         &self.parts.state.events
     }
 
-    async fn watched(
+    /// About `bytes_max` bytes of the changes from a revision on. A large revision has only the events of `watchers`. The caller checks
+    /// who may see them.
+    pub async fn watched(
         &self,
         from: i64,
         bytes_max: usize,
@@ -174,12 +212,9 @@ impl<R: Replica> LinearKeyspace for LocalKeyspace<R> {
             .await
     }
 
-    async fn history(&self, from: i64, bytes_max: usize) -> Result<History, Error> {
-        self.check_sound()?;
-        self.read(move |store| store.history(from, bytes_max)).await
-    }
-
-    async fn before(&self, keys: Vec<(Bytes, i64)>) -> Result<Vec<Option<KeyValue>>, Error> {
+    /// Keys as they were before a change at a revision: none for one that was absent or is compacted. Up to [`BEFORE_AT_ONCE`] of them
+    /// are looked up by the thread that asks. The caller judges who may see them.
+    pub async fn before(&self, keys: Vec<(Bytes, i64)>) -> Result<Vec<Option<KeyValue>>, Error> {
         self.check_sound()?;
         let is_short = keys.len() <= BEFORE_AT_ONCE;
         let read = move |store: &Store| {
@@ -193,11 +228,14 @@ impl<R: Replica> LinearKeyspace for LocalKeyspace<R> {
         }
     }
 
-    fn lease(&self, id: i64) -> Option<LeaseInfo> {
+    /// A lease, if it exists.
+    #[must_use]
+    pub fn lease(&self, id: i64) -> Option<LeaseInfo> {
         self.store().lease(id)
     }
 
-    async fn leases(&self) -> Result<Vec<i64>, Error> {
+    /// The ids of all leases, in the order in which they end, for a caller who may read all their keys.
+    pub async fn leases(&self) -> Result<Vec<i64>, Error> {
         self.check_sound()?;
         self.access.known()?;
         let leases = self.parts.state.lessor.by_end(self.store().leases());
@@ -218,7 +256,8 @@ impl<R: Replica> LinearKeyspace for LocalKeyspace<R> {
         self.still(leases)
     }
 
-    async fn lease_keys(&self, id: i64) -> Result<Vec<Bytes>, Error> {
+    /// The keys of a lease in order, for a caller who may read them.
+    pub async fn lease_keys(&self, id: i64) -> Result<Vec<Bytes>, Error> {
         self.check_sound()?;
         let keys = self.read(move |store| store.lease_keys(id)).await?;
         self.access.check(|state, who| {
@@ -228,7 +267,8 @@ impl<R: Replica> LinearKeyspace for LocalKeyspace<R> {
         self.still(keys)
     }
 
-    async fn lease_left(&self, id: i64) -> Result<Option<i64>, Error> {
+    /// The seconds that a lease has left, as the leader counts them; none when nobody says.
+    pub async fn lease_left(&self, id: i64) -> Result<Option<i64>, Error> {
         self.check_sound()?;
         if self.counts_leases() {
             let left = self.parts.state.lessor.time_to_live(id);
@@ -241,7 +281,8 @@ impl<R: Replica> LinearKeyspace for LocalKeyspace<R> {
         Ok((left >= 0).then_some(left))
     }
 
-    async fn may_renew(&self, id: i64) -> Result<(), Error> {
+    /// Refuses a caller who may not write the keys of a lease: renewing it keeps them.
+    pub async fn may_renew(&self, id: i64) -> Result<(), Error> {
         self.access.known()?;
         if self.access.is_free() {
             return Ok(());
@@ -254,6 +295,8 @@ impl<R: Replica> LinearKeyspace for LocalKeyspace<R> {
         self.still(())
     }
 
+    /// Renews a lease after a read barrier. Returns its TTL in seconds, 0 if there is no such lease, and none while a new leader does not
+    /// count leases yet.
     async fn keep_alive(&self, id: i64) -> Result<Option<i64>, Error> {
         self.check_sound()?;
         let mut settled = 0;
@@ -276,7 +319,9 @@ impl<R: Replica> LinearKeyspace for LocalKeyspace<R> {
         Ok(self.lease(id).is_none().then_some(0))
     }
 
-    async fn renew_lease(&self, id: i64) -> Result<Option<i64>, Error> {
+    /// Renews a lease or a session, without waiting for entries that leave it alone. The caller checks the permission. Returns the TTL in
+    /// seconds, 0 if there is no such lease, and none while a new leader does not count leases yet: the caller then retries.
+    pub async fn renew_lease(&self, id: i64) -> Result<Option<i64>, Error> {
         self.check_sound()?;
         if self.parts.replica.read_now()
             && self.counts_leases()
@@ -295,28 +340,36 @@ impl<R: Replica> LinearKeyspace for LocalKeyspace<R> {
         }
     }
 
-    fn record_rests(&self) {
+    /// Asks for a record of what leases have left, so that the next leader knows.
+    pub fn record_rests(&self) {
         self.parts.state.lessor.record_rests();
     }
 
-    fn are_rests_recorded(&self) -> bool {
+    /// True once it is there, and on a member that does not lead.
+    #[must_use]
+    pub fn are_rests_recorded(&self) -> bool {
         self.parts.state.lessor.are_rests_recorded()
     }
 
-    async fn hash_kv(&self, revision: i64) -> Result<HashKvResponse, Error> {
+    /// A hash of all versions up to a revision, 0 for the newest.
+    pub async fn hash_kv(&self, revision: i64) -> Result<HashKvResponse, Error> {
         self.read(move |store| store.hash_kv(revision)).await
     }
 
-    async fn state_hash(&self) -> Result<u64, Error> {
+    /// A hash of all that was applied.
+    pub async fn state_hash(&self) -> Result<u64, Error> {
         self.read(Store::state_hash).await
     }
 
-    fn backup(&self) -> Result<Backup, Error> {
+    /// All that was applied, to be written as a backup.
+    pub fn backup(&self) -> Result<Backup, Error> {
         self.check_sound()?;
         self.store().backup()
     }
 
-    fn tally(&self) -> Tally {
+    /// How many operations this member has seen.
+    #[must_use]
+    pub fn tally(&self) -> Tally {
         self.store().tally()
     }
 }

@@ -3,12 +3,12 @@
 use bytes::Bytes;
 
 use super::LocalKeyspace;
+use crate::Error;
 use crate::auth::check_op;
 use crate::mvcc::read::Fail;
 use crate::mvcc::write::{branch, plan_txn};
 use crate::state::spill::RESPONSE_BYTES_MAX;
 use crate::state::store::Store;
-use crate::{Error, Replica};
 use flotilla_proto::command::command::Op;
 use flotilla_proto::etcdserverpb::request_op::Request;
 use flotilla_proto::etcdserverpb::{DeleteRangeRequest, RangeRequest, TxnRequest};
@@ -89,7 +89,7 @@ impl Store {
     }
 }
 
-impl<R: Replica> LocalKeyspace<R> {
+impl LocalKeyspace {
     pub(super) fn may_exceed_response(&self, op: &Op) -> bool {
         self.store().may_exceed_response(op, RESPONSE_BYTES_MAX)
     }

@@ -19,7 +19,7 @@ impl Activity {
         Active(Arc::clone(self))
     }
 
-    /// See [`Keyspace::large_writes`](crate::Keyspace::large_writes).
+    /// See [`LocalKeyspace::large_writes`](crate::LocalKeyspace::large_writes).
     pub(crate) fn counts(&self) -> Range<u64> {
         self.ended.load(SeqCst)..self.started.load(SeqCst)
     }

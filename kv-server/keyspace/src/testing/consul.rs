@@ -46,7 +46,7 @@ impl std::fmt::Debug for Member {
 /// # Panics
 /// Without memory or threads.
 #[must_use]
-pub fn consul() -> (LocalKeyspace<Arc<Member>>, Arc<Member>) {
+pub fn consul() -> (LocalKeyspace, Arc<Member>) {
     let lessor = Arc::new(Lessor::new());
     let hub = WatchHub::new();
     hub.close();
@@ -96,10 +96,10 @@ impl Member {
     /// # Panics
     /// Without threads.
     #[must_use]
-    pub fn keyspace(self: &Arc<Self>) -> LocalKeyspace<Arc<Self>> {
+    pub fn keyspace(self: &Arc<Self>) -> LocalKeyspace {
         let scans = ScanPool::start("flotilla-scan", 1, 64).expect("threads can be started");
         let state = self.state.clone();
-        LocalKeyspace::new(Arc::clone(self), MEMBER, state, Arc::new(scans))
+        LocalKeyspace::new(self.clone(), MEMBER, state, Arc::new(scans))
     }
 
     /// Lets time pass, at once: leases end that nobody renews.
@@ -152,6 +152,24 @@ impl Replica for Member {
         self.check_leader().is_ok()
     }
 
+    fn preview_barrier(&self, _: bool, done: Reply<()>) {
+        self.read_barrier(done);
+    }
+
+    fn call_leader(&self, _: Bytes, reply: Reply<Bytes>) {
+        reply(Err(HostError::NotLeader(None)));
+    }
+
+    fn hand_over(&self, _: NodeId) {}
+
+    fn learns(&self) -> bool {
+        false
+    }
+
+    fn last_contact(&self) -> Duration {
+        Duration::ZERO
+    }
+
     fn status(&self) -> GroupStatus {
         let index = self.lock().index;
         GroupStatus {
@@ -170,15 +188,13 @@ impl Replica for Member {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Keyspace;
     use crate::consul::{
-        ConsulKeyspace, KeyOperation, KeyQuery, Node, NodeOperation, Op, Operation, Operations,
-        Row, Session,
+        KeyOperation, KeyQuery, Node, NodeOperation, Op, Operation, Operations, Row, Session,
     };
     use crate::mvcc::CommandResult;
     use flotilla_proto::command::command;
 
-    fn commit(keyspace: &impl Keyspace, ops: impl IntoIterator<Item = Op>) -> Vec<Row> {
+    fn commit(keyspace: &LocalKeyspace, ops: impl IntoIterator<Item = Op>) -> Vec<Row> {
         let operations = ops.into_iter().map(|op| Operation { op: Some(op) });
         let operations = operations.collect();
         let list = command::Op::Consul(Operations { operations });
@@ -227,7 +243,7 @@ mod tests {
         member.pass(Duration::from_secs(20));
         assert!(keyspace.catalog().session("s").is_some());
         let lease = keyspace.catalog().session("s").unwrap().lease;
-        assert_eq!(runtime.block_on(keyspace.renew(lease)), Ok(Some(20)));
+        assert_eq!(runtime.block_on(keyspace.renew_lease(lease)), Ok(Some(20)));
         member.pass(Duration::from_secs(20));
         assert!(keyspace.catalog().session("s").is_some());
         member.pass(Duration::from_secs(1));

@@ -6,15 +6,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use multiraft::{HostError, reply};
 use prost::Message;
-use raft_log::{GroupId, Log, Space};
+use raft_log::{GroupId, Log, NodeId, Space};
 
 use crate::health::{Events, backups};
 use crate::keyspaces::keyspace::NodeContext;
 use crate::keyspaces::quota::{Quota, fits_disk};
+use crate::keyspaces::reconciler::Front;
 use crate::keyspaces::replica::GroupReplica;
 #[cfg(feature = "net")]
 use crate::membership::leaving::Leaving;
-use crate::membership::levels::Level;
 use crate::membership::peers::PeerBook;
 use crate::membership::roster::Roster;
 use crate::startup::config::DATA_GROUP;
@@ -23,7 +23,7 @@ use flotilla_keyspace::auth::AuthState;
 use flotilla_keyspace::auth::protection::{Configured, Protections};
 use flotilla_keyspace::lease::Lessor;
 use flotilla_keyspace::mvcc::{CommandOutput, SpaceLimits, Store};
-use flotilla_keyspace::{Cluster, DataSize, Error, LocalState, Replica};
+use flotilla_keyspace::{Cluster, DataSize, Error, LocalKeyspace, LocalState, Replica, ScanPool};
 use flotilla_proto::command::{Command, SetAlarm, command::Op};
 use flotilla_proto::etcdserverpb as pb;
 
@@ -136,6 +136,16 @@ impl NodeView {
         (stats.queued > 0 && !self.is_disk_full()).then_some(stats.syncs)
     }
 
+    /// Checks that the disk and the quota have room for about `bytes` more.
+    ///
+    /// # Errors
+    /// [`Error::NoSpace`].
+    pub fn check_space(&self, bytes: usize) -> Result<(), Error> {
+        let fits = fits_disk(&self.log, self.engine.as_ref(), bytes)
+            && (self.quota.as_ref()).is_none_or(|quota| quota.fits_quota(bytes));
+        fits.then_some(()).ok_or(Error::NoSpace)
+    }
+
     /// True while nothing can be written to this member's disk.
     #[doc(hidden)]
     #[must_use]
@@ -144,10 +154,21 @@ impl NodeView {
     }
 }
 
-/// For who makes a [`LocalKeyspace`](flotilla_keyspace::LocalKeyspace).
+/// For who makes a [`LocalKeyspace`].
 impl AsRef<LocalState> for NodeView {
     fn as_ref(&self) -> &LocalState {
         &self.state
+    }
+}
+
+impl Front {
+    /// The keyspace for a front end. `scans` runs its long reads.
+    #[must_use]
+    pub fn local(&self, scans: Arc<ScanPool>) -> LocalKeyspace {
+        let (replica, state) = (Arc::new(self.replica.clone()), self.view.state.clone());
+        let mut local = LocalKeyspace::new(replica, NodeId(self.member), state, scans);
+        local.read_keys_with(Arc::clone(&self.keyspace.readers));
+        local
     }
 }
 
@@ -163,10 +184,16 @@ impl Cluster for NodeView {
         };
         let (vfs, dir) = peers.directory();
         let noted = match is_leaving {
-            true => Leaving::begin(vfs, dir, raft_log::NodeId(self.member)),
+            true => Leaving::begin(vfs, dir, NodeId(self.member)),
             false => Leaving::remove(vfs, dir),
         };
         noted.map_err(|error| Error::Internal(error.to_string()))
+    }
+
+    /// Without the network a member has no cluster to leave.
+    #[cfg(not(feature = "net"))]
+    fn note_leaving(&self, _: bool) -> Result<(), Error> {
+        Ok(())
     }
 
     fn cluster_id(&self) -> Option<u64> {
@@ -204,15 +231,6 @@ impl Cluster for NodeView {
         let others = self.cluster.iter().flat_map(|(_, list, _)| list());
         let users = others.map(|store| store.auth());
         users.filter(|users| users.is_enabled()).collect()
-    }
-
-    fn allow_stores(&self) -> Result<(), Error> {
-        let peers = self.peers.as_ref().ok_or(Error::MemberNotFound)?;
-        Roster::of(&self.state.members, peers).allow_stores(peers, raft_log::NodeId(self.member))
-    }
-
-    fn stores_verifiers(&self) -> bool {
-        (self.peers.as_ref()).is_some_and(|peers| peers.level() >= Level::SQL)
     }
 
     fn members(&self) -> Vec<pb::Member> {
@@ -322,16 +340,6 @@ impl Cluster for NodeView {
             .iter()
             .map(|label| crate::health::backups::shown(label))
             .collect()
-    }
-
-    fn check_space(&self, bytes: usize) -> Result<(), Error> {
-        let fits = fits_disk(&self.log, self.engine.as_ref(), bytes)
-            && (self.quota.as_ref()).is_none_or(|quota| quota.fits_quota(bytes));
-        fits.then_some(()).ok_or(Error::NoSpace)
-    }
-
-    fn limits_its_keyspace(&self) -> bool {
-        self.quota.is_some()
     }
 
     fn request_reclaim(&self) -> Result<(), Error> {

@@ -10,16 +10,13 @@ use std::task::{Context, Poll, Waker};
 use bytes::Bytes;
 use flotilla_effort::pick;
 use flotilla_etcd::ApiError;
-use flotilla_etcd::api::{Api, ApiOptions, EtcdApi, LocalKeyspace, Replica, ScanPool};
-use flotilla_keyspace::mvcc::CommandOutput;
+use flotilla_etcd::api::{ApiOptions, EtcdApi, LocalKeyspace, ScanPool};
 use flotilla_node::NodeView;
 use flotilla_proto::etcdserverpb as pb;
-use flotilla_sim::node::{GROUP, Node};
+use flotilla_sim::forwarding::Replica;
 use flotilla_sim::run::{each_point, each_seed, is_complete, is_narrowed, total_of_seeds};
-use flotilla_sim::sinks::Observed;
 use flotilla_sim::world::World;
 use flotilla_sim::world::fault::{CutOff, Fault, Net, SECOND};
-use multiraft::{GroupStatus, HostHandle, Reply};
 use raft_log::vfs::sim::Rng;
 
 const NODES: usize = 3;
@@ -163,39 +160,20 @@ fn same_seed_gives_the_same_run() {
     });
 }
 
-struct Handle(HostHandle<Observed>);
-
-impl Replica for Handle {
-    fn propose(&self, payload: Bytes, reply: Reply<CommandOutput>) {
-        self.0.propose(GROUP, payload, reply);
-    }
-
-    fn read_barrier(&self, done: Reply<()>) {
-        self.0.read_barrier(GROUP, done);
-    }
-
-    fn read_now(&self) -> bool {
-        self.0.read_now(GROUP)
-    }
-
-    fn status(&self) -> GroupStatus {
-        self.0.status(GROUP).expect("the host has the group")
-    }
-}
-
-fn api(node: &Node) -> EtcdApi<LocalKeyspace<Handle>, NodeView> {
+fn api(world: &World, at: usize) -> EtcdApi {
+    let node = world.node(at);
     let up = node.up();
-    EtcdApi::new(
-        Handle(up.handle.clone()),
-        Arc::new(NodeView::new(
-            Arc::clone(&up.store),
-            Arc::default(),
-            Arc::new(node.engine.clone()),
-            up.log.clone(),
-        )),
-        Arc::new(ScanPool::start("flotilla-scan", 1, 1).expect("a thread starts")),
-        ApiOptions::new(1, node.id.0),
-    )
+    let replica = Replica::new(node.id, up.handle.clone(), world.oracle().clone());
+    let engine = Arc::new(node.engine.clone());
+    let view = NodeView::new(
+        Arc::clone(&up.store),
+        Arc::default(),
+        engine,
+        up.log.clone(),
+    );
+    let scans = Arc::new(ScanPool::start("flotilla-scan", 1, 1).expect("a thread starts"));
+    let keyspace = LocalKeyspace::new(Arc::new(replica), node.id, view.as_ref().clone(), scans);
+    EtcdApi::new(keyspace, Arc::new(view), ApiOptions::new(1, node.id.0))
 }
 
 fn get(serializable: bool) -> pb::RangeRequest {
@@ -238,7 +216,7 @@ fn quorum_lost_serializable_read_answers_and_linearizable_read_does_not() {
     for at in (0..NODES).filter(|at| *at != leader) {
         world.power_off(at, 4 * SECOND);
     }
-    let api = api(world.node(leader));
+    let api = api(&world, leader);
     let mut linearizable = pin!(api.range(get(false)));
     // The leader steps down within an election timeout, and says so to who waits.
     let mut ended = None;
@@ -260,7 +238,7 @@ fn quorum_lost_serializable_read_answers_and_linearizable_read_does_not() {
     // This waits for the other members to restart.
     world.finish();
     let leader = world.leader().expect("somebody leads again");
-    let leading = self::api(world.node(leader));
+    let leading = self::api(&world, leader);
     let mut again = pin!(leading.range(get(false)));
     let mut answer = poll(again.as_mut());
     for _ in 0..20 {
@@ -290,7 +268,7 @@ fn leader_cut_off_serializable_read_is_stale_and_linearizable_read_fails() {
     let acked = world.oracle().get().mark(acked).revision;
     assert!(acked > before, "the others go on");
 
-    let api = api(world.node(old));
+    let api = api(&world, old);
     let mut serializable = pin!(api.range(get(true)));
     let Poll::Ready(Ok(response)) = poll(serializable.as_mut()) else {
         panic!("a serializable read needs no quorum");

@@ -6,12 +6,10 @@ use std::time::SystemTime;
 
 use super::{CommandResult, EtcdApi, Op, mismatch};
 use crate::ApiError;
-use crate::api::{Api, AuthApi};
 use crate::auth::{AuthState, Authenticator, Caller, Tokens, check_given, draw_prefix};
 use crate::pb::command::{AssignToken, AuthCommand, auth_command::Op as AuthOp};
 use crate::pb::etcdserverpb as pb;
 use flotilla_keyspace::auth::{Access, has_no_password};
-use flotilla_keyspace::{Cluster, LinearKeyspace};
 use tonic::Code;
 
 /// How often a password is verified again because users or roles changed meanwhile.
@@ -33,7 +31,7 @@ fn now_us() -> i64 {
         .map_or(0, |time| time.as_micros() as i64)
 }
 
-impl<K: LinearKeyspace, C: Cluster> EtcdApi<K, C> {
+impl EtcdApi {
     pub(super) fn authenticator(&self) -> Result<&Arc<Authenticator>, ApiError> {
         let authenticator = self.admission.authenticator.as_ref();
         authenticator.ok_or(ApiError::NotImplemented("authentication"))
@@ -68,7 +66,11 @@ impl<K: LinearKeyspace, C: Cluster> EtcdApi<K, C> {
         Ok(self.keyspace().users())
     }
 
-    pub(super) async fn status_of_auth(&self) -> Result<pb::AuthStatusResponse, ApiError> {
+    /// Which of the two, and the revision of users and roles.
+    pub async fn auth_status(
+        &self,
+        _request: pb::AuthStatusRequest,
+    ) -> Result<pb::AuthStatusResponse, ApiError> {
         let state = self.auth_for_root().await?;
         Ok(pb::AuthStatusResponse {
             header: self.header(),
@@ -77,8 +79,12 @@ impl<K: LinearKeyspace, C: Cluster> EtcdApi<K, C> {
         })
     }
 
-    /// Everybody may look at themselves.
-    pub(super) async fn show_user(&self, name: &str) -> Result<pb::AuthUserGetResponse, ApiError> {
+    /// The roles of a user. Everybody may look at themselves.
+    pub async fn user_get(
+        &self,
+        request: pb::AuthUserGetRequest,
+    ) -> Result<pb::AuthUserGetResponse, ApiError> {
+        let name = &request.name;
         let access = self.fresh_access().await?;
         if !access.is(name) {
             access.root()?;
@@ -91,8 +97,12 @@ impl<K: LinearKeyspace, C: Cluster> EtcdApi<K, C> {
         })
     }
 
-    /// Everybody may look at the roles that they hold.
-    pub(super) async fn show_role(&self, name: &str) -> Result<pb::AuthRoleGetResponse, ApiError> {
+    /// The permissions of a role. Everybody may look at the roles that they hold.
+    pub async fn role_get(
+        &self,
+        request: pb::AuthRoleGetRequest,
+    ) -> Result<pb::AuthRoleGetResponse, ApiError> {
+        let name = &request.role;
         let access = self.fresh_access().await?;
         if !access.holds(name) {
             access.root()?;
@@ -115,7 +125,7 @@ impl<K: LinearKeyspace, C: Cluster> EtcdApi<K, C> {
         let passwords = self.authenticator()?.passwords();
         let hash = passwords.hash(password.clone()).await?;
         // SCRAM clients normalise other characters with SASLprep, whose tables we lack.
-        if self.options.changes_members && password.is_ascii() && self.cluster.stores_verifiers() {
+        if self.options.changes_members && password.is_ascii() {
             return Ok((hash, passwords.verifier(password).await?));
         }
         Ok((hash, String::new()))
@@ -248,10 +258,9 @@ impl<K: LinearKeyspace, C: Cluster> EtcdApi<K, C> {
     fn nobody(&self) -> Self {
         self.called_by(Caller::default())
     }
-}
 
-impl<K: LinearKeyspace, C: Cluster> AuthApi for EtcdApi<K, C> {
-    async fn auth_enable(
+    /// Every call needs a user from now on.
+    pub async fn auth_enable(
         &self,
         _request: pb::AuthEnableRequest,
     ) -> Result<pb::AuthEnableResponse, ApiError> {
@@ -260,7 +269,8 @@ impl<K: LinearKeyspace, C: Cluster> AuthApi for EtcdApi<K, C> {
         Ok(pb::AuthEnableResponse { header })
     }
 
-    async fn auth_disable(
+    /// No call does any more.
+    pub async fn auth_disable(
         &self,
         _request: pb::AuthDisableRequest,
     ) -> Result<pb::AuthDisableResponse, ApiError> {
@@ -269,14 +279,8 @@ impl<K: LinearKeyspace, C: Cluster> AuthApi for EtcdApi<K, C> {
         Ok(pb::AuthDisableResponse { header })
     }
 
-    async fn auth_status(
-        &self,
-        _request: pb::AuthStatusRequest,
-    ) -> Result<pb::AuthStatusResponse, ApiError> {
-        self.status_of_auth().await
-    }
-
-    async fn authenticate(
+    /// A token for a name and a password.
+    pub async fn authenticate(
         &self,
         request: pb::AuthenticateRequest,
     ) -> Result<pb::AuthenticateResponse, ApiError> {
@@ -288,7 +292,8 @@ impl<K: LinearKeyspace, C: Cluster> AuthApi for EtcdApi<K, C> {
         Ok(response)
     }
 
-    async fn user_add(
+    /// A new user.
+    pub async fn user_add(
         &self,
         request: pb::AuthUserAddRequest,
     ) -> Result<pb::AuthUserAddResponse, ApiError> {
@@ -296,14 +301,8 @@ impl<K: LinearKeyspace, C: Cluster> AuthApi for EtcdApi<K, C> {
         Ok(pb::AuthUserAddResponse { header })
     }
 
-    async fn user_get(
-        &self,
-        request: pb::AuthUserGetRequest,
-    ) -> Result<pb::AuthUserGetResponse, ApiError> {
-        self.show_user(&request.name).await
-    }
-
-    async fn user_list(
+    /// All users.
+    pub async fn user_list(
         &self,
         _request: pb::AuthUserListRequest,
     ) -> Result<pb::AuthUserListResponse, ApiError> {
@@ -314,7 +313,8 @@ impl<K: LinearKeyspace, C: Cluster> AuthApi for EtcdApi<K, C> {
         })
     }
 
-    async fn user_delete(
+    /// A user is none any more.
+    pub async fn user_delete(
         &self,
         request: pb::AuthUserDeleteRequest,
     ) -> Result<pb::AuthUserDeleteResponse, ApiError> {
@@ -322,7 +322,8 @@ impl<K: LinearKeyspace, C: Cluster> AuthApi for EtcdApi<K, C> {
         Ok(pb::AuthUserDeleteResponse { header })
     }
 
-    async fn user_change_password(
+    /// Another password; tokens of the user count no more.
+    pub async fn user_change_password(
         &self,
         request: pb::AuthUserChangePasswordRequest,
     ) -> Result<pb::AuthUserChangePasswordResponse, ApiError> {
@@ -330,7 +331,8 @@ impl<K: LinearKeyspace, C: Cluster> AuthApi for EtcdApi<K, C> {
         Ok(pb::AuthUserChangePasswordResponse { header })
     }
 
-    async fn user_grant_role(
+    /// A user gets a role.
+    pub async fn user_grant_role(
         &self,
         request: pb::AuthUserGrantRoleRequest,
     ) -> Result<pb::AuthUserGrantRoleResponse, ApiError> {
@@ -338,7 +340,8 @@ impl<K: LinearKeyspace, C: Cluster> AuthApi for EtcdApi<K, C> {
         Ok(pb::AuthUserGrantRoleResponse { header })
     }
 
-    async fn user_revoke_role(
+    /// A user loses a role.
+    pub async fn user_revoke_role(
         &self,
         request: pb::AuthUserRevokeRoleRequest,
     ) -> Result<pb::AuthUserRevokeRoleResponse, ApiError> {
@@ -346,7 +349,8 @@ impl<K: LinearKeyspace, C: Cluster> AuthApi for EtcdApi<K, C> {
         Ok(pb::AuthUserRevokeRoleResponse { header })
     }
 
-    async fn role_add(
+    /// A new role.
+    pub async fn role_add(
         &self,
         request: pb::AuthRoleAddRequest,
     ) -> Result<pb::AuthRoleAddResponse, ApiError> {
@@ -354,14 +358,8 @@ impl<K: LinearKeyspace, C: Cluster> AuthApi for EtcdApi<K, C> {
         Ok(pb::AuthRoleAddResponse { header })
     }
 
-    async fn role_get(
-        &self,
-        request: pb::AuthRoleGetRequest,
-    ) -> Result<pb::AuthRoleGetResponse, ApiError> {
-        self.show_role(&request.role).await
-    }
-
-    async fn role_list(
+    /// All roles.
+    pub async fn role_list(
         &self,
         _request: pb::AuthRoleListRequest,
     ) -> Result<pb::AuthRoleListResponse, ApiError> {
@@ -372,7 +370,8 @@ impl<K: LinearKeyspace, C: Cluster> AuthApi for EtcdApi<K, C> {
         })
     }
 
-    async fn role_delete(
+    /// A role is none any more, of nobody.
+    pub async fn role_delete(
         &self,
         request: pb::AuthRoleDeleteRequest,
     ) -> Result<pb::AuthRoleDeleteResponse, ApiError> {
@@ -380,7 +379,8 @@ impl<K: LinearKeyspace, C: Cluster> AuthApi for EtcdApi<K, C> {
         Ok(pb::AuthRoleDeleteResponse { header })
     }
 
-    async fn role_grant_permission(
+    /// A role gets a permission, or another kind of one that it has.
+    pub async fn role_grant_permission(
         &self,
         request: pb::AuthRoleGrantPermissionRequest,
     ) -> Result<pb::AuthRoleGrantPermissionResponse, ApiError> {
@@ -390,7 +390,8 @@ impl<K: LinearKeyspace, C: Cluster> AuthApi for EtcdApi<K, C> {
         Ok(pb::AuthRoleGrantPermissionResponse { header })
     }
 
-    async fn role_revoke_permission(
+    /// A role loses a permission.
+    pub async fn role_revoke_permission(
         &self,
         request: pb::AuthRoleRevokePermissionRequest,
     ) -> Result<pb::AuthRoleRevokePermissionResponse, ApiError> {

@@ -11,30 +11,28 @@ use super::{
 };
 use crate::ApiError;
 use crate::api::admission::LEADER_LOST_LOOKS;
-use crate::api::{Api, Details, Gauges, Proofs, SnapshotParts};
+use crate::api::{Details, Gauges, Proofs, SnapshotParts};
 use crate::auth::Caller;
 use crate::codec::{KeyWriter, WrittenKeys};
 use crate::pb::command::SetAlarm;
 use crate::pb::etcdserverpb as pb;
 use crate::pb::peer::member_call;
 use flotilla_keyspace::mvcc::{self, BackupSource};
-use flotilla_keyspace::{Cluster, LinearKeyspace};
 use pb::request_op::Request as OpKind;
 
 /// How often a physical compaction, or a defragmentation, looks whether it is done.
 const COMPACT_POLL: Duration = Duration::from_millis(10);
 
-impl<K: LinearKeyspace, C: Cluster> EtcdApi<K, C> {
+impl EtcdApi {
     /// Refuses a range before anything is read.
     fn check_range(&self, request: &pb::RangeRequest) -> Result<(), ApiError> {
         check_sort(request)?;
         mvcc::check_range(request)?;
         Ok(self.keyspace().check_sound()?)
     }
-}
 
-impl<K: LinearKeyspace, C: Cluster> Api for EtcdApi<K, C> {
-    async fn range(&self, request: pb::RangeRequest) -> Result<pb::RangeResponse, ApiError> {
+    /// Reads a point or a range.
+    pub async fn range(&self, request: pb::RangeRequest) -> Result<pb::RangeResponse, ApiError> {
         self.check_range(&request)?;
         if !request.serializable {
             self.linearizable().await?;
@@ -44,7 +42,8 @@ impl<K: LinearKeyspace, C: Cluster> Api for EtcdApi<K, C> {
         Ok(response)
     }
 
-    async fn range_list(
+    /// As [`Self::range`]; the keys of a long list are written out, and not in the answer.
+    pub async fn range_list(
         &self,
         request: pb::RangeRequest,
     ) -> Result<(pb::RangeResponse, WrittenKeys), ApiError> {
@@ -58,7 +57,8 @@ impl<K: LinearKeyspace, C: Cluster> Api for EtcdApi<K, C> {
         Ok((response, keys.finish()))
     }
 
-    async fn range_begin(&self, request: pb::RangeRequest) -> Result<RangeCursor, ApiError> {
+    /// Begins a range that is answered in parts, all as of the revision at which the first is read.
+    pub async fn range_begin(&self, request: pb::RangeRequest) -> Result<RangeCursor, ApiError> {
         self.check_range(&request)?;
         let (serializable, target) = (request.serializable, self.options.max_request_bytes);
         let mut cursor = RangeCursor::new(request, target)?;
@@ -69,7 +69,9 @@ impl<K: LinearKeyspace, C: Cluster> Api for EtcdApi<K, C> {
         Ok(cursor)
     }
 
-    async fn range_next(
+    /// The next part of such a range, and where it goes on. The header is complete in the last one, and none is
+    /// in those before; so are `more` and `count`.
+    pub async fn range_next(
         &self,
         cursor: RangeCursor,
     ) -> Result<(pb::RangeResponse, Option<RangeCursor>), ApiError> {
@@ -81,17 +83,20 @@ impl<K: LinearKeyspace, C: Cluster> Api for EtcdApi<K, C> {
         Ok((response, cursor))
     }
 
-    async fn check_root(&self) -> Result<(), ApiError> {
+    /// Refuses a caller who may not read everything. While there are no users, everybody may.
+    pub async fn check_root(&self) -> Result<(), ApiError> {
         Ok(self.access().await?.root()?)
     }
 
-    async fn put(&self, request: pb::PutRequest) -> Result<pb::PutResponse, ApiError> {
+    /// Writes a key.
+    pub async fn put(&self, request: pb::PutRequest) -> Result<pb::PutResponse, ApiError> {
         mvcc::check_put(&request)?;
         self.keyspace().check_sound()?;
         expect_output!(self, self.propose(Op::Put(request)).await?, Put)
     }
 
-    async fn delete_range(
+    /// Deletes a point or a range.
+    pub async fn delete_range(
         &self,
         request: pb::DeleteRangeRequest,
     ) -> Result<pb::DeleteRangeResponse, ApiError> {
@@ -101,7 +106,8 @@ impl<K: LinearKeyspace, C: Cluster> Api for EtcdApi<K, C> {
         expect_output!(self, output, DeleteRange)
     }
 
-    async fn txn(&self, request: pb::TxnRequest) -> Result<pb::TxnResponse, ApiError> {
+    /// Compares, then runs one of two lists, at one revision.
+    pub async fn txn(&self, request: pb::TxnRequest) -> Result<pb::TxnResponse, ApiError> {
         mvcc::check_txn(&request, self.options.max_txn_ops)?;
         self.keyspace().check_sound()?;
         let Some(serializable) = read_only(&request)? else {
@@ -115,7 +121,8 @@ impl<K: LinearKeyspace, C: Cluster> Api for EtcdApi<K, C> {
         Ok(response)
     }
 
-    async fn compact(
+    /// Drops history.
+    pub async fn compact(
         &self,
         request: pb::CompactionRequest,
     ) -> Result<pb::CompactionResponse, ApiError> {
@@ -130,14 +137,8 @@ impl<K: LinearKeyspace, C: Cluster> Api for EtcdApi<K, C> {
         expect_output!(self, output, Compact)
     }
 
-    async fn lease_grant(
-        &self,
-        request: pb::LeaseGrantRequest,
-    ) -> Result<pb::LeaseGrantResponse, ApiError> {
-        self.grant_lease(request).await
-    }
-
-    async fn lease_revoke(
+    /// Ends a lease and its keys.
+    pub async fn lease_revoke(
         &self,
         request: pb::LeaseRevokeRequest,
     ) -> Result<pb::LeaseRevokeResponse, ApiError> {
@@ -147,21 +148,8 @@ impl<K: LinearKeyspace, C: Cluster> Api for EtcdApi<K, C> {
         expect_output!(self, output, LeaseRevoke)
     }
 
-    async fn lease_keep_alive(
-        &self,
-        request: pb::LeaseKeepAliveRequest,
-    ) -> Result<pb::LeaseKeepAliveResponse, ApiError> {
-        self.renew_lease(request.id).await
-    }
-
-    async fn lease_time_to_live(
-        &self,
-        request: pb::LeaseTimeToLiveRequest,
-    ) -> Result<pb::LeaseTimeToLiveResponse, ApiError> {
-        self.show_lease(request).await
-    }
-
-    async fn lease_leases(
+    /// All leases.
+    pub async fn lease_leases(
         &self,
         _request: pb::LeaseLeasesRequest,
     ) -> Result<pb::LeaseLeasesResponse, ApiError> {
@@ -174,7 +162,8 @@ impl<K: LinearKeyspace, C: Cluster> Api for EtcdApi<K, C> {
         })
     }
 
-    async fn member_list(
+    /// The members.
+    pub async fn member_list(
         &self,
         request: pb::MemberListRequest,
     ) -> Result<pb::MemberListResponse, ApiError> {
@@ -188,7 +177,8 @@ impl<K: LinearKeyspace, C: Cluster> Api for EtcdApi<K, C> {
         })
     }
 
-    async fn member_add(
+    /// A new member, a learner or one that votes as soon as it holds the log.
+    pub async fn member_add(
         &self,
         request: pb::MemberAddRequest,
     ) -> Result<pb::MemberAddResponse, ApiError> {
@@ -197,7 +187,8 @@ impl<K: LinearKeyspace, C: Cluster> Api for EtcdApi<K, C> {
         self.add_member(permit, request).await
     }
 
-    async fn member_remove(
+    /// A member leaves, for ever.
+    pub async fn member_remove(
         &self,
         request: pb::MemberRemoveRequest,
     ) -> Result<pb::MemberRemoveResponse, ApiError> {
@@ -208,7 +199,8 @@ impl<K: LinearKeyspace, C: Cluster> Api for EtcdApi<K, C> {
         Ok(pb::MemberRemoveResponse { header, members })
     }
 
-    async fn member_update(
+    /// Other peer URLs of a member.
+    pub async fn member_update(
         &self,
         request: pb::MemberUpdateRequest,
     ) -> Result<pb::MemberUpdateResponse, ApiError> {
@@ -216,7 +208,8 @@ impl<K: LinearKeyspace, C: Cluster> Api for EtcdApi<K, C> {
         self.update_member(permit, request).await
     }
 
-    async fn member_promote(
+    /// A learner becomes a voter.
+    pub async fn member_promote(
         &self,
         request: pb::MemberPromoteRequest,
     ) -> Result<pb::MemberPromoteResponse, ApiError> {
@@ -227,7 +220,11 @@ impl<K: LinearKeyspace, C: Cluster> Api for EtcdApi<K, C> {
         Ok(pb::MemberPromoteResponse { header, members })
     }
 
-    async fn status(&self, _request: pb::StatusRequest) -> Result<pb::StatusResponse, ApiError> {
+    /// This member, without consensus.
+    pub async fn status(
+        &self,
+        _request: pb::StatusRequest,
+    ) -> Result<pb::StatusResponse, ApiError> {
         self.access().await?.known()?;
         let group = self.keyspace().status();
         let size = self.cluster.data_size();
@@ -258,7 +255,8 @@ impl<K: LinearKeyspace, C: Cluster> Api for EtcdApi<K, C> {
         })
     }
 
-    async fn alarm(&self, request: pb::AlarmRequest) -> Result<pb::AlarmResponse, ApiError> {
+    /// The alarms.
+    pub async fn alarm(&self, request: pb::AlarmRequest) -> Result<pb::AlarmResponse, ApiError> {
         let access = self.access().await?;
         // Consul's API has no alarms, so this one also stands for the same alarm of the datacenters.
         let of_cluster = pb::AlarmMember {
@@ -297,7 +295,11 @@ impl<K: LinearKeyspace, C: Cluster> Api for EtcdApi<K, C> {
         })
     }
 
-    async fn hash_kv(&self, request: pb::HashKvRequest) -> Result<pb::HashKvResponse, ApiError> {
+    /// A hash of all keys with their history, as of a revision.
+    pub async fn hash_kv(
+        &self,
+        request: pb::HashKvRequest,
+    ) -> Result<pb::HashKvResponse, ApiError> {
         self.access().await?.root()?;
         let mut response = self.keyspace().hash_kv(request.revision).await?;
         self.complete(&mut response.header);
@@ -306,7 +308,8 @@ impl<K: LinearKeyspace, C: Cluster> Api for EtcdApi<K, C> {
         Ok(response)
     }
 
-    async fn hash(&self, _request: pb::HashRequest) -> Result<pb::HashResponse, ApiError> {
+    /// A hash of all applied state.
+    pub async fn hash(&self, _request: pb::HashRequest) -> Result<pb::HashResponse, ApiError> {
         self.access().await?.root()?;
         let hash = self.keyspace().state_hash().await?;
         Ok(pb::HashResponse {
@@ -316,7 +319,8 @@ impl<K: LinearKeyspace, C: Cluster> Api for EtcdApi<K, C> {
         })
     }
 
-    async fn downgrade(
+    /// This version cannot become an older one, and says so.
+    pub async fn downgrade(
         &self,
         request: pb::DowngradeRequest,
     ) -> Result<pb::DowngradeResponse, ApiError> {
@@ -325,7 +329,8 @@ impl<K: LinearKeyspace, C: Cluster> Api for EtcdApi<K, C> {
         Err(downgrade::refusal(&request))
     }
 
-    async fn move_leader(
+    /// Hands leadership over to a voter; answered once that one leads.
+    pub async fn move_leader(
         &self,
         request: pb::MoveLeaderRequest,
     ) -> Result<pb::MoveLeaderResponse, ApiError> {
@@ -336,7 +341,8 @@ impl<K: LinearKeyspace, C: Cluster> Api for EtcdApi<K, C> {
         })
     }
 
-    async fn defragment(
+    /// Reclaims the space of removed data, and waits until that is done.
+    pub async fn defragment(
         &self,
         _request: pb::DefragmentRequest,
     ) -> Result<pb::DefragmentResponse, ApiError> {
@@ -354,7 +360,9 @@ impl<K: LinearKeyspace, C: Cluster> Api for EtcdApi<K, C> {
         Ok(pb::DefragmentResponse::default())
     }
 
-    fn called_by(&self, caller: Caller) -> Self {
+    /// The same, on behalf of a caller. Without one, calls are of nobody.
+    #[must_use]
+    pub fn called_by(&self, caller: Caller) -> Self {
         Self {
             shared: Arc::clone(&self.shared),
             caller,
@@ -363,11 +371,17 @@ impl<K: LinearKeyspace, C: Cluster> Api for EtcdApi<K, C> {
         }
     }
 
-    fn set_evidence(&mut self, transport: flotilla_http::Transport, proofs: Option<Arc<Proofs>>) {
+    /// Notes what the connection proves about the caller, and the caller's credentials for other keyspaces.
+    pub fn set_evidence(
+        &mut self,
+        transport: flotilla_http::Transport,
+        proofs: Option<Arc<Proofs>>,
+    ) {
         (self.transport, self.proofs) = (transport, proofs);
     }
 
-    fn check_server_scope(&self) -> Result<(), ApiError> {
+    /// Fails if only the users of another keyspace may administer the server.
+    pub fn check_server_scope(&self) -> Result<(), ApiError> {
         if self.options.changes_members || !self.cluster.protections().users {
             return Ok(());
         }
@@ -378,19 +392,27 @@ impl<K: LinearKeyspace, C: Cluster> Api for EtcdApi<K, C> {
         ))
     }
 
-    fn is_store(&self) -> bool {
+    /// True when this member has joined as a store.
+    #[must_use]
+    pub fn is_store(&self) -> bool {
         multiraft::store_members::is_store(self.keyspace().status().node)
     }
 
-    fn is_learner(&self) -> bool {
+    /// True when this member is a learner, which serves next to nothing.
+    #[must_use]
+    pub fn is_learner(&self) -> bool {
         self.keyspace().is_learner()
     }
 
-    fn has_leader(&self) -> bool {
+    /// True when a leader is known: calls that carry `hasleader` are refused otherwise.
+    #[must_use]
+    pub fn has_leader(&self) -> bool {
         self.admission.has_leader()
     }
 
-    async fn leader_lost(&self) {
+    /// Ends once no leader was known for about three election timeouts: streams that carry `hasleader` are
+    /// ended then.
+    pub async fn leader_lost(&self) {
         let mut looks = 0;
         while looks < LEADER_LOST_LOOKS {
             sleep(Duration::from_millis(self.options.election_ms)).await;
@@ -398,7 +420,9 @@ impl<K: LinearKeyspace, C: Cluster> Api for EtcdApi<K, C> {
         }
     }
 
-    async fn snapshot(
+    /// A backup, part by part, and the keyspaces that it leaves out. That of the default keyspace leaves out none, unless the caller
+    /// wants only this keyspace. Whoever does not read for a minute gets no more.
+    pub async fn snapshot(
         &self,
         is_keyspace_only: bool,
     ) -> Result<(SnapshotParts, Vec<String>), ApiError> {
@@ -442,22 +466,30 @@ impl<K: LinearKeyspace, C: Cluster> Api for EtcdApi<K, C> {
         Ok((parts, self.cluster.other_keyspaces()))
     }
 
-    fn txn_ops_max(&self) -> usize {
+    /// The limit on the operations in one list of a transaction.
+    #[must_use]
+    pub fn txn_ops_max(&self) -> usize {
         self.options.max_txn_ops
     }
 
-    fn alarms(&self) -> Vec<pb::AlarmMember> {
+    /// The alarms, as this member knows them.
+    #[must_use]
+    pub fn alarms(&self) -> Vec<pb::AlarmMember> {
         self.cluster.alarms()
     }
 
-    fn is_sound(&self) -> bool {
+    /// False while the data of this member, or of the cluster, is known to be damaged.
+    #[must_use]
+    pub fn is_sound(&self) -> bool {
         match self.keyspace().check_sound() {
             Err(flotilla_keyspace::Error::Refused(_)) => self.is_store(),
             checked => checked.is_ok(),
         }
     }
 
-    fn gauges(&self) -> Gauges {
+    /// The numbers of `/metrics`.
+    #[must_use]
+    pub fn gauges(&self) -> Gauges {
         let group = self.keyspace().status();
         let revisions = self.keyspace().revisions();
         let alarms = self.cluster.alarms();
@@ -481,7 +513,9 @@ impl<K: LinearKeyspace, C: Cluster> Api for EtcdApi<K, C> {
         }
     }
 
-    fn details(&self) -> Details {
+    /// Further numbers of `/metrics`.
+    #[must_use]
+    pub fn details(&self) -> Details {
         Details {
             member: self.options.member_id,
             room_bytes: self.cluster.room_bytes(),

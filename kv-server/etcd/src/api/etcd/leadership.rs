@@ -8,12 +8,11 @@ use tokio::time::{sleep, timeout};
 use super::EtcdApi;
 use crate::ApiError;
 use flotilla_keyspace::lease::RECORD_RESTS_MAX;
-use flotilla_keyspace::{Cluster, LinearKeyspace};
 
 /// How often it is looked whether leadership has moved, or may.
 const HAND_OVER_POLL: Duration = Duration::from_millis(10);
 
-impl<K: LinearKeyspace, C: Cluster> EtcdApi<K, C> {
+impl EtcdApi {
     /// Hands leadership over to a voter, and waits until it leads.
     pub(super) async fn hand_over(&self, to: u64) -> Result<(), ApiError> {
         let (keyspace, to) = (self.keyspace(), NodeId(to));

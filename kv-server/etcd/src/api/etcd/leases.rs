@@ -11,10 +11,8 @@ use tonic::Code;
 
 use super::{ApiOptions, CommandResult, EtcdApi, Op, expect_output, in_time};
 use crate::ApiError;
-use crate::api::Api;
 use crate::pb::command::LeaseGrant;
 use crate::pb::etcdserverpb as pb;
-use flotilla_keyspace::{Cluster, LinearKeyspace};
 
 /// The longest time to live that etcd grants, in seconds.
 pub(super) const LEASE_TTL_MAX: i64 = 9_000_000_000;
@@ -36,8 +34,9 @@ fn random_lease_id() -> Result<i64, ApiError> {
     Ok(((drawn >> 1).max(1)).cast_signed())
 }
 
-impl<K: LinearKeyspace, C: Cluster> EtcdApi<K, C> {
-    pub(super) async fn grant_lease(
+impl EtcdApi {
+    /// Creates a lease.
+    pub async fn lease_grant(
         &self,
         request: pb::LeaseGrantRequest,
     ) -> Result<pb::LeaseGrantResponse, ApiError> {
@@ -55,10 +54,12 @@ impl<K: LinearKeyspace, C: Cluster> EtcdApi<K, C> {
         expect_output!(self, output, LeaseGrant)
     }
 
-    pub(super) async fn renew_lease(
+    /// Renews a lease, at the leader; the answer's TTL is 0 when there is no such lease.
+    pub async fn lease_keep_alive(
         &self,
-        id: i64,
+        request: pb::LeaseKeepAliveRequest,
     ) -> Result<pb::LeaseKeepAliveResponse, ApiError> {
+        let id = request.id;
         self.as_caller().await?.may_renew(id).await?;
         let renewed = async {
             // As etcd: the header is from before the renewal, so that no answer shows a revision at which the lease is gone.
@@ -85,7 +86,8 @@ impl<K: LinearKeyspace, C: Cluster> EtcdApi<K, C> {
         }
     }
 
-    pub(super) async fn show_lease(
+    /// The rest of a lease's time; -1 for one that does not exist.
+    pub async fn lease_time_to_live(
         &self,
         request: pb::LeaseTimeToLiveRequest,
     ) -> Result<pb::LeaseTimeToLiveResponse, ApiError> {

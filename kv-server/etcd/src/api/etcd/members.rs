@@ -19,9 +19,8 @@ use crate::pb::etcdserverpb as pb;
 use crate::pb::peer::{AddMember, MemberAnswer, MemberCall, member_call::Op};
 use crate::urls::is_url;
 use flotilla_keyspace::auth::protection::{Credential, Permit};
-use flotilla_keyspace::{Cluster, LinearKeyspace};
 
-impl<K: LinearKeyspace, C: Cluster> EtcdApi<K, C> {
+impl EtcdApi {
     /// Refuses a caller who may not change the members.
     pub(super) async fn permit(&self) -> Result<Permit, ApiError> {
         let credential = self.root_credential().await?;
@@ -62,7 +61,6 @@ impl<K: LinearKeyspace, C: Cluster> EtcdApi<K, C> {
         let peer_urls = check_urls(request.peer_ur_ls)?;
         let mut id = new_id(&peer_urls);
         if is_store {
-            self.cluster.allow_stores()?;
             id = store_id(id).0;
         }
         let is_learner = request.is_learner;

@@ -14,7 +14,6 @@ use super::EtcdApi;
 use super::auth::may_log_in;
 use crate::ApiError;
 use crate::auth::AuthState;
-use flotilla_keyspace::{Cluster, LinearKeyspace};
 
 const CATCH_UP_POLL: Duration = Duration::from_millis(50);
 
@@ -22,7 +21,7 @@ const CATCH_UP_POLL: Duration = Duration::from_millis(50);
 pub type IsManagementToken =
     Box<dyn Fn(String) -> Pin<Box<dyn Future<Output = bool> + Send>> + Send + Sync>;
 
-impl<K: LinearKeyspace, C: Cluster> EtcdApi<K, C> {
+impl EtcdApi {
     /// Accepts Consul's management tokens as proofs from now on. Only the first call has an effect.
     pub fn accept_consul_tokens(&self, is_management_token: IsManagementToken) {
         self.is_management_token.get_or_init(|| is_management_token);

@@ -8,7 +8,7 @@ use tonic::Code;
 
 use super::pb;
 use crate::ApiError;
-use flotilla_keyspace::LinearKeyspace;
+use flotilla_keyspace::LocalKeyspace;
 use flotilla_keyspace::auth::{Access, check_range};
 use pb::range_request::{SortOrder, SortTarget};
 
@@ -84,9 +84,9 @@ impl RangeCursor {
     }
 
     /// Reads the next part. The header has the revision only, and only the last part has one.
-    pub(super) async fn next<K: LinearKeyspace>(
+    pub(super) async fn next(
         mut self,
-        keyspace: &K,
+        keyspace: &LocalKeyspace,
     ) -> Result<(pb::RangeResponse, Option<Self>), ApiError> {
         let keyspace = keyspace.as_user(self.access.clone());
         if self.is_whole() {

@@ -1,11 +1,11 @@
 use bytes::Bytes;
 use pb::request_op::Request as OpKind;
 use prost::Message;
+use raft_log::NodeId;
 
 use super::leases::LEASE_TTL_MAX;
 use super::*;
-use crate::api::Api;
-use crate::api::testing::{Member, MemberApi, api, api_with};
+use crate::api::testing::{Member, api, api_with};
 use crate::pb::peer::{
     LeaseAnswer, LeaseCall, MemberAnswer, MemberCall, MemberError, lease_call, member_call,
 };
@@ -126,7 +126,7 @@ fn read_without_leader_fails_unless_serializable() {
 fn status_without_leader_answers() {
     let (api, state) = api();
     state.no_leader.store(true, Ordering::SeqCst);
-    state.full.store(true, Ordering::SeqCst);
+    state.cluster.is_full.store(true, Ordering::SeqCst);
     let status = block(api.status(pb::StatusRequest {})).unwrap();
     assert_eq!(
         (status.leader, status.raft_term, status.raft_applied_index),
@@ -206,13 +206,13 @@ fn read_only_txn_needs_no_proposal() {
     assert!(block(api.txn(txn)).unwrap().succeeded);
 }
 
-fn lease(state: &Member, api: &MemberApi, id: i64, ttl: i64) {
+fn lease(state: &Member, api: &EtcdApi, id: i64, ttl: i64) {
     let granted = block(api.lease_grant(pb::LeaseGrantRequest { ttl, id })).unwrap();
     assert_eq!((granted.id, granted.ttl), (id, ttl));
     state.tick(1);
 }
 
-fn keep_alive(api: &MemberApi, id: i64) -> Result<i64, ApiError> {
+fn keep_alive(api: &EtcdApi, id: i64) -> Result<i64, ApiError> {
     block(api.lease_keep_alive(pb::LeaseKeepAliveRequest { id })).map(|answer| answer.ttl)
 }
 
@@ -336,7 +336,7 @@ fn leader_lost_ends_without_a_leader_only() {
 #[test]
 fn without_space_what_grows_is_refused_and_what_shrinks_is_proposed() {
     let (api, state) = api();
-    state.full.store(true, Ordering::SeqCst);
+    state.cluster.is_full.store(true, Ordering::SeqCst);
     let refused = |result: Result<(), ApiError>| assert_eq!(result, Err(ApiError::NoSpace));
     refused(block(api.put(put("a", Bytes::new()))).map(drop));
     refused(block(api.lease_grant(pb::LeaseGrantRequest { ttl: 60, id: 0 })).map(drop));
@@ -417,7 +417,7 @@ fn alarms_are_set_through_the_log_and_listed_by_kind() {
 fn alarms_without_a_leader_are_for_the_pages_only() {
     use pb::alarm_request::AlarmAction::Get;
     let (api, state) = api();
-    state.full.store(true, Ordering::SeqCst);
+    state.cluster.is_full.store(true, Ordering::SeqCst);
     state.no_leader.store(true, Ordering::SeqCst);
     let listed = block(api.alarm(alarm(Get, pb::AlarmType::None)));
     assert_eq!(listed.map(drop), Err(ApiError::NoLeader));

@@ -9,7 +9,6 @@ use tonic::{Code, Request, Response, Status};
 
 use super::{Answer, Call, Candidate, Recipes, failed, first_of, point, revision};
 use crate::ApiError;
-use crate::api::Api;
 use crate::pb::etcdserverpb as pb;
 use crate::pb::mvccpb::KeyValue;
 use crate::pb::v3electionpb as election;
@@ -31,7 +30,7 @@ fn named(leader: Option<election::LeaderKey>) -> Result<Candidate, ApiError> {
 }
 
 #[tonic::async_trait]
-impl<A: Api> election::election_server::Election for Recipes<A> {
+impl election::election_server::Election for Recipes {
     async fn campaign(
         &self,
         request: Request<election::CampaignRequest>,
@@ -104,7 +103,7 @@ impl<A: Api> election::election_server::Election for Recipes<A> {
     }
 }
 
-impl<A: Api> Recipes<A> {
+impl Recipes {
     async fn win(
         &self,
         request: election::CampaignRequest,
@@ -149,8 +148,8 @@ impl<A: Api> Recipes<A> {
 
 /// Tells one client who leads, and what each leader proclaims, in order. One that falls behind what the event log keeps
 /// in memory is told the newest proclamation instead of all.
-struct Observer<A> {
-    front: Front<A>,
+struct Observer {
+    front: Front,
     hub: Arc<WatchHub>,
     name: Bytes,
     sender: mpsc::Sender<Result<election::LeaderResponse, Status>>,
@@ -159,7 +158,7 @@ struct Observer<A> {
 /// Ends an observation: the status to send, if the client is still there.
 type End = Option<ApiError>;
 
-impl<A: Api> Observer<A> {
+impl Observer {
     async fn run(self, wants_leader: bool) {
         let lost = async {
             if wants_leader {

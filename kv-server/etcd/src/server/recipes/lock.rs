@@ -5,7 +5,6 @@ use tonic::Request;
 
 use super::{Answer, Call, Recipes};
 use crate::ApiError;
-use crate::api::Api;
 use crate::pb::etcdserverpb as pb;
 use crate::pb::v3lockpb;
 use crate::server::grpc::wants_leader;
@@ -13,7 +12,7 @@ use crate::server::grpc::wants_leader;
 const EXPIRED: &str = "mutex: session is expired";
 
 #[tonic::async_trait]
-impl<A: Api> v3lockpb::lock_server::Lock for Recipes<A> {
+impl v3lockpb::lock_server::Lock for Recipes {
     async fn lock(
         &self,
         request: Request<v3lockpb::LockRequest>,
@@ -41,7 +40,7 @@ impl<A: Api> v3lockpb::lock_server::Lock for Recipes<A> {
     }
 }
 
-impl<A: Api> Recipes<A> {
+impl Recipes {
     async fn acquire(
         &self,
         request: v3lockpb::LockRequest,

@@ -19,7 +19,7 @@ use super::calls::Answer;
 use super::grpc::Front;
 use super::methods::Call;
 use crate::ApiError;
-use crate::api::Api;
+use crate::api::EtcdApi;
 use crate::pb::etcdserverpb as pb;
 use flotilla_keyspace::mvcc::EventKind;
 use flotilla_keyspace::watch::{Followed, Follower, WatchHub};
@@ -32,8 +32,8 @@ use pb::response_op::Response as OpAnswer;
 const SESSION_TTL: i64 = 60;
 
 /// What both services work with.
-pub(super) struct Recipes<A> {
-    front: Front<A>,
+pub(super) struct Recipes {
+    front: Front,
     hub: Arc<WatchHub>,
 }
 
@@ -55,12 +55,12 @@ struct Entered {
 }
 
 /// Removes the key of a candidate whose caller went away while it waited.
-struct Waiting<'a, A: Api> {
-    api: &'a Arc<A>,
+struct Waiting<'a> {
+    api: &'a Arc<EtcdApi>,
     candidate: Option<&'a Candidate>,
 }
 
-impl<A: Api> Waiting<'_, A> {
+impl Waiting<'_> {
     async fn give_up(mut self) {
         if let Some(candidate) = self.candidate.take() {
             leave(&**self.api, candidate.removal()).await;
@@ -72,7 +72,7 @@ impl<A: Api> Waiting<'_, A> {
     }
 }
 
-impl<A: Api> Drop for Waiting<'_, A> {
+impl Drop for Waiting<'_> {
     fn drop(&mut self) {
         let Some(candidate) = self.candidate else {
             return;
@@ -86,7 +86,7 @@ impl<A: Api> Drop for Waiting<'_, A> {
 }
 
 /// The key also goes with its lease, so a failure leaves it there for that long and is no news to anybody.
-async fn leave<A: Api>(api: &A, removal: pb::TxnRequest) {
+async fn leave(api: &EtcdApi, removal: pb::TxnRequest) {
     let _ = api.txn(removal).await;
 }
 
@@ -174,8 +174,8 @@ fn failed(text: &str) -> ApiError {
     ApiError::Other(Code::Unknown, text.to_owned())
 }
 
-impl<A: Api> Recipes<A> {
-    pub(super) fn new(front: Front<A>, hub: Arc<WatchHub>) -> Self {
+impl Recipes {
+    pub(super) fn new(front: Front, hub: Arc<WatchHub>) -> Self {
         Self { front, hub }
     }
 
@@ -186,7 +186,7 @@ impl<A: Api> Recipes<A> {
         Ok((Self::new(front, Arc::clone(&self.hub)), request))
     }
 
-    fn api(&self) -> &A {
+    fn api(&self) -> &EtcdApi {
         &self.front.api
     }
 

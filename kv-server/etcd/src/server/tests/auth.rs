@@ -13,7 +13,6 @@ use tonic::{Code, Status};
 use super::page::{ask, page};
 use super::*;
 use crate::ApiError;
-use crate::api::Api;
 use crate::pb::authpb::UserAddOptions;
 use crate::pb::etcdserverpb as pb;
 use crate::pb::v3lockpb::{LockRequest, lock_server::Lock};

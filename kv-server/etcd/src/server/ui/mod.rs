@@ -23,7 +23,7 @@ use super::gateway;
 use super::grpc::caller_of;
 use super::metrics::Metrics;
 use crate::ApiError;
-use crate::api::Api;
+use crate::api::EtcdApi;
 
 pub(super) use options::url;
 pub use options::{PageOptions, PageSetting, ShowPage};
@@ -57,13 +57,13 @@ fn wants_page(headers: &HeaderMap) -> bool {
 }
 
 /// The page of one keyspace.
-pub(super) struct KeyspacePage<A> {
-    pub(super) api: Arc<A>,
+pub(super) struct KeyspacePage {
+    pub(super) api: Arc<EtcdApi>,
     pub(super) metrics: Arc<Metrics>,
     pub(super) options: PageOptions,
 }
 
-impl<A: Api> Page for KeyspacePage<A> {
+impl Page for KeyspacePage {
     fn answer(&self, request: Request<()>, has_calls: bool) -> Answering<'_> {
         Box::pin(async move {
             if request.method() != Method::GET {
@@ -101,7 +101,7 @@ impl<A: Api> Page for KeyspacePage<A> {
     }
 }
 
-impl<A: Api> KeyspacePage<A> {
+impl KeyspacePage {
     /// Refuses those who may not read everything; while there are no users, that is nobody.
     async fn check_root(&self, request: &Request<()>) -> Result<(), ApiError> {
         let asked = tonic::Request::from_parts(

@@ -2,6 +2,7 @@
 
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 use multiraft::forward::{ForwardLimits, Forwarding, Outcomes};
 use multiraft::testing::{Cluster, capture, open_group};
@@ -13,7 +14,7 @@ use super::large::{KEYS, TINY};
 use super::*;
 use crate::lease::{LeaseCalls, Lessor};
 use crate::state::rig::{Queue, small_engine};
-use crate::{Keyspace, LinearKeyspace, LocalKeyspace, LocalState, Replica, ScanPool};
+use crate::{LocalKeyspace, LocalState, Replica, ScanPool};
 
 const GROUP: GroupId = GroupId(1);
 const SECOND: u64 = 100;
@@ -42,13 +43,25 @@ impl Replica for Handle {
         self.0.call_leader(GROUP, payload, reply);
     }
 
+    fn hand_over(&self, to: NodeId) {
+        self.0.transfer(GROUP, to);
+    }
+
+    fn learns(&self) -> bool {
+        self.0.learns(GROUP)
+    }
+
+    fn last_contact(&self) -> Duration {
+        Duration::ZERO
+    }
+
     fn status(&self) -> GroupStatus {
         self.0.status(GROUP).unwrap()
     }
 }
 
 struct Member {
-    keyspace: LocalKeyspace<Handle>,
+    keyspace: LocalKeyspace,
     store: Arc<Store>,
     /// The engine's disk.
     fs: SimFs,
@@ -132,7 +145,7 @@ impl World {
         });
         let state = LocalState::unwatched(Arc::clone(&store), lessor);
         let keyspace = LocalKeyspace::new(
-            handle,
+            Arc::new(handle),
             id,
             state,
             Arc::new(ScanPool::start("flotilla-scan", 1, 1).unwrap()),

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tonic::{Request, Status};
 
-use crate::api::testing::{Member, MemberApi, api_of};
+use crate::api::EtcdApi;
+use crate::api::testing::{Member, api_of};
 use crate::auth::{Authenticator, COST_MIN, TokenTable, Tokens};
 use crate::pb::authpb::{Permission, permission::Type};
 use crate::pb::etcdserverpb as pb;
@@ -18,8 +19,8 @@ use pb::kv_server::Kv;
 
 pub(super) struct Rig {
     pub(super) member: Arc<Member>,
-    pub(super) api: Arc<MemberApi>,
-    pub(super) front: Front<MemberApi>,
+    pub(super) api: Arc<EtcdApi>,
+    pub(super) front: Front,
     pub(super) authenticator: Arc<Authenticator>,
     pub(super) metrics: Arc<Metrics>,
 }

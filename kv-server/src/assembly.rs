@@ -20,9 +20,9 @@ use tracing::info;
 
 pub use self::error::StartError;
 pub use self::front::serve_front;
-pub use self::setup::{FrontSetup, Listeners, ServerSetup, SqlSetup};
-use self::start::{OnFailure, serve};
-use crate::consul::{ConsulSetup, Datacenters, PreparedConsul};
+pub use self::setup::{FrontSetup, Listen, Listeners, OnFailure, ServerSetup};
+use self::start::serve;
+use crate::consul::Datacenters;
 use crate::exposure::{Exposure, Role};
 use crate::health::{Expected, Live};
 use crate::node::health::Monitor;
@@ -60,111 +60,37 @@ pub struct Server {
 }
 
 impl Server {
-    /// As [`Self::start_with`], without Consul's clients.
+    /// Opens a data directory and serves it. A start that waits for a leader polls `is_told`, and returns `None` once that is true.
     ///
     /// # Errors
     /// Nothing runs then.
     pub fn start(
         setup: ServerSetup,
-        listeners: impl FnOnce(&Metrics) -> Result<Listeners, StartError>,
+        listen: Listen<'_>,
         is_told: &mut dyn FnMut() -> bool,
-        on_failure: impl Fn(&str) + Clone + Send + 'static,
-    ) -> Result<Option<Self>, StartError> {
-        let listeners = |metrics: &Metrics| Ok((listeners(metrics)?, Vec::new()));
-        Self::start_with(setup, None, listeners, is_told, on_failure)
-    }
-
-    /// Brings a data directory up and serves it. `listeners` gives those of etcd's clients and members, and those of each of Consul's
-    /// datacenters in the order of their setup. It is asked once the directory is this process's: certificates may lie
-    /// there. A start that waits for a leader asks `is_told` now and then whether to go on, and is `None` when it was told to end.
-    /// `on_failure` is called when the server cannot go on; the first call names the cause.
-    ///
-    /// # Errors
-    /// Nothing runs then.
-    pub fn start_with(
-        setup: ServerSetup,
-        consul: Option<ConsulSetup>,
-        listeners: impl FnOnce(&Metrics) -> Result<(Listeners, Vec<Vec<Listener>>), StartError>,
-        is_told: &mut dyn FnMut() -> bool,
-        on_failure: impl Fn(&str) + Clone + Send + 'static,
-    ) -> Result<Option<Self>, StartError> {
-        let consul = consul.map(prepare).transpose()?;
-        Self::start_prepared(setup, consul, listeners, is_told, on_failure)
-    }
-
-    /// As [`Self::start_with`], with all settings of Consul's configuration files.
-    ///
-    /// # Errors
-    /// Nothing runs then.
-    pub fn start_prepared(
-        setup: ServerSetup,
-        consul: Option<PreparedConsul>,
-        listeners: impl FnOnce(&Metrics) -> Result<(Listeners, Vec<Vec<Listener>>), StartError>,
-        is_told: &mut dyn FnMut() -> bool,
-        on_failure: impl Fn(&str) + Clone + Send + 'static,
-    ) -> Result<Option<Self>, StartError> {
-        let setup = (setup, SqlSetup::default());
-        Self::start_with_sql(setup, consul, listeners, is_told, on_failure)
-    }
-
-    /// As [`Self::start_prepared`], with settings for SQL.
-    ///
-    /// # Errors
-    /// Nothing runs then.
-    pub fn start_with_sql(
-        mut setup: (ServerSetup, SqlSetup),
-        consul: Option<PreparedConsul>,
-        listeners: impl FnOnce(&Metrics) -> Result<(Listeners, Vec<Vec<Listener>>), StartError>,
-        is_told: &mut dyn FnMut() -> bool,
-        on_failure: impl Fn(&str) + Clone + Send + 'static,
+        on_failure: OnFailure,
     ) -> Result<Option<Self>, StartError> {
         let metrics = Arc::new(Metrics::new());
-        let failed = Box::new(on_failure.clone());
-        setup.1.cache_bytes = setup.0.node.memory;
-        let node = Node::start(&setup.0.node, failed, observers(&metrics))?;
-        let listeners = listeners(&metrics);
-        let (node, on_failure) = ((node, metrics), Box::new(on_failure));
-        Self::serve_node(node, setup, Ok(consul), listeners, is_told, on_failure)
+        let failed = Arc::clone(&on_failure);
+        let failed = Box::new(move |error: &str| failed(error));
+        let node = Node::start(&setup.node, failed, observers(&metrics))?;
+        Self::around((node, metrics), setup, listen, is_told, on_failure)
     }
 
-    /// As [`Self::start_with`], around a node that was started with the setup's configuration and with [`observers`] of these metrics. So a
-    /// program can look at the node before it serves, or start it with options.
+    /// The second half of [`Self::start`], for a caller that observes the node before it serves. The node was started with the setup's
+    /// configuration, and with [`observers`] of these metrics.
     ///
     /// # Errors
     /// Nothing runs then.
     pub fn around(
-        node: (Node, Arc<Metrics>),
-        setup: ServerSetup,
-        consul: Option<ConsulSetup>,
-        listeners: impl FnOnce(&Metrics) -> Result<(Listeners, Vec<Vec<Listener>>), StartError>,
-        is_told: &mut dyn FnMut() -> bool,
-        on_failure: impl Fn(&str) + Clone + Send + 'static,
-    ) -> Result<Option<Self>, StartError> {
-        let listeners = listeners(&node.1);
-        Self::serve_node(
-            node,
-            (setup, SqlSetup::default()),
-            consul.map(prepare).transpose(),
-            listeners,
-            is_told,
-            Box::new(on_failure),
-        )
-    }
-
-    /// Not generic, so that the front ends are compiled once, in this crate, and not again for each caller.
-    fn serve_node(
         (mut node, metrics): (Node, Arc<Metrics>),
-        (setup, sql): (ServerSetup, SqlSetup),
-        consul: Result<Option<PreparedConsul>, StartError>,
-        listeners: Result<(Listeners, Vec<Vec<Listener>>), StartError>,
+        setup: ServerSetup,
+        listen: Listen<'_>,
         is_told: &mut dyn FnMut() -> bool,
-        on_failure: Box<dyn OnFailure>,
+        on_failure: OnFailure,
     ) -> Result<Option<Self>, StartError> {
-        let served = listeners.and_then(|(listeners, of_datacenters)| {
-            let consul = consul?.map(|consul| (consul, of_datacenters));
-            let setup = (setup, sql, consul);
-            serve(&mut node, setup, listeners, metrics, is_told, on_failure)
-        });
+        let served = listen(&metrics)
+            .and_then(|listeners| serve(&mut node, setup, listeners, metrics, is_told, on_failure));
         match served {
             Ok(Some((handle, live, backup_every, consul, sql, exposure))) => Ok(Some(Self {
                 node,
@@ -259,11 +185,4 @@ impl Server {
         drop(self.exposure);
         self.node.stop()
     }
-}
-
-fn prepare(consul: ConsulSetup) -> Result<PreparedConsul, StartError> {
-    PreparedConsul::of(consul).map_err(|cause| StartError::Failed {
-        doing: "starting Consul's datacenters",
-        cause,
-    })
 }

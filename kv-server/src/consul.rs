@@ -22,9 +22,9 @@ pub use flotilla_consul::configuration::{self, Configuration};
 pub use flotilla_consul::{Agent, Limits, Ports, Scripts, log_layer};
 #[doc(hidden)]
 pub use flotilla_consul::{client, serve_unformed};
+pub use setup::ConsulSetup;
 #[doc(hidden)]
 pub use setup::complete;
-pub use setup::{ConsulSetup, PreparedConsul};
 
 use flotilla_consul::configuration::Checked;
 use flotilla_consul::{Consul, Process, Warnings, dns};
@@ -61,8 +61,8 @@ const DATACENTERS_WAIT: Duration = Duration::from_secs(30);
 /// How long a caller waits for a reload, which then continues in the background.
 const RELOAD_WAIT: Duration = Duration::from_secs(10);
 
-/// A [`PreparedConsul`] with the listeners of each datacenter.
-pub(crate) type Listening = (PreparedConsul, Vec<Vec<Listener>>);
+/// A [`ConsulSetup`] with the listeners of each datacenter.
+pub(crate) type Listening = (ConsulSetup, Vec<Vec<Listener>>);
 
 /// The parts of the server that serve them.
 pub(crate) struct Beside {
@@ -119,16 +119,17 @@ impl Datacenters {
     /// Starts the thread. `listeners` are those of each datacenter. `on_failure` is called when they cannot be served.
     pub(crate) fn start(
         node: &Node,
-        (prepared, listeners): Listening,
+        (setup, listeners): Listening,
         beside: Beside,
         on_failure: impl Fn(&str) + Send + 'static,
     ) -> io::Result<Self> {
         let ConsulSetup {
             datacenters,
             mut agent,
+            files,
+            dns_addresses,
             dns,
-            ..
-        } = prepared.setup;
+        } = setup;
         let identity = &node.identity;
         if agent.id.is_empty() {
             agent.id = node_id(identity.cluster, identity.member);
@@ -139,11 +140,10 @@ impl Datacenters {
         }
         complete(&mut agent, listeners.iter().flatten())?;
         let names = datacenters.iter().map(|one| one.name.clone());
-        let files = prepared.files;
         let own = own_datacenter(&datacenters, &files.configuration);
         let acl = &files.configuration.acl;
         let has_token = acl.dns.is_some() || !agent.default_token.is_empty();
-        if is_protected(&agent) && !dns.is_empty() && !has_token {
+        if is_protected(&agent) && dns.is_some() && !has_token {
             warn!(
                 "DNS queries use the anonymous token, and find only what it may read: set acl.tokens.dns"
             );
@@ -152,7 +152,7 @@ impl Datacenters {
         warnings.set(files.problems());
         let process = Process {
             data_dir: Some(beside.data_dir.clone()),
-            dns,
+            dns: dns_addresses,
             warnings: warnings.clone(),
         };
         let (started, starting) = sync_channel(1);
@@ -164,7 +164,7 @@ impl Datacenters {
             default: node.front(),
             links: node.link_watcher(),
             agent,
-            dns: prepared.dns,
+            dns,
             own,
             files,
             process,

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use clap::ArgMatches;
 use flotilla_cli_data::allocator::purge_in_background;
 use kv_server::api::VERSION;
-use kv_server::assembly::{FrontSetup, Listeners, Server, ServerSetup, SqlSetup, StartError};
+use kv_server::assembly::{FrontSetup, Listeners, Server, ServerSetup, StartError};
 use kv_server::auth::{Jwt, JwtOptions, Tokens};
 use kv_server::consul::configuration::Checked;
 use kv_server::node::forming::Plan;
@@ -223,9 +223,8 @@ fn start_and_serve(
         let datacenters = datacenters.into_iter().zip(&config.consul.datacenters);
         let datacenters =
             datacenters.map(|(sockets, one)| listeners_of(sockets, &one.listen, client));
-        let datacenters = datacenters.collect();
         let places = config.listen_client.iter().chain(&config.listen_http);
-        let listeners = Listeners {
+        Ok(Listeners {
             peers,
             calls,
             http: protect(http, &config.listen_http, client),
@@ -233,9 +232,9 @@ fn start_and_serve(
             keyspaces: keyspaces
                 .map(|(sockets, one)| listeners_of(sockets, &one.listen, client))
                 .collect(),
+            datacenters: datacenters.collect(),
             files: places.map(|listen| listen.place.file()).collect(),
-        };
-        Ok((listeners, datacenters))
+        })
     };
     // A start that waits for a leader ends when it is told to, and then there is an outcome already.
     let mut told = None;
@@ -262,9 +261,9 @@ fn start_and_serve(
     };
     drop((unformed, of_consul, of_peers));
     (setup.node.join, setup.node.peer_access) = (admission.join_url(), peer_access);
-    let mut sql = SqlSetup::default();
-    (sql.is_enabled, sql.sessions_max) = (config.serves_sql, config.sql_sessions_max);
-    match Server::start_with_sql((setup, sql), consul, protect_all, &mut is_told, on_failure) {
+    setup.consul = consul;
+    let (listen, on_failure) = (Box::new(protect_all), Arc::new(on_failure));
+    match Server::start(setup, listen, &mut is_told, on_failure) {
         Ok(Some(server)) => {
             if config.is_dev {
                 print_endpoints(&server);
@@ -405,7 +404,10 @@ pub(crate) fn setup(
             },
             browsers: browser_rules(config),
             page,
+            serves_sql: config.serves_sql,
+            sql_sessions_max: config.sql_sessions_max,
         },
+        consul: None,
     }
 }
 

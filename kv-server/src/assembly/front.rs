@@ -10,7 +10,7 @@ use multiraft::tls::Listener;
 use tonic::service::Routes;
 
 use super::error::{StartError, UNSERVED};
-use super::setup::{FrontSetup, SqlSetup};
+use super::setup::FrontSetup;
 use crate::api::{AllKeyspaces, ApiOptions, EtcdApi, ScanPool};
 use crate::auth::{Authenticator, Tokens};
 use crate::backup::WholeCluster;
@@ -56,11 +56,8 @@ pub fn serve_front(
         serving.default = Some(Arc::new(api));
     }
     let metrics = Arc::new(Metrics::new());
-    let sql = SqlSetup {
-        is_enabled: is_default,
-        ..SqlSetup::default()
-    };
-    let sql = serving.sql(sql, std::env::temp_dir(), &front, &ranges, &metrics);
+    serving.setup.serves_sql &= is_default;
+    let sql = serving.sql(None, std::env::temp_dir(), &front, &ranges, &metrics);
     let sql = sql.map(|(protocol, _)| protocol);
     let mut parts = serving.parts(front, metrics, authenticator);
     if is_default {
@@ -145,11 +142,12 @@ impl Serving {
         })
     }
 
-    /// The server for PostgreSQL's clients, whose users are those of `front`.
+    /// The server for PostgreSQL's clients, whose users are those of `front`. The memory of statements follows from the node's
+    /// `cache_bytes`.
     #[cfg(feature = "sql")]
     pub(super) fn sql(
         &self,
-        setup: SqlSetup,
+        cache_bytes: Option<u64>,
         spill_directory: PathBuf,
         front: &Front,
         ranges: &Ranges,
@@ -158,13 +156,13 @@ impl Serving {
         let (scans, authenticator) = (Arc::clone(&self.scans), Arc::clone(&self.authenticator));
         let users = crate::sql::KeyspaceUsers::new(front, scans, authenticator, self.election_ms);
         let options = flotilla_postgres::Options {
-            sessions_max: setup.sessions_max,
+            sessions_max: self.setup.sql_sessions_max,
             client_cert_auth: self.setup.options.client_cert_auth,
         };
-        (setup.is_enabled).then(|| {
+        self.setup.serves_sql.then(|| {
             crate::sql::protocol(
                 spill_directory,
-                setup.cache_bytes,
+                cache_bytes,
                 ranges,
                 users,
                 options,
@@ -176,7 +174,7 @@ impl Serving {
     #[cfg(not(feature = "sql"))]
     pub(super) fn sql(
         &self,
-        _: SqlSetup,
+        _: Option<u64>,
         _: PathBuf,
         _: &Front,
         _: &Ranges,

@@ -1,12 +1,21 @@
 //! The settings and the sockets with which a server starts.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use multiraft::tls::Listener;
 
+use super::error::StartError;
 use crate::auth::{COST_DEFAULT, TTL_DEFAULT, Tokens};
+use crate::consul::ConsulSetup;
 use crate::node::{NodeConfig, WantedKeyspace};
-use crate::server::{BrowserRules, PageOptions, ServerOptions};
+use crate::server::{BrowserRules, Metrics, PageOptions, ServerOptions};
+
+/// Called when the server cannot continue. The first call names the cause.
+pub type OnFailure = Arc<dyn Fn(&str) + Send + Sync>;
+
+/// Supplies the listeners. The server calls it once it has locked the data directory, because certificates may be stored there.
+pub type Listen<'a> = Box<dyn FnOnce(&Metrics) -> Result<Listeners, StartError> + 'a>;
 
 /// The settings of a server.
 pub struct ServerSetup {
@@ -20,6 +29,8 @@ pub struct ServerSetup {
     pub keyspaces: Vec<WantedKeyspace>,
     /// How they are served.
     pub front: FrontSetup,
+    /// The datacenters for Consul's clients, if there are any.
+    pub consul: Option<ConsulSetup>,
 }
 
 /// How keyspaces are served. By default as etcd serves its own.
@@ -41,6 +52,10 @@ pub struct FrontSetup {
     pub browsers: BrowserRules,
     /// The page for browsers; by default there is none.
     pub page: PageOptions,
+    /// Whether the default keyspace's listeners also serve PostgreSQL's clients; default true. It needs the feature `sql`.
+    pub serves_sql: bool,
+    /// SQL sessions at a time; default 1,000.
+    pub sql_sessions_max: usize,
 }
 
 impl Default for FrontSetup {
@@ -54,29 +69,8 @@ impl Default for FrontSetup {
             options: ServerOptions::default(),
             browsers: BrowserRules::default(),
             page: PageOptions::default(),
-        }
-    }
-}
-
-/// How PostgreSQL's clients are served. Without the feature `sql` they are not.
-#[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
-pub struct SqlSetup {
-    /// Serve them on the client listeners of the default keyspace; default true.
-    pub is_enabled: bool,
-    /// Sessions at a time; default 1,000.
-    pub sessions_max: usize,
-    /// The size of the node's caches, from which the memory of statements follows.
-    #[cfg_attr(not(feature = "sql"), allow(dead_code, reason = "only SQL reads it"))]
-    pub(super) cache_bytes: Option<u64>,
-}
-
-impl Default for SqlSetup {
-    fn default() -> Self {
-        Self {
-            is_enabled: true,
-            sessions_max: 1_000,
-            cache_bytes: None,
+            serves_sql: true,
+            sql_sessions_max: 1_000,
         }
     }
 }
@@ -94,6 +88,8 @@ pub struct Listeners {
     pub pages: Vec<Listener>,
     /// Those of each further keyspace, in the order of [`ServerSetup::keyspaces`].
     pub keyspaces: Vec<Vec<Listener>>,
+    /// Those of each of Consul's datacenters, in the order of their setup.
+    pub datacenters: Vec<Vec<Listener>>,
     /// How the log calls the sockets of `calls`, then of `http`, that are files and have no port.
     pub files: Vec<Option<String>>,
 }

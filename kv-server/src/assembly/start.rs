@@ -14,7 +14,7 @@ use tracing::{info, warn};
 
 use super::error::{StartError, UNSERVED};
 use super::front::{Serving, ranged};
-use super::setup::{Listeners, ServerSetup, SqlSetup};
+use super::setup::{Listeners, OnFailure, ServerSetup};
 use crate::consul::{Beside, Datacenters, Entrance, Listening};
 use crate::exposure::{Exposure, Role, verifies};
 use crate::health::{self, Expected, Live};
@@ -24,23 +24,6 @@ use crate::server::{self, Doors, Metrics, ServerHandle, ShowPage};
 
 /// How long a start waits until its URLs are known to all members.
 const PUBLISH_WAIT: Duration = Duration::from_secs(5);
-
-/// A callback for fatal errors that can be cloned behind a `Box`.
-pub(super) trait OnFailure: Fn(&str) + Send {
-    fn boxed(&self) -> Box<dyn OnFailure>;
-}
-
-impl<F: Fn(&str) + Clone + Send + 'static> OnFailure for F {
-    fn boxed(&self) -> Box<dyn OnFailure> {
-        Box::new(self.clone())
-    }
-}
-
-impl Clone for Box<dyn OnFailure> {
-    fn clone(&self) -> Self {
-        (**self).boxed()
-    }
-}
 
 /// The front end, those that follow the health of the member, and how often a backup is expected.
 pub(super) type Served = (
@@ -55,12 +38,15 @@ pub(super) type Served = (
 /// Links the node, waits until it has caught up with its log or has no leader, and serves it.
 pub(super) fn serve(
     node: &mut Node,
-    (mut setup, sql, consul): (ServerSetup, SqlSetup, Option<Listening>),
-    listeners: Listeners,
+    mut setup: ServerSetup,
+    mut listeners: Listeners,
     metrics: Arc<Metrics>,
     is_told: &mut dyn FnMut() -> bool,
-    on_failure: Box<dyn OnFailure>,
+    on_failure: OnFailure,
 ) -> Result<Option<Served>, StartError> {
+    let on_failure = move |error: &str| on_failure(error);
+    let of_datacenters = std::mem::take(&mut listeners.datacenters);
+    let consul = setup.consul.take().map(|consul| (consul, of_datacenters));
     if let Some((consul, _)) = &consul {
         setup.front.browsers.accept_domain(consul.domain());
     }
@@ -99,7 +85,7 @@ pub(super) fn serve(
     let authenticator = Arc::clone(&serving.authenticator);
     let (cluster, member) = (front.cluster, front.member);
     let sql = serving.sql(
-        sql,
+        setup.node.memory,
         node.data_dir().to_owned(),
         &front,
         node.ranges(),

@@ -15,50 +15,53 @@ use crate::node::WantedKeyspace;
 
 /// What Consul's clients are served.
 pub struct ConsulSetup {
-    /// The datacenters, with the URLs that clients are told.
-    pub datacenters: Vec<WantedKeyspace>,
-    /// This member as a node of them. An empty id or address, and ports of listeners, are filled in.
-    pub agent: Agent,
-    /// Where the DNS is served, by UDP and TCP.
-    pub dns: Vec<SocketAddr>,
-    /// Consul's own configuration: its services and checks, which belong to the datacenter that it names or to the first one, and the
-    /// settings of the DNS.
-    pub configuration: Configuration,
-}
-
-/// A [`ConsulSetup`] with its validated files, and with the sockets of its DNS server bound.
-pub struct PreparedConsul {
-    pub(super) setup: ConsulSetup,
+    pub(super) datacenters: Vec<WantedKeyspace>,
+    pub(super) agent: Agent,
     pub(super) files: Checked,
+    pub(super) dns_addresses: Vec<SocketAddr>,
     pub(super) dns: Option<(dns::Sockets, dns::Options)>,
 }
 
-impl PreparedConsul {
-    /// Binds the sockets of the DNS server. The server obeys `files` in place of [`ConsulSetup::configuration`], and reloads their sources.
+impl ConsulSetup {
+    /// Binds the UDP and TCP sockets of the DNS server.
+    ///
+    /// `agent` is this member as a node of the datacenters; the server fills in an empty id or address, and the ports. The services and
+    /// checks of `files` belong to the datacenter that they name, or to the first one.
     ///
     /// # Errors
     /// A socket cannot be bound, or the domain is not a name.
-    pub fn new(setup: ConsulSetup, files: Checked) -> Result<Self, String> {
+    pub fn new(
+        datacenters: Vec<WantedKeyspace>,
+        agent: Agent,
+        files: Checked,
+        dns_addresses: Vec<SocketAddr>,
+    ) -> Result<Self, String> {
         let mut dns = None;
-        if !setup.dns.is_empty() {
-            let own = own_datacenter(&setup.datacenters, &files.configuration);
-            let options = dns::Options::of(&files.configuration, &own, &setup.agent.node)?;
-            let sockets = dns::Sockets::bind(&setup.dns);
+        if !dns_addresses.is_empty() {
+            let own = own_datacenter(&datacenters, &files.configuration);
+            let options = dns::Options::of(&files.configuration, &own, &agent.node)?;
+            let sockets = dns::Sockets::bind(&dns_addresses);
             let sockets =
                 sockets.map_err(|error| format!("cannot serve Consul's DNS at {error}"))?;
             dns = Some((sockets, options));
         }
-        Ok(Self { setup, files, dns })
+        Ok(Self {
+            datacenters,
+            agent,
+            files,
+            dns_addresses,
+            dns,
+        })
     }
 
     /// The datacenters that this member serves, in the order of their listeners.
     pub(crate) fn datacenters(&self) -> &[WantedKeyspace] {
-        &self.setup.datacenters
+        &self.datacenters
     }
 
     /// The node id that this member will have.
     pub(crate) fn node_id(&self, cluster: u64, member: NodeId) -> String {
-        match self.setup.agent.id.as_str() {
+        match self.agent.id.as_str() {
             "" => node_id(cluster, member),
             id => id.to_owned(),
         }
@@ -69,25 +72,18 @@ impl PreparedConsul {
     }
 
     pub(crate) fn has_acls(&self) -> bool {
-        self.setup.agent.acl.is_some()
+        self.agent.acl.is_some()
     }
 
     /// Whether a request without a token has only the permissions of the anonymous token.
     pub(crate) fn requires_token(&self) -> bool {
-        is_protected(&self.setup.agent) && self.setup.agent.default_token.is_empty()
+        is_protected(&self.agent) && self.agent.default_token.is_empty()
     }
 
     /// The domain of Consul's DNS names.
     pub(crate) fn domain(&self) -> &str {
         let configured = self.files.configuration.domain.as_deref();
         configured.unwrap_or("consul")
-    }
-
-    /// For a program that has only a [`Configuration`].
-    pub(crate) fn of(setup: ConsulSetup) -> Result<Self, String> {
-        let files = Checked::of(setup.configuration.clone(), &setup.agent.files);
-        files.log();
-        Self::new(setup, files)
     }
 }
 

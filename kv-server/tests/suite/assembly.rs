@@ -45,6 +45,7 @@ fn setup(dir: &Path, members: &str) -> ServerSetup {
             bcrypt_cost: 4,
             ..FrontSetup::default()
         },
+        consul: None,
     }
 }
 
@@ -78,6 +79,14 @@ fn failed(error: &str) {
     panic!("{error}");
 }
 
+fn start(
+    setup: ServerSetup,
+    listen: impl FnOnce(&Metrics) -> Result<Listeners, StartError>,
+    is_told: &mut dyn FnMut() -> bool,
+) -> Result<Option<Server>, StartError> {
+    Server::start(setup, Box::new(listen), is_told, Arc::new(failed))
+}
+
 #[test]
 fn start_serves_all_keyspaces_until_stop() {
     let dir = tempfile::tempdir().unwrap();
@@ -91,7 +100,7 @@ fn start_serves_all_keyspaces_until_stop() {
             })
         };
         let setup = setup(dir.path(), "one=http://127.0.0.1:1");
-        let server = Server::start(setup, listeners, &mut || false, failed);
+        let server = start(setup, listeners, &mut || false);
         let server = server.unwrap().expect("nobody told it to end");
         let is_healthy = |address| health(address).contains(r#""health":"true""#);
         assert!(is_healthy(first));
@@ -108,11 +117,10 @@ fn stopped_server_frees_its_metrics_and_its_monitor() {
     let dir = tempfile::tempdir().unwrap();
     let (calls, address) = listen();
     let listeners = |_: &_| {
-        let listeners = Listeners {
+        Ok(Listeners {
             calls: vec![calls.into()],
             ..Listeners::default()
-        };
-        Ok((listeners, Vec::new()))
+        })
     };
     let mut setup = setup(dir.path(), "one=http://127.0.0.1:1");
     setup.keyspaces.clear();
@@ -121,7 +129,13 @@ fn stopped_server_frees_its_metrics_and_its_monitor() {
     let weak_metrics = Arc::downgrade(&metrics);
     let weak_monitor = Arc::downgrade(node.monitor());
     let parts = (node, metrics);
-    let server = Server::around(parts, setup, None, listeners, &mut || false, failed);
+    let server = Server::around(
+        parts,
+        setup,
+        Box::new(listeners),
+        &mut || false,
+        Arc::new(failed),
+    );
     let server = server.unwrap().expect("nobody told it to end");
     assert!(health(address).contains(r#""health":"true""#));
     server.stop().unwrap();
@@ -148,7 +162,7 @@ fn event_is_told_once_to_one_that_begins_to_follow() {
     };
     let mut setup = setup(dir.path(), "one=http://127.0.0.1:1");
     setup.keyspaces.clear();
-    let server = Server::start(setup, listeners, &mut || false, failed);
+    let server = start(setup, listeners, &mut || false);
     let server = server.unwrap().expect("nobody told it to end");
     let mut other = follow(address);
     assert!(other.any(|line| line.contains("plots")));
@@ -182,7 +196,7 @@ fn start_without_a_leader_ends_when_it_is_told_to() {
             asked == 3
         };
         let setup = setup(dir.path(), &members);
-        let started = Server::start(setup, |_| Ok(Listeners::default()), &mut is_told, failed);
+        let started = start(setup, |_| Ok(Listeners::default()), &mut is_told);
         assert!(started.unwrap().is_none());
     }
 }
@@ -198,7 +212,7 @@ fn start_without_certificates_says_why_and_gives_the_directory_back() {
             })
         };
         let setup = setup(dir.path(), "one=http://127.0.0.1:1");
-        let Err(error) = Server::start(setup, listeners, &mut || false, failed) else {
+        let Err(error) = start(setup, listeners, &mut || false) else {
             panic!("it started");
         };
         assert_eq!(error.to_string(), "setting up TLS: no key");

@@ -17,6 +17,7 @@ mod slow_disk;
 
 use std::collections::BTreeSet;
 use std::net::TcpListener;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -76,6 +77,7 @@ fn start(
         client_urls: vec![setup.url()],
         keyspaces: Vec::new(),
         front: FrontSetup::default(),
+        consul: None,
     };
     let listeners = |metrics: &Metrics| {
         prepare(metrics)?;
@@ -86,7 +88,7 @@ fn start(
         })
     };
     let failed = |error: &str| panic!("{error}");
-    let started = Server::start(server, listeners, &mut || false, failed);
+    let started = Server::start(server, Box::new(listeners), &mut || false, Arc::new(failed));
     started.unwrap().expect("nobody told it to end")
 }
 

@@ -4,9 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use kv_server::consul::configuration::{Checked, Source};
-use kv_server::consul::{
-    Agent, Configuration, ConsulSetup, Limits, Ports, PreparedConsul, Scripts,
-};
+use kv_server::consul::{Agent, Configuration, ConsulSetup, Limits, Ports, Scripts};
 use kv_server::node::WantedKeyspace;
 use rustix::system::uname;
 
@@ -74,10 +72,7 @@ fn peer_secret(options: &Settings) -> Result<Option<Source>, Failure> {
 }
 
 /// The datacenters to serve, and this member as a node of them; none without any. Binds the sockets of the DNS server.
-pub(crate) fn setup(
-    config: &ServerConfig,
-    files: Checked,
-) -> Result<Option<PreparedConsul>, Failure> {
+pub(crate) fn setup(config: &ServerConfig, files: Checked) -> Result<Option<ConsulSetup>, Failure> {
     if config.consul.datacenters.is_empty() {
         return Ok(None);
     }
@@ -86,14 +81,10 @@ pub(crate) fn setup(
         name: one.name.clone(),
         client_urls: one.urls.clone(),
     });
-    let setup = ConsulSetup {
-        datacenters: datacenters.collect(),
-        agent: node(config, files.configuration.clone()),
-        dns: config.consul.dns.clone(),
-        configuration: Configuration::default(),
-    };
-    let prepared = PreparedConsul::new(setup, files);
-    prepared.map(Some).map_err(Failure::Failed)
+    let agent = node(config, files.configuration.clone());
+    let dns = config.consul.dns.clone();
+    let setup = ConsulSetup::new(datacenters.collect(), agent, files, dns);
+    setup.map(Some).map_err(Failure::Failed)
 }
 
 fn node_name(config: &ServerConfig, files: &Configuration) -> String {

@@ -139,15 +139,20 @@ pub(crate) fn run(flags: &ArgMatches) -> Result<(), Failure> {
 
     let listeners = |_: &Metrics| {
         let open = |sockets: Vec<TcpListener>| sockets.into_iter().map(Into::into).collect();
-        let listeners = Listeners {
+        Ok(Listeners {
             calls: open(clients),
             peers: open(peers),
             ..Listeners::default()
-        };
-        Ok((listeners, Vec::new()))
+        })
     };
     let node = (node, metrics);
-    let served = Server::around(node, setup, None, listeners, &mut || false, failed);
+    let served = Server::around(
+        node,
+        setup,
+        Box::new(listeners),
+        &mut || false,
+        Arc::new(failed),
+    );
     let server = served.map_err(|error| Failure::Failed(error.to_string()))?;
     let server = server.expect("nobody tells it to end while it starts");
     teller.tell(Told::Serves);

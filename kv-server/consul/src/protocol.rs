@@ -116,7 +116,7 @@ pub(crate) struct Renewal {
     pub(crate) servers: Vec<String>,
     /// `allow` or `deny`; empty without ACLs.
     pub(crate) default_policy: String,
-    /// The cluster id; empty from an older server.
+    /// The cluster id.
     pub(crate) cluster: String,
 }
 

@@ -2,7 +2,7 @@
 
 use tonic::Request;
 
-/// A `List` request with this metadata key reports a completed backup of the keyspace that it names. Older servers ignore the key.
+/// A `List` request with this metadata key reports a completed backup of the keyspace that it names.
 const COMPLETED: &str = "flotilla-backup-completed";
 
 pub(crate) fn is_report<T>(request: &Request<T>) -> bool {

@@ -46,10 +46,7 @@ pub(super) trait Named:
     /// As lists have it.
     fn brief(&self) -> Self;
 
-    /// Converts it to the form that is stored.
-    fn encode(&mut self) {}
-
-    /// Reverses [`Self::encode`].
+    /// Converts a record that an earlier release stored in another form.
     fn decode(&mut self) {}
 }
 

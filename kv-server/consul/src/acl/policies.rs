@@ -65,12 +65,6 @@ impl Named for Policy {
         }
     }
 
-    fn encode(&mut self) {
-        if let Some(stored) = self.rules.as_deref().and_then(portable::to_stored) {
-            self.rules = Some(stored);
-        }
-    }
-
     fn decode(&mut self) {
         if let Some(submitted) = self.rules.as_deref().and_then(portable::to_submitted) {
             self.rules = Some(submitted);

@@ -308,9 +308,7 @@ fn set_record<T: Serialize>(kind: Kind, stored: &Stored<T>) -> Op {
 /// Writes a policy or a role, which had another name before, or none. The first operation fails if the record was changed meanwhile, the
 /// second if the name is taken.
 pub(super) fn set_named<T: Named>(stored: &Stored<T>, before: Option<&str>) -> Vec<Op> {
-    let mut encoded = stored.clone();
-    encoded.record.encode();
-    let mut operations = vec![set_record(T::KIND, &encoded)];
+    let mut operations = vec![set_record(T::KIND, stored)];
     let name = stored.record.name();
     if before != Some(name) {
         operations.push(set(T::KIND, &name_row(name), stored.id.as_bytes(), 0));

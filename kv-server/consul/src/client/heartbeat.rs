@@ -1,8 +1,7 @@
 //! The client agent's heartbeat. It keeps the node alive, and chooses the server that receives all requests.
 //!
-//! Requests go only to a server that has responded to a heartbeat, because an older server would ignore the agent's header and act for
-//! its own node. A heartbeat names the agent's cluster, so a server of another one refuses it. The agent changes clusters only through a
-//! configured address, when no server of its own responds.
+//! Requests go only to a server that has responded to a heartbeat. A heartbeat names the agent's cluster, so a server of another one
+//! refuses it. The agent changes clusters only through a configured address, when no server of its own responds.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -389,9 +388,7 @@ impl Client {
                 && (is_loopback(url) || !is_loopback(other))
         };
         let mut learned = lock(&self.servers.learned);
-        // During an upgrade, some servers of the cluster report no id.
-        let cluster = Some(renewal.cluster).filter(|id| !id.is_empty());
-        let cluster = cluster.unwrap_or_else(|| learned.cluster.clone());
+        let cluster = renewal.cluster;
         if !learned.cluster.is_empty() && learned.cluster != cluster {
             warn!(
                 server = url,

@@ -60,14 +60,6 @@ pub(crate) fn parse_with_lines(text: &str) -> Result<(Map<String, Value>, Lines)
     Ok((entries, lines))
 }
 
-/// Whether a text has neither CR alone as a line end, nor comments in front of JSON. Older releases misread or refuse both.
-pub(crate) fn is_strict(text: &str) -> bool {
-    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-    let is_json = |text: &str| text.trim_start().starts_with('{');
-    let has_lone_cr = text.replace("\r\n", "").contains('\r');
-    !has_lone_cr && read::start(text).is_ok_and(|at| is_json(&text[at..]) == is_json(text))
-}
-
 fn parse_into(text: &str, lines: Option<&mut Lines>) -> Result<Map<String, Value>, Error> {
     // Some editors begin a file so.
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);

@@ -40,6 +40,15 @@ macro_rules! api_errors {
                     Self::Other(code, _) => *code,
                 }
             }
+
+            /// The fixed text of one of etcd's own errors.
+            #[must_use]
+            pub fn etcd_text(&self) -> Option<&'static str> {
+                match self {
+                    $(Self::$name => Some(concat!("etcdserver: ", $text)),)*
+                    Self::NotImplemented(_) | Self::Other(..) => None,
+                }
+            }
         }
 
         impl fmt::Display for ApiError {
@@ -379,7 +388,9 @@ mod tests {
             (E::UnknownMethod, 2, "unknown method"),
         ];
         for (error, code, text) in table {
-            let status = Status::from(error);
+            let status = Status::from(error.clone());
+            assert_eq!(ApiError::of(&status), error);
+            assert_eq!(error.etcd_text(), Some(status.message()));
             assert_eq!(status.code() as i32, code, "{text}");
             assert_eq!(status.message(), format!("etcdserver: {text}"));
         }

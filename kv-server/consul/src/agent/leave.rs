@@ -22,6 +22,8 @@ use crate::server::{Consul, LEADER_WAIT};
 /// The leader refuses a removal until the other voters have been connected for five seconds, so a leave retries a little longer.
 const ATTEMPTS: usize = 32;
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
+/// The gRPC code with which the leader refuses to remove a member that it does not know.
+const NOT_FOUND: u32 = 5;
 
 /// Removes this member from its cluster; the node then stops by itself, once no group needs its vote. The last voter only stops.
 pub(super) async fn leave(call: Call) -> Outcome {
@@ -80,7 +82,7 @@ async fn remove_self(server: &Consul, permit: Permit) -> Result<bool, Failure> {
         })?;
         match changed {
             // An earlier or concurrent request may have removed it.
-            Err(text) if !text.ends_with("member not found") => refusal = text,
+            Err(error) if error.code != NOT_FOUND => refusal = error.text,
             _ => return Ok(true),
         }
         sleep(RETRY_PAUSE).await;

@@ -80,7 +80,8 @@ async fn admit(
     let changed = change_members(server, permit, member_call::Op::Add(add)).await;
     changed.map_err(later)?.map_err(|refusal| {
         JoinError::Later(format!(
-            "{refusal}: a majority of the enlarged cluster must have been connected to the leader for five seconds"
+            "{}: a majority of the enlarged cluster must have been connected to the leader for five seconds",
+            refusal.text
         ))
     })?;
     info!(name = request.name, peer_urls = ?request.peer_urls, "added a server to the cluster at its request");

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flotilla_keyspace::auth::protection::{Credential, Permit};
-use flotilla_proto::peer::{MemberAnswer, MemberCall, member_call};
+use flotilla_proto::peer::{MemberAnswer, MemberCall, MemberError, member_call};
 use http::Method;
 use prost::Message;
 use raft_log::NodeId;
@@ -188,7 +188,7 @@ pub(crate) async fn remove_member(server: &Consul, permit: Permit, member: NodeI
     let changed = change_members(server, permit, member_call::Op::Remove(member.0)).await?;
     changed
         .map(|()| Answer::nothing())
-        .map_err(Failure::internal)
+        .map_err(|refusal| Failure::internal(refusal.text))
 }
 
 /// Asks the leader of the default keyspace for a change of the members. The inner error is the leader's refusal; after the outer one the
@@ -197,7 +197,7 @@ pub(crate) async fn change_members(
     server: &Consul,
     _: Permit,
     op: member_call::Op,
-) -> Result<Result<(), String>, Failure> {
+) -> Result<Result<(), MemberError>, Failure> {
     let call = MemberCall {
         request: random_id()?,
         op: Some(op),
@@ -213,7 +213,7 @@ pub(crate) async fn change_members(
             "flotilla: cannot decode the leader's response: {error}"
         ))
     })?;
-    Ok(answer.error.map_or(Ok(()), |error| Err(error.text)))
+    Ok(answer.error.map_or(Ok(()), Err))
 }
 
 /// A random number other than 0.

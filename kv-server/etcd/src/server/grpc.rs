@@ -325,16 +325,11 @@ impl pb::cluster_server::Cluster for Front {
         request: Request<pb::MemberPromoteRequest>,
     ) -> Answer<pb::MemberPromoteResponse> {
         let (api, request) = self.admit(Call::MemberPromote, request)?;
-        let done = self
-            .calls
-            .done(Call::MemberPromote, api.member_promote(request).await);
+        let done = api.member_promote(request).await;
         // Only etcd's own errors have a fixed text, which bounds the number of labels.
-        let reason = done.as_ref().err().map(|status| match status.message() {
-            text if text.starts_with("etcdserver: ") => text,
-            _ => "other",
-        });
+        let reason = (done.as_ref().err()).map(|error| error.etcd_text().unwrap_or("other"));
         self.calls.durations.promotion(reason);
-        done
+        self.calls.done(Call::MemberPromote, done)
     }
 }
 

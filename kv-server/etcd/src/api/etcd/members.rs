@@ -9,7 +9,7 @@ use raft_log::sort::ColdSort;
 use rand::TryRng;
 use rand::rngs::SysRng;
 use tokio::time::timeout;
-use tonic::Code;
+use tonic::{Code, Status};
 
 use super::{EtcdApi, in_time};
 use crate::ApiError;
@@ -121,7 +121,7 @@ impl EtcdApi {
         match answer.error {
             Some(error) => {
                 let code = i32::try_from(error.code).map_or(Code::Unknown, Code::from_i32);
-                Err(ApiError::Other(code, error.text))
+                Err(ApiError::of(&Status::new(code, error.text)))
             }
             None => Ok(answer.members),
         }

@@ -1,6 +1,6 @@
 //! The service `flotilla.v1.Admin`.
 
-use flotilla_keyspace::ranged::RangedAdmin;
+use flotilla_keyspace::ranged::RangedKeyspaces;
 use multiraft::ranged::Span;
 use raft_log::GroupId;
 use tonic::{Request, Response, Status};
@@ -18,7 +18,7 @@ use crate::pb::{
 use crate::request;
 use crate::service::{RangedService, denied};
 
-impl<R: RangedAdmin> RangedService<R> {
+impl<R: RangedKeyspaces> RangedService<R> {
     async fn fill(&self, keys: RestoreKeys) -> Result<(), Status> {
         if keys.puts.is_empty() {
             return Ok(());
@@ -43,7 +43,7 @@ impl<R: RangedAdmin> RangedService<R> {
 }
 
 #[tonic::async_trait]
-impl<R: RangedAdmin> Admin for RangedService<R> {
+impl<R: RangedKeyspaces> Admin for RangedService<R> {
     async fn restore(
         &self,
         request: Request<RestoreRequest>,

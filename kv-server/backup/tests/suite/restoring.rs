@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use flotilla_backup::{Archive, BUMP, Directory, News, Plan, When};
 use flotilla_keyspace::mvcc::group_of;
-use flotilla_keyspace::ranged::{RangedAdmin, RangedKeyspaces};
+use flotilla_keyspace::ranged::RangedKeyspaces;
 use flotilla_node::wait::block_on;
 use flotilla_proto::v1::{ConfigureRequest, CreateRequest};
 

@@ -6,7 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flotilla_proto::v1::{AffectedRange, CreateRequest, RangedKeyspace};
+use flotilla_proto::v1::{
+    AffectedRange, ConfigureRequest, CreateRequest, Database, OverviewResponse, RangedKeyspace,
+    RestoreResponse,
+};
 use multiraft::ranged::{Done, Operation, Refusal, RequestId, Span, Timestamp};
 use raft_log::{GroupId, NodeId};
 
@@ -147,7 +150,7 @@ impl fmt::Display for RangedError {
 
 impl std::error::Error for RangedError {}
 
-/// All ranged keyspaces of a cluster, as one member reaches them.
+/// All ranged keyspaces of a cluster, as one member reaches them. `ranged.proto` documents each call.
 pub trait RangedKeyspaces: Clone + Send + Sync + 'static {
     /// Carries a transaction out, and says which ranges had a part in it.
     fn execute(
@@ -205,19 +208,13 @@ pub trait RangedKeyspaces: Clone + Send + Sync + 'static {
     fn end_turn(&self, _holder: u128) {}
 
     /// The change feed of an interval from a timestamp on; zero is now. It checks no permissions.
-    #[doc(hidden)]
-    fn watch(&self, _name: &str, _span: Span, _from: Timestamp) -> Feed {
-        let text = "these keyspaces have no change feeds";
-        Feed::new(async { Err(RangedError::Invalid(text.to_owned())) })
-    }
+    fn watch(&self, name: &str, span: Span, from: Timestamp) -> Feed;
 
     /// Records that a client has completed a backup of a keyspace.
-    fn backup_read(&self, _name: &str) {}
+    fn backup_read(&self, name: &str);
 
     /// The SQL name of a keyspace that is a database, as far as this member knows.
-    fn database_of(&self, _keyspace: &str) -> Option<String> {
-        None
-    }
+    fn database_of(&self, keyspace: &str) -> Option<String>;
 
     /// The members that are to hold no ranges, as this member knows them.
     fn drained(&self) -> Vec<NodeId>;
@@ -230,4 +227,53 @@ pub trait RangedKeyspaces: Clone + Send + Sync + 'static {
         &self,
         name: &str,
     ) -> impl Future<Output = Result<Vec<RangedKeyspace>, RangedError>> + Send;
+
+    /// Creates a keyspace that serves no client until [`Self::finish_restore`].
+    fn begin_restore(
+        &self,
+        request: CreateRequest,
+    ) -> impl Future<Output = Result<RestoreResponse, RangedError>> + Send;
+
+    /// Writes keys into the keyspace of a restore. No copy of the transaction can overwrite what clients write after the restore.
+    fn fill(
+        &self,
+        restore: u64,
+        transaction: Transaction,
+    ) -> impl Future<Output = Result<(), RangedError>> + Send;
+
+    /// Opens the keyspace of a restore; with a name for it, as a SQL database.
+    fn finish_restore(
+        &self,
+        name: &str,
+        restore: u64,
+        database: Option<&str>,
+    ) -> impl Future<Output = Result<(), RangedError>> + Send;
+
+    /// The keyspaces whose restore has not finished, as far as this member knows.
+    fn restoring(&self) -> Vec<String>;
+
+    /// The keyspaces that are SQL databases, as of now.
+    fn databases(&self) -> impl Future<Output = Result<Vec<Database>, RangedError>> + Send;
+
+    /// The quotas of keyspaces and the zones of members, as of now.
+    fn overview(&self) -> impl Future<Output = Result<OverviewResponse, RangedError>> + Send;
+
+    /// Changes the settings of a keyspace.
+    fn configure(
+        &self,
+        request: ConfigureRequest,
+    ) -> impl Future<Output = Result<(), RangedError>> + Send;
+
+    /// The bytes of a range's keys and current values.
+    fn measure(&self, range: GroupId) -> impl Future<Output = Result<u64, RangedError>> + Send;
+
+    /// Merges the ranges of a keyspace that hold keys of an interval, and returns the resulting range.
+    fn merge(
+        &self,
+        name: &str,
+        span: Span,
+    ) -> impl Future<Output = Result<GroupId, RangedError>> + Send;
+
+    /// Makes all members record the newest protocol version, and returns it.
+    fn finish_upgrade(&self) -> impl Future<Output = Result<u32, RangedError>> + Send;
 }

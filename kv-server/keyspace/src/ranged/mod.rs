@@ -6,7 +6,6 @@
 //! Front ends reach all ranged keyspaces through [`RangedKeyspaces`]. The protocol is in [`multiraft::ranged`]; it says what may be written.
 //! [`RangedTransactions`] builds interactive transactions on top of [`RangedKeyspaces`].
 
-mod admin;
 mod answer;
 mod attempts;
 mod codec;
@@ -45,7 +44,6 @@ use bytes::Bytes;
 use raft_log::{Index, Term};
 
 pub use crate::state::groups::{FIRST_RANGE, MAP_GROUP, is_range};
-pub use admin::RangedAdmin;
 pub use answer::Answer;
 pub(crate) use codec::RangeMeta;
 pub(crate) use command::RangeCommand;

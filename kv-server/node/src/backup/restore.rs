@@ -16,7 +16,7 @@ use crate::startup::config::DATA_GROUP;
 use crate::support::clock::now;
 use crate::support::wait::block_on;
 use flotilla_keyspace::mvcc::check_name_of;
-use flotilla_keyspace::ranged::RangedAdmin;
+use flotilla_keyspace::ranged::RangedKeyspaces;
 use flotilla_keyspace::replay::{self, ONLY_VOTER};
 use flotilla_keyspace::sha256::Sha256;
 use flotilla_proto::backup::{Fill, Keyspace, Kind, Upload};

@@ -25,7 +25,7 @@ use crate::membership::peers::PeerBook;
 use crate::ranged::{Beginning, Disk, Executor, Ranges, Timing};
 use flotilla_engine::EngineError;
 use flotilla_keyspace::mvcc::{KvStateMachine, Store};
-use flotilla_keyspace::ranged::{RangeStore, RangedAdmin as _};
+use flotilla_keyspace::ranged::{RangeStore, RangedKeyspaces as _};
 use member::RangedMember;
 
 pub(crate) use crate::ranged::missing_ranges;

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 
 use bytes::Bytes;
-use flotilla_keyspace::ranged::{RangedAdmin, RangedError, RangedKeyspaces, RangedTransactions};
+use flotilla_keyspace::ranged::{RangedError, RangedKeyspaces, RangedTransactions};
 use flotilla_node::wait::block_on;
 use flotilla_node::{InitialCluster, Node, NodeConfig, Observers};
 use flotilla_proto::txn::traits::{RequestId, Transaction, Transactions};

@@ -9,8 +9,8 @@ use flotilla_node::{Node, NodeConfig, Observers, Ranges};
 use flotilla_proto::txn::traits::{
     PageLimit, RequestId, Span, Transaction, Transactions, TxnError, TxnErrorKind,
 };
-use flotilla_proto::v1::{AffectedRange, CreateRequest, RangedKeyspace};
-use multiraft::ranged::{Done, Refusal};
+use flotilla_proto::v1::{self, AffectedRange, CreateRequest, RangedKeyspace};
+use multiraft::ranged::{Done, Refusal, Timestamp};
 use raft_log::{GroupId, NodeId};
 
 const KEYSPACE: &str = "jobs";
@@ -187,6 +187,58 @@ impl RangedKeyspaces for Lossy {
     }
 
     async fn drop_keyspace(&self, _: &str) -> Result<(), RangedError> {
+        unreachable!()
+    }
+
+    fn watch(&self, _: &str, _: multiraft::ranged::Span, _: Timestamp) -> ranged::Feed {
+        unreachable!()
+    }
+
+    fn backup_read(&self, _: &str) {
+        unreachable!()
+    }
+
+    fn database_of(&self, _: &str) -> Option<String> {
+        unreachable!()
+    }
+
+    async fn begin_restore(&self, _: CreateRequest) -> Result<v1::RestoreResponse, RangedError> {
+        unreachable!()
+    }
+
+    async fn fill(&self, _: u64, _: ranged::Transaction) -> Result<(), RangedError> {
+        unreachable!()
+    }
+
+    async fn finish_restore(&self, _: &str, _: u64, _: Option<&str>) -> Result<(), RangedError> {
+        unreachable!()
+    }
+
+    fn restoring(&self) -> Vec<String> {
+        unreachable!()
+    }
+
+    async fn databases(&self) -> Result<Vec<v1::Database>, RangedError> {
+        unreachable!()
+    }
+
+    async fn overview(&self) -> Result<v1::OverviewResponse, RangedError> {
+        unreachable!()
+    }
+
+    async fn configure(&self, _: v1::ConfigureRequest) -> Result<(), RangedError> {
+        unreachable!()
+    }
+
+    async fn measure(&self, _: GroupId) -> Result<u64, RangedError> {
+        unreachable!()
+    }
+
+    async fn merge(&self, _: &str, _: multiraft::ranged::Span) -> Result<GroupId, RangedError> {
+        unreachable!()
+    }
+
+    async fn finish_upgrade(&self) -> Result<u32, RangedError> {
         unreachable!()
     }
 }

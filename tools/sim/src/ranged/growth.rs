@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flotilla_effort::pick;
-use flotilla_keyspace::ranged::{MAP_GROUP, RangedAdmin as _, RangedKeyspaces as _};
+use flotilla_keyspace::ranged::{MAP_GROUP, RangedKeyspaces as _};
 use flotilla_proto::v1::CreateRequest;
 use multiraft::ranged::{Operation, Span, Timestamp};
 use raft_log::vfs::sim::CrashKind;

@@ -3,7 +3,7 @@
 //! Under faults any order may fail, or take effect later. The checkers ask only that the cluster comes to rest.
 
 use bytes::Bytes;
-use flotilla_keyspace::ranged::{RangedAdmin as _, RangedError, RangedKeyspaces as _};
+use flotilla_keyspace::ranged::{RangedError, RangedKeyspaces as _};
 use flotilla_node::ranged::Ranges;
 use flotilla_proto::v1::{CreateRequest, Range};
 use multiraft::ranged::Span;

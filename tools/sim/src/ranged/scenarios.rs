@@ -4,9 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use flotilla_effort::pick;
-use flotilla_keyspace::ranged::{
-    MAP_GROUP, RangedAdmin as _, RangedError, RangedKeyspaces as _, Transaction,
-};
+use flotilla_keyspace::ranged::{MAP_GROUP, RangedError, RangedKeyspaces as _, Transaction};
 use flotilla_keyspace::testing::{Bug, with_bug};
 use flotilla_node::ranged::Ranges;
 use flotilla_proto::v1::{CreateRequest, WatchResponse};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use flotilla_keyspace::ranged::{RangedAdmin as _, RangedError, RangedKeyspaces as _};
+use flotilla_keyspace::ranged::{RangedError, RangedKeyspaces as _};
 use multiraft::ranged::upload::{Bug, with_bug};
 use multiraft::ranged::{Change, Done, Operation, Span, Timestamp};
 use raft_log::GroupId;

@@ -1,7 +1,7 @@
 //! Ranged keyspaces as front ends see them.
 
-pub(super) mod admin;
 mod backup;
+mod calls;
 pub(super) mod create;
 pub(super) mod cut;
 pub(super) mod names;
@@ -9,31 +9,25 @@ pub(super) mod quota;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use flotilla_sql_store::Pending;
-use multiraft::ranged::{
-    Done, Operation, Refusal, Request, Span, Surroundings as _, Timestamp, execute,
-};
+use multiraft::ranged::{Done, Operation, Refusal, Request, Surroundings as _, execute};
 use raft_log::{GroupId, NodeId};
 
 use super::map::{DEFAULT_REPLICAS, wanted_replicas};
-use super::map::{Map, Row, being_restored};
+use super::map::{Map, Row};
 use super::placement::Places;
-use super::placement::split;
 use super::routing::ahead::Page;
 use super::routing::client::Client;
 use super::routing::hashed;
-use super::{Ranges, Shared, feed, history};
-use admin::check_past;
+use super::{Ranges, Shared, history};
 use backup::UNFINISHED;
-use create::Purpose;
+use calls::check_past;
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
-use flotilla_keyspace::ranged::{Feed, RangedError, RangedKeyspaces, Transaction};
+use flotilla_keyspace::ranged::{RangedError, Transaction};
 use flotilla_proto::range::Range;
-use flotilla_proto::v1::{self as pb, CreateRequest, RangedKeyspace};
-use names::backup_name;
+use flotilla_proto::v1::{self as pb, RangedKeyspace};
 
 /// The result of a transaction, and the ranges that it touched.
 type Executed = (Done, Vec<pb::AffectedRange>);
@@ -275,120 +269,5 @@ impl Ranges {
                 }
             }
         })
-    }
-}
-
-impl RangedKeyspaces for Ranges {
-    async fn execute(
-        &self,
-        transaction: Transaction,
-    ) -> Result<(Done, Vec<pb::AffectedRange>), RangedError> {
-        let writes = (transaction.operations.iter()).any(|one| one.writes_from().is_some());
-        self.shared.check_usable(writes)?;
-        // Each further round takes another drop and another keyspace of that name.
-        loop {
-            let name = &transaction.keyspace;
-            let map = self.shared.map_with(name).await?;
-            let row = &map.keyspaces[name];
-            if row.is_closed() {
-                // Another member may just have finished the restore.
-                let fresh = self.shared.fresh().await?;
-                match fresh.keyspaces.get(name).is_some_and(Row::is_closed) {
-                    true => return Err(being_restored(name)),
-                    false => continue,
-                }
-            }
-            if let Some(database) = row.database.as_ref().filter(|_| writes) {
-                return Err(RangedError::Invalid(format!(
-                    "the keyspace {name:?} is the SQL database {database:?}; write to it with SQL"
-                )));
-            }
-            let is_put = |one: &Operation| matches!(one, Operation::Put(..));
-            if row.is_full() && transaction.operations.iter().any(is_put) {
-                self.shared.check_quota(row.keyspace.creation).await?;
-            }
-            if let Some(done) = self.execute_in(row, &transaction).await? {
-                return Ok(done);
-            }
-        }
-    }
-
-    async fn create(&self, request: CreateRequest) -> Result<RangedKeyspace, RangedError> {
-        Ok(self.add_keyspace(request, Purpose::Plain).await?.0)
-    }
-
-    async fn split(&self, name: &str, key: Bytes) -> Result<(), RangedError> {
-        if key.is_empty() || key.len() > split::KEY_BYTES_MAX {
-            let text = format!("a split key must have 1 to {} bytes", split::KEY_BYTES_MAX);
-            return Err(RangedError::Invalid(text));
-        }
-        let is_hashed = self.shared.map_with(name).await?.keyspaces[name]
-            .keyspace
-            .hashed;
-        let key = if is_hashed { hashed::place(&key) } else { key };
-        self.placement.split_as(name, key, false).await.map(drop)
-    }
-
-    async fn lead(&self, name: &str, range: GroupId, to: NodeId) -> Result<(), RangedError> {
-        self.placement.hand_over(name, range, to).await
-    }
-
-    async fn move_replica(
-        &self,
-        name: &str,
-        range: GroupId,
-        from: NodeId,
-        to: NodeId,
-    ) -> Result<(), RangedError> {
-        self.placement.move_range(name, range, (from, to)).await
-    }
-
-    async fn drain(&self, member: NodeId, is_drained: bool) -> Result<(), RangedError> {
-        self.placement.set_drained(member, is_drained).await
-    }
-
-    async fn take_turn(&self, name: &str, holder: u128, keys: &[Bytes], wait: Duration) {
-        self.shared.take_turn(name, holder, keys, wait).await;
-    }
-
-    fn end_turn(&self, holder: u128) {
-        self.shared.turns.end(holder);
-    }
-
-    fn watch(&self, name: &str, span: Span, from: Timestamp) -> Feed {
-        self.watch_within(name, span, from, feed::BUFFER_BYTES)
-    }
-
-    fn backup_read(&self, name: &str) {
-        let name = backup_name(name, self.database_of(name).as_deref());
-        self.shared.disk.member.backup_read(&name);
-    }
-
-    fn database_of(&self, keyspace: &str) -> Option<String> {
-        self.shared.map().keyspaces.get(keyspace)?.database.clone()
-    }
-
-    fn drained(&self) -> Vec<NodeId> {
-        let drained = self.shared.map().drained.clone().into_iter();
-        drained.filter(|id| self.shared.is_member(*id)).collect()
-    }
-
-    async fn drop_keyspace(&self, name: &str) -> Result<(), RangedError> {
-        self.placement.remove_keyspace(name, None).await
-    }
-
-    async fn list(&self, name: &str) -> Result<Vec<RangedKeyspace>, RangedError> {
-        let map = self.shared.fresh().await?;
-        if !name.is_empty() && !map.keyspaces.contains_key(name) {
-            return Err(RangedError::NoKeyspace(name.to_owned()));
-        }
-        self.shared
-            .learn_leaders(&map, map.keyspaces.get(name))
-            .await;
-        let rows = map
-            .keyspaces
-            .iter()
-            .filter(|(known, _)| name.is_empty() || name == *known);
-        Ok(rows.map(|(name, row)| self.describe(name, row)).collect())
     }
 }

@@ -28,7 +28,7 @@ use super::{Ranges, Shared, history};
 use data::Data;
 use errors::{no_database, of_error};
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
-use flotilla_keyspace::ranged::RangedAdmin as _;
+use flotilla_keyspace::ranged::RangedKeyspaces as _;
 use flotilla_proto::v1::ConfigureRequest;
 use flotilla_sql_store::batch::{Read, Rows, Spans};
 use flotilla_sql_store::extents::PlacedRequest;

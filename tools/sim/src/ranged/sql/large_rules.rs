@@ -1,6 +1,6 @@
 //! The rules of large transactions whose situations the random workloads do not reach.
 
-use flotilla_keyspace::ranged::RangedAdmin as _;
+use flotilla_keyspace::ranged::RangedKeyspaces as _;
 use flotilla_proto::v1::ConfigureRequest;
 use flotilla_sql::Limits;
 use flotilla_sql::types::Result;

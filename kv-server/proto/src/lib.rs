@@ -12,8 +12,6 @@
 
 use std::fmt;
 
-#[cfg(feature = "deprecated")]
-mod deprecated;
 #[warn(missing_docs, unreachable_pub, clippy::all)]
 mod entries;
 mod key_value;

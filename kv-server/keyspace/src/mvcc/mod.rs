@@ -11,7 +11,6 @@ pub(crate) mod compact;
 pub(crate) mod compare;
 mod copies;
 mod cost;
-mod deprecated;
 pub(crate) mod entries;
 mod footprint;
 pub(crate) mod history;
@@ -68,8 +67,6 @@ pub use cache::range_cache::RangeCache;
 pub use check::{
     KEY_BYTES_MAX, TXN_DEPTH_MAX, check_delete, check_put, check_range, check_txn, may_put,
 };
-#[expect(deprecated, reason = "programs of release `eb54525` import it")]
-pub use deprecated::ListShare;
 pub use entries::{Entries, StoreSnapshot};
 #[doc(hidden)]
 pub use footprint::Footprint;

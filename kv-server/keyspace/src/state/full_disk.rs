@@ -151,12 +151,9 @@ mod tests {
                 to: to.map(str::to_owned),
                 ..Edit::default()
             };
-            for is_old in [false, true] {
-                let edits = names.iter().map(edit).collect();
-                let payload =
-                    crate::mvcc::change_roles(Caller::default(), Change { edits }, is_old);
-                assert_eq!(passes_full_disk(&payload), passes, "{names:?}");
-            }
+            let edits = names.iter().map(edit).collect();
+            let payload = crate::mvcc::change_roles(Caller::default(), Change { edits });
+            assert_eq!(passes_full_disk(&payload), passes, "{names:?}");
         }
     }
 

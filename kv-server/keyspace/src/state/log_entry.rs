@@ -49,14 +49,10 @@ pub fn stamp(origin: &Origin, payload: &[u8]) -> Bytes {
     out.freeze()
 }
 
-/// The command for a change of SQL roles, whose caller has to be root. `is_old` chooses the form that members below the protocol level
-/// `LIBRARY` understand.
+/// The command for a change of SQL roles, whose caller has to be root.
 #[doc(hidden)]
 #[must_use]
-pub fn change_roles(caller: Caller, change: Change, is_old: bool) -> Bytes {
-    if is_old {
-        return call(caller, &old_roles::encode(&change));
-    }
+pub fn change_roles(caller: Caller, change: Change) -> Bytes {
     let roles = Some(change.encode_to_vec().into());
     call(
         caller,
@@ -327,11 +323,9 @@ mod tests {
             ..Default::default()
         }];
         let change = Change { edits };
-        let [new, old] =
-            [false, true].map(|old| change_roles(Caller::default(), change.clone(), old));
-        assert_eq!(old, released[..]);
+        let new = change_roles(Caller::default(), change.clone());
         assert_eq!(new[..4], *b"\x72\x00\xca\x01");
-        for mut payload in [new, old] {
+        for mut payload in [new, Bytes::from_static(released)] {
             reduce_for_stores(&mut payload);
             assert_eq!(
                 Proposed::decode(payload).unwrap().action,

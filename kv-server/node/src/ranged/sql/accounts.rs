@@ -6,7 +6,6 @@ use multiraft::HostError;
 
 use super::RangedStore;
 use super::errors::of_error;
-use crate::membership::levels::Level;
 use crate::startup::config::DATA_GROUP;
 use flotilla_keyspace::auth::sql::{self, Record};
 use flotilla_keyspace::{Error, mvcc};
@@ -133,14 +132,12 @@ impl Directory for RangedStore {
             let change = sql::Change {
                 edits: edits.into_iter().map(encoded).collect(),
             };
-            let is_old = !(self.0.ranges.shared.disk.member).has_level(Level::LIBRARY);
             let payload = mvcc::change_roles(
                 Caller {
                     user: ROOT.to_owned(),
                     revision: 1,
                 },
                 change,
-                is_old,
             );
             if payload.len() > CHANGE_BYTES_MAX {
                 return Err(StoreError::new(

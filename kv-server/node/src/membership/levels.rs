@@ -32,21 +32,6 @@ pub struct Level(pub u32);
 impl Level {
     /// That of release `f57ce735`, the oldest version that can share a cluster with this one.
     pub const FLOOR: Self = Self(16);
-    /// The member knows SQL databases: it refuses other writes to their keyspaces, and serves their reads and locks.
-    pub const SQL: Self = Self(6);
-    /// The member knows the SQL types `bit`, `timetz` and `jsonpath`, and the current rules of stored expressions.
-    pub const SQL_RULES: Self = Self(10);
-    /// The member knows the uploads and interval locks of large transactions.
-    pub const UPLOADS: Self = Self(11);
-    /// The member knows SQL's roles, routines, triggers, domains, composite types and inverted indexes.
-    pub const SQL_OBJECTS: Self = Self(14);
-    /// The member knows barriers in the lock service, locks SQL's descriptors apart from their tables, and obeys delete-only indexes.
-    #[doc(hidden)]
-    pub const SQL_ONLINE: Self = Self(15);
-    /// The member knows the entries of the library's transactions: write locks, drafts, range conditions and deadlines. It also
-    /// knows the entry for a change of SQL roles.
-    #[doc(hidden)]
-    pub const LIBRARY: Self = Self(16);
     /// The member proves its key to its peers, and knows the layouts of maps and keyspaces with a fixed number of replicas.
     pub const SAFE_DEFAULTS: Self = Self(17);
     /// That of this version.

@@ -9,9 +9,7 @@ use raft_log::{NodeId, StoreId};
 use raft_node::core::Membership;
 
 use crate::error::NodeError;
-use crate::membership::levels::Level;
 use crate::membership::peers::PeerBook;
-use flotilla_keyspace::Error;
 use flotilla_keyspace::mvcc::{MemberTable, Store};
 use flotilla_proto::etcdserverpb as pb;
 
@@ -128,13 +126,6 @@ impl Roster {
             leaving: leaving.into_iter().collect(),
             table,
         }
-    }
-
-    /// Records that all members support stores. An older leader could promote one, whose log lacks the data.
-    pub(crate) fn allow_stores(&self, peers: &PeerBook, me: NodeId) -> Result<(), Error> {
-        let settled = peers.settle_level(Level::FLOOR, self, me);
-        settled
-            .map_err(|reason| Error::Refused(format!("all members must support stores: {reason}")))
     }
 
     /// Whether anybody else decides or learns, or is on the way out.

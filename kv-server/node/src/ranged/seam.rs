@@ -129,11 +129,6 @@ pub trait Member: Send + Sync + 'static {
     /// The interval between two comparisons of a range's replicas. None if this member starts none.
     fn check_interval(&self) -> Option<Duration>;
 
-    /// The name of a member that has announced less than a level. A member that has announced nothing to this process does not count.
-    fn member_below(&self, _level: Level) -> Option<String> {
-        None
-    }
-
     /// The settings of a group.
     ///
     /// # Errors

@@ -42,8 +42,6 @@ pub enum Cause {
     Denied,
     /// No ranged keyspace has the name.
     NoKeyspace,
-    /// The cluster has removed this member.
-    Removed,
 }
 
 impl Failure {
@@ -156,7 +154,6 @@ pub fn chain(error: &dyn Error) -> String {
 pub fn failure_of(error: NodeError) -> Failure {
     match error {
         NodeError::Config(_) | NodeError::Initial(_) => Failure::Usage(error.to_string()),
-        NodeError::Removed { .. } => Failure::Because(Cause::Removed, error.to_string()),
         _ if error.is_damage() => Failure::Damaged(error.to_string()),
         _ => Failure::Failed(error.to_string()),
     }
@@ -208,11 +205,11 @@ mod tests {
 
     #[test]
     fn cause_survives_other_words_and_changes_no_exit_code() {
-        let failure = Failure::Failed("a".to_owned()).because(Cause::Removed);
+        let failure = Failure::Failed("a".to_owned()).because(Cause::NoLogin);
         let failure = failure.map(|_| "b".to_owned());
         assert_eq!(
             (failure.cause(), failure.text()),
-            (Some(Cause::Removed), "b")
+            (Some(Cause::NoLogin), "b")
         );
         assert_eq!(failure.report_to(&mut io::sink()), ExitCode::from(1));
         assert_eq!(failure.then(&Failure::Told).cause(), None);

@@ -20,10 +20,8 @@ use std::time::Duration;
 
 pub use flotilla_consul::configuration::{self, Configuration};
 pub use flotilla_consul::{Agent, Limits, Ports, Scripts, log_layer};
-#[doc(hidden)]
 pub use flotilla_consul::{client, serve_unformed};
 pub use setup::ConsulSetup;
-#[doc(hidden)]
 pub use setup::complete;
 
 use flotilla_consul::configuration::Checked;

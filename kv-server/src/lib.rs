@@ -2,13 +2,13 @@
 //!
 //! [`assembly`] wires a server together from its parts, which are packages of their own: `flotilla-engine`, `flotilla-keyspace`,
 //! `flotilla-node`, `flotilla-http` and `flotilla-etcd`. This package has all of them under one name.
+//!
+//! This crate is an internal part of Flotilla: its interface may change in any release.
 pub mod assembly;
-#[doc(hidden)]
 pub mod backup;
 pub mod consul;
 mod exposure;
 mod health;
-#[doc(hidden)]
 pub mod locate;
 mod services;
 #[cfg(feature = "sql")]
@@ -19,10 +19,8 @@ mod sql_page;
 pub use flotilla_engine as engine;
 pub use flotilla_etcd::{ApiError, api, auth, codec, error, pb, server, urls, watch};
 pub use flotilla_http as http;
-#[doc(hidden)]
 pub use flotilla_keyspace::import;
 #[cfg(feature = "seeded-bugs")]
-#[doc(hidden)]
 pub use flotilla_keyspace::testing;
 pub use flotilla_keyspace::{Error, key_readers, lease, mvcc, upkeep};
 pub use flotilla_node as node;

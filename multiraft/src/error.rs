@@ -37,16 +37,13 @@ pub enum HostError {
     /// No snapshot could be made, and why.
     Snapshot(String),
     /// A write that may have been acknowledged needs about this many bytes of free disk space. A read without it would be stale.
-    #[doc(hidden)]
     NeedsSpace(u64),
     /// Such a write needs damaged data; the text names the file. Nothing was proposed.
-    #[doc(hidden)]
     Damaged(Arc<str>),
 }
 
 impl HostError {
     /// Whether the group cannot apply its log until an operator acts.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_stuck(&self) -> bool {
         matches!(self, Self::NeedsSpace(_) | Self::Damaged(_))

@@ -225,7 +225,6 @@ impl<S: StateMachine> HostHandle<S> {
 
     /// As [`Self::read_barrier`], but a paused state machine only has to [preview](StateMachine::preview) the entries. With
     /// `covers_proposals` those include all earlier proposals. Only the leader passes it; others fail with [`HostError::NotLeader`].
-    #[doc(hidden)]
     pub fn preview_barrier(&self, group: GroupId, covers_proposals: bool, done: Reply<()>) {
         self.ask(group, done, |done| Request::Preview {
             group,
@@ -243,7 +242,6 @@ impl<S: StateMachine> HostHandle<S> {
 
     /// [`Self::read_now`] for one group, without the lock that concurrent readers would contend for. It stays false once the group has
     /// left the host, or if it is not there now.
-    #[doc(hidden)]
     pub fn read_now_of(&self, group: GroupId) -> Box<dyn Fn() -> bool + Send + Sync> {
         let published = self.groups.get(&group);
         Box::new(move || published.as_deref().is_some_and(Published::read_now))
@@ -314,7 +312,6 @@ impl<S: StateMachine> HostHandle<S> {
 
     /// Makes a leader defer proposals for 50 ms at most, or resume them. `reply` gets its term and last index. The leader may still append
     /// entries of its own, so the caller has to compare both responses.
-    #[doc(hidden)]
     pub fn pause(&self, group: GroupId, pause: bool, reply: Reply<(Term, Index)>) {
         self.ask(group, reply, |reply| Request::Pause {
             group,
@@ -324,7 +321,6 @@ impl<S: StateMachine> HostHandle<S> {
     }
 
     /// Keeps a group's entries after an index for a minute, while they are within the newest GiB of the log and the disk has space.
-    #[doc(hidden)]
     pub fn retain_log(&self, group: GroupId, after: Index) {
         self.tell(group, Request::Retain { group, after });
     }
@@ -421,7 +417,6 @@ impl<S: StateMachine> HostHandle<S> {
     }
 
     /// Whether the heartbeats of another member report a full disk.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_full(&self, member: NodeId) -> bool {
         self.silences.is_full(member)
@@ -435,7 +430,6 @@ impl<S: StateMachine> HostHandle<S> {
 
     /// A term after which this member has neither voted nor campaigned: the host publishes a term before it sends anything in it. None
     /// while the member may have forgotten a vote.
-    #[doc(hidden)]
     #[must_use]
     pub fn voting_term(&self, group: GroupId) -> Option<Term> {
         self.groups.with(group, Published::voting_term)?
@@ -443,7 +437,6 @@ impl<S: StateMachine> HostHandle<S> {
 
     /// Whether this member leads in a term, and forms a majority with one other. If that is the other's [`Self::voting_term`], no later
     /// leader existed when the other read it.
-    #[doc(hidden)]
     #[must_use]
     pub fn leads_with(&self, group: GroupId, member: NodeId, term: Term) -> bool {
         self.groups

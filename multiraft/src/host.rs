@@ -98,7 +98,6 @@ pub trait Outbox: Send + 'static {
     }
 
     /// Whether a member should lead instead of this one, whose links to the majority are lossy.
-    #[doc(hidden)]
     fn is_better_connected(&self, _member: NodeId) -> bool {
         false
     }
@@ -293,7 +292,6 @@ impl<S: StateMachine> HostCore<S> {
     }
 
     /// Lets the groups whose entries the log is writing [prepare](Group::prepare) them.
-    #[doc(hidden)]
     pub fn prepare(&mut self) {
         for (group, _) in self.inflight.iter().flat_map(|(_, groups)| groups) {
             if let Some(at) = self.slots.place(*group) {

@@ -16,6 +16,8 @@
 //! - `sockets` and `tls` limit and protect connections, those of clients too.
 //!
 //! The feature `tap` adds `tap`, which listens to what members say to each other, and can make their network a bad one.
+//!
+//! This crate is an internal part of Flotilla: only the names in its README's example are stable.
 #![cfg_attr(
     not(feature = "sharding"),
     expect(dead_code, reason = "only ranges need some of the code")
@@ -35,20 +37,17 @@ pub mod ranged;
 pub mod reply;
 mod rests;
 #[cfg(feature = "net")]
-#[doc(hidden)]
 pub mod routes;
 mod seat;
 mod shards;
 mod silence;
 mod snapshots;
 mod status;
-#[doc(hidden)]
 pub mod store_members;
 #[cfg(feature = "tap")]
 pub mod tap;
 mod tasks;
 #[cfg(any(feature = "seeded-bugs", feature = "testing"))]
-#[doc(hidden)]
 pub mod testing;
 #[cfg(not(any(feature = "seeded-bugs", feature = "testing")))]
 mod testing;

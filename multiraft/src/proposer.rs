@@ -52,7 +52,6 @@ impl<S: StateMachine> Proposer<S> {
 
     /// Runs a future to its end. As in [`Self::propose`], this thread does the host's work for the future's proposals. The future must not
     /// block on the host.
-    #[doc(hidden)]
     pub fn block_on<F: Future>(&self, future: F) -> F::Output {
         let (seat, mut future) = (&*self.0, pin!(future));
         loop {

@@ -74,13 +74,11 @@ pub trait SnapshotState: StateMachine {
     }
 
     /// The part of the state that a [store](crate::store_members) gets. None if it gets all.
-    #[doc(hidden)]
     fn cut_for_stores(&self) -> Option<Box<dyn Cut>> {
         None
     }
 
     /// Reduces the payload of an entry to its effect on that part.
-    #[doc(hidden)]
     fn entry_for_stores(&self, _payload: &mut Bytes) {}
 }
 
@@ -176,7 +174,6 @@ pub(crate) struct Taking {
 static BEING_INSTALLED: AtomicUsize = AtomicUsize::new(0);
 
 /// The number of snapshots that this process is installing.
-#[doc(hidden)]
 #[must_use]
 pub fn snapshots_being_installed() -> usize {
     BEING_INSTALLED.load(Ordering::Relaxed)

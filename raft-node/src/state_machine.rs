@@ -56,7 +56,6 @@ pub enum Pause {
     /// The entry's effect does not fit on the disk.
     Starved,
     /// The entry needs damaged data. Only the group sets this, after [`StateMachine::roll_back`].
-    #[doc(hidden)]
     Damaged,
 }
 
@@ -93,7 +92,6 @@ pub trait StateMachine: Send + 'static {
 
     /// As [`StateMachine::apply`], but it may stop early to bound its work: the outputs say how many entries it has applied. The next call
     /// starts with the first of the others. Returns about how many keys it has touched. `is_alone` says that the group has no other member.
-    #[doc(hidden)]
     fn apply_some(
         &mut self,
         entries: &[Entry],
@@ -112,26 +110,22 @@ pub trait StateMachine: Send + 'static {
     }
 
     /// Why [`StateMachine::apply_some`] must not be called now. The group asks again at each tick.
-    #[doc(hidden)]
     fn pause(&mut self) -> Option<Pause> {
         None
     }
 
     /// About how many bytes of free disk space would end a pause.
-    #[doc(hidden)]
     fn space_needed(&self) -> u64 {
         0
     }
 
     /// Gives up the entry of a [`Pause::Starved`], and returns the output that rejects it.
-    #[doc(hidden)]
     fn abandon(&mut self) -> Option<Self::Output> {
         None
     }
 
     /// Shows committed entries that wait during a pause, in order. It starts over whenever an entry has been applied.
     /// False if the state machine ignores them.
-    #[doc(hidden)]
     fn preview(&mut self, entries: &[Entry]) -> bool {
         let _ = entries;
         false
@@ -145,7 +139,6 @@ pub trait StateMachine: Send + 'static {
 
     /// Called in a group of one member after [`StateMachine::apply`] has failed for these entries. If other entries may still succeed,
     /// it discards the unfinished step, and returns the output for a command that is rejected for this error.
-    #[doc(hidden)]
     fn roll_back(&mut self, error: &ApplyError, entries: &[Entry]) -> Option<Self::Output> {
         let _ = (error, entries);
         None

@@ -5,6 +5,8 @@
 //! `recorded`, `report`, `compare`, `hdr` and `html` turn it into figures. `ledger` knows what was acknowledged, and reads it back.
 //! `waiters` and `checks` measure what only Consul's API has; `ranged` has the requests to a ranged keyspace.
 //! It deliberately does not start or stop servers: whoever measures decides how those run.
+//!
+//! This crate is an internal part of Flotilla: its interface may change in any release.
 
 mod args;
 mod checks;

@@ -52,7 +52,6 @@ pub trait Storage: Send + Sync {
     fn list(&self, folder: &str, names: Range<&str>) -> io::Result<Vec<String>>;
 
     /// As [`Self::list`], with the sizes that the storage knows without reading the objects.
-    #[doc(hidden)]
     fn list_sizes(&self, folder: &str, names: Range<&str>) -> io::Result<Sizes> {
         Ok(self
             .list(folder, names)?
@@ -232,7 +231,6 @@ impl Archive {
     }
 
     /// Replaces this machine's clock, in milliseconds since 1970, for tests.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_clock(self, clock: Arc<dyn Fn() -> u64 + Send + Sync>) -> Self {
         Self { clock, ..self }

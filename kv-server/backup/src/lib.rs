@@ -12,7 +12,6 @@ mod directory;
 mod error;
 mod file;
 #[cfg(any(test, feature = "fuzzing"))]
-#[doc(hidden)]
 pub mod fuzzing;
 mod inventory;
 mod objects;
@@ -27,7 +26,6 @@ mod writer;
 
 use std::time::{Duration, Instant, SystemTime};
 
-#[doc(hidden)]
 pub use archive::Sizes;
 pub use archive::{Archive, Storage, Stored, When};
 pub use directory::Directory;
@@ -35,13 +33,10 @@ pub use error::{Error, Result};
 pub use file::{ArchiveFile, FileIndex, is_archive_file, report_file, write_file};
 pub use flotilla_node::backup::{CallError, Sink};
 pub use flotilla_proto::backup as pb;
-#[doc(hidden)]
 pub use inventory::{Listing, list};
 pub use plan::{Plan, label};
 pub use restore::{BUMP, Restored, finish, restore_directory, restore_keyspace};
-#[doc(hidden)]
 pub use retention::{Keep, prune};
-#[doc(hidden)]
 pub use verify::verify_and_list;
 pub use verify::{Verified, verify};
 pub use writer::{WriteOptions, write};

@@ -6,6 +6,8 @@
 //! are lists of operations that one log entry holds.
 //!
 //! `client` is the client agent: a process without a keyspace, which forwards requests to members.
+//!
+//! This crate is an internal part of Flotilla: its interface may change in any release.
 
 pub mod acl;
 mod acl_options;
@@ -18,7 +20,6 @@ mod assembly;
 mod catalog;
 mod catalog_log;
 mod catalogs;
-#[doc(hidden)]
 pub mod client;
 pub mod configuration;
 mod coordinate;

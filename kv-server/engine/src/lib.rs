@@ -4,11 +4,12 @@
 //! batch; the log is replayed from the applied index of that batch. It has no journal of its own.
 //!
 //! One thread writes; any number of threads read, each on a snapshot that costs next to nothing.
+//!
+//! This crate is an internal part of Flotilla: its interface may change in any release.
 
 #[cfg(test)]
 mod conformance;
 mod encoded;
-#[doc(hidden)]
 pub mod expiry;
 mod legacy;
 pub mod lsm;
@@ -25,11 +26,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use raft_log::{GroupId, Index};
 
-#[doc(hidden)]
 pub use self::encoded::{Encoded, KEY_BYTES_MAX};
-#[doc(hidden)]
 pub use self::seeker::Seeker;
-#[doc(hidden)]
 pub use self::staged::{Staged, StagedRows};
 pub use self::trouble::{Patience, Trouble};
 
@@ -105,7 +103,6 @@ impl EngineError {
     }
 
     /// Whether a part of one table is damaged. The engine keeps running, and serves all other rows.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_table_damage(&self) -> bool {
         self.source.is::<trouble::TableDamage>()
@@ -180,7 +177,6 @@ pub trait Snapshot: Send + Sync {
     }
 
     /// Shows the values of the keys that exist, each with the position of its key, in any order. For keys that are about to change.
-    #[doc(hidden)]
     fn get_many(
         &self,
         keys: &[&[u8]],
@@ -200,14 +196,12 @@ pub trait Snapshot: Send + Sync {
 
     /// A view of the same batch that may lack expiring rows with numbers up to `until`, and is faster for it. None if it would be no faster
     /// between the two keys. It must be read only there.
-    #[doc(hidden)]
     fn without_history(&self, from: &[u8], to: &[u8], until: u64) -> Option<Arc<dyn Snapshot>> {
         let _ = (from, to, until);
         None
     }
 
     /// A reader of ascending keys from `from` up to, but not including, `to`.
-    #[doc(hidden)]
     fn seeker(&self, from: &[u8], to: &[u8]) -> Box<dyn Seeker + '_> {
         let _ = (from, to);
         Box::new(seeker::Restarting(self))

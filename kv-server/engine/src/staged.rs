@@ -18,7 +18,6 @@ pub trait Staged: Send {
     fn add(&mut self, changes: &BTreeMap<Bytes, Change>) -> Result<(), EngineError>;
 
     /// The same for rows with strictly ascending keys. A row without a value is a deletion.
-    #[doc(hidden)]
     fn add_rows<'a>(
         &mut self,
         rows: &mut dyn Iterator<Item = (&'a [u8], Option<&'a [u8]>)>,

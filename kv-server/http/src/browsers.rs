@@ -114,7 +114,6 @@ impl BrowserRules {
     }
 
     /// Accepts all names below the domain for which the server itself answers DNS queries. No web site controls those.
-    #[doc(hidden)]
     pub fn accept_domain(&mut self, domain: &str) {
         let domain = domain.trim_matches('.').to_ascii_lowercase();
         self.domain = (!domain.is_empty()).then(|| format!(".{domain}"));

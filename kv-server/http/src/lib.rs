@@ -28,11 +28,12 @@
 //!
 //! All front ends of a process share its threads. Each thread is a runtime of its own, and a connection stays on the thread that got
 //! it: no work moves between threads. A request that a browser may not make does not reach a service.
+//!
+//! This crate is an internal part of Flotilla: its interface may change in any release.
 
 mod authority;
 mod browsers;
 mod client;
-#[doc(hidden)]
 pub mod duration;
 mod frames;
 mod gathered;
@@ -49,12 +50,10 @@ mod traffic;
 pub use browsers::BrowserRules;
 pub use gathered::Gathered;
 pub use http2::ConnectionOptions;
-#[doc(hidden)]
 pub use protocol::{Incoming, Negotiated, Protocol};
 pub use service::{
     BoxError, ClientAddress, ConnectionInfo, Content, Received, Refusal, Service, Transport,
 };
 pub use threads::{Endpoint, Endpoints, Server};
-#[doc(hidden)]
 pub use traffic::Counted;
 pub use traffic::Traffic;

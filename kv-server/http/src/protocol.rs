@@ -11,7 +11,6 @@ use tokio::sync::watch;
 use crate::traffic::Counted;
 
 /// A connection from which nothing has been read.
-#[doc(hidden)]
 pub struct Incoming {
     /// A TCP or Unix socket.
     pub socket: TcpStream,
@@ -24,7 +23,6 @@ pub struct Incoming {
 }
 
 /// A connection whose TLS handshake has chosen the protocol.
-#[doc(hidden)]
 pub struct Negotiated {
     /// Nothing has been read from it.
     pub stream: TlsStream<Counted<TcpStream>>,
@@ -37,7 +35,6 @@ pub struct Negotiated {
 }
 
 /// The server side of a protocol.
-#[doc(hidden)]
 pub trait Protocol: Send + Sync {
     /// Serves one connection to its end.
     fn serve(&self, incoming: Incoming) -> Pin<Box<dyn Future<Output = ()> + Send>>;

@@ -43,7 +43,6 @@ pub trait Service: Send + Sync + 'static {
     }
 
     /// Whether a request needs a [`Transport`], which costs an allocation.
-    #[doc(hidden)]
     fn needs_transport(&self, _path: &str) -> bool {
         false
     }
@@ -80,7 +79,6 @@ pub struct ConnectionInfo {
 pub struct ClientAddress(pub IpAddr);
 
 /// What the transport proves about a client. A request has it among its extensions if [`Service::needs_transport`] says so.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Transport {
     /// The client uses loopback or a Unix socket.

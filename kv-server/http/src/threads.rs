@@ -146,7 +146,6 @@ impl Shared {
 
 impl Endpoints {
     /// The same threads. Listeners that are opened through the result pass connections that begin with a zero byte to `other`.
-    #[doc(hidden)]
     #[must_use]
     pub fn sharing_with(&self, other: Option<Arc<dyn Protocol>>) -> Self {
         Self {
@@ -159,7 +158,6 @@ impl Endpoints {
     ///
     /// # Errors
     /// Of the sockets; the server has stopped.
-    #[doc(hidden)]
     pub fn open_protocol(
         &self,
         listeners: Vec<Listener>,
@@ -273,7 +271,6 @@ impl Server {
     }
 
     /// The runtime of the first RPC thread. A task on it exchanges data with that thread's requests without waking another thread.
-    #[doc(hidden)]
     #[must_use]
     pub fn runtime(&self) -> &Handle {
         &self.runtimes[0]

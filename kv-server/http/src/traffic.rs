@@ -27,7 +27,6 @@ impl Traffic {
 }
 
 /// A socket; see the module.
-#[doc(hidden)]
 pub struct Counted<S> {
     socket: S,
     traffic: Traffic,

@@ -5,6 +5,8 @@
 //! named ones is needed: front ends bring those.
 //!
 //! Front ends use a [`LocalKeyspace`], and the [`Cluster`] around it.
+//!
+//! This crate is an internal part of Flotilla: its interface may change in any release.
 #![cfg_attr(
     not(feature = "sharding"),
     expect(dead_code, reason = "only ranges need some of the code")
@@ -15,10 +17,8 @@ pub mod consul;
 pub mod durations;
 mod error;
 #[cfg(any(test, feature = "fuzzing"))]
-#[doc(hidden)]
 pub mod fuzzing;
 pub mod ids;
-#[doc(hidden)]
 pub mod import;
 pub mod key_readers;
 pub mod lease;
@@ -26,19 +26,14 @@ mod local;
 pub mod mvcc;
 #[cfg(feature = "sharding")]
 pub mod ranged;
-#[doc(hidden)]
 pub mod replay;
 mod replica;
-#[doc(hidden)]
 pub mod salvage;
 mod scan;
-#[doc(hidden)]
 pub mod series;
 pub mod sha256;
 mod state;
-#[doc(hidden)]
 pub mod testing;
-#[doc(hidden)]
 pub mod txn;
 pub mod upkeep;
 pub mod watch;
@@ -49,5 +44,4 @@ pub use local::{BEFORE_AT_ONCE, KeySink, LocalKeyspace, LocalState, Revisions};
 pub use multiraft::reply;
 pub use replica::Replica;
 pub use scan::ScanPool;
-#[doc(hidden)]
 pub use state::groups::{FIRST_RANGE, MAP_GROUP, RANGE_TABLES, is_range};

@@ -12,12 +12,13 @@
 //!
 //! The links to other members come last: `Node::connect`, with the default feature `net`. It opens no socket itself; the binary
 //! does. Without the feature a node runs a member that is alone, and brings neither tokio nor TLS.
+//!
+//! This crate is an internal part of Flotilla: its interface may change in any release.
 #![cfg_attr(
     not(feature = "sharding"),
     expect(dead_code, reason = "only ranges need some of the code")
 )]
 
-#[doc(hidden)]
 #[cfg(feature = "sharding")]
 pub mod backup;
 mod error;
@@ -59,15 +60,10 @@ use startup::start::Attempt;
 pub use flotilla_proto::command::KeyspaceKind;
 pub use keyspaces::datacenter::{NameTaken, claim};
 #[cfg(feature = "net")]
-#[doc(hidden)]
 pub use membership::forming;
-#[doc(hidden)]
 pub use recovery::salvage;
-#[doc(hidden)]
 pub use support::restored_name;
-#[doc(hidden)]
 pub use support::testing;
-#[doc(hidden)]
 pub use support::wait;
 pub use support::words;
 
@@ -75,10 +71,8 @@ pub use error::NodeError;
 pub use files::engine::survey;
 pub use files::history::HistoryConfig;
 pub use files::identity::{FORMAT_VERSION, Identity, IdentityError};
-#[doc(hidden)]
 pub use files::unfinished::{read as unfinished_restore, remove as end_restore};
 pub use keyspaces::keyspace::Keyspace;
-#[doc(hidden)]
 pub use keyspaces::reconciler::cluster_of;
 pub use keyspaces::reconciler::{Front, Serve, WantedKeyspace};
 pub use keyspaces::replica::GroupReplica;
@@ -93,7 +87,6 @@ pub use recovery::recover::{
     RecoverOptions, RecoveredGroup, Recovery, pending as pending_recovery, recover,
 };
 pub use recovery::restore::{OpenBackup, RestoreOptions, restore_backup};
-#[doc(hidden)]
 pub use recovery::restore::{
     RestoredKeyspace, WriteKeyspace, WriteRestored, check_restore, restore_from, restore_keyspaces,
 };
@@ -211,13 +204,11 @@ impl Node {
     ///
     /// # Errors
     /// A salvage has lost data of this directory, and no operator has checked its access control yet.
-    #[doc(hidden)]
     pub fn check_may_serve(&self) -> Result<(), NodeError> {
         files::salvaged::refuse_network(self.context.vfs.as_ref(), self.data_dir())
     }
 
     /// The data directory, without symbolic links.
-    #[doc(hidden)]
     #[must_use]
     pub fn data_dir(&self) -> &std::path::Path {
         &self.config.data_dir

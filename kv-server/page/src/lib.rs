@@ -2,6 +2,8 @@
 //!
 //! The sources are what is served: plain modules in the folder of this package, which `tsc` checks in CI and nothing builds. Files of
 //! others are in `others`, with their licences. A front end answers with [`find`] and [`HEADERS`]; this package knows no server.
+//!
+//! This crate is an internal part of Flotilla: its interface may change in any release.
 
 /// A file of the page.
 #[derive(Debug, PartialEq, Eq)]

@@ -236,7 +236,6 @@ pub(crate) fn options(text: &str) -> Result<Vec<(String, String)>> {
 }
 
 /// Passes arbitrary bytes through all decoders, for fuzzers.
-#[doc(hidden)]
 pub fn fuzz(mut input: &[u8]) {
     let _ = (first(input), sasl_initial(input), text(input).map(options));
     while let Ok(Some(bytes)) = frame_bytes(input, true, MESSAGE_BYTES_MAX)

@@ -5,6 +5,8 @@
 //!
 //! A call of a session always runs to its end. To end a connection (the client has gone, the server stops, the user was deleted), the
 //! server interrupts the statement, waits for it, and drops the session, which releases its locks. Only then does it send the reason.
+//!
+//! This crate is an internal part of Flotilla: its interface may change in any release.
 
 mod decode;
 mod encode;
@@ -23,9 +25,7 @@ mod socket;
 mod tcp_info;
 mod users;
 
-#[doc(hidden)]
 pub use decode::fuzz;
-#[doc(hidden)]
 pub use scram::client::ScramClient;
 pub use server::{Options, Server};
 pub use slow::SlowStatement;

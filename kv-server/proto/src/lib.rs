@@ -2,6 +2,8 @@
 //!
 //! The test `generated` of `kv-server` writes `messages` from the .proto files beside this folder. [`txn`] is written by hand: the client
 //! and the library share it.
+//!
+//! This crate is an internal part of Flotilla: its interface may change in any release.
 #![allow(
     missing_docs,
     unreachable_pub,
@@ -83,7 +85,6 @@ mod flotilla {
         include!("messages/flotilla.v1.rs");
     }
 }
-#[doc(hidden)]
 pub use flotilla::backup;
 pub use flotilla::{peer, range, v1};
 
@@ -92,13 +93,11 @@ pub const DESCRIPTORS: &[u8] = include_bytes!("messages/descriptors.bin");
 
 /// The gRPC paths whose services limit their requests themselves, because they must accept any row of a backup. A server does not apply
 /// its own limit to them.
-#[doc(hidden)]
 pub const SELF_LIMITED_PATHS: &[&str] =
     &["/flotilla.cli.Backup/Call", "/flotilla.v1.Admin/Restore"];
 
 impl v1::RangedKeyspace {
     /// The request that creates a keyspace like this one, with at most 1,024 ranges.
-    #[doc(hidden)]
     pub fn into_create_request(self) -> v1::CreateRequest {
         let step = self.ranges.len().div_ceil(1_024).max(1);
         let starts = self

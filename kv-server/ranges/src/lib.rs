@@ -2,6 +2,8 @@
 //! [`RangedKeyspaces`](flotilla_keyspace::ranged::RangedKeyspaces).
 //!
 //! It opens no socket: the server has it on the port of its other clients.
+//!
+//! This crate is an internal part of Flotilla: its interface may change in any release.
 
 mod admin;
 mod backup;
@@ -25,7 +27,6 @@ pub mod pb {
 }
 
 /// The gRPC path of [`RangedService::transact`].
-#[doc(hidden)]
 pub const EXECUTE: &str = "/flotilla.v1.Ranged/Execute";
 
 pub use error::REASON;

@@ -57,7 +57,6 @@ pub(crate) fn conflicts(one: Mode, other: Mode) -> bool {
 }
 
 /// Names are hashes already, so one multiplication spreads them well enough.
-#[doc(hidden)]
 #[derive(Default)]
 pub struct NameHasher(u64);
 

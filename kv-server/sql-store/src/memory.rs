@@ -250,7 +250,6 @@ impl MemoryStore {
     }
 
     /// The calls so far that have read at a timestamp. A batched read is one call.
-    #[doc(hidden)]
     pub fn read_calls(&self) -> usize {
         self.state().read_calls
     }

@@ -147,7 +147,6 @@ pub enum Mode {
 
 impl Mode {
     /// By their discriminants, which members exchange.
-    #[doc(hidden)]
     pub const ALL: [Self; 8] = [
         Self::AccessShare,
         Self::RowShare,

@@ -19,6 +19,8 @@
 //! Valid SQL that Flotilla lacks is refused with SQLSTATE 0A000 and the name of the feature. The
 //! parser stops there, so it does not find a syntax error later in the text. A tree is at most
 //! [`MAX_DEPTH`] levels high; a deeper statement is refused with 54001.
+//!
+//! This crate is an internal part of Flotilla: its interface may change in any release.
 
 pub mod ast;
 mod error;
@@ -26,11 +28,8 @@ mod keyword;
 mod lexer;
 mod literal;
 mod parser;
-#[doc(hidden)]
 pub mod plpgsql;
-#[doc(hidden)]
 pub mod roles;
-#[doc(hidden)]
 pub mod routine;
 mod size;
 mod text;

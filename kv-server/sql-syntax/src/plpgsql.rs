@@ -3,6 +3,7 @@
 //! Variables are numbered *slots*. Embedded SQL stays text, a [`Fragment`], which the interpreter prepares when it first reaches it.
 //!
 //! This module is internal: any release may change it.
+#![allow(missing_docs, reason = "an internal interface, whose plain items need no comment")]
 
 use std::sync::Arc;
 
@@ -345,7 +346,6 @@ impl Program {
 }
 
 /// The possible direct effects of a body, derived from its keywords.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Summary {
@@ -359,7 +359,6 @@ pub struct Summary {
     pub is_opaque: bool,
 }
 
-#[doc(hidden)]
 pub fn summarize(body: &str) -> Summary {
     let (mut summary, mut openers) = (Summary::default(), Vec::new());
     let (mut previous, mut is_field) = (String::new(), false);

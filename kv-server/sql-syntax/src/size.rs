@@ -4,7 +4,6 @@ use crate::ast::{Expr, Query, Select, Statement};
 use crate::lexer::{Kind, Lexer, Token};
 
 /// For each token an upper estimate of the bytes that it adds to the syntax tree, and those that only the parser needs.
-#[doc(hidden)]
 pub fn token_sizes(text: &str) -> impl Iterator<Item = (usize, usize)> {
     Lexer::new(text).map(|token| {
         let word = &text.as_bytes()[token.start..token.end];

@@ -96,7 +96,6 @@ pub fn is_blank(text: &str) -> bool {
 }
 
 /// Whether the text of a `DECLARE` has `NO SCROLL`, which its syntax tree does not record.
-#[doc(hidden)]
 pub fn declares_no_scroll(text: &str) -> bool {
     let words = Lexer::new(text).map(|token| &text[token.start..token.end]);
     let mut options = words

@@ -136,7 +136,6 @@ pub fn release() {
 }
 
 /// Runs short work that must not fail for a cancel or a lack of memory. The caller counts it.
-#[doc(hidden)]
 pub fn uninterrupted<T>(work: impl FnOnce() -> T) -> T {
     let (owner, spent, granted) = (OWNER.take(), WORK.get(), GRANTED.get());
     let result = work();
@@ -169,7 +168,6 @@ impl Owner for Allowance {
 }
 
 /// Runs optional work, in which [`spend`] fails beyond a limit. The flag tells whether it has done so.
-#[doc(hidden)]
 pub fn within<T>(limit: usize, work: impl FnOnce() -> T) -> (T, bool) {
     let allowance = Arc::new(Allowance(limit.into()));
     let owner = OWNER.replace(Some(allowance.clone()));

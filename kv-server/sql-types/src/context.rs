@@ -20,23 +20,19 @@ pub trait Host: Send + Sync {
     /// Fails if the statement was canceled or has timed out. Long computations call it.
     fn check_cancel(&self) -> Result<()>;
     /// Returns 64 bits for `random()`, which need not keep a secret.
-    #[doc(hidden)]
     fn pseudo_random(&self) -> u64 {
         self.random()
     }
     /// Whether the setting `bytea_output` is `escape`.
-    #[doc(hidden)]
     fn escapes_bytes(&self) -> bool {
         false
     }
 
     /// Whether the setting `row_security` is off, so that hiding rows is an error.
-    #[doc(hidden)]
     fn needs_all_rows(&self) -> bool {
         false
     }
     /// The settings of text search and trigrams.
-    #[doc(hidden)]
     fn search_settings(&self) -> Settings {
         Settings::DEFAULT
     }
@@ -49,12 +45,10 @@ pub trait Names: Send + Sync {
     /// Returns the label or the name of a number.
     fn text(&self, ty: Type, number: i64) -> String;
     /// Whether the database has the locale C.
-    #[doc(hidden)]
     fn has_ascii_locale(&self) -> bool {
         false
     }
     /// Returns the fields of a composite type.
-    #[doc(hidden)]
     fn fields(&self, _ty: Type) -> Option<Arc<Composite>> {
         None
     }

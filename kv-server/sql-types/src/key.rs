@@ -100,7 +100,6 @@ fn write_as(form: Form, ty: Type, value: &Value, order: Order, out: &mut Vec<u8>
 }
 
 /// [`write()`] for an integer, a time or a timestamp.
-#[doc(hidden)]
 #[inline]
 pub fn write_int(value: i64, order: Order, out: &mut Vec<u8>) {
     if order.is_nullable {
@@ -115,7 +114,6 @@ pub fn write_int(value: i64, order: Order, out: &mut Vec<u8>) {
 }
 
 /// Undoes [`write_int`]. At a null or at damage it returns `None`, and does not advance.
-#[doc(hidden)]
 #[inline]
 pub fn read_int(order: Order, input: &mut &[u8]) -> Option<i64> {
     let rest = if order.is_nullable {
@@ -136,7 +134,6 @@ pub fn read_int(order: Order, input: &mut &[u8]) -> Option<i64> {
 }
 
 /// [`write()`] for a string without padding.
-#[doc(hidden)]
 #[inline]
 pub fn write_text(text: &[u8], order: Order, out: &mut Vec<u8>) {
     if order.is_nullable {
@@ -151,7 +148,6 @@ pub fn write_text(text: &[u8], order: Order, out: &mut Vec<u8>) {
 }
 
 /// Like [`read_int`], for an ascending string. It does not check for UTF-8.
-#[doc(hidden)]
 #[inline]
 pub fn read_text<'a>(order: Order, input: &mut &'a [u8]) -> Option<&'a [u8]> {
     let rest = if order.is_nullable {

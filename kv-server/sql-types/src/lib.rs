@@ -11,19 +11,18 @@
 //! assert_eq!(third.to_string(), "0.33333333333333333333");
 //! # Ok::<(), flotilla_sql_types::Error>(())
 //! ```
+//!
+//! This crate is an internal part of Flotilla: its interface may change in any release.
 
-#[doc(hidden)]
 pub mod acl;
 mod array;
 mod binary;
 mod bits;
-#[doc(hidden)]
 pub mod budget;
 pub mod calendar;
 mod case;
 pub mod cast;
 pub mod code;
-#[doc(hidden)]
 pub mod composite;
 mod context;
 mod datetime;
@@ -33,7 +32,6 @@ mod fit;
 mod float;
 pub mod functions;
 mod interval;
-#[doc(hidden)]
 pub mod inverted;
 pub mod json;
 mod jsonb;
@@ -44,19 +42,14 @@ mod network;
 mod numeric;
 mod reader;
 mod record;
-#[doc(hidden)]
 pub mod reference;
 mod regex;
 pub mod row;
-#[doc(hidden)]
 pub mod scram;
-#[doc(hidden)]
 pub mod search;
-#[doc(hidden)]
 pub mod shape;
 mod size;
 mod text;
-#[doc(hidden)]
 pub mod tid;
 mod timetz;
 mod trigram;

@@ -233,7 +233,6 @@ impl Numeric {
     }
 
     /// Returns the coefficient and the scale, if the coefficient has at most 64 bits.
-    #[doc(hidden)]
     #[inline]
     pub fn as_small(&self) -> Option<(i64, u16)> {
         if let Repr::Small(coefficient, scale) = self.0 {

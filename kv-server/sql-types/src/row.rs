@@ -29,7 +29,6 @@ pub fn write(types: &[Type], values: &[Value], out: &mut Vec<u8>) {
 }
 
 /// Like [`write()`], with the type of each position.
-#[doc(hidden)]
 pub fn write_columns(type_at: &dyn Fn(usize) -> Type, values: &[Value], out: &mut Vec<u8>) {
     let (start, mut few, mut many) = (out.len(), [0; 24], Vec::new());
     let words = few.get_mut(..=values.len()).unwrap_or_else(|| {
@@ -120,7 +119,6 @@ fn write_int(value: i64, out: &mut Vec<u8>) {
 }
 
 /// Reads the stored bytes of an integer, a date or a timestamp.
-#[doc(hidden)]
 #[inline]
 pub fn read_int(bytes: &[u8]) -> Option<i64> {
     Some(match *bytes {
@@ -137,7 +135,6 @@ pub fn read_int(bytes: &[u8]) -> Option<i64> {
 }
 
 /// The bytes of the coefficient and the scale of a stored number, if it has the short form.
-#[doc(hidden)]
 #[inline]
 pub fn split_small_numeric(bytes: &[u8]) -> Option<(&[u8], u16)> {
     match bytes {
@@ -285,7 +282,6 @@ impl<'a> Row<'a> {
     }
 
     /// `None` for damage, and `Some(None)` for null.
-    #[doc(hidden)]
     #[inline(always)]
     pub fn field(&self, position: usize) -> Option<Option<&'a [u8]>> {
         let Some(end) = read_word(self.ends, self.width, position).filter(|end| end & 1 == 0)

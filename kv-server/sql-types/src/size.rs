@@ -13,7 +13,6 @@ const HEADER_BYTES: usize = 16;
 const SCALAR_TEXT_BYTES: usize = 80;
 const NUMBER_TEXT_BYTES: usize = 24;
 
-#[doc(hidden)]
 impl Value {
     /// The bytes of its own allocation, without those of its elements.
     #[inline]

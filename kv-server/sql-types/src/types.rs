@@ -168,7 +168,6 @@ impl Type {
     pub const TID: Self = Self(27);
     pub const REFCURSOR: Self = Self(1790);
     /// As the type of `pg_attribute.attmissingval`, its values are the text of an array.
-    #[doc(hidden)]
     pub const ANY_ARRAY: Self = Self(2277);
     pub const BIT: Self = Self(1560);
     pub const VARBIT: Self = Self(1562);
@@ -216,7 +215,6 @@ impl Type {
     }
 
     /// Returns the composite type whose fields are the columns of a relation.
-    #[doc(hidden)]
     pub fn row_of(relation: u32) -> Self {
         match relation & TEMPORARY_BIT {
             0 => Self(ROW_BITS | relation << 1),
@@ -226,7 +224,6 @@ impl Type {
     }
 
     /// Returns the relation of a composite type.
-    #[doc(hidden)]
     pub fn relation(self) -> Option<u32> {
         match (self.0 >> 28, self.0 & 1) {
             (6 | 7, 0) => Some((self.0 ^ ROW_BITS) >> 1),
@@ -236,19 +233,16 @@ impl Type {
     }
 
     /// Returns whether this is a named composite type.
-    #[doc(hidden)]
     pub fn is_composite(self) -> bool {
         self.relation().is_some()
     }
 
     /// Returns whether this is `record` or a composite type.
-    #[doc(hidden)]
     pub fn is_record(self) -> bool {
         self == Self::RECORD || self.is_composite()
     }
 
     /// Returns whether a client's value needs [`names_to_numbers`](crate::names_to_numbers).
-    #[doc(hidden)]
     pub fn needs_catalog(self) -> bool {
         self.is_user_defined() || self.is_oid_alias()
     }

@@ -4,6 +4,8 @@
 //! and no clock: the store provides them. `flotilla-postgres` serves sessions over the network, and `flotilla-db` inside a program.
 //!
 //! A module uses only those that follow it: `session`, `copy`, `write`, `ddl`, `query`, `txn`, `schema`.
+//!
+//! This crate is an internal part of Flotilla: its interface may change in any release.
 
 mod client;
 mod copy;

@@ -100,7 +100,6 @@ pub(super) fn own_datacenter(served: &[WantedKeyspace], files: &Configuration) -
 ///
 /// # Errors
 /// Of the sockets; or other hosts could run programs on this one.
-#[doc(hidden)]
 pub fn complete<'a>(
     agent: &mut Agent,
     listeners: impl Iterator<Item = &'a Listener>,

@@ -1,6 +1,8 @@
 //! TLS, listening sockets and URLs for the members and clients of a cluster. Nothing here depends on Raft.
 //!
 //! `multiraft` re-exports these modules with its feature `net`.
+//!
+//! This crate is an internal part of Flotilla: its interface may change in any release.
 
 #[cfg(not(unix))]
 compile_error!(

@@ -21,7 +21,6 @@ use socket2::{Domain, SockAddr, SockRef, Socket as Socket2, TcpKeepalive, Type};
 use tokio::net::{TcpListener, TcpStream, UnixListener};
 use tokio::time::{Instant, sleep};
 
-#[doc(hidden)]
 pub use crate::resolver::Resolver;
 
 /// The smallest limit of open files with which a server can do its work.
@@ -67,7 +66,6 @@ pub fn prepare(socket: &StdListener) -> io::Result<()> {
 
 /// If the address is `0.0.0.0`, binds a socket to `[::]` at the same port. Go does so, and etcd's and Consul's users rely on it.
 /// With `is_dual_stack` the socket also serves IPv4. `None` if the machine has no IPv6, or the port is taken.
-#[doc(hidden)]
 #[must_use]
 pub fn bind_ipv6_wildcard(
     address: SocketAddr,
@@ -101,7 +99,6 @@ pub fn bind_ipv6_wildcard(
 ///
 /// # Errors
 /// The system's.
-#[doc(hidden)]
 pub fn set_keepalive(
     socket: &TcpStream,
     idle: Duration,
@@ -124,7 +121,6 @@ pub fn set_keepalive(
 ///
 /// # Errors
 /// The system's.
-#[doc(hidden)]
 pub fn set_user_timeout(socket: &TcpStream, timeout: Option<Duration>) -> io::Result<()> {
     let (socket, timeout) = (
         SockRef::from(socket),
@@ -159,7 +155,6 @@ pub fn listen_at(path: &Path) -> io::Result<StdListener> {
 ///
 /// # Errors
 /// Also those of `restrict`.
-#[doc(hidden)]
 #[expect(
     clippy::disallowed_methods,
     reason = "the file of a socket is a name, and holds no data"

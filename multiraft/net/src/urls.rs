@@ -18,7 +18,6 @@ pub fn host_of(url: &str) -> Option<&str> {
 }
 
 /// Whether the host of a URL is this machine's loopback interface.
-#[doc(hidden)]
 #[must_use]
 pub fn is_loopback(url: &str) -> bool {
     host_of(url).is_some_and(|host| {

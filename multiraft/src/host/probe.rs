@@ -30,7 +30,6 @@ impl Probe {
 
 impl<S: StateMachine> HostCore<S> {
     /// Runs a quick check at the start of a turn, at most four times a second. The host fails with its error.
-    #[doc(hidden)]
     pub fn probe_with(&mut self, check: Check) {
         self.probe.check = Some(check);
     }
@@ -38,7 +37,6 @@ impl<S: StateMachine> HostCore<S> {
 
 impl<S: StateMachine> HostHandle<S> {
     /// Why the host's thread has failed, if it has.
-    #[doc(hidden)]
     #[must_use]
     pub fn failure(&self) -> Option<&str> {
         self.inbox.failure.get().map(String::as_str)

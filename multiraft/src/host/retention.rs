@@ -34,7 +34,6 @@ pub(super) struct Retention {
 
 impl<S: StateMachine> HostHandle<S> {
     /// Compacts the log as on a full disk. `reply` is called when the log has the records. The caller bounds how many calls wait.
-    #[doc(hidden)]
     pub fn shrink_log(&self, reply: Reply<()>) {
         self.inbox.push(Request::Shrink(Promise::new(reply)));
     }
@@ -43,7 +42,6 @@ impl<S: StateMachine> HostHandle<S> {
 impl<S: StateMachine> HostCore<S> {
     /// Sets the bytes of entries that the log may hold, which the host asks for in each tick with work. Above them it requests a persist,
     /// and the groups keep no more than that. Without a budget it requests one for every finished segment.
-    #[doc(hidden)]
     pub fn limit_log(&mut self, budget: Budget) {
         self.retention.budget = Some(budget);
     }

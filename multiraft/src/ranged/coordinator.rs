@@ -143,7 +143,6 @@ pub async fn execute<S: Surroundings>(around: &S, request: &Request) -> Result<D
 ///
 /// # Errors
 /// As [`execute`]. After [`Refusal::NoLeader`] another attempt may succeed.
-#[doc(hidden)]
 pub async fn execute_once<S: Surroundings>(
     around: &S,
     request: &Request,

@@ -10,7 +10,6 @@ impl<G: Ground> Leader<G> {
     ///
     /// # Errors
     /// Anything but [`Told::Found`].
-    #[doc(hidden)]
     pub async fn view_for(&self, reads: &[Operation], at: Timestamp) -> Result<G::View, Told> {
         let gate = self.gate().await.ok_or(Told::Nothing)?;
         let (view, told) = match self.final_view(&gate, at, reads).await {
@@ -26,7 +25,6 @@ impl<G: Ground> Leader<G> {
     ///
     /// # Errors
     /// [`Told::History`], or [`Told::Nothing`] if the caller has to retry.
-    #[doc(hidden)]
     pub async fn freeze(&self, span: Span, at: Timestamp) -> Result<(G::View, Term), Told> {
         let gate = self.gate().await.ok_or(Told::Nothing)?;
         for looks in 0..gate.pauses_of_scans() {

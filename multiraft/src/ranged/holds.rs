@@ -95,7 +95,6 @@ impl Holds {
 
 impl<G: Ground> Leader<G> {
     /// Begins a hold that readers end only after more pauses than usual. False if this store does not lead.
-    #[doc(hidden)]
     pub async fn hold_longer(&self, hold: Hold, pauses: u32) -> bool {
         let pauses = pauses.clamp(PAUSES, PAUSES_MAX);
         let gate = self.gate().await;

@@ -40,7 +40,6 @@ impl Layout {
     }
 
     /// Sets or removes the range that starts at a key.
-    #[doc(hidden)]
     pub fn set(&mut self, start: Bytes, range: Option<GroupId>) {
         if let Some(range) = range {
             self.0.insert(start, range);
@@ -50,7 +49,6 @@ impl Layout {
     }
 
     /// The ranges that hold keys of an interval, each with its part of that, in order.
-    #[doc(hidden)]
     #[must_use]
     pub fn cut(&self, span: &Span) -> Vec<(GroupId, Span)> {
         let first = self.0.floor(&span.start[..]);

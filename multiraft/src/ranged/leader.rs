@@ -72,7 +72,6 @@ pub trait Ground: Send + Sync + 'static {
     fn draw(&self) -> impl Future<Output = Option<Timestamp>> + Send;
 
     /// A [mark](super::Oracle::mark) that the oracle had after it had passed a timestamp, if this store knows one.
-    #[doc(hidden)]
     fn oracle_mark(&self, passed: Timestamp) -> Option<OracleMark> {
         let _ = passed;
         None
@@ -99,7 +98,6 @@ pub trait Ground: Send + Sync + 'static {
     }
 
     /// The same for a `Write` or `Stage` whose changes stand for an upload.
-    #[doc(hidden)]
     fn propose_adoption(&self, _term: Term, _command: Command, _of: Adoption, settled: Settled) {
         settled(Fate::Nothing);
     }
@@ -420,7 +418,6 @@ impl<G: Ground> Leader<G> {
     }
 
     /// The term in which this store leads, once the range knows its bounds.
-    #[doc(hidden)]
     pub async fn serving_term(&self) -> Option<Term> {
         self.gate().await.map(|gate| gate.term)
     }

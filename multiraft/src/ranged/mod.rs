@@ -60,7 +60,6 @@ mod split;
 mod state;
 mod timestamp;
 mod together;
-#[doc(hidden)]
 pub mod upload;
 
 pub use attempt::{Answer, Attempt, Part, Question, Record, Share, Undecided, Wish};

@@ -123,7 +123,6 @@ struct State {
 }
 
 /// It stays the same while an oracle gives out no timestamp with which a range's leader could start its term.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct OracleMark(pub Term, pub u64);
 
@@ -151,7 +150,6 @@ impl<S: Source> Oracle<S> {
     }
 
     /// Makes all later numbers greater than `past`, in all terms and whatever the clock says. False while this store does not lead.
-    #[doc(hidden)]
     pub async fn advance(self: &Arc<Self>, past: Timestamp) -> bool {
         let Some(term) = self.prepare().await.filter(|_| past < ADVANCE_MAX) else {
             return false;
@@ -179,7 +177,6 @@ impl<S: Source> Oracle<S> {
     }
 
     /// The current mark, if all timestamps that are drawn from now on are above `passed`. Only [`Self::allocate`] leaves the mark as it is.
-    #[doc(hidden)]
     pub fn mark(&self, passed: Timestamp) -> Option<OracleMark> {
         self.position()
             .filter(|(_, next)| passed < *next)
@@ -187,7 +184,6 @@ impl<S: Source> Oracle<S> {
     }
 
     /// The current mark, and the least timestamp that can be drawn from now on.
-    #[doc(hidden)]
     pub fn position(&self) -> Option<(OracleMark, Timestamp)> {
         let state = self.state();
         let window = state.window.as_ref()?;

@@ -19,7 +19,6 @@ const IN_PLACE_KEYS: usize = 512;
 const IN_PLACE_BYTES: usize = 128 << 10;
 
 /// Decides by its value whether a key belongs to a page. It appends the value that the page gets instead, which may be shorter.
-#[doc(hidden)]
 pub type PageFilter = Box<dyn Fn(&[u8], &mut Vec<u8>) -> bool + Send + Sync>;
 
 /// A page that is being read.
@@ -34,7 +33,6 @@ struct Progress {
 
 /// A request for one page of an interval.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct PageRead {
     /// The page has the versions below this timestamp.
     pub at: Timestamp,
@@ -97,7 +95,6 @@ impl PageRead {
 impl<G: Ground> Leader<G> {
     /// Reads a page. The only outcome has its pairs in the order of the scan. If the page is full, `next` is the bound between the read and
     /// the unread keys.
-    #[doc(hidden)]
     pub async fn read_page(&self, page: PageRead, filter: Option<PageFilter>) -> Told {
         let Some(gate) = self.gate().await else {
             return Told::Nothing;

@@ -2,6 +2,7 @@
 //!
 //! The entries are in sorted chunks. A copy costs one reference count per chunk, and a change copies one chunk. Unlike in a persistent
 //! tree, searches and iterators do not allocate, which matters because every request looks up its range.
+#![allow(missing_docs, reason = "an internal interface, whose plain items need no comment")]
 
 use std::borrow::Borrow;
 use std::ops::{Bound, RangeBounds};
@@ -10,7 +11,6 @@ use std::sync::Arc;
 const CHUNK_MAX: usize = if cfg!(test) { 4 } else { 256 };
 
 /// Its methods are those of `BTreeMap`. No chunk is empty.
-#[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct SharedMap<K, V> {
     chunks: Vec<Arc<Vec<(K, V)>>>,

@@ -59,7 +59,6 @@ impl<G: Ground> Leader<G> {
     }
 
     /// The same without some intervals, which are disjoint, ascending and have an end.
-    #[doc(hidden)]
     pub async fn measure_without(&self, skipped: Vec<Span>) -> Option<Sample> {
         let view = self.ground.view().ok()?;
         let walk = move || {

@@ -165,7 +165,6 @@ pub trait View: Send + Sync + 'static {
     fn has(&self, key: &Bytes, at: Timestamp) -> Result<bool, StateError>;
 
     /// Whether an upload is open, starts at a key, and has the expected number of keys.
-    #[doc(hidden)]
     fn can_adopt(&self, _adoption: Adoption, _first: &[u8]) -> bool {
         false
     }

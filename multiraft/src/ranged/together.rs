@@ -4,7 +4,6 @@ use std::future::{Future, poll_fn};
 use std::task::Poll;
 
 /// Waits until all have ended.
-#[doc(hidden)]
 pub async fn together<F: Future>(tasks: impl IntoIterator<Item = F>) -> Vec<F::Output> {
     let tasks = tasks.into_iter().map(|task| (Box::pin(task), None));
     let mut tasks: Vec<_> = tasks.collect();

@@ -87,7 +87,6 @@ pub fn probe_as(
 }
 
 /// The addresses of the host in `url`, or `None` if it does not resolve. Blocks for a few seconds at most.
-#[doc(hidden)]
 #[must_use]
 pub fn addresses_of(url: &str) -> Option<Vec<SocketAddr>> {
     static RESOLVER: Resolver = Resolver::system();
@@ -194,7 +193,6 @@ impl Responder {
     }
 
     /// The peer URLs of the servers that have probed this one to found a cluster, oldest first.
-    #[doc(hidden)]
     #[must_use]
     pub fn callers(&self) -> Vec<String> {
         let callers = self.state.callers.lock();

@@ -39,12 +39,10 @@ mod codec;
 mod collecting;
 mod dial;
 mod directory;
-#[doc(hidden)]
 pub mod expected;
 #[cfg(test)]
 mod golden;
 mod hello;
-#[doc(hidden)]
 pub mod joining;
 mod link;
 mod outbox;
@@ -457,7 +455,6 @@ impl TransportWatcher {
     }
 
     /// The links between running members that are down or lossy, in the whole cluster.
-    #[doc(hidden)]
     #[must_use]
     pub fn bad_links(&self) -> Vec<BadLink> {
         self.0.routes.lock().bad_links().collect()
@@ -471,7 +468,6 @@ impl TransportWatcher {
     }
 
     /// Passes requests to join the cluster to `admit` from now on. Only the first call has an effect.
-    #[doc(hidden)]
     pub fn admit_with(&self, admit: Admit) {
         drop(self.0.admit.set(admit));
     }

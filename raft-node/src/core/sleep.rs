@@ -41,7 +41,6 @@ impl Core {
     }
 
     /// Names the members that the group does not wait for before it sleeps. A change wakes it, unless it follows a leader that is present.
-    #[doc(hidden)]
     pub fn sleep_without(&mut self, absent: Vec<NodeId>) {
         if self.sleep.absent != absent {
             let is_elsewhere = |leader| leader != self.config.id && !absent.contains(&leader);

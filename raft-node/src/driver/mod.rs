@@ -48,7 +48,6 @@ use reject::Rejections;
 use restore::Restore;
 
 pub use open::{GroupConfig, OpenError, bootstrap, bootstrap_after, newest_membership};
-#[doc(hidden)]
 pub use pause::Obstacle;
 
 /// Entries of one apply slice at most, so that ticks and other groups get their turn.
@@ -261,7 +260,6 @@ impl<S: StateMachine> Group<S> {
     }
 
     /// Leaves it to the owner to start elections, with [`Self::hasten_election`]. Returns whether one is due.
-    #[doc(hidden)]
     pub fn defer_elections(&mut self) -> bool {
         self.core.defer_elections()
     }
@@ -296,7 +294,6 @@ impl<S: StateMachine> Group<S> {
     }
 
     /// Sends read rounds to no learner, and frequent ones only to the fastest majority.
-    #[doc(hidden)]
     pub fn use_thrifty_rounds(&mut self) {
         self.core.use_thrifty_rounds();
     }
@@ -307,7 +304,6 @@ impl<S: StateMachine> Group<S> {
     }
 
     /// As [`Core::sleep_without`].
-    #[doc(hidden)]
     pub fn sleep_without(&mut self, absent: Vec<NodeId>) {
         self.core.sleep_without(absent);
     }
@@ -435,7 +431,6 @@ impl<S: StateMachine> Group<S> {
     }
 
     /// As [`Group::apply`]. It adds the keys that the slice has touched to `keys`.
-    #[doc(hidden)]
     pub fn apply_counting(&mut self, keys: &mut usize) -> Result<bool, GroupError> {
         if let Some(error) = self.failure.take() {
             return Err(GroupError::Apply(error));
@@ -530,7 +525,6 @@ impl<S: StateMachine> Group<S> {
 
     /// Lets the state machine [prepare](StateMachine::prepare) the entries that the log is writing, if this member is the only voter and
     /// has applied all others.
-    #[doc(hidden)]
     pub fn prepare(&mut self) {
         let status = self.core.status();
         let is_next = status.persisted == self.applied && self.applied < status.last_index;

@@ -12,7 +12,6 @@ use crate::core::Core;
 use crate::{Entry, Index, Pause, StateMachine};
 
 /// Why a group applies nothing until an operator acts.
-#[doc(hidden)]
 #[derive(Clone, Debug)]
 pub enum Obstacle {
     /// The next entry needs about this many bytes of free disk space.
@@ -56,7 +55,6 @@ impl<S: StateMachine> Group<S> {
     }
 }
 
-#[doc(hidden)]
 impl<S: StateMachine> Group<S> {
     /// Why the state machine applies nothing at the moment.
     #[inline]

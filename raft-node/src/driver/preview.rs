@@ -35,7 +35,6 @@ impl Previews {
 
 impl<S: StateMachine> Group<S> {
     /// Starts a barrier. With `covers_proposals` it also waits until all earlier proposals are committed.
-    #[doc(hidden)]
     pub fn start_preview(&mut self, token: u64, covers_proposals: bool) {
         let status = self.status();
         let barrier = Barrier {
@@ -72,7 +71,6 @@ impl<S: StateMachine> Group<S> {
 
     /// Previews at most one slice, and returns the barriers that have ended, each with whether it has passed. One fails if this member
     /// does not lead, or if its state machine can neither apply nor preview.
-    #[doc(hidden)]
     pub fn finish_previews(&mut self) -> Result<Vec<(u64, bool)>, GroupError> {
         let status = self.status();
         let leads = status.role == Role::Leader;

@@ -19,7 +19,6 @@ impl<S: StateMachine> Group<S> {
     }
 
     /// Keeps the entries after an index for a reader, as far as the newest so many bytes of the log have them. A full disk overrides it.
-    #[doc(hidden)]
     pub fn keep_log_after(&mut self, reader: Option<(Index, u64)>) {
         self.reader = reader;
     }

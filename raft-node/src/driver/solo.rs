@@ -12,7 +12,6 @@ impl<S: StateMachine> Group<S> {
     ///
     /// # Errors
     /// It returns the payload if the group or the log has other work.
-    #[doc(hidden)]
     pub fn propose_solo(
         &mut self,
         token: u64,
@@ -37,7 +36,6 @@ impl<S: StateMachine> Group<S> {
     }
 
     /// Takes the output of a proposal, if that leaves the group without work.
-    #[doc(hidden)]
     pub fn take_solo(&mut self, token: u64) -> Option<S::Output> {
         let is_last = self.events.len() == 1 && self.pause.is_none();
         match self.events.pop()? {

@@ -114,7 +114,6 @@ impl Failure {
     }
 
     /// As [`Self::report`], to another output.
-    #[doc(hidden)]
     pub fn report_to(&self, output: &mut dyn Write) -> ExitCode {
         let code = match self {
             Self::Failed(_) | Self::Because(..) | Self::Told => 1,

@@ -160,7 +160,6 @@ impl Checked {
     }
 
     /// Withdraws the note that a key is ignored, also for later reloads.
-    #[doc(hidden)]
     pub fn obey(&mut self, name: &'static str) {
         self.obeyed.push(name);
         if let Some(setting) = self.settings.get(name) {

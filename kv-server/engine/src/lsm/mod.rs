@@ -42,7 +42,6 @@ mod directory;
 mod files;
 mod filter;
 #[cfg(any(test, feature = "fuzzing"))]
-#[doc(hidden)]
 pub mod fuzzing;
 mod history;
 pub mod inspect;
@@ -63,7 +62,6 @@ mod reaper;
 mod reserve;
 mod retries;
 mod run_cursor;
-#[doc(hidden)]
 pub mod salvage;
 mod sample;
 mod section;
@@ -90,7 +88,6 @@ use bytes::Bytes;
 use raft_log::vfs::{RealFs, SharedVfs};
 use raft_log::{GroupId, Index};
 
-#[doc(hidden)]
 pub use self::cache::BulkRead;
 pub use self::options::{FlushObserver, LsmOptions};
 pub use self::reserve::RESERVE;
@@ -166,7 +163,6 @@ impl LsmEngine {
 
     /// Opens the engine without a thread, for simulations: background work happens only in [`LsmEngine::step`] and in calls that wait for
     /// it. Such a call fails instead of waiting for a full disk.
-    #[doc(hidden)]
     pub fn open_stepped(
         vfs: SharedVfs,
         dir: &Path,
@@ -179,7 +175,6 @@ impl LsmEngine {
 
     /// Does one piece of background work, at `now` on a clock that never goes back. Returns false if there was none, or if the engine has a
     /// thread.
-    #[doc(hidden)]
     pub fn step(&self, now: Duration) -> Result<bool, EngineError> {
         let Driver::Owner(driver) = &self.driver else {
             return Ok(false);
@@ -293,7 +288,6 @@ impl LsmEngine {
     }
 
     /// Keeps no disk space free for deletions, for an owner that accepts no writes. Merges still respect the free space.
-    #[doc(hidden)]
     #[must_use]
     pub fn without_headroom(self) -> Self {
         {

@@ -15,7 +15,6 @@ use flotilla_http::Transport;
 use flotilla_keyspace::auth::Access;
 
 /// A unary RPC of another service, served on the same path as etcd's own, which costs less than tonic's.
-#[doc(hidden)]
 pub struct UnaryMethod {
     pub(super) path: &'static str,
     pub(super) call: Box<dyn Fn(Asked) -> Answer + Send + Sync>,

@@ -399,7 +399,6 @@ impl Metrics {
     }
 
     /// Shows the bytes that were written to the log.
-    #[doc(hidden)]
     pub fn show_log(&self, bytes: impl Fn() -> u64 + Send + Sync + 'static) {
         let series = move || flotilla_keyspace::series::Series {
             name: "etcd_disk_wal_write_bytes_total",
@@ -410,7 +409,6 @@ impl Metrics {
     }
 
     /// Adds the metrics of another front end to the page. Only the first call for each `front_end` has an effect.
-    #[doc(hidden)]
     pub fn show_series(&self, front_end: &'static str, source: SeriesSource) {
         let mut others = self.others.write().unwrap_or_else(PoisonError::into_inner);
         others.entry(front_end).or_insert(source);

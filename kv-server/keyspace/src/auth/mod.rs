@@ -11,12 +11,10 @@ mod access;
 mod base64;
 mod check;
 mod identity;
-#[doc(hidden)]
 pub mod protection;
 mod ranges;
 mod state;
 #[cfg(any(test, feature = "testing"))]
-#[doc(hidden)]
 pub mod testing;
 #[cfg(test)]
 mod tests;
@@ -27,7 +25,6 @@ pub(crate) use check::check_op;
 pub use check::{check_delete, check_put, check_range, check_txn};
 pub use identity::{Caller, Identity};
 pub use ranges::KeySet;
-#[doc(hidden)]
 pub use state::sql;
 pub use state::{AuthState, has_no_password};
 pub(crate) use state::{NAME_BYTES_MAX, TokenNews, Touched};

@@ -2,7 +2,6 @@
 //!
 //! Deterministic: no clock, no hashing, no randomness. The checks, their order and their errors are etcd's.
 
-#[doc(hidden)]
 pub mod sql;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -175,7 +174,6 @@ impl AuthState {
     }
 
     /// The SCRAM-SHA-256 verifier of a user's password, in PostgreSQL's text form.
-    #[doc(hidden)]
     #[must_use]
     pub fn verifier(&self, name: &str) -> Option<&str> {
         self.verifiers.get(name).map(|verifier| &*verifier.0)
@@ -222,7 +220,6 @@ impl AuthState {
     }
 
     /// The permissions that name a ranged keyspace, or an SQL database as `sql:NAME`, each with its role.
-    #[doc(hidden)]
     #[must_use]
     pub fn grants_on(&self, name: &str) -> Vec<(String, Permission)> {
         let mut grants = Vec::new();
@@ -296,7 +293,6 @@ impl AuthState {
     }
 
     /// As [`Self::check_read`], for the keys `@NAME/KEY` of a ranged keyspace or an SQL database.
-    #[doc(hidden)]
     pub fn check_ranged_read(
         &self,
         who: Option<&Identity>,
@@ -307,7 +303,6 @@ impl AuthState {
     }
 
     /// As [`Self::check_write`], for the keys `@NAME/KEY` of a ranged keyspace or an SQL database.
-    #[doc(hidden)]
     pub fn check_ranged_write(
         &self,
         who: Option<&Identity>,

@@ -130,7 +130,6 @@ impl TokenTable {
 
     /// Makes a token without a log entry, from a random word. Only this member knows it. Nothing orders it with changes of the users, so
     /// it names the revision at which the password was verified.
-    #[doc(hidden)]
     #[must_use]
     pub fn assign_local(&self, word: &str, user: &str, revision: u64) -> String {
         let token = format!("{word}~{revision}");
@@ -139,7 +138,6 @@ impl TokenTable {
     }
 
     /// The revision in a token of [`Self::assign_local`].
-    #[doc(hidden)]
     #[must_use]
     pub fn local_revision(token: &str) -> Option<u64> {
         token.rsplit_once('~')?.1.parse().ok()

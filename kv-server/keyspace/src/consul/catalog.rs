@@ -188,7 +188,6 @@ impl Catalog {
     }
 
     /// The names of the nodes that equal `name` in any letter case.
-    #[doc(hidden)]
     pub fn node_spellings<'a>(&'a self, name: &str) -> impl Iterator<Item = &'a str> + use<'a> {
         spellings(&self.node_spellings, name)
     }

@@ -126,7 +126,6 @@ impl Default for Changes {
 
 impl Changes {
     /// Counts its memory against a budget that other keyspaces share. Only the first call counts.
-    #[doc(hidden)]
     pub fn share(self: &Arc<Self>, budget: &Arc<EventBudget>) {
         if self.budget.set(Arc::clone(budget)).is_ok() {
             budget.join(Arc::<Self>::downgrade(self));

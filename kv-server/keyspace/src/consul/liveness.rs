@@ -151,7 +151,6 @@ impl Liveness {
     }
 
     /// Whether committed entries have waited since the last call. Heartbeats may wait behind them, so the leader must not poll.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_delayed(&self, status: &multiraft::GroupStatus) -> bool {
         let waiting_at = (status.applied < status.commit).then_some(status.applied.0);

@@ -12,7 +12,6 @@ pub mod archive;
 mod catalog;
 mod changes;
 mod item;
-#[doc(hidden)]
 pub mod liveness;
 mod subject;
 

@@ -99,7 +99,6 @@ impl<R: Replica> LeaseCalls<R> {
     }
 
     /// Records heartbeats of client agents that another member has received, if this member leads.
-    #[doc(hidden)]
     pub fn renew_agents(&self, nodes: Vec<String>, reply: CallReply) {
         let parts = Arc::clone(&self.0);
         self.0.replica.read_barrier(Box::new(move |done| {

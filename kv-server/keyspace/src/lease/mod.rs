@@ -93,7 +93,6 @@ impl Lessor {
     }
 
     /// The heartbeats of Consul's client agents. Like deadlines, they exist only at the leader.
-    #[doc(hidden)]
     #[must_use]
     pub fn agents(&self) -> &Liveness {
         &self.agents
@@ -157,14 +156,12 @@ impl Lessor {
     }
 
     /// Notes the remaining time of each lease at the start of a run, for [`Lessor::stop`].
-    #[doc(hidden)]
     pub fn start(&self) {
         self.lock().start();
     }
 
     /// Stops counting for good, and returns the exact remaining time of each lease. `ran` is the time since [`Lessor::start`]. The caller
     /// must be the only member.
-    #[doc(hidden)]
     #[must_use]
     pub fn stop(&self, ran: Duration) -> Vec<Rest> {
         self.lock()

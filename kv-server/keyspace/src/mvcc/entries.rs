@@ -56,7 +56,6 @@ impl Store {
     }
 
     /// As [`Store::get_at_time`], for the value alone.
-    #[doc(hidden)]
     pub fn value(&self, key: &[u8], clock: Clock<'_>) -> Result<Option<Bytes>, Error> {
         let found = self.read_newest(|keys| {
             let (mut value, mut apart, mut lease) = (None, None, 0);
@@ -125,7 +124,6 @@ impl Store {
     }
 
     /// The newest keys, without those that are overdue. It reads the clock only if a key has had a deadline.
-    #[doc(hidden)]
     pub fn snapshot_at_time(&self, clock: Clock<'_>) -> Result<StoreSnapshot, Error> {
         if !self.has_had_deadlines() {
             let snapshot = self.snapshot(None)?;
@@ -151,7 +149,6 @@ impl Store {
     }
 
     /// As [`Store::get`], unless the key is overdue. It reads the clock only if the key has a deadline.
-    #[doc(hidden)]
     pub fn get_at_time(&self, key: &[u8], clock: Clock<'_>) -> Result<Option<KeyValue>, Error> {
         match self.get(key)? {
             // Only a snapshot can tell whether the id is that of a lease.
@@ -273,7 +270,6 @@ impl StoreSnapshot {
     }
 
     /// Whether there is such a key. It does not read a long value.
-    #[doc(hidden)]
     pub fn contains(&self, key: &[u8]) -> Result<bool, Error> {
         if self.old_revision().is_some() || self.may_hide {
             return Ok(self.get(key)?.is_some());
@@ -320,7 +316,6 @@ impl StoreSnapshot {
     }
 
     /// Shows the keys of the same range with their values to `see`, in order, until it breaks.
-    #[doc(hidden)]
     pub fn scan(
         &self,
         from: &[u8],
@@ -417,7 +412,6 @@ impl fmt::Debug for Entries {
 
 impl Entries {
     /// Without `wants_values`, the values of the newest revision are neither read nor kept in memory. Call it before the first step.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_values(self, wants_values: bool) -> Self {
         Self {
@@ -427,7 +421,6 @@ impl Entries {
     }
 
     /// The next key at one end, if that needs neither a read nor a look at the other end. Otherwise use [`Iterator::next`].
-    #[doc(hidden)]
     #[inline(always)]
     pub fn next_copied(&mut self, is_backward: bool) -> Option<KeyValue> {
         let is_slow = self.is_over | self.snapshot.may_hide;
@@ -439,14 +432,12 @@ impl Entries {
     }
 
     /// The snapshot that it reads.
-    #[doc(hidden)]
     #[must_use]
     pub fn snapshot(&self) -> &StoreSnapshot {
         &self.snapshot
     }
 
     /// Moves one end past the rest of a span, which contains the key that this end has just returned.
-    #[doc(hidden)]
     pub fn pass(&mut self, span: &Span, is_backward: bool) {
         let [front, back] = std::mem::take(&mut self.ends);
         if is_backward {

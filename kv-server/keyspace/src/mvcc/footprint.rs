@@ -18,7 +18,6 @@ use flotilla_proto::etcdserverpb::{TxnRequest, request_op::Request};
 const INTERVALS_MAX: usize = if cfg!(test) { 8 } else { 1 << 16 };
 
 /// Disjoint intervals: the exclusive end by the first key. None is the end of all keys.
-#[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct Footprint(BTreeMap<Vec<u8>, Option<Vec<u8>>>);
 

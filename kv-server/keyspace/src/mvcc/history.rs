@@ -76,7 +76,6 @@ impl Store {
 
     /// As [`Store::history`], in bounded memory. Of a large revision it returns the `wanted` events from the position `skip` on, until their
     /// events take about `selected_bytes_max`.
-    #[doc(hidden)]
     pub fn excerpt(
         &self,
         from: (i64, u32),
@@ -87,7 +86,6 @@ impl Store {
     }
 
     /// Whether the puts of a revision are more than one command can have. Only an exclusive transaction writes that many.
-    #[doc(hidden)]
     pub fn exceeds_command(&self, revision: i64) -> Result<bool, Error> {
         let exceeds = self
             .open()
@@ -125,7 +123,6 @@ impl Store {
     }
 
     /// As [`Store::excerpt`], for watchers that need each revision as a whole.
-    #[doc(hidden)]
     pub fn watched(
         &self,
         from: i64,

@@ -25,32 +25,24 @@ pub(crate) mod write;
 
 #[cfg(feature = "sharding")]
 pub use crate::ranged as range;
-#[doc(hidden)]
 pub use crate::state::admission::{
     COMPACT_ADVICE, Demand, SpaceLimits, is_short_of_space, reclaim_if_short, write_fits,
 };
-#[doc(hidden)]
 pub use crate::state::backlog::Backlog;
 pub use crate::state::backup::{
     Backup, BackupInfo, BackupReader, BackupSource, RestoreChange, backup_len,
 };
-#[doc(hidden)]
 pub use crate::state::claims::{SpaceClaim, SpaceClaims};
 pub use crate::state::full_disk::gives_space;
-#[doc(hidden)]
 pub use crate::state::full_disk::passes_full_disk;
-#[doc(hidden)]
 pub use crate::state::kinds::describe_entry;
 pub use crate::state::linear::LinearMachine;
-#[doc(hidden)]
 pub use crate::state::log_entry::change_roles;
 pub use crate::state::log_entry::{call, stamp};
 pub use crate::state::machine::KvStateMachine;
 pub use crate::state::options::KvOptions;
-#[doc(hidden)]
 pub use crate::state::retention::{Cause, SaveSchedule, compaction};
 pub use crate::state::state_check::{CheckSink, StateCut};
-#[doc(hidden)]
 pub use crate::state::store::Retention;
 pub use crate::state::store::Store;
 pub use crate::state::survey::Survey;
@@ -68,10 +60,8 @@ pub use check::{
     KEY_BYTES_MAX, TXN_DEPTH_MAX, check_delete, check_put, check_range, check_txn, may_put,
 };
 pub use entries::{Entries, StoreSnapshot};
-#[doc(hidden)]
 pub use footprint::Footprint;
 pub use history::History;
-#[doc(hidden)]
 pub use history::{Excerpt, Watched};
 pub use list::Scan;
 

@@ -116,7 +116,6 @@ pub fn encode_reservation(term: Term, edge: Timestamp) -> Bytes {
 }
 
 /// An entry that removes the keys of an interval with their versions, once the history is given up to `floor`.
-#[doc(hidden)]
 #[must_use]
 pub fn encode_erase(term: Term, erased: Span, floor: Timestamp) -> Bytes {
     let erase = pb::Command {
@@ -129,7 +128,6 @@ pub fn encode_erase(term: Term, erased: Span, floor: Timestamp) -> Bytes {
 }
 
 /// An entry at which each replica hashes its state.
-#[doc(hidden)]
 #[must_use]
 pub fn encode_check(term: Term) -> Bytes {
     let (term, compare) = (term.0, true);

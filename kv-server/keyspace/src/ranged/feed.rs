@@ -11,7 +11,6 @@ use super::RangedError;
 type Step = Result<Option<(WatchResponse, Feed)>, RangedError>;
 
 /// A stream of responses. It works only while it is polled, so a slow reader causes no backlog.
-#[doc(hidden)]
 pub struct Feed(Option<Pin<Box<dyn Future<Output = Step> + Send>>>);
 
 impl fmt::Debug for Feed {

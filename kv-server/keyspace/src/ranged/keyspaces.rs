@@ -50,7 +50,6 @@ pub struct RangedCounts {
 
 impl RangedCounts {
     /// The counts as metrics. A member without ranges has none.
-    #[doc(hidden)]
     #[must_use]
     pub fn series(self) -> Vec<Series> {
         if self.ranges == 0 {

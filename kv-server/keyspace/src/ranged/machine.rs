@@ -139,7 +139,6 @@ impl RangeMachine {
     }
 
     /// As of a linear keyspace.
-    #[doc(hidden)]
     pub fn read_keys_with(&mut self, readers: Arc<KeyReaders>) {
         self.readers = readers;
     }

@@ -23,7 +23,6 @@ pub fn states(engine: &dyn Engine) -> Result<Vec<(GroupId, GroupId)>, EngineErro
 }
 
 /// The home of one range, as [`states`] has it.
-#[doc(hidden)]
 pub fn home(engine: &dyn Engine, group: GroupId) -> Result<Option<GroupId>, EngineError> {
     let meta = engine
         .snapshot_of(group)

@@ -24,7 +24,6 @@ mod journal;
 mod keyspaces;
 mod machine;
 pub mod marks;
-#[doc(hidden)]
 pub mod merge;
 mod piece;
 mod reading;
@@ -54,13 +53,11 @@ pub use entry::{
 pub use feed::Feed;
 pub use keyspaces::*;
 pub use machine::RangeMachine;
-#[doc(hidden)]
 pub use reading::{SortedReader, version_hash};
 pub use store::{RangeStore, RangeView};
 pub use sweep::{Incoming, Sweep};
 pub use transactions::{RangedBackend, RangedSource, RangedTransactions};
 pub use versions::convert;
-#[doc(hidden)]
 pub use {
     piece::{Piece, PieceBuilder, key_after},
     uploads::{Upload, UploadState, Uploads},

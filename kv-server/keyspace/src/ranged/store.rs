@@ -109,19 +109,16 @@ impl RangeStore {
     }
 
     /// Passes the state as of each `Check` entry to `checked`, on the same terms as [`Self::on_change`].
-    #[doc(hidden)]
     pub fn on_check(&self, checked: Box<dyn Fn(RangeView) + Send + Sync>) {
         drop(self.checked.set(checked));
     }
 
     /// Calls `uploaded` whenever the range gets its first upload, on the same terms as [`Self::on_change`].
-    #[doc(hidden)]
     pub fn on_upload(&self, uploaded: Box<dyn Fn() + Send + Sync>) {
         drop(self.uploaded.set(uploaded));
     }
 
     /// The uploads as of the newest batch.
-    #[doc(hidden)]
     #[must_use]
     pub fn uploads(&self) -> Uploads {
         (self.parts.read().unwrap_or_else(PoisonError::into_inner).1).clone()
@@ -136,7 +133,6 @@ impl RangeStore {
 
     /// The last snapshot whose install has started. The log does not refer to a snapshot that replaces a corrupt state, so a
     /// [`Sweep`](super::Sweep) learns of its rows only from here.
-    #[doc(hidden)]
     #[must_use]
     pub fn incoming(&self) -> Option<Incoming> {
         *self.incoming.lock().unwrap_or_else(PoisonError::into_inner)
@@ -147,7 +143,6 @@ impl RangeStore {
     }
 
     /// The error of the last read or command that has met a damaged table. Each failure has its own allocation.
-    #[doc(hidden)]
     #[must_use]
     pub fn damage(&self) -> Option<Arc<RangedError>> {
         self.recent.damage().clone()
@@ -158,7 +153,6 @@ impl RangeStore {
     }
 
     /// Reports through [`Self::damage`] why the range cannot apply its log.
-    #[doc(hidden)]
     pub fn note_obstacle(&self, error: &HostError) {
         match error {
             HostError::Damaged(_) => self.note_damage(&error.to_string()),
@@ -183,19 +177,16 @@ impl RangeStore {
     }
 
     /// The keys of the range directory that changed between the view of the previous call and this one. None if they are not known.
-    #[doc(hidden)]
     pub fn take_changed_keys(&self, view: &RangeView) -> Option<Vec<Bytes>> {
         self.journal().take(view.applied())
     }
 
     /// The right halves of the splits that were applied since the previous call.
-    #[doc(hidden)]
     pub fn take_halves(&self) -> Vec<GroupId> {
         std::mem::take(&mut self.journal().halves)
     }
 
     /// Counts the keys that were deleted or erased since this state was opened or installed.
-    #[doc(hidden)]
     #[must_use]
     pub fn removed_keys(&self) -> u64 {
         self.gaps().removed
@@ -232,7 +223,6 @@ impl RangeStore {
     ///
     /// # Errors
     /// They do not fit.
-    #[doc(hidden)]
     pub fn claim_deletes(
         &self,
         changes: &[multiraft::ranged::Change],
@@ -311,7 +301,6 @@ impl RangeView {
     }
 
     /// The range into which this one is being merged.
-    #[doc(hidden)]
     #[must_use]
     #[inline]
     pub fn sealed_for(&self) -> Option<GroupId> {
@@ -319,7 +308,6 @@ impl RangeView {
     }
 
     /// The rows that a merge copies.
-    #[doc(hidden)]
     #[must_use]
     pub fn merged_rows(&self) -> merge::Reader<'_> {
         merge::Reader {
@@ -356,7 +344,6 @@ impl RangeView {
     ///
     /// # Errors
     /// The engine's, and a row that cannot be decoded.
-    #[doc(hidden)]
     pub fn hash(&self) -> Result<u64, EngineError> {
         hash::of(&self.snapshot, &self.meta)
     }
@@ -366,7 +353,6 @@ impl RangeView {
     ///
     /// # Errors
     /// The engine's.
-    #[doc(hidden)]
     pub fn visit_versions(
         &self,
         span: &Span,
@@ -380,7 +366,6 @@ impl RangeView {
     ///
     /// # Errors
     /// The engine's.
-    #[doc(hidden)]
     pub fn visit_bulk_versions(
         &self,
         span: &Span,
@@ -397,7 +382,6 @@ impl RangeView {
     }
 
     /// Its uploads, if it has any.
-    #[doc(hidden)]
     #[must_use]
     pub fn uploads(&self) -> Option<&Uploads> {
         self.overlay.as_ref().map(|overlay| &overlay.uploads)
@@ -408,7 +392,6 @@ impl RangeView {
     ///
     /// # Errors
     /// The engine's.
-    #[doc(hidden)]
     pub fn change(&self, key: &Bytes, at: Timestamp) -> Result<Option<Option<Bytes>>, StateError> {
         match self
             .reading(at)
@@ -422,21 +405,18 @@ impl RangeView {
 
     /// The sorted keys of an interval of a SQL schema that were written at or after a timestamp, perhaps with others. None if they are not
     /// known.
-    #[doc(hidden)]
     #[must_use]
     pub fn schema_writes(&self, span: &Span, since: Timestamp) -> Option<Vec<Bytes>> {
         self.recent.schema_writes.within(span, since)
     }
 
     /// A reader of the versions below a timestamp. The caller passes its errors to [`Self::failed`].
-    #[doc(hidden)]
     #[must_use]
     pub fn sorted(&self, below: Timestamp) -> SortedReader<'_> {
         SortedReader::new(self.reading(below))
     }
 
     /// Records the damage that a read has met, if any.
-    #[doc(hidden)]
     #[cold]
     pub fn failed(&self, error: EngineError) -> StateError {
         if let Some(text) = damage::explain(self.recent.engine.as_ref(), &error) {

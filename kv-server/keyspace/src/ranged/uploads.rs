@@ -391,7 +391,6 @@ impl Uploads {
     }
 
     /// Whether a merge has to wait, because it copies no pieces.
-    #[doc(hidden)]
     #[must_use]
     pub fn block_seal(&self) -> bool {
         !self.is_empty() && !is_on(Bug::RemovalIgnoresUpload)

@@ -268,7 +268,6 @@ fn in_table(table: u8, row: &[u8], rest: &[u8]) -> Bytes {
 ///
 /// # Errors
 /// The engine's, and a row that cannot be decoded.
-#[doc(hidden)]
 pub fn convert(engine: &dyn Engine) -> Result<(), EngineError> {
     let (mut from, mut splitter, mut batch) = (vec![RANGE_VERSION], None, 0);
     loop {

@@ -12,7 +12,6 @@ use pb::{check::Is, operation::Op, result::Is as Told};
 const FIRST_KEY: Bytes = Bytes::from_static(&[0]);
 
 /// The interval between the bounds of a request.
-#[doc(hidden)]
 pub fn span(start: Bytes, end: Bytes) -> Span {
     let start = match start.is_empty() {
         true => FIRST_KEY,

@@ -40,11 +40,9 @@ const LEASE_BYTES: usize = 64;
 const RELEASE_BYTES_MAX: usize = 4 << 10;
 
 /// The part of a refusal to which a front end appends its own command.
-#[doc(hidden)]
 pub const COMPACT_ADVICE: &str = "compact the history up to the newest revision";
 
 /// The limits that a member sets for one keyspace.
-#[doc(hidden)]
 pub trait SpaceLimits: Send + Sync {
     /// Whether the disk has room for a write of this size.
     fn fits_disk(&self, bytes: usize) -> bool;
@@ -54,7 +52,6 @@ pub trait SpaceLimits: Send + Sync {
 }
 
 /// The possible effect of a command on the stored data.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Demand {
     /// About the bytes that it adds. With 0, neither the quota nor a full disk refuses it.
@@ -147,7 +144,6 @@ pub(crate) fn delete_cost(key_bytes: usize, inline_value_bytes: usize) -> u64 {
 }
 
 /// Whether the disk has room for a write of this size, in the log and in the tables.
-#[doc(hidden)]
 pub fn write_fits(engine: &dyn Engine, bytes: usize) -> bool {
     let bytes = bytes as u64;
     !engine.out_of_space()
@@ -158,7 +154,6 @@ pub fn write_fits(engine: &dyn Engine, bytes: usize) -> bool {
 }
 
 /// Whether the disk is full, or nearly.
-#[doc(hidden)]
 pub fn is_short_of_space(engine: &dyn Engine) -> bool {
     (engine.room_for_writes()).is_some_and(|room| room < SHORT_BYTES) || engine.out_of_space()
 }
@@ -170,7 +165,6 @@ pub(crate) fn space_to_flush(engine: &dyn Engine) -> u64 {
 
 /// Called after a step that has removed rows. If the disk is nearly full, the engine frees their space at once. A long removal must not
 /// wait for its last step, because its tombstones would fill the disk.
-#[doc(hidden)]
 pub fn reclaim_if_short(engine: &dyn Engine, is_last: bool) {
     let is_due = match is_last {
         true => is_short_of_space(engine),
@@ -261,7 +255,6 @@ fn costs<'a>(
     }
 }
 
-#[doc(hidden)]
 impl Store {
     /// Counts this keyspace's deletions together with others. It must precede the first command.
     pub fn share_space(&self, claims: &Arc<SpaceClaims>) {

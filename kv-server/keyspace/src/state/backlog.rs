@@ -18,7 +18,6 @@ pub(crate) struct Effects {
 }
 
 /// See the module. Read it in the callback of a preview barrier, which runs between two applies.
-#[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct Backlog(Mutex<Option<Effects>>);
 

@@ -109,14 +109,12 @@ impl Backup {
     }
 
     /// The index and the term of the last applied entry.
-    #[doc(hidden)]
     #[must_use]
     pub fn applied(&self) -> (Index, Term) {
         (self.cut.meta.index, self.cut.meta.term)
     }
 
     /// Writes only the content, which needs no length. It includes the draft, because later log entries may commit it.
-    #[doc(hidden)]
     pub fn write_content(&self, out: &mut dyn Write) -> io::Result<()> {
         self.cut.write(out)
     }
@@ -381,7 +379,6 @@ impl BackupReader {
     }
 
     /// How much history the saved database keeps.
-    #[doc(hidden)]
     #[must_use]
     pub fn retention(&self) -> Retention {
         self.retention

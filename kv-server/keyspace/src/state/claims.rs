@@ -13,7 +13,6 @@ pub(super) const FLOOR_BYTES: u64 = 2 << 20;
 const OVERDRAFT_BYTES: u64 = 1 << 20;
 
 /// The disk space for deletions, which all keyspaces and ranges of a member share.
-#[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct SpaceClaims {
     claimed: AtomicU64,
@@ -86,7 +85,6 @@ impl SpaceClaims {
 }
 
 /// Disk space that is promised to a delete in flight. Drop it once the command has its outcome.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct SpaceClaim {
     all: Arc<SpaceClaims>,

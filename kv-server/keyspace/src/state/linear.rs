@@ -98,7 +98,6 @@ impl fmt::Debug for LinearMachine {
 
 impl LinearMachine {
     /// Compacts history on a schedule. `saved` is the last line that `save` has received in an earlier run.
-    #[doc(hidden)]
     pub fn compact_on_schedule(
         &mut self,
         what: AutoCompaction,
@@ -110,7 +109,6 @@ impl LinearMachine {
     }
 
     /// Applies the retention after the first write, for a caller that never names a [`Cause`](super::retention::Cause).
-    #[doc(hidden)]
     pub fn trim_backlog(&mut self) {
         self.trimmer.has_backlog = true;
     }

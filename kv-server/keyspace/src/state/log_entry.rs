@@ -50,7 +50,6 @@ pub fn stamp(origin: &Origin, payload: &[u8]) -> Bytes {
 }
 
 /// The command for a change of SQL roles, whose caller has to be root.
-#[doc(hidden)]
 #[must_use]
 pub fn change_roles(caller: Caller, change: Change) -> Bytes {
     let roles = Some(change.encode_to_vec().into());

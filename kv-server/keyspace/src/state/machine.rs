@@ -62,7 +62,6 @@ impl KvStateMachine {
     }
 
     /// The machine of a linear keyspace. A range has none of the settings below.
-    #[doc(hidden)]
     pub fn linear(&mut self) -> Option<&mut LinearMachine> {
         match self {
             Self::Linear(machine) => Some(machine),
@@ -72,7 +71,6 @@ impl KvStateMachine {
     }
 
     /// As [`LinearMachine::run_large_on`].
-    #[doc(hidden)]
     pub fn run_large_on(&mut self, tasks: Arc<dyn Tasks>) {
         if let Some(machine) = self.linear() {
             machine.run_large_on(tasks);

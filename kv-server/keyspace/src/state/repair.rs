@@ -29,7 +29,6 @@ pub struct Loss {
 
 impl Loss {
     /// A loss without keys.
-    #[doc(hidden)]
     pub fn of(what: impl Into<String>) -> Self {
         Self {
             keyspace: String::new(),

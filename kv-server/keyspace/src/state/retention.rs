@@ -44,7 +44,6 @@ const STEP_ROW_BYTES: usize = 64;
 const SAVE_PAUSE_MAX: Duration = Duration::from_secs(600);
 
 /// A reason to compact outside the ticks of the state machine.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug)]
 pub enum Cause {
     /// The first write of a run. The ticks count only this run's history, and a short run may end before its next tick.
@@ -144,7 +143,6 @@ fn sum_up_to(record: Bytes, enough: u64) -> Result<(u64, i64), EngineError> {
 pub(super) type HistorySums = std::collections::VecDeque<(i64, u64)>;
 const SUM_BYTES: u64 = if cfg!(test) { 1 } else { 256 << 10 };
 
-#[doc(hidden)]
 impl Store {
     /// The bytes that a compaction to the newest revision would free, and up to 256 KiB more. Each call reads the revision records that
     /// no call has read before. It counts up to the first damaged one, and stops at the end of a revision after `changes_max` changes.
@@ -234,7 +232,6 @@ impl Store {
 }
 
 /// The log entry of a compaction that the member itself proposes.
-#[doc(hidden)]
 #[must_use]
 pub fn compaction(revision: i64) -> Bytes {
     let physical = false;
@@ -243,7 +240,6 @@ pub fn compaction(revision: i64) -> Bytes {
 }
 
 /// Receives a schedule as one line of text, for the next run. It must not block.
-#[doc(hidden)]
 pub type SaveSchedule = Box<dyn Fn(String) + Send + Sync>;
 
 /// A [`CompactionSchedule`] in one run of a member.

@@ -171,13 +171,11 @@ impl Store {
     }
 
     /// Limits the history. Only the first call counts.
-    #[doc(hidden)]
     pub fn retain(&self, retention: Retention) {
         self.retention.get_or_init(|| retention);
     }
 
     /// The limit of the history.
-    #[doc(hidden)]
     #[must_use]
     pub fn retention(&self) -> Retention {
         self.retention.get().copied().unwrap_or(Retention::All)
@@ -185,7 +183,6 @@ impl Store {
 
     /// Omits the responses to the operations of large transactions, which take far more memory than their entries. A caller of
     /// [`LocalKeyspace`](crate::LocalKeyspace) still gets them.
-    #[doc(hidden)]
     pub fn limit_responses(&self) {
         (self.responses_max).store(super::flat_txn::DECODED_ITEMS_MAX, Ordering::Relaxed);
     }
@@ -202,27 +199,23 @@ impl Store {
     }
 
     /// Sets the retention that backups carry. Only the first call counts.
-    #[doc(hidden)]
     pub fn save_retention(&self, retention: Retention) {
         self.saved_retention.get_or_init(|| retention);
     }
 
     /// The retention that backups carry.
-    #[doc(hidden)]
     #[must_use]
     pub fn saved_retention(&self) -> Retention {
         (self.saved_retention.get().copied()).unwrap_or(Retention::All)
     }
 
     /// The lock that all writes of keys take.
-    #[doc(hidden)]
     #[must_use]
     pub fn write_lock(&self) -> &Arc<WriteLock> {
         &self.write_lock
     }
 
     /// No descriptor of a map was overwritten or deleted after this revision. It rises before readers see such a change.
-    #[doc(hidden)]
     #[inline]
     #[must_use]
     pub fn descriptors_changed(&self) -> i64 {
@@ -239,7 +232,6 @@ impl Store {
     }
 
     /// A lower bound of the deadlines of keys, in milliseconds since 1970. None if no key has one.
-    #[doc(hidden)]
     #[must_use]
     pub fn next_deadline_ms(&self) -> Option<u64> {
         Some(self.deadline_ms.load(Ordering::Acquire)).filter(|ms| *ms != u64::MAX)
@@ -256,7 +248,6 @@ impl Store {
     }
 
     /// The time with which a read compares deadlines. If the clock steps back a little, it does not reveal a key that a read has hidden.
-    #[doc(hidden)]
     #[must_use]
     pub fn read_time(&self, clock_ms: u64) -> u64 {
         /// After a longer step the earlier time counts as wrong, because it would hide new keys long before their deadlines.
@@ -286,13 +277,11 @@ impl Store {
     }
 
     /// Sets the function that [`Self::request_upkeep`] calls, which must not block. Only the first call counts.
-    #[doc(hidden)]
     pub fn on_upkeep_wanted(&self, wanted: Box<dyn Fn() + Send + Sync>) {
         drop(self.upkeep_wanted.set(wanted));
     }
 
     /// Says that the write lock or the next deadline may need the member's attention.
-    #[doc(hidden)]
     pub fn request_upkeep(&self) {
         self.upkeep_wanted.get().iter().for_each(|wanted| wanted());
     }

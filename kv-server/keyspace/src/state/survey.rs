@@ -25,7 +25,6 @@ impl Survey {
     }
 
     /// The same for an engine that is not open.
-    #[doc(hidden)]
     pub fn of_marks(marks: Vec<Mark>) -> Result<Self, EngineError> {
         let mut survey = Self::default();
         for mark in marks {

@@ -75,13 +75,11 @@ pub trait EventSink: Send + Sync {
     }
 
     /// Whether a watch may be open.
-    #[doc(hidden)]
     fn has_watchers(&self) -> bool {
         false
     }
 
     /// Whether [`EventSink::jumped`] may replace `publish` for revisions with more events than fit into memory.
-    #[doc(hidden)]
     fn reads_history(&self) -> bool {
         false
     }
@@ -117,7 +115,6 @@ pub trait LeaseSink: Send + Sync {
     fn tick(&self, context: TickContext, proposals: &mut Vec<Bytes>);
 
     /// As [`LeaseSink::tick`]. It asks `may_expire` before it proposes expiries.
-    #[doc(hidden)]
     fn tick_if(
         &self,
         context: TickContext,
@@ -129,14 +126,12 @@ pub trait LeaseSink: Send + Sync {
     }
 
     /// So many milliseconds of a lease's checkpoint have passed already.
-    #[doc(hidden)]
     fn spent(&self, _id: i64, _ms: u32) {}
 
     /// The next tick at which [`LeaseSink::tick`] has something to do.
     fn next_deadline(&self) -> Option<u64>;
 
     /// Where the state machine notes the entries that wait during a pause. Without it, renewals wait for them.
-    #[doc(hidden)]
     fn backlog(&self) -> Option<&Backlog> {
         None
     }

@@ -212,7 +212,6 @@ impl WatchHub {
     }
 
     /// Counts its memory against a budget that other keyspaces share. Only the first call counts.
-    #[doc(hidden)]
     pub fn share(self: &Arc<Self>, budget: &Arc<EventBudget>) {
         if self.budget.set(Arc::clone(budget)).is_ok() {
             budget.join(Arc::<Self>::downgrade(self));

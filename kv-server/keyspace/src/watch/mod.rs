@@ -12,7 +12,6 @@ mod interests;
 mod key_range;
 mod signal;
 
-#[doc(hidden)]
 pub use budget::EventBudget;
 pub(crate) use budget::Recent;
 pub use follower::{Followed, Follower};

@@ -91,7 +91,6 @@ pub struct Backups {
 
 impl Node {
     /// This member's side of backups.
-    #[doc(hidden)]
     #[must_use]
     pub fn backups(&self) -> Backups {
         Backups {

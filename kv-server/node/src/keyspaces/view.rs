@@ -114,7 +114,6 @@ impl NodeView {
     }
 
     /// The same view, which also knows the access control in the server's configuration.
-    #[doc(hidden)]
     #[must_use]
     pub fn protected_by(mut self, configured: Configured) -> Self {
         self.configured = configured;
@@ -129,7 +128,6 @@ impl NodeView {
     }
 
     /// The number of completed syncs, while the log is waiting for another one and the disk has free space.
-    #[doc(hidden)]
     #[must_use]
     pub fn awaited_sync(&self) -> Option<u64> {
         let stats = self.log.stats();
@@ -147,7 +145,6 @@ impl NodeView {
     }
 
     /// True while nothing can be written to this member's disk.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_disk_full(&self) -> bool {
         self.engine.out_of_space() || self.log.space() == Space::Full

@@ -5,7 +5,6 @@
 pub(crate) mod bootstrap;
 pub(crate) mod calls;
 #[cfg(feature = "net")]
-#[doc(hidden)]
 pub mod forming;
 pub(crate) mod initial;
 #[cfg(feature = "net")]

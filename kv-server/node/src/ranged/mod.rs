@@ -58,7 +58,6 @@ use upgrade::Confirmers;
 
 pub use disk::Disk;
 pub(crate) use executor::Executor;
-#[doc(hidden)]
 pub use keyspaces::cut::{Cut, CutError};
 pub use seam::{Beginning, Member, Runtime, Store, Task, Timing, UploadPace};
 pub(crate) use survivor::missing_ranges;
@@ -121,14 +120,12 @@ impl Ranges {
     }
 
     /// Starts a feed whose buffer has about this many bytes. Simulators choose small ones.
-    #[doc(hidden)]
     #[must_use]
     pub fn watch_within(&self, name: &str, span: Span, from: Timestamp, bytes: usize) -> Feed {
         self.feeds.watch(name, span, from, bytes)
     }
 
     /// The metrics of the corruption checks.
-    #[doc(hidden)]
     #[must_use]
     pub fn check_series(&self) -> SeriesSource {
         self.checks.series()
@@ -140,7 +137,6 @@ impl Ranges {
     }
 
     /// The metric that tells whether this member is the timestamp oracle, and those of uploads.
-    #[doc(hidden)]
     #[must_use]
     pub fn oracle_series(&self) -> SeriesSource {
         self.shared.oracle_series()

@@ -177,7 +177,6 @@ pub trait Member: Send + Sync + 'static {
 }
 
 /// The settings of uploads that a simulator changes.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug)]
 pub struct UploadPace {
     /// The most keys of a piece.

@@ -4,5 +4,4 @@
 pub(crate) mod recover;
 pub(crate) mod repair;
 pub(crate) mod restore;
-#[doc(hidden)]
 pub mod salvage;

@@ -9,6 +9,7 @@
 //!
 //! The cluster's id depends on the content of the backup, so that no member of the cluster that made it is taken for one
 //! of the new one, whatever the token and the URLs are.
+#![allow(missing_docs, reason = "an internal interface, whose plain items need no comment")]
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
@@ -87,11 +88,9 @@ pub fn restore_backup(
 }
 
 /// Writes the content of the new member's snapshot.
-#[doc(hidden)]
 pub type WriteRestored<'a> = Box<dyn Fn(&RestoreChange, &mut dyn Write) -> io::Result<()> + 'a>;
 
 /// As [`restore_backup`], for a source of any format. It calls `verify` after it has checked the options, and before it writes.
-#[doc(hidden)]
 pub fn restore_from<'a>(
     vfs: &SharedVfs,
     options: &RestoreOptions,
@@ -124,7 +123,6 @@ fn restore_default(
 }
 
 /// Refuses options that do not fit, and a directory that holds data.
-#[doc(hidden)]
 pub fn check_restore(vfs: &SharedVfs, options: &RestoreOptions) -> Result<(), NodeError> {
     vacancy::refuse_other_programs(vfs, &options.data_dir)?;
     vacancy::refuse_member_files(vfs, &options.data_dir)?;
@@ -137,7 +135,6 @@ fn first_configuration(options: &RestoreOptions) -> Result<FirstConfiguration, N
 }
 
 /// An etcd or Consul keyspace of a backup.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct RestoredKeyspace {
     pub name: String,
@@ -147,14 +144,12 @@ pub struct RestoredKeyspace {
 }
 
 /// Writes the snapshot's content for the keyspace at a place of the list. It may use the directory for temporary files.
-#[doc(hidden)]
 pub type WriteKeyspace<'a> =
     &'a dyn Fn(usize, &NewCluster, &Path, &mut dyn Write) -> io::Result<()>;
 
 /// Makes a directory with several keyspaces, the default one first. Call [`check_restore`] before.
 ///
 /// `hash` identifies the backup, `former` describes its cluster, and `unfinished` is present if it has ranged keyspaces too.
-#[doc(hidden)]
 pub fn restore_keyspaces(
     vfs: &SharedVfs,
     options: &RestoreOptions,

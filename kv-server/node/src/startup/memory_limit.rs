@@ -17,14 +17,12 @@ const RESOURCES: [(&str, &str); 2] = [
 ];
 
 /// The least of the machine's memory, the limits of the process's control groups, and its resource limits. `None` outside of Linux.
-#[doc(hidden)]
 #[must_use]
 pub fn memory_limit() -> Option<u64> {
     Limits::new(&read).least()
 }
 
 /// The same, with the resource limits as they are set, and not only their part that is left after stacks and unused pages.
-#[doc(hidden)]
 #[must_use]
 pub fn hard_memory_limit() -> Option<u64> {
     let limits = Limits::new(&read);
@@ -34,7 +32,6 @@ pub fn hard_memory_limit() -> Option<u64> {
 /// Whether the process is so close to one of those limits that the kernel may soon kill it, or refuse an allocation.
 ///
 /// The first call opens a file, so that later ones work without a free descriptor.
-#[doc(hidden)]
 #[must_use]
 pub fn is_memory_exhausted() -> bool {
     static GAUGE: LazyLock<Mutex<Option<Gauge>>> = LazyLock::new(|| Mutex::new(Gauge::open()));

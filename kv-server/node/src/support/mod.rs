@@ -2,10 +2,7 @@
 
 pub(crate) mod clock;
 pub(crate) mod random;
-#[doc(hidden)]
 pub mod restored_name;
-#[doc(hidden)]
 pub mod testing;
-#[doc(hidden)]
 pub mod wait;
 pub mod words;

@@ -8,7 +8,6 @@ use crate::{Reply, StoreErrorKind};
 
 impl MemoryStore {
     /// Changes the users, as another front end would.
-    #[doc(hidden)]
     pub fn edit_accounts<T>(&self, edit: impl FnOnce(&mut Accounts) -> T) -> T {
         let accounts = &mut self
             .0

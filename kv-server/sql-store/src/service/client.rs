@@ -190,7 +190,6 @@ impl Client {
     }
 
     /// Starts a call that needs no round if `is_waived`. Its result may come from a deposed oracle, but from none before the newest confirmed one.
-    #[doc(hidden)]
     pub fn waiving(&mut self, is_waived: bool, start: impl FnOnce(&mut Self) -> u64) -> u64 {
         self.is_waived = is_waived;
         let call = start(self);
@@ -205,7 +204,6 @@ impl Client {
     }
 
     /// Whether the session has lost or released a lock that the commit relies on.
-    #[doc(hidden)]
     pub fn is_broken(&self, fence: Fence) -> bool {
         self.sessions.get(&fence.session).is_some_and(|session| {
             let has_released = session.releases != fence.releases && !bug(Bug::CommitAfterRelease);
@@ -222,7 +220,6 @@ impl Client {
     }
 
     /// As [`Connection::lock`](crate::Connection::lock).
-    #[doc(hidden)]
     pub fn lock(&mut self, session: u64, request: Arc<PlacedRequest>) -> u64 {
         self.interrupt(session);
         if self.session(session).is_lost {
@@ -284,7 +281,6 @@ impl Client {
     }
 
     /// As [`Connection::next_numbers`](crate::Connection::next_numbers).
-    #[doc(hidden)]
     pub fn next_numbers(&mut self, session: u64, counter: Name, count: u32) -> u64 {
         // The count travels as one byte, whose greatest value stands for the limit.
         let count = if count < NUMBERS_MAX {

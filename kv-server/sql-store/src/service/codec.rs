@@ -362,7 +362,6 @@ impl Request {
     }
 
     /// The extents of its locks. They travel beside the encoding.
-    #[doc(hidden)]
     pub fn encode_extents(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         let mut out = Writer(&mut bytes);
@@ -379,7 +378,6 @@ impl Request {
     }
 
     /// Adds the result of [`Self::encode_extents`] to a decoded request.
-    #[doc(hidden)]
     pub fn with_extents(mut self, bytes: &[u8]) -> Option<Self> {
         let mut input = Reader(bytes);
         for (_, command) in &mut self.commands {

@@ -78,7 +78,6 @@ pub struct Request {
 
 impl Request {
     /// The member that has made it, whichever others have relayed it.
-    #[doc(hidden)]
     pub fn member(&self) -> u64 {
         self.member
     }

@@ -191,7 +191,6 @@ impl Server {
     }
 
     /// Narrows the advisory locks that revoked rows keep from others. `announced` returns the durable buckets of a member and an epoch.
-    #[doc(hidden)]
     pub fn set_buckets(&mut self, announced: &dyn Fn(u64, u64) -> Option<u64>) {
         for (member, peer) in self
             .peers
@@ -204,7 +203,6 @@ impl Server {
     }
 
     /// The sessions for which a session waits, each with its member.
-    #[doc(hidden)]
     pub fn blockers(&self, owner: (u64, u64)) -> Vec<(u64, u64)> {
         self.table.blockers(owner)
     }

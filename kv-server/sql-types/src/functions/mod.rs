@@ -20,7 +20,6 @@ mod fields;
 mod formatting;
 mod json;
 mod jsonpath;
-#[doc(hidden)]
 pub mod legacy;
 mod math;
 mod missing;
@@ -45,7 +44,6 @@ use crate::{Context, Result, Type, Value, budget};
 pub use call::Volatility;
 use call::{Body, Call, Rows, Scalar, Start, State};
 pub use missing::choose;
-#[doc(hidden)]
 pub use variadic::variadic;
 
 /// An operator or a function, resolved for the types of its arguments.
@@ -128,7 +126,6 @@ impl Aggregate {
     }
 
     /// Removes a row without nulls that was added, and returns whether that was possible. The result keeps the scale that the row gave it.
-    #[doc(hidden)]
     pub fn remove(
         &self,
         state: &mut Accumulator,
@@ -218,7 +215,6 @@ pub fn operator(
 }
 
 /// The parameters, the result and the volatility of each implemented function of a name.
-#[doc(hidden)]
 pub fn signatures(name: &str) -> Vec<(&'static [Type], Type, Volatility)> {
     registry::signatures(name)
 }

@@ -12,7 +12,6 @@ const NAMES: [&str; 2] = [
 ];
 
 /// The form of a variadic function whose last argument is an array.
-#[doc(hidden)]
 pub fn variadic(name: &str, arguments: &[Type]) -> Result<Function> {
     let unsupported = || Error::unsupported(format_args!("VARIADIC in this call of {name}"));
     let (array, fixed) = arguments.split_last().ok_or_else(unsupported)?;

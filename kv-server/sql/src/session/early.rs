@@ -15,7 +15,6 @@ use crate::txn::Access;
 
 impl Session {
     /// Fails if a change of schema has made the result columns of a prepared statement invalid.
-    #[doc(hidden)]
     #[inline(never)]
     pub fn revalidate<'a>(&'a mut self, statement: &'a str) -> Pending<'a, Result<()>> {
         self.cx.start_call().run_boxed(Box::pin(async move {
@@ -37,7 +36,6 @@ impl Session {
     }
 
     /// Takes the snapshot of a new portal, if it is a query without locks or side effects.
-    #[doc(hidden)]
     #[inline(never)]
     pub fn take_snapshot<'a>(&'a mut self, portal: &'a str) -> Pending<'a, Result<()>> {
         self.cx.start_call().run_boxed(Box::pin(async move {

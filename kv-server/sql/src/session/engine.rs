@@ -68,7 +68,6 @@ impl Engine {
     }
 
     /// Sets the value of `max_connections`. The caller enforces it.
-    #[doc(hidden)]
     pub fn show_sessions_max(&self, count: usize) {
         self.0.sessions_max.store(count, Relaxed);
     }
@@ -84,7 +83,6 @@ impl Engine {
     }
 
     /// Like [`Self::connect`], for a client whose role must be allowed to log in to the database.
-    #[doc(hidden)]
     pub async fn log_in(&self, startup: Startup<'_>) -> Result<Session> {
         self.connect_boxed(startup, true).await
     }

@@ -276,7 +276,6 @@ impl Session {
     }
 
     /// Decodes a parameter that may take much time or memory, within the limits of the session.
-    #[doc(hidden)]
     pub async fn decode(
         &mut self,
         decode: &(dyn Fn(&types::Context) -> Result<Value> + Sync),
@@ -454,19 +453,16 @@ impl Session {
     }
 
     /// What the current role may do, apart from its privileges on objects.
-    #[doc(hidden)]
     pub fn access(&self) -> Access {
         self.cx.access
     }
 
     /// Sets the results of `inet_client_addr`, `inet_server_addr`, and the functions for their ports.
-    #[doc(hidden)]
     pub fn set_addresses(&mut self, addresses: [Option<std::net::SocketAddr>; 2]) {
         self.cx.addresses = addresses;
     }
 
     /// Makes `pg_stat_ssl` and the setting `ssl` report TLS.
-    #[doc(hidden)]
     pub fn set_encrypted(&mut self, is_encrypted: bool) {
         self.cx.is_encrypted = is_encrypted;
     }
@@ -491,13 +487,11 @@ impl Session {
     }
 
     /// Says before a `Parse` that `Bind` and `Execute` have arrived behind it, and come next.
-    #[doc(hidden)]
     pub fn expect_execute(&mut self) {
         self.cx.expect_execute(true);
     }
 
     /// The values of `tcp_keepalives_idle`, `tcp_keepalives_interval`, `tcp_keepalives_count` and `tcp_user_timeout`.
-    #[doc(hidden)]
     pub fn tcp_settings(&self) -> [u32; 4] {
         self.cx.settings().tcp
     }

@@ -101,7 +101,6 @@ fn out_of_memory(owner: &str, limit: usize) -> Error {
 }
 
 /// Memory that counts against the limits of a session and its member until this is dropped.
-#[doc(hidden)]
 pub struct Charge {
     account: Arc<Account>,
     bytes: usize,

@@ -96,7 +96,6 @@ impl Cancel {
     }
 
     /// Whether the session may hold a lock that is stronger than `ACCESS SHARE`.
-    #[doc(hidden)]
     pub fn blocks_others(&self) -> bool {
         self.blocks_others.load(Relaxed)
     }
@@ -202,7 +201,6 @@ impl Cancel {
     }
 }
 
-#[doc(hidden)]
 impl Cancel {
     /// Says whether the following polls of the session delay other clients. At first they do not.
     pub fn set_thread(&self, is_shared: bool) {

@@ -64,7 +64,6 @@ pub struct Notice {
 
 impl Notice {
     /// The severity as the protocol names it.
-    #[doc(hidden)]
     pub fn level(&self) -> &'static str {
         match self.severity {
             Severity::Notice => self

@@ -21,10 +21,8 @@ pub struct Limits {
     /// Bytes for all sessions of the member. The default is 1 GiB.
     pub member_bytes: usize,
     /// For tests: a transaction with more keys than this spills, locks intervals and commits in pieces.
-    #[doc(hidden)]
     pub large_keys: Option<usize>,
     /// Whether the process is about to run out of memory, whatever has taken it. Then only small statements run.
-    #[doc(hidden)]
     pub is_exhausted: fn() -> bool,
 }
 
@@ -41,7 +39,6 @@ impl Default for Limits {
 
 impl Limits {
     /// The limits for a member whose operator has set the size of its caches, and whose process may use only so many bytes.
-    #[doc(hidden)]
     #[must_use]
     pub fn within(cache_bytes: Option<u64>, process_bytes: Option<u64>) -> Self {
         const USUAL_CACHE: u64 = 144 << 20;

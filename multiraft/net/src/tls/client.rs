@@ -87,7 +87,6 @@ impl ClientTls {
     }
 
     /// Requires certificates for this name, whichever host it connects to.
-    #[doc(hidden)]
     #[must_use]
     pub fn expecting(self, server_name: &str) -> Self {
         let server_name = Some(server_name.into());

@@ -30,12 +30,10 @@ use rustls::{SupportedCipherSuite, SupportedProtocolVersion};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 pub use certificate::{NameRules, ShownCertificate};
-#[doc(hidden)]
 pub use client::is_protected;
 pub use client::{ClientTls, ClientTlsOptions, connect, connect_url, open};
 pub use refusals::Refusals;
 pub use self_signed::self_signed;
-#[doc(hidden)]
 pub use server::POSTGRESQL;
 pub use server::{ServerTls, ServerTlsOptions, TlsStream};
 

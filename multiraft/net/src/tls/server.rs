@@ -30,7 +30,6 @@ const HANDSHAKE: Duration = Duration::from_secs(10);
 const LOOK_UP: Duration = Duration::from_secs(10);
 
 /// The ALPN name of PostgreSQL's protocol.
-#[doc(hidden)]
 pub const POSTGRESQL: &[u8] = b"postgresql";
 
 /// A connection whose handshake is done.
@@ -129,14 +128,12 @@ impl ServerTls {
     }
 
     /// When the next of the trusted authorities ends: time since 1970.
-    #[doc(hidden)]
     #[must_use]
     pub fn authority_expires(&self) -> Option<Duration> {
         self.0.shown.get().authority_expires
     }
 
     /// Whether each client must present a certificate.
-    #[doc(hidden)]
     #[must_use]
     pub fn verifies_clients(&self) -> bool {
         self.0.verifies_clients

@@ -1,6 +1,7 @@
 //! The part of the users that SQL manages. Each SQL role is a user, with a [`Record`] whose data only the SQL layer reads.
 //!
 //! This module is internal: any release may change it.
+#![allow(missing_docs, reason = "an internal interface, whose plain items need no comment")]
 
 use std::fmt;
 
@@ -85,7 +86,6 @@ pub(super) fn user_key(name: &str) -> String {
     format!("{USER}{name}")
 }
 
-#[doc(hidden)]
 impl AuthState {
     pub fn sql_user(&self, name: &str) -> Option<&Record> {
         self.sql

@@ -80,7 +80,6 @@ impl Store {
     ///
     /// # Errors
     /// As for [`Self::keys`].
-    #[doc(hidden)]
     pub fn scan_keys(
         &self,
         prefix: &[u8],

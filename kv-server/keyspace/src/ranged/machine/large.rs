@@ -61,7 +61,6 @@ impl Large {
 
 impl RangeMachine {
     /// Sets where large entries run. A test may lower the number of keys above which an entry is large.
-    #[doc(hidden)]
     pub fn run_large_on(&mut self, tasks: Arc<dyn Tasks>, keys_max: Option<usize>) {
         (self.large.tasks, self.large.keys_max) = (Some(tasks), keys_max.unwrap_or(KEYS_MAX));
     }

@@ -107,13 +107,11 @@ fn engine_error(ApplyError(error): ApplyError) -> EngineError {
 
 impl LinearMachine {
     /// Sets where large commands run; inline unless this is called.
-    #[doc(hidden)]
     pub fn run_large_on(&mut self, tasks: Arc<dyn Tasks>) {
         self.large.tasks = tasks;
     }
 
     /// For simulators: a command with more keys is large, and spills.
-    #[doc(hidden)]
     pub fn limit_batches(&mut self, keys: usize) {
         (self.large.limits.batch, self.large.limits.spill) = (keys * KEY_COST, keys * KEY_COST);
     }

@@ -26,7 +26,6 @@ const COMMIT_WAIT: Duration = Duration::from_secs(5);
 const APPLY_WAIT: Duration = Duration::from_secs(600);
 
 /// One instant of a cluster.
-#[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct Cut {
     /// The last entry of each group.
@@ -38,7 +37,6 @@ pub struct Cut {
 }
 
 /// Why an attempt to cut has failed.
-#[doc(hidden)]
 #[derive(Clone, Debug)]
 pub enum CutError {
     /// The group appended an entry during the pause, or changed its leader.
@@ -72,7 +70,6 @@ impl Ranges {
     }
 
     /// One attempt to cut these groups and all ranged keyspaces.
-    #[doc(hidden)]
     pub async fn cut(&self, groups: &[GroupId]) -> Result<Cut, CutError> {
         let no_oracle = || CutError::Unavailable(MAP_GROUP, HostError::NotLeader(None));
         // Writers must not wait for a leader of another group, nor for the oracle's first reservation after a rest.

@@ -45,7 +45,6 @@ const TIMER_MAX: Duration = Duration::from_secs(1);
 
 impl Ranges {
     /// The SQL databases, as this member reaches them. This starts nothing and writes nothing.
-    #[doc(hidden)]
     #[must_use]
     pub fn sql_store(&self) -> Arc<dyn Store> {
         Arc::new(RangedStore(Arc::new(Data::new(self.clone()))))

@@ -272,7 +272,6 @@ impl Ranges {
     ///
     /// # Errors
     /// As for any transaction.
-    #[doc(hidden)]
     pub async fn upload(
         &self,
         keyspace: &str,

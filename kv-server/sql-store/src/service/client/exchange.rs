@@ -106,13 +106,11 @@ impl Client {
     }
 
     /// Says that the row was written with an empty set of buckets. Otherwise the oracle assumes that the member uses all of them.
-    #[doc(hidden)]
     pub fn clear_buckets(&mut self) {
         self.buckets.announced = 0;
     }
 
     /// An epoch and its buckets of advisory locks. The driver stores them, unless the epoch is revoked, and calls [`Self::buckets_written`].
-    #[doc(hidden)]
     pub fn pop_buckets(&mut self) -> Option<(u64, u64)> {
         let Buckets {
             wanted,
@@ -130,7 +128,6 @@ impl Client {
     }
 
     /// Ends [`Self::pop_buckets`] with the buckets, or with the error for the calls that needed them.
-    #[doc(hidden)]
     pub fn buckets_written(&mut self, epoch: u64, buckets: Result<u64, StoreError>) {
         if self.epoch != Epoch::Held(epoch) {
             return;
@@ -202,7 +199,6 @@ impl Client {
     }
 
     /// If the term is new, forgets all that the former oracle has said and no session has received.
-    #[doc(hidden)]
     pub fn enter_term(&mut self, term: u64) {
         if term <= self.term {
             return;

@@ -30,13 +30,11 @@ impl Client {
     }
 
     /// Sets how many requests may be in flight. The default is one.
-    #[doc(hidden)]
     pub fn set_flights_max(&mut self, count: usize) {
         self.flights_max = count.max(1);
     }
 
     /// Describes the request that [`Self::pop_action`] has just returned.
-    #[doc(hidden)]
     pub fn delivery(&self) -> Delivery {
         self.flights
             .last()
@@ -45,7 +43,6 @@ impl Client {
     }
 
     /// Accepts a response. If it is not confirmed although the request needs that, [`Self::confirm`] or [`Self::fail`] must follow.
-    #[doc(hidden)]
     pub fn respond(&mut self, number: u64, response: Response, is_confirmed: bool) {
         let Some(at) = self.position(number) else {
             return;
@@ -73,7 +70,6 @@ impl Client {
     }
 
     /// Ends a request whose response has arrived before its round.
-    #[doc(hidden)]
     pub fn confirm(&mut self, number: u64) {
         if let Some(at) = self.position(number) {
             let flight = self.flights.remove(at);
@@ -82,7 +78,6 @@ impl Client {
     }
 
     /// Ends a request that got no response, or whose round has failed.
-    #[doc(hidden)]
     pub fn fail(&mut self, number: u64) {
         let Some(at) = self.position(number) else {
             return;

@@ -25,7 +25,7 @@ use raft_log::{NodeId, StoreId};
 use crate::TICK_MS;
 
 /// Stores at most that one exchanges beats with; a cluster is smaller.
-pub const PEERS_MAX: usize = 1_024;
+pub(crate) const PEERS_MAX: usize = 1_024;
 
 /// How often is spoken, and how long silence is borne.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -5,7 +5,10 @@
 //!
 //! Such a log must never reach a voter, so a store must never be promoted. The role is therefore part of the member id: it cannot
 //! change, and every member and tool knows it without a lookup.
-#![allow(missing_docs, reason = "an internal interface, whose plain items need no comment")]
+#![allow(
+    missing_docs,
+    reason = "an internal interface, whose plain items need no comment"
+)]
 
 use raft_log::NodeId;
 

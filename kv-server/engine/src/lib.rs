@@ -29,7 +29,8 @@ use raft_log::{GroupId, Index};
 pub use self::encoded::{Encoded, KEY_BYTES_MAX};
 pub use self::seeker::Seeker;
 pub use self::staged::{Staged, StagedRows};
-pub use self::trouble::{Patience, Trouble};
+pub(crate) use self::trouble::Patience;
+pub use self::trouble::Trouble;
 
 /// What a batch does to one key.
 #[derive(Clone, Debug, PartialEq, Eq)]

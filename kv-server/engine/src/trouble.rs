@@ -74,7 +74,7 @@ const REPEATS_MAX: u32 = 11;
 
 /// Bounds the retries of an operation without side effects, such as a read.
 #[derive(Debug, Default)]
-pub struct Patience {
+pub(crate) struct Patience {
     repeats: u32,
 }
 
@@ -84,7 +84,7 @@ impl Patience {
         clippy::disallowed_methods,
         reason = "the operating system does not tell when it has a descriptor or memory again"
     )]
-    pub fn allows(&mut self, trouble: Trouble) -> bool {
+    pub(crate) fn allows(&mut self, trouble: Trouble) -> bool {
         if trouble != Trouble::Passing || self.repeats == REPEATS_MAX {
             return false;
         }

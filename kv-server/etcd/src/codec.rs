@@ -31,7 +31,7 @@ const FIRST_PIECE_BYTES: usize = 4 << 10;
 
 /// Encodes `T` and decodes `U`; see the module.
 #[derive(Clone, Debug)]
-pub struct SizedCodec<T, U>(PhantomData<(T, U)>);
+pub(crate) struct SizedCodec<T, U>(PhantomData<(T, U)>);
 
 impl<T, U> Default for SizedCodec<T, U> {
     fn default() -> Self {
@@ -60,7 +60,7 @@ where
 
 /// The encoder of [`SizedCodec`].
 #[derive(Clone, Debug)]
-pub struct SizedEncoder<T>(PhantomData<T>);
+pub(crate) struct SizedEncoder<T>(PhantomData<T>);
 
 impl<T: Message> Encoder for SizedEncoder<T> {
     type Item = T;
@@ -98,18 +98,18 @@ fn length_in_head(length: usize) -> Result<u32, Status> {
 
 /// The keys of a list as they are sent: its field `kvs`, in pieces.
 #[derive(Clone, Debug, Default)]
-pub struct WrittenKeys(Vec<Bytes>);
+pub(crate) struct WrittenKeys(Vec<Bytes>);
 
 /// Writes keys of a list out.
 #[derive(Debug, Default)]
-pub struct KeyWriter {
+pub(crate) struct KeyWriter {
     full: WrittenKeys,
     piece: BytesMut,
 }
 
 impl KeyWriter {
     /// Writes a key out behind those that are there.
-    pub fn push(&mut self, kv: &KeyValue) {
+    pub(crate) fn push(&mut self, kv: &KeyValue) {
         let length = kv.encoded_len();
         let bytes = key_len(KVS) + encoded_len_varint(length as u64) + length;
         if self.piece.capacity() - self.piece.len() < bytes {
@@ -131,7 +131,7 @@ impl KeyWriter {
 
     /// The keys that were written out.
     #[must_use]
-    pub fn finish(mut self) -> WrittenKeys {
+    pub(crate) fn finish(mut self) -> WrittenKeys {
         self.end_piece(0);
         self.full
     }
@@ -150,26 +150,26 @@ impl KeySink for KeyWriter {
 
 impl WrittenKeys {
     /// Puts others behind those that are there.
-    pub fn append(&mut self, mut others: Self) {
+    pub(crate) fn append(&mut self, mut others: Self) {
         self.0.append(&mut others.0);
     }
 
     /// True when nothing was written out.
     #[must_use]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// How many there are.
     #[must_use]
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.0.iter().map(Bytes::len).sum()
     }
 }
 
 /// An answer as it is sent: with the keys that its extensions have, if there are any.
 #[must_use]
-pub fn with_written_keys(mut response: http::Response<Body>) -> http::Response<Body> {
+pub(crate) fn with_written_keys(mut response: http::Response<Body>) -> http::Response<Body> {
     match response.extensions_mut().remove::<WrittenKeys>() {
         Some(keys) => response.map(|rest| {
             Body::new(ListBody {

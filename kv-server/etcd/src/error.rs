@@ -43,7 +43,7 @@ macro_rules! api_errors {
 
             /// The fixed text of one of etcd's own errors.
             #[must_use]
-            pub fn etcd_text(&self) -> Option<&'static str> {
+            pub(crate) fn etcd_text(&self) -> Option<&'static str> {
                 match self {
                     $(Self::$name => Some(concat!("etcdserver: ", $text)),)*
                     Self::NotImplemented(_) | Self::Other(..) => None,

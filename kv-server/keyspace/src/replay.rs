@@ -16,9 +16,7 @@ use crate::consul::{Document, Item, Kind};
 pub use crate::state::backup::copy_restored;
 use crate::state::backup::{BackupInfo, BackupSource, RestoreChange};
 use crate::state::canonical;
-use crate::state::codec::{
-    CATALOG, DEADLINE, KEYSPACE, LATEST, LEASE, PREFIX, REVISION, TABLES, VERSION,
-};
+use crate::state::codec::{CATALOG, KEYSPACE, LATEST, LEASE, PREFIX, REVISION, TABLES, VERSION};
 use crate::state::linear::LinearMachine;
 pub use crate::state::log_entry::without_token;
 use crate::state::options::KvOptions;
@@ -232,20 +230,6 @@ impl Replay {
 pub fn describe(content: impl Read) -> io::Result<(KeyspaceKind, (Index, Term))> {
     let (_, meta) = Content::open(content).map_err(io::Error::other)?;
     Ok((meta.kind(), (meta.index, meta.term)))
-}
-
-/// Whether a snapshot's content has keys with a deadline, which older members cannot read.
-///
-/// # Errors
-/// As [`describe`].
-pub fn has_deadlines(content: impl Read) -> io::Result<bool> {
-    let (mut content, _) = Content::open(content).map_err(io::Error::other)?;
-    while let Some((table, ..)) = content.next().map_err(io::Error::other)? {
-        if table == DEADLINE {
-            return Ok(true);
-        }
-    }
-    Ok(false)
 }
 
 /// The record that gives a member's node to its successor; none for any other row of the catalog.

@@ -84,7 +84,7 @@ impl ScanPool {
     }
 
     /// As [`Self::run`], but on the thread that asks when the queue is full.
-    pub async fn run_or_help<T: Send + 'static, E: From<Error> + Send + 'static>(
+    pub(crate) async fn run_or_help<T: Send + 'static, E: From<Error> + Send + 'static>(
         &self,
         read: impl FnOnce() -> Result<T, E> + Send + 'static,
     ) -> Result<T, E> {

@@ -76,14 +76,14 @@ pub const FILES: &[File] = files! {
 };
 
 /// The drawing of a cluster, which the pages below have besides.
-pub const CLUSTER: &[File] = files! {
+pub(crate) const CLUSTER: &[File] = files! {
     "cluster.css" STYLE,
     "logs.js" SCRIPT,
     "stage.js" SCRIPT,
 };
 
 /// The page of `flotilla demo`.
-pub const DEMO: &[File] = files! {
+pub(crate) const DEMO: &[File] = files! {
     "demo.html" "text/html; charset=utf-8",
     "demo.css" STYLE,
     "demo.js" SCRIPT,
@@ -93,7 +93,7 @@ pub const DEMO: &[File] = files! {
 };
 
 /// The page of `flotilla sim`.
-pub const REPLAY: &[File] = files! {
+pub(crate) const REPLAY: &[File] = files! {
     "replay.html" "text/html; charset=utf-8",
     "replay.css" STYLE,
     "replay.js" SCRIPT,

@@ -7,7 +7,7 @@ use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 
 /// The trailer that has the reason.
-pub const REASON: &str = "flotilla-reason";
+pub(crate) const REASON: &str = "flotilla-reason";
 
 pub(crate) fn status(reason: &'static str, code: Code, text: impl std::fmt::Display) -> Status {
     let mut status = Status::new(code, format!("flotilla: {text}"));

@@ -29,7 +29,6 @@ pub mod pb {
 /// The gRPC path of [`RangedService::transact`].
 pub const EXECUTE: &str = "/flotilla.v1.Ranged/Execute";
 
-pub use error::REASON;
 pub use pb::admin_server::AdminServer;
 pub use pb::ranged_server::RangedServer;
 pub use service::{Identify, RangedService};

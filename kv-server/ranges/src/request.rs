@@ -208,7 +208,7 @@ mod tests {
 
     fn refused(request: ExecuteRequest) -> String {
         let status = transaction(request).expect_err("it is refused");
-        let reason = status.metadata().get(crate::REASON).unwrap();
+        let reason = status.metadata().get(crate::error::REASON).unwrap();
         format!("{} {}", reason.to_str().unwrap(), status.message())
     }
 

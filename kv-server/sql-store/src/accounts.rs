@@ -1,7 +1,10 @@
 //! The cluster's users, which are SQL's roles. They are stored apart from the databases, and all front ends share them.
 //!
 //! This module is internal: any release may change it.
-#![allow(missing_docs, reason = "an internal interface, whose plain items need no comment")]
+#![allow(
+    missing_docs,
+    reason = "an internal interface, whose plain items need no comment"
+)]
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -23,7 +23,7 @@ mod overlaps;
 mod tests;
 
 /// The number of grants that the table of a cluster holds.
-pub const CAPACITY: usize = 1_000_000;
+pub(crate) const CAPACITY: usize = 1_000_000;
 
 /// The state of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -277,7 +277,7 @@ impl<O: Ord + Copy> Table<O> {
     }
 
     /// The next waiting request that has been granted or has failed. Any call that takes `&mut self` can resolve some.
-    pub fn pop_resolved(&mut self) -> Option<(O, Outcome)> {
+    pub(crate) fn pop_resolved(&mut self) -> Option<(O, Outcome)> {
         self.resolved.pop_front()
     }
 

@@ -32,6 +32,6 @@ mod server;
 mod simulation;
 
 pub use client::{Action, Client, Completion, Fence};
-pub use protocol::{Delivery, NUMBERS_MAX};
+pub use protocol::Delivery;
 pub use protocol::{EpochRow, Request, Response, TICKS_PER_ELECTION};
 pub use server::{RowChange, Server};

@@ -3,7 +3,10 @@
 //! Variables are numbered *slots*. Embedded SQL stays text, a [`Fragment`], which the interpreter prepares when it first reaches it.
 //!
 //! This module is internal: any release may change it.
-#![allow(missing_docs, reason = "an internal interface, whose plain items need no comment")]
+#![allow(
+    missing_docs,
+    reason = "an internal interface, whose plain items need no comment"
+)]
 
 use std::sync::Arc;
 
@@ -20,7 +23,7 @@ pub type FragmentId = usize;
 pub type Address = usize;
 
 /// The variables of a trigger function, with their types. Their slots follow that of `FOUND`.
-pub const TRIGGER_VARIABLES: [(&str, &str); 12] = [
+pub(crate) const TRIGGER_VARIABLES: [(&str, &str); 12] = [
     ("old", "record"),
     ("new", "record"),
     ("tg_name", "name"),

@@ -1,14 +1,17 @@
 //! The statements about functions, procedures and triggers. A *routine* is a function or a procedure.
 //!
 //! This module is internal: any release may change it.
-#![allow(missing_docs, reason = "an internal interface, whose plain items need no comment")]
+#![allow(
+    missing_docs,
+    reason = "an internal interface, whose plain items need no comment"
+)]
 
 use crate::ast::{Expr, ExprKind, Name, QualifiedName, Statement, TypeName};
 
 /// The schema of the calls that stand for syntax which [`ExprKind`] lacks.
 pub(crate) const SYNTAX: &str = "pg_oid";
 /// `name => value` is a call with the name as a string, and the value.
-pub const NAMED: &str = "named";
+pub(crate) const NAMED: &str = "named";
 /// `VARIADIC value`.
 pub const VARIADIC: &str = "variadic";
 /// `f() AS t(a int)` is a call with `f()`, and a typed null for each column. The alias has the names.

@@ -1,7 +1,10 @@
 //! Privileges, and the type `aclitem`. A value of that type is its text, such as `alice=r*w/bob`.
 //!
 //! This module is internal: any release may change it.
-#![allow(missing_docs, reason = "an internal interface, whose plain items need no comment")]
+#![allow(
+    missing_docs,
+    reason = "an internal interface, whose plain items need no comment"
+)]
 
 use std::ops::{BitAnd, BitOr, BitOrAssign, Sub};
 

@@ -9,20 +9,20 @@ use crate::digits;
 use crate::error::{Error, Result};
 
 /// Microseconds in a second.
-pub const SECOND_US: i64 = 1_000_000;
+pub(crate) const SECOND_US: i64 = 1_000_000;
 /// Microseconds in a minute.
-pub const MINUTE_US: i64 = 60 * SECOND_US;
+pub(crate) const MINUTE_US: i64 = 60 * SECOND_US;
 /// Microseconds in an hour.
-pub const HOUR_US: i64 = 60 * MINUTE_US;
+pub(crate) const HOUR_US: i64 = 60 * MINUTE_US;
 /// Microseconds in a day.
 pub const DAY_US: i64 = 24 * HOUR_US;
 /// 1970-01-01 as a timestamp.
 pub const UNIX_EPOCH_US: i64 = -10_957 * DAY_US;
 /// The Julian day of 2000-01-01.
-pub const JULIAN_EPOCH: i64 = 2_451_545;
+pub(crate) const JULIAN_EPOCH: i64 = 2_451_545;
 
 /// The English names of the months.
-pub const MONTH_NAMES: [&str; 12] = [
+pub(crate) const MONTH_NAMES: [&str; 12] = [
     "January",
     "February",
     "March",
@@ -37,7 +37,7 @@ pub const MONTH_NAMES: [&str; 12] = [
     "December",
 ];
 /// The English names of the days, from Sunday.
-pub const DAY_NAMES: [&str; 7] = [
+pub(crate) const DAY_NAMES: [&str; 7] = [
     "Sunday",
     "Monday",
     "Tuesday",
@@ -89,12 +89,12 @@ pub fn days_in_month(year: i64, month: u32) -> u32 {
 }
 
 /// Returns the day of the week, where 0 is Sunday.
-pub fn weekday(days: i64) -> u32 {
+pub(crate) fn weekday(days: i64) -> u32 {
     (days + 6).rem_euclid(7) as u32
 }
 
 /// Returns a finite date, or the error 22008.
-pub fn check_date(days: i64) -> Result<i32> {
+pub(crate) fn check_date(days: i64) -> Result<i32> {
     if DATES.contains(&days) {
         Ok(days as i32)
     } else {
@@ -106,7 +106,7 @@ pub fn check_date(days: i64) -> Result<i32> {
 }
 
 /// Returns a finite timestamp, or the error 22008.
-pub fn check_timestamp(micros: i128) -> Result<i64> {
+pub(crate) fn check_timestamp(micros: i128) -> Result<i64> {
     let valid = i64::try_from(micros)
         .ok()
         .filter(|micros| TIMESTAMPS.contains(micros));
@@ -114,7 +114,7 @@ pub fn check_timestamp(micros: i128) -> Result<i64> {
 }
 
 /// Returns midnight of a date. Infinities stay infinite.
-pub fn date_to_timestamp(date: i32) -> Result<i64> {
+pub(crate) fn date_to_timestamp(date: i32) -> Result<i64> {
     match date {
         i32::MIN => Ok(i64::MIN),
         i32::MAX => Ok(i64::MAX),

@@ -1,7 +1,10 @@
 //! Input, output and casts of named composite types. The catalog supplies their fields through [`Names`](crate::Names).
 //!
 //! This module is internal: any release may change it.
-#![allow(missing_docs, reason = "an internal interface, whose plain items need no comment")]
+#![allow(
+    missing_docs,
+    reason = "an internal interface, whose plain items need no comment"
+)]
 
 use std::iter::Peekable;
 use std::str::Chars;

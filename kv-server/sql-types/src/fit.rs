@@ -22,7 +22,7 @@ pub(crate) fn int_out_of_range(ty: Type) -> Error {
 }
 
 /// Returns a value of an integer type or of `oid`, or the error 22003.
-pub fn check_int(ty: Type, value: i64) -> Result<Value> {
+pub(crate) fn check_int(ty: Type, value: i64) -> Result<Value> {
     let fits = match ty {
         Type::INT2 => i16::try_from(value).is_ok(),
         Type::INT4 => i32::try_from(value).is_ok(),

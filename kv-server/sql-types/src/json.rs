@@ -264,7 +264,7 @@ pub fn elements(text: &str) -> Result<Option<Vec<&str>>> {
 }
 
 /// Appends a string with quotes and escapes.
-pub fn write_string(text: &str, out: &mut String) {
+pub(crate) fn write_string(text: &str, out: &mut String) {
     out.push('"');
     let escaped = text
         .bytes()

@@ -98,17 +98,17 @@ impl Numeric {
     }
 
     /// Converts an integer.
-    pub fn from_i128(value: i128) -> Self {
+    pub(crate) fn from_i128(value: i128) -> Self {
         Self::from_scaled(value, 0)
     }
 
     /// Converts a `double precision`, rounded to 15 significant digits.
-    pub fn from_f64(value: f64) -> Self {
+    pub(crate) fn from_f64(value: f64) -> Self {
         Self::from_float_text(&format!("{value:.14e}"))
     }
 
     /// Converts a `real`, rounded to 6 significant digits.
-    pub fn from_f32(value: f32) -> Self {
+    pub(crate) fn from_f32(value: f32) -> Self {
         Self::from_float_text(&format!("{value:.5e}"))
     }
 
@@ -265,7 +265,7 @@ impl Numeric {
     }
 
     /// Returns floor(log10 |x|), or 0 for zero, NaN and the infinities.
-    pub fn magnitude(&self) -> i32 {
+    pub(crate) fn magnitude(&self) -> i32 {
         let top = match &self.0 {
             Repr::Small(0, _) | Repr::Special(_) => return 0,
             Repr::Small(coefficient, _) => coefficient.unsigned_abs().ilog10() as i32,
@@ -304,7 +304,7 @@ impl Numeric {
     }
 
     /// Returns whether this is less than zero.
-    pub fn is_negative(&self) -> bool {
+    pub(crate) fn is_negative(&self) -> bool {
         self.signum() < 0
     }
 
@@ -314,7 +314,7 @@ impl Numeric {
     }
 
     /// Returns the nearest float, which may be zero or infinite.
-    pub fn to_f64(&self) -> f64 {
+    pub(crate) fn to_f64(&self) -> f64 {
         // Both operands are exact, so the quotient is the nearest float.
         if let Repr::Small(coefficient, scale @ ..=18) = self.0
             && coefficient.unsigned_abs() < 1 << 53
@@ -327,7 +327,7 @@ impl Numeric {
     }
 
     /// Rounds to an integer. Returns `None` if that is out of range, or not finite.
-    pub fn to_i128(&self) -> Option<i128> {
+    pub(crate) fn to_i128(&self) -> Option<i128> {
         match self.round(0).ok()?.0 {
             Repr::Small(value, _) => Some(value.into()),
             Repr::Big(wide) => {
@@ -344,7 +344,7 @@ impl Numeric {
     }
 
     /// Changes the sign.
-    pub fn neg(&self) -> Self {
+    pub(crate) fn neg(&self) -> Self {
         Self(match &self.0 {
             Repr::Small(coefficient, scale) => Repr::Small(-coefficient, *scale),
             Repr::Big(wide) => Repr::Big(Arc::new(Wide {
@@ -431,7 +431,7 @@ impl Numeric {
     }
 
     /// Divides, and rounds the result to `scale`.
-    pub fn div_to_scale(&self, other: &Self, scale: u16) -> Result<Self> {
+    pub(crate) fn div_to_scale(&self, other: &Self, scale: u16) -> Result<Self> {
         self.quotient(other, scale.min(SCALE_MAX as u16), true)
     }
 
@@ -502,7 +502,7 @@ impl Numeric {
     }
 
     /// Like [`Numeric::round`], but toward zero.
-    pub fn trunc(&self, scale: i32) -> Result<Self> {
+    pub(crate) fn trunc(&self, scale: i32) -> Result<Self> {
         self.rescale(scale, false)
     }
 
@@ -552,7 +552,7 @@ impl Numeric {
     }
 
     /// Removes the zeros at the end of the fraction.
-    pub fn trim_scale(&self) -> Self {
+    pub(crate) fn trim_scale(&self) -> Self {
         let digits = self.digits();
         let zeros = (digits.len() - digits.trim_end_matches('0').len()) as i32;
         let scale = if self.is_zero() {

@@ -3,7 +3,10 @@
 //! They separate a missing feature (0A000) from a user's mistake, and supply the oids of the system
 //! catalogs. `tests/record-reference` writes the lists, and its queries name their columns. Each
 //! list is parsed at its first use.
-#![allow(missing_docs, reason = "an internal interface, whose plain items need no comment")]
+#![allow(
+    missing_docs,
+    reason = "an internal interface, whose plain items need no comment"
+)]
 
 use std::sync::LazyLock;
 

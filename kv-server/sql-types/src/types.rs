@@ -160,8 +160,8 @@ impl Type {
     pub const REGPROCEDURE: Self = Self(2202);
     pub const REGNAMESPACE: Self = Self(4089);
     pub const REGROLE: Self = Self(4096);
-    pub const INT2VECTOR: Self = Self(22);
-    pub const OIDVECTOR: Self = Self(30);
+    pub(crate) const INT2VECTOR: Self = Self(22);
+    pub(crate) const OIDVECTOR: Self = Self(30);
     pub const ACLITEM: Self = Self(1033);
     pub const NODE_TREE: Self = Self(194);
     pub const TIMETZ: Self = Self(1266);

@@ -207,7 +207,7 @@ impl TimeZone {
     }
 
     /// Returns the seconds east of UTC at an instant.
-    pub fn offset_at(&self, utc: i64) -> i32 {
+    pub(crate) fn offset_at(&self, utc: i64) -> i32 {
         self.offset_at_second(utc.div_euclid(SECOND_US))
     }
 
@@ -228,7 +228,7 @@ impl TimeZone {
     }
 
     /// Returns the abbreviation at an instant, such as `CEST`.
-    pub fn abbreviation_at(&self, utc: i64) -> String {
+    pub(crate) fn abbreviation_at(&self, utc: i64) -> String {
         match &self.rules {
             Rules::Fixed(_) | Rules::Abbreviation(_) => split_posix(&self.name).0.to_owned(),
             Rules::Changing(zone) => zone

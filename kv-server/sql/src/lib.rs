@@ -17,6 +17,6 @@ mod txn;
 mod write;
 
 pub use client::{Client, Column};
-pub use session::{Description, Engine, Progress, STATEMENT_BYTES_MAX, Session, Startup, Status};
+pub use session::{Description, Engine, Progress, Session, Startup, Status};
 pub use txn::{Access, Cancel, Charge, Limits, Notice, Severity, SpillFile};
 pub use {flotilla_sql_store as store, flotilla_sql_syntax as syntax, flotilla_sql_types as types};

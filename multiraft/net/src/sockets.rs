@@ -143,18 +143,10 @@ pub fn file_of(url: &str) -> Option<&Path> {
 }
 
 /// Listens on a Unix socket, whose file the owner and the group of this process may use. The file of a socket on which nobody
-/// listens any more is replaced.
+/// listens any more is replaced. `restrict` may change the owner and the mode of the file before any client can connect.
 ///
 /// # Errors
-/// Another process listens there, or the file is something else; and the system's.
-pub fn listen_at(path: &Path) -> io::Result<StdListener> {
-    listen_restricted(path, &|_| Ok(()))
-}
-
-/// As [`listen_at`]. `restrict` may change the owner and the mode of the file before any client can connect.
-///
-/// # Errors
-/// Also those of `restrict`.
+/// Another process listens there, or the file is something else; the system's, and those of `restrict`.
 #[expect(
     clippy::disallowed_methods,
     reason = "the file of a socket is a name, and holds no data"
@@ -343,6 +335,10 @@ mod tests {
     use tokio::io::AsyncReadExt;
 
     use super::*;
+
+    fn listen_at(path: &Path) -> io::Result<StdListener> {
+        listen_restricted(path, &|_| Ok(()))
+    }
 
     #[test]
     fn connections_leave_a_reserve_and_clients_leave_more_than_members() {

@@ -44,7 +44,7 @@ pub enum Keys {
 impl Keys {
     /// Whether all of them lie within bounds.
     #[must_use]
-    pub fn are_within(&self, bounds: &Span) -> bool {
+    pub(crate) fn are_within(&self, bounds: &Span) -> bool {
         match self {
             Self::One(key) => bounds.contains(key),
             Self::Span(span) => bounds.covers(span),

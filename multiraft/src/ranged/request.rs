@@ -82,7 +82,7 @@ impl Operation {
 
     /// Whether all of its keys lie within bounds.
     #[must_use]
-    pub fn is_within(&self, bounds: &Span) -> bool {
+    pub(crate) fn is_within(&self, bounds: &Span) -> bool {
         match self {
             Self::Get(key) | Self::Put(key, _) | Self::Delete(key) => bounds.contains(key),
             Self::Scan { span, .. } | Self::Digest(span) | Self::DeleteSpan(span) => {

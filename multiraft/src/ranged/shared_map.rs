@@ -2,7 +2,10 @@
 //!
 //! The entries are in sorted chunks. A copy costs one reference count per chunk, and a change copies one chunk. Unlike in a persistent
 //! tree, searches and iterators do not allocate, which matters because every request looks up its range.
-#![allow(missing_docs, reason = "an internal interface, whose plain items need no comment")]
+#![allow(
+    missing_docs,
+    reason = "an internal interface, whose plain items need no comment"
+)]
 
 use std::borrow::Borrow;
 use std::ops::{Bound, RangeBounds};

@@ -266,7 +266,7 @@ impl Router {
 
     /// Whether a transfer on `hops` should restart, because it crosses a reported link and a sound detour exists.
     #[must_use]
-    pub fn should_leave(&self, hops: &[NodeId]) -> bool {
+    pub(crate) fn should_leave(&self, hops: &[NodeId]) -> bool {
         let mut links = std::iter::once(&self.me).chain(hops).zip(hops);
         let has_better = |to: &NodeId| {
             self.confirmed_detour(*to).is_some_and(|new| new != hops)

@@ -87,7 +87,7 @@ pub use hello::{Me, Refusal};
 pub use outbox::{Links, Members};
 pub use proof::{Denial, Evidence, Key};
 pub use receiving::{SnapshotInbound, SnapshotInbox};
-pub use stats::{PeerFigures, PeerStatus, SLOW_TRIP};
+pub use stats::{PeerFigures, PeerStatus};
 
 #[allow(
     missing_docs,

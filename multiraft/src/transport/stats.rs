@@ -37,7 +37,7 @@ struct Reach {
 }
 
 /// A round trip that took longer is slow.
-pub const SLOW_TRIP: Duration = Duration::from_millis(150);
+pub(crate) const SLOW_TRIP: Duration = Duration::from_millis(150);
 
 /// Who began a link that could not be made.
 #[derive(Clone, Copy, Debug)]

@@ -31,7 +31,7 @@ use crate::{Entry, EntryKind, Index, NodeId};
 const IN_SYNC_PERCENT: u64 = 90;
 
 /// More voters than this are refused: each of them is one more fsync that a commit may wait for.
-pub const VOTERS_MAX: usize = 16;
+pub(crate) const VOTERS_MAX: usize = 16;
 
 /// One part of a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

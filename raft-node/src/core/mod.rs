@@ -88,7 +88,7 @@ use transfer::Transfer;
 use crate::{EntryKind, GroupId, HardState, Index, NodeId, Term};
 
 use crate::testing::{Bug, bug};
-pub use change::{Change, ChangeError, ChangeStep, VOTERS_MAX};
+pub use change::{Change, ChangeError, ChangeStep};
 pub use config::{Config, ConfigError, Initial, ValidConfig};
 pub use effects::{DropReason, Effects, Fetch, Input, PersistBatch, PersistId};
 pub use incarnation::Incarnation;

@@ -114,7 +114,7 @@ impl Failure {
     }
 
     /// As [`Self::report`], to another output.
-    pub fn report_to(&self, output: &mut dyn Write) -> ExitCode {
+    pub(crate) fn report_to(&self, output: &mut dyn Write) -> ExitCode {
         let code = match self {
             Self::Failed(_) | Self::Because(..) | Self::Told => 1,
             Self::Usage(_) => 2,

@@ -246,7 +246,7 @@ pub fn first_seed(name: &str) -> u64 {
 
 /// Whether only a keyspace of Consul's kind can have a bug.
 #[must_use]
-pub fn is_of_consul(name: &str) -> bool {
+pub(crate) fn is_of_consul(name: &str) -> bool {
     table::is_of_consul(name)
 }
 

@@ -80,7 +80,7 @@ impl Model {
 
     /// The keys attached to a lease, in order.
     #[must_use]
-    pub fn lease_keys(&self, id: i64) -> Vec<Bytes> {
+    pub(crate) fn lease_keys(&self, id: i64) -> Vec<Bytes> {
         let live = self.range_at(b"\0", b"\0", self.revision);
         live.into_iter()
             .filter(|kv| kv.lease == id)
@@ -96,7 +96,7 @@ impl Model {
 
     /// A key as it was at a revision.
     #[must_use]
-    pub fn get_at(&self, key: &[u8], revision: i64) -> Option<KeyValue> {
+    pub(crate) fn get_at(&self, key: &[u8], revision: i64) -> Option<KeyValue> {
         let versions = self.versions.get(key)?;
         let (_, kv) = versions.iter().rev().find(|(at, _)| *at <= revision)?;
         kv.clone()
@@ -104,7 +104,7 @@ impl Model {
 
     /// The live keys of a range as they were at a revision, whatever has been compacted.
     #[must_use]
-    pub fn range_at(&self, key: &[u8], end: &[u8], revision: i64) -> Vec<KeyValue> {
+    pub(crate) fn range_at(&self, key: &[u8], end: &[u8], revision: i64) -> Vec<KeyValue> {
         let keys = self.versions.keys().filter(|at| within(at, key, end));
         keys.filter_map(|at| self.get_at(at, revision)).collect()
     }
@@ -115,7 +115,7 @@ impl Model {
     /// # Panics
     /// When the payload is no command.
     #[must_use]
-    pub fn admits(&self, payload: &Bytes) -> bool {
+    pub(crate) fn admits(&self, payload: &Bytes) -> bool {
         let Some(origin) = origin(payload) else {
             return true;
         };

@@ -25,11 +25,11 @@ use super::sinks::{Heard, Hub, Lessor, Observed};
 use super::tasks::ProcessTasks;
 
 /// The group of all simulations.
-pub const GROUP: GroupId = GroupId(1);
+pub(crate) const GROUP: GroupId = GroupId(1);
 /// Where the log of each member lies.
-pub const LOG_DIR: &str = "/log";
+pub(crate) const LOG_DIR: &str = "/log";
 /// Where its snapshots lie, in a directory for each group.
-pub const SNAP_DIR: &str = "/snap";
+pub(crate) const SNAP_DIR: &str = "/snap";
 /// Turns after which a member must have come to rest.
 const TURNS_MAX: usize = 1_000;
 
@@ -134,12 +134,12 @@ impl Node {
 
     /// True when it runs.
     #[must_use]
-    pub fn is_up(&self) -> bool {
+    pub(crate) fn is_up(&self) -> bool {
         self.up.is_some()
     }
 
     /// Whether a start has begun its log anew since the last call.
-    pub fn take_anew(&mut self) -> bool {
+    pub(crate) fn take_anew(&mut self) -> bool {
         std::mem::take(&mut self.anew)
     }
 
@@ -171,12 +171,12 @@ impl Node {
 
     /// True when long work waits to be done.
     #[must_use]
-    pub fn has_task(&self) -> bool {
+    pub(crate) fn has_task(&self) -> bool {
         self.up.as_ref().is_some_and(|up| !up.tasks.0.is_empty())
     }
 
     /// Does the oldest piece of long work.
-    pub fn run_task(&self) {
+    pub(crate) fn run_task(&self) {
         let task = self.up().tasks.0.take();
         if let Some(task) = task {
             task();
@@ -198,7 +198,7 @@ impl Node {
     ///
     /// # Errors
     /// Those of the log.
-    pub fn log_entries(&self) -> Result<(Vec<Entry>, Index), Stopped> {
+    pub(crate) fn log_entries(&self) -> Result<(Vec<Entry>, Index), Stopped> {
         let log = &self.up().log;
         let info = log.group(GROUP).expect("bootstrapped at the start");
         let mut entries = Vec::new();
@@ -297,7 +297,7 @@ impl Node {
 
     /// Linearizable reads that were answered.
     #[must_use]
-    pub fn reads_served(&self) -> u64 {
+    pub(crate) fn reads_served(&self) -> u64 {
         self.reads_served
     }
 
@@ -374,7 +374,7 @@ impl Node {
 
     /// The core as it is now.
     #[must_use]
-    pub fn core_status(&self) -> Status {
+    pub(crate) fn core_status(&self) -> Status {
         let status = self.up().core.core_status(GROUP);
         status.expect("the host has the group")
     }
@@ -389,7 +389,7 @@ impl Node {
 
     /// The product's hub for watches.
     #[must_use]
-    pub fn watch_hub(&self) -> &Arc<WatchHub> {
+    pub(crate) fn watch_hub(&self) -> &Arc<WatchHub> {
         self.up().hub.watch()
     }
 
@@ -402,7 +402,7 @@ impl Node {
 
     /// The membership as of the applied index.
     #[must_use]
-    pub fn applied_membership(&self) -> Membership {
+    pub(crate) fn applied_membership(&self) -> Membership {
         let machine = self.up().core.machine(GROUP);
         let applied = machine.expect("the host has the group").applied();
         applied.membership.map_or_else(
@@ -426,7 +426,7 @@ impl Node {
     ///
     /// # Panics
     /// When something differs.
-    pub fn check_state(&self) {
+    pub(crate) fn check_state(&self) {
         check::state(&self.up().store, &self.oracle, self.applied());
     }
 }

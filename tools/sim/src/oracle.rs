@@ -184,12 +184,6 @@ impl Oracle {
         tag
     }
 
-    /// The tag that the next command gets.
-    #[must_use]
-    pub fn next_tag(&self) -> u64 {
-        self.next_tag
-    }
-
     /// The model at the end of the canonical log.
     #[must_use]
     pub fn model(&self) -> &Model {
@@ -198,7 +192,7 @@ impl Oracle {
 
     /// The model after an earlier entry.
     #[must_use]
-    pub fn model_at(&self, index: Index) -> Model {
+    pub(crate) fn model_at(&self, index: Index) -> Model {
         let mut model = Model::default();
         for entry in self.up_to(index) {
             // The output was checked when the entry became canonical.
@@ -233,13 +227,13 @@ impl Oracle {
 
     /// Forwarded commands in the log that must have no effect.
     #[must_use]
-    pub fn second_copies(&self) -> u64 {
+    pub(crate) fn second_copies(&self) -> u64 {
         self.second_copies
     }
 
     /// Commands that were refused because a disk was full.
     #[must_use]
-    pub fn refused_for_space(&self) -> u64 {
+    pub(crate) fn refused_for_space(&self) -> u64 {
         self.refused_for_space
     }
 
@@ -256,7 +250,7 @@ impl Oracle {
     }
 
     /// The process of a member starts, with this in its engine.
-    pub fn process_started(&mut self, node: NodeId, applied: Index) {
+    pub(crate) fn process_started(&mut self, node: NodeId, applied: Index) {
         self.applied_once.started(node.0, applied.0);
     }
 
@@ -296,7 +290,7 @@ impl Oracle {
     }
 
     /// The process of a member is gone, and nobody waits for its answers any more.
-    pub fn process_ended(&mut self, node: NodeId) {
+    pub(crate) fn process_ended(&mut self, node: NodeId) {
         for request in self.requests.values_mut() {
             request.answered |= request.to == node;
         }
@@ -424,7 +418,7 @@ impl Oracle {
     ///
     /// # Panics
     /// When something that was applied is missing or different, or what was in flight is not there as a prefix.
-    pub fn recovered(&mut self, entries: &[Entry], last: Index) {
+    pub(crate) fn recovered(&mut self, entries: &[Entry], last: Index) {
         assert!(
             last >= self.last(),
             "the log ends at {last}, but {} was applied",

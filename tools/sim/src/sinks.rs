@@ -131,7 +131,7 @@ struct Product {
 impl Lessor {
     /// One that lets leases end as the product does.
     #[must_use]
-    pub fn with_product(node: NodeId, oracle: Shared<Oracle>) -> Self {
+    pub(crate) fn with_product(node: NodeId, oracle: Shared<Oracle>) -> Self {
         let product = Product {
             lessor: Arc::new(lease::Lessor::new()),
             node,
@@ -145,7 +145,7 @@ impl Lessor {
 
     /// The product's lessor, if there is one.
     #[must_use]
-    pub fn product(&self) -> Option<Arc<lease::Lessor>> {
+    pub(crate) fn product(&self) -> Option<Arc<lease::Lessor>> {
         self.product.as_ref().map(|p| Arc::clone(&p.lessor))
     }
 

@@ -12,18 +12,18 @@ const WAITING_MAX: usize = 4;
 
 /// Tasks in the order in which they were given.
 #[derive(Clone, Default)]
-pub struct TaskQueue(Shared<VecDeque<Task>>);
+pub(crate) struct TaskQueue(Shared<VecDeque<Task>>);
 
 impl TaskQueue {
     /// True when nothing waits.
     #[must_use]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.get().is_empty()
     }
 
     /// The oldest task.
     #[must_use]
-    pub fn take(&self) -> Option<Task> {
+    pub(crate) fn take(&self) -> Option<Task> {
         self.0.get().pop_front()
     }
 }

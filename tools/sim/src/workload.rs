@@ -36,7 +36,7 @@ pub fn encode(op: Op, tag: u64) -> Bytes {
 
 /// Gives an encoded command its tag.
 #[must_use]
-pub fn tagged(command: &[u8], tag: u64) -> Bytes {
+pub(crate) fn tagged(command: &[u8], tag: u64) -> Bytes {
     let mut payload = command.to_vec();
     payload.extend_from_slice(&TAG_KEY);
     payload.extend_from_slice(&tag.to_le_bytes());
@@ -79,7 +79,7 @@ pub fn draw(rng: &mut Rng, model: &Model, tag: u64) -> Op {
 
 /// The end of some leases; also of ones that do not exist, or were granted again since.
 #[must_use]
-pub fn expiry(rng: &mut Rng, model: &Model) -> Op {
+pub(crate) fn expiry(rng: &mut Rng, model: &Model) -> Op {
     let items = granted(rng, model)
         .map(|(id, granted_index)| lease_expire::Item { id, granted_index })
         .collect();

@@ -62,7 +62,7 @@ use crate::probe::Runner;
 use crate::server::{Agent, LEADER_WAIT};
 
 /// The folder of the journal in the data directory.
-pub const DIRECTORY: &str = "client-agent";
+pub(crate) const DIRECTORY: &str = "client-agent";
 /// The name of the record of the node's id.
 const NODE_ID: &str = "node-id";
 /// How long requests in flight may take at a stop.

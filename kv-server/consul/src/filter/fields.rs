@@ -72,7 +72,7 @@ const PROXY: Field = Object(&[
 ]);
 
 /// A node, as in `/catalog/nodes`.
-pub const CATALOG_NODE: Field = Object(&[
+pub(crate) const CATALOG_NODE: Field = Object(&[
     ("ID", Text),
     ("Node", Text),
     ("Address", Text),
@@ -82,7 +82,7 @@ pub const CATALOG_NODE: Field = Object(&[
 ]);
 
 /// An instance with its node, as in `/catalog/service`. `/catalog/services` is filtered by the same fields.
-pub const CATALOG_SERVICE: Field = Object(&[
+pub(crate) const CATALOG_SERVICE: Field = Object(&[
     ("ID", Text),
     ("Node", Text),
     ("Address", Text),
@@ -122,7 +122,7 @@ pub const SERVICE: Field = Object(&[
 ]);
 
 /// A service of the agent, as in `/agent/services`.
-pub const AGENT_SERVICE: Field = SERVICE;
+pub(crate) const AGENT_SERVICE: Field = SERVICE;
 
 /// A check, as in `/health/node`, `/health/checks` and `/health/state`.
 pub const CHECK: Field = Object(&[
@@ -160,7 +160,7 @@ pub const CHECK: Field = Object(&[
 ]);
 
 /// A check of the agent, as in `/agent/checks`.
-pub const AGENT_CHECK: Field = CHECK;
+pub(crate) const AGENT_CHECK: Field = CHECK;
 
 /// An instance with its node and its health, as in `/health/service`.
 pub const HEALTH_SERVICE: Field = Object(&[

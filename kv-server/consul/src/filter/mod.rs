@@ -16,10 +16,8 @@ use serde_json::Value;
 
 use crate::pattern::Compiler;
 
-pub use fields::{
-    AGENT_CHECK, AGENT_SERVICE, CATALOG_NODE, CATALOG_SERVICE, CHECK, Field, HEALTH_SERVICE,
-    MEMBER, SERVICE,
-};
+pub(crate) use fields::{AGENT_CHECK, AGENT_SERVICE, CATALOG_NODE, CATALOG_SERVICE};
+pub use fields::{CHECK, Field, HEALTH_SERVICE, MEMBER, SERVICE};
 
 /// Patterns that an expression may have, since each takes memory.
 const PATTERNS_MAX: usize = 32;

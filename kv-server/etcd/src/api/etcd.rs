@@ -34,7 +34,7 @@ use flotilla_keyspace::mvcc::CommandResult;
 use flotilla_keyspace::{Cluster, Error, LocalKeyspace};
 
 pub use owner::IsManagementToken;
-pub use range_stream::RangeCursor;
+pub(crate) use range_stream::RangeCursor;
 pub(crate) use range_stream::is_sorted;
 pub use snapshot::AllKeyspaces;
 

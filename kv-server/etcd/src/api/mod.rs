@@ -15,10 +15,9 @@ use crate::ApiError;
 use crate::pb::etcdserverpb as pb;
 use flotilla_keyspace::mvcc::Tally;
 
+pub(crate) use etcd::RangeCursor;
 pub(crate) use etcd::is_sorted;
-pub use etcd::{
-    AllKeyspaces, ApiOptions, EtcdApi, IsManagementToken, RangeCursor, STORAGE_VERSION, VERSION,
-};
+pub use etcd::{AllKeyspaces, ApiOptions, EtcdApi, IsManagementToken, STORAGE_VERSION, VERSION};
 pub use flotilla_keyspace::ids::{cluster_id, member_id, restored_cluster_id};
 pub use flotilla_keyspace::{Cluster, DataSize, LocalKeyspace, LocalState, Replica, ScanPool};
 pub use proofs::Proofs;

@@ -122,7 +122,7 @@ impl Authenticator {
     ///
     /// # Errors
     /// A token that is not known, or counts no more.
-    pub fn identify_now(
+    pub(crate) fn identify_now(
         &self,
         caller: &Caller,
         state: &AuthState,

@@ -339,7 +339,7 @@ impl Metrics {
 
     /// Counts the bytes of clients, for [`Endpoint::traffic`](flotilla_http::Endpoint::traffic).
     #[must_use]
-    pub fn traffic(&self) -> Traffic {
+    pub(crate) fn traffic(&self) -> Traffic {
         self.traffic.clone()
     }
 

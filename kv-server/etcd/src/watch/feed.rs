@@ -357,7 +357,7 @@ impl Feed {
     }
 
     /// Ends the watchers whose user, key and end of the range are not allowed any more, with the reason given.
-    pub fn end_unless(
+    pub(crate) fn end_unless(
         &mut self,
         allowed: impl Fn(Option<&Arc<str>>, &[u8], &[u8]) -> Result<(), String>,
     ) {

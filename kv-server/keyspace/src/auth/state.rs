@@ -247,7 +247,7 @@ impl AuthState {
     }
 
     /// Refuses who is not known.
-    pub fn check_known(&self, who: Option<&Identity>) -> Result<(), Error> {
+    pub(crate) fn check_known(&self, who: Option<&Identity>) -> Result<(), Error> {
         if !self.enabled {
             return Ok(());
         }
@@ -283,7 +283,7 @@ impl AuthState {
     }
 
     /// Refuses who may not write all of a key or range, or is known by an older revision.
-    pub fn check_write(
+    pub(crate) fn check_write(
         &self,
         who: Option<&Identity>,
         key: &[u8],

@@ -68,7 +68,7 @@ pub fn decode_answer(payload: Bytes) -> Option<i64> {
 
 /// The command that clears the checkpoint of a lease, so that it has its full time again.
 #[must_use]
-pub fn clear_checkpoint(id: i64, granted_index: u64) -> Op {
+pub(crate) fn clear_checkpoint(id: i64, granted_index: u64) -> Op {
     let clear = lease_checkpoint::Item {
         id,
         granted_index,

@@ -62,7 +62,7 @@ use raft_node::TickContext;
 
 use crate::consul::liveness::Liveness;
 use crate::mvcc::{Backlog, LeaseInfo, LeaseSink};
-pub use calls::clear_checkpoint;
+pub(crate) use calls::clear_checkpoint;
 pub use calls::{LeaseCalls, StateReports, StateSent, decode_answer, encode_call};
 use deadlines::Deadlines;
 pub use deadlines::Renewal;
@@ -131,7 +131,7 @@ impl Lessor {
     /// Puts leases in the order in which they end, soonest first, and those that end at the same time in the order of their
     /// grants. A member that does not lead is not told of renewals, and goes by grants and records.
     #[must_use]
-    pub fn by_end(&self, leases: Vec<LeaseInfo>) -> Vec<LeaseInfo> {
+    pub(crate) fn by_end(&self, leases: Vec<LeaseInfo>) -> Vec<LeaseInfo> {
         let mut ends: Vec<_> = {
             let deadlines = self.lock();
             let end = |lease: LeaseInfo| (deadlines.end(lease.id), lease.granted, lease);

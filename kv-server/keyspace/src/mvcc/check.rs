@@ -69,7 +69,7 @@ pub fn check_delete(request: &DeleteRangeRequest) -> Result<(), Error> {
 
 /// Levels of transactions inside a transaction. prost decodes messages nested up to 100 deep, two per level, and an
 /// entry wraps the request once more than the RPC did: one that arrived at the edge could not be read back from the log.
-pub const TXN_DEPTH_MAX: usize = 32;
+pub(crate) const TXN_DEPTH_MAX: usize = 32;
 
 /// Checks a transaction with everything in it. `max_txn_ops` bounds the longest of its three lists; a nested
 /// transaction gets what that leaves, and nests at most [`TXN_DEPTH_MAX`] deep.
@@ -155,7 +155,7 @@ fn check_shape(request: &TxnRequest, budget: usize, depth: usize) -> Result<(), 
 
 /// Whether either branch of a transaction, at any depth, may write a key.
 #[must_use]
-pub fn may_put(request: &TxnRequest) -> bool {
+pub(crate) fn may_put(request: &TxnRequest) -> bool {
     let mut ops = request.success.iter().chain(&request.failure);
     ops.any(|op| match &op.request {
         Some(Request::RequestPut(_)) => true,

@@ -47,8 +47,8 @@ pub use crate::state::store::Retention;
 pub use crate::state::store::Store;
 pub use crate::state::survey::Survey;
 pub use crate::state::tables::keyspaces::{
-    KEYSPACE_NAME_MAX, KEYSPACES_MAX, MAP_NAME, check_keyspace_name, check_kind, check_name_of,
-    first_members, group_of,
+    KEYSPACES_MAX, MAP_NAME, check_keyspace_name, check_kind, check_name_of, first_members,
+    group_of,
 };
 pub use crate::state::tally::Tally;
 pub use crate::state::types::{
@@ -56,9 +56,8 @@ pub use crate::state::types::{
     MemberTable, RangePart, RevisionEvents, Sinks,
 };
 pub use cache::range_cache::RangeCache;
-pub use check::{
-    KEY_BYTES_MAX, TXN_DEPTH_MAX, check_delete, check_put, check_range, check_txn, may_put,
-};
+pub(crate) use check::may_put;
+pub use check::{KEY_BYTES_MAX, check_delete, check_put, check_range, check_txn};
 pub use entries::{Entries, StoreSnapshot};
 pub use footprint::Footprint;
 pub use history::History;

@@ -35,6 +35,7 @@ use raft_node::{Entry, EntryKind, StateMachine, TickContext};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
+use super::check::TXN_DEPTH_MAX;
 use super::*;
 use crate::Error;
 use crate::key_readers::KeyReaders;

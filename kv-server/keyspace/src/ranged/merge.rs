@@ -2,7 +2,10 @@
 //!
 //! A merge copies only the rows that trimming would keep. All replicas of a sealed range therefore return the same pages, however far each
 //! has trimmed, and loading a page twice changes nothing.
-#![allow(missing_docs, reason = "an internal interface, whose plain items need no comment")]
+#![allow(
+    missing_docs,
+    reason = "an internal interface, whose plain items need no comment"
+)]
 
 use std::sync::Arc;
 

@@ -53,15 +53,13 @@ pub use entry::{
 pub use feed::Feed;
 pub use keyspaces::*;
 pub use machine::RangeMachine;
+pub use piece::{Piece, PieceBuilder};
 pub use reading::{SortedReader, version_hash};
 pub use store::{RangeStore, RangeView};
 pub use sweep::{Incoming, Sweep};
 pub use transactions::{RangedBackend, RangedSource, RangedTransactions};
+pub use uploads::{Upload, UploadState, Uploads};
 pub use versions::convert;
-pub use {
-    piece::{Piece, PieceBuilder, key_after},
-    uploads::{Upload, UploadState, Uploads},
-};
 
 /// The key of the map that counts the keyspaces that were dropped.
 pub const DROPS: Bytes = Bytes::from_static(b"gone");

@@ -19,7 +19,7 @@ const VERSION_BYTES: u64 = 32;
 
 /// The smallest key above a key.
 #[must_use]
-pub fn key_after(key: &[u8]) -> Bytes {
+pub(crate) fn key_after(key: &[u8]) -> Bytes {
     [key, &[0]].concat().into()
 }
 

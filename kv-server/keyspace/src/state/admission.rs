@@ -318,7 +318,7 @@ impl Store {
 
     /// Whether so many deletes might not fit. It reads no keys. `has_many` says that one of them is not of a single key.
     #[must_use]
-    pub fn deletes_may_lack_space(&self, count: usize, has_many: bool) -> bool {
+    pub(crate) fn deletes_may_lack_space(&self, count: usize, has_many: bool) -> bool {
         let is_measured =
             has_many || count > FEW_KEYS || (count > 0 && self.engine().out_of_space());
         // No key costs more than three times the bytes that it counts in the store.
@@ -332,7 +332,7 @@ impl Store {
     ///
     /// # Errors
     /// [`Error::Full`] if the disk lacks that space, [`Error::NoSpace`] if a datacenter would outgrow its quota, and the engine's errors.
-    pub fn claim_space(&self, op: &Op) -> Result<SpaceClaim, Error> {
+    pub(crate) fn claim_space(&self, op: &Op) -> Result<SpaceClaim, Error> {
         let demand = Demand::of(op);
         if let Op::Consul(list) = op
             && self.is_over_quota(demand.adds)?

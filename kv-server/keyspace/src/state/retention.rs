@@ -201,7 +201,7 @@ impl Store {
     ///
     /// # Errors
     /// The engine's.
-    pub fn history_floor(&self) -> Result<i64, Error> {
+    pub(crate) fn history_floor(&self) -> Result<i64, Error> {
         match self.retention() {
             Retention::All => Ok(0),
             Retention::Revisions(kept) => Ok(self.revision() - kept),
@@ -213,7 +213,7 @@ impl Store {
     ///
     /// # Errors
     /// The engine's.
-    pub fn overdue_floor(&self, events: &dyn EventSink) -> Result<i64, Error> {
+    pub(crate) fn overdue_floor(&self, events: &dyn EventSink) -> Result<i64, Error> {
         match self.retention() {
             Retention::Revisions(kept) if !has_surplus(self, kept, self.bytes()) => Ok(0),
             Retention::Bytes(bytes) => self.floor_within(byte_limit(bytes, events)),

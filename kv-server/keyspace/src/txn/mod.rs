@@ -19,7 +19,7 @@ mod tree;
 mod view;
 
 pub use crate::state::draft::Lock;
-pub use crate::state::tables::deadlines::{deadline_of_id, id_of_deadline};
+pub use crate::state::tables::deadlines::deadline_of_id;
 pub use crate::state::tables::lock::changes_keys;
 pub use crate::state::txn_entry::{Life, Put, Span, put_span, put_write};
 pub use crate::state::write_lock::{Claim, Guard, Waiter, WriteLock};

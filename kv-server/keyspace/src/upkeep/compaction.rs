@@ -32,7 +32,7 @@ pub enum AutoCompaction {
 
 /// Says when to compact, and up to which revision.
 #[derive(Clone, Debug)]
-pub struct CompactionSchedule {
+pub(crate) struct CompactionSchedule {
     what: AutoCompaction,
     /// When it is looked next.
     next: Duration,
@@ -48,7 +48,7 @@ pub struct CompactionSchedule {
 impl CompactionSchedule {
     /// A schedule that begins now.
     #[must_use]
-    pub fn new(what: AutoCompaction, now: Duration) -> Self {
+    pub(crate) fn new(what: AutoCompaction, now: Duration) -> Self {
         let wait = match what {
             AutoCompaction::Periodic(period) => period,
             AutoCompaction::Revision(_) | AutoCompaction::Off | AutoCompaction::Bounded(_) => {
@@ -99,13 +99,13 @@ impl CompactionSchedule {
 
     /// When to poll next; none for a schedule that is off.
     #[must_use]
-    pub fn next(&self) -> Option<Duration> {
+    pub(crate) fn next(&self) -> Option<Duration> {
         (!matches!(self.what, AutoCompaction::Off | AutoCompaction::Bounded(_)))
             .then_some(self.next)
     }
 
     /// The revision to compact up to, if it is time to and this member leads. `revision` is the newest one.
-    pub fn poll(&mut self, now: Duration, revision: i64, leads: bool) -> Option<i64> {
+    pub(crate) fn poll(&mut self, now: Duration, revision: i64, leads: bool) -> Option<i64> {
         if now < self.next {
             return None;
         }
@@ -134,7 +134,7 @@ impl CompactionSchedule {
 
     /// What [`Self::poll`] returned is compacted, by this member or another one. A compaction that failed is not
     /// reported, and comes again at the next look.
-    pub fn done(&mut self, now: Duration, to: i64) {
+    pub(crate) fn done(&mut self, now: Duration, to: i64) {
         self.last = to;
         self.compacted_at = now;
         self.wait = self.wait.min(PERIODIC_INTERVAL_MAX);

@@ -8,7 +8,8 @@ mod quota;
 mod rebuild;
 mod state;
 
-pub use compaction::{AutoCompaction, CompactionSchedule};
+pub use compaction::AutoCompaction;
+pub(crate) use compaction::CompactionSchedule;
 pub use quota::{QuotaAct, QuotaLook, QuotaWatch};
 pub use rebuild::{Rebuild, RebuildAct, RebuildLook};
 pub use state::{Finding, StateChecks, Verdict};

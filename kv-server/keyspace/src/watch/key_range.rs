@@ -17,7 +17,7 @@ pub enum End {
 impl End {
     /// True when a key lies before the end.
     #[must_use]
-    pub fn is_after(&self, key: &[u8]) -> bool {
+    pub(crate) fn is_after(&self, key: &[u8]) -> bool {
         match self {
             Self::Before(end) => key < end.as_ref(),
             Self::Open => true,

@@ -110,12 +110,12 @@ impl Ranges {
     ///
     /// # Errors
     /// The advice to drain it.
-    pub fn check_removal(&self, member: NodeId) -> Result<(), String> {
+    pub(crate) fn check_removal(&self, member: NodeId) -> Result<(), String> {
         self.placement.check_removal(member)
     }
 
     /// The members of the cluster may have changed.
-    pub fn members_changed(&self) {
+    pub(crate) fn members_changed(&self) {
         self.placement.members_changed();
     }
 

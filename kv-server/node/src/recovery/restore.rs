@@ -9,7 +9,10 @@
 //!
 //! The cluster's id depends on the content of the backup, so that no member of the cluster that made it is taken for one
 //! of the new one, whatever the token and the URLs are.
-#![allow(missing_docs, reason = "an internal interface, whose plain items need no comment")]
+#![allow(
+    missing_docs,
+    reason = "an internal interface, whose plain items need no comment"
+)]
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};

@@ -16,7 +16,7 @@ pub(super) const LEASE_TICKS: u32 = 4 * TICKS_PER_ELECTION;
 pub(super) const NOTIFICATION_BYTES_MAX: usize = 8 << 20;
 
 /// The most numbers that one call takes from a counter.
-pub const NUMBERS_MAX: u32 = 256;
+pub(crate) const NUMBERS_MAX: u32 = 256;
 
 /// The names of advisory locks fall into 64 buckets. Returns those of a request as bits.
 pub(super) fn advisory_buckets(request: &LockRequest) -> u64 {

@@ -248,11 +248,6 @@ fn scalar(found: registry::Found) -> Result<Function> {
     })
 }
 
-/// Whether functions of this name return one value for each row, and the same one throughout a statement.
-pub fn is_stable_scalar(name: &str) -> bool {
-    registry::is_stable_scalar(name)
-}
-
 /// Whether functions of this name are aggregates.
 pub fn is_aggregate(name: &str) -> bool {
     matches!(registry::body(name), Some(Body::Aggregate(_)))

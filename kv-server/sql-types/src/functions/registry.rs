@@ -163,16 +163,6 @@ pub(super) fn signatures(name: &str) -> Vec<(&'static [Type], Type, Volatility)>
         .collect()
 }
 
-pub(super) fn is_stable_scalar(name: &str) -> bool {
-    let is_it = |signature: &Signature| {
-        matches!(signature.entry.body, Body::Scalar(_))
-            && signature.entry.volatility != Volatility::Volatile
-    };
-    SIGNATURES
-        .get(name)
-        .is_some_and(|signatures| signatures.iter().all(is_it))
-}
-
 pub(super) fn operator(
     name: &str,
     left: Option<Type>,

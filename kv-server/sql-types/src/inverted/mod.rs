@@ -1,7 +1,10 @@
 //! The operator classes of GIN: the *terms* under which an index lists a value, and the search that answers an operator.
 //!
 //! A term is a short string of bytes, and none is a prefix of another of its class. `docs/internals/format.md` describes them.
-#![allow(missing_docs, reason = "an internal interface, whose plain items need no comment")]
+#![allow(
+    missing_docs,
+    reason = "an internal interface, whose plain items need no comment"
+)]
 
 mod json;
 mod search;

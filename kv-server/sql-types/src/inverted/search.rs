@@ -1,5 +1,8 @@
 //! Conditions on the terms of a row.
-#![allow(missing_docs, reason = "an internal interface, whose plain items need no comment")]
+#![allow(
+    missing_docs,
+    reason = "an internal interface, whose plain items need no comment"
+)]
 
 use xxhash_rust::xxh3::xxh3_64;
 

@@ -1,5 +1,8 @@
 //! The built-in configurations and dictionaries, which turn tokens into lexemes.
-#![allow(missing_docs, reason = "an internal interface, whose plain items need no comment")]
+#![allow(
+    missing_docs,
+    reason = "an internal interface, whose plain items need no comment"
+)]
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};

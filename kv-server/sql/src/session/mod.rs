@@ -29,7 +29,7 @@ use flotilla_sql_syntax::ast::StatementKind;
 use flotilla_sql_types::{self as types, Error, Result, Type, Value, code};
 
 pub use engine::{Engine, Startup};
-pub use prepared::{Description, STATEMENT_BYTES_MAX};
+pub use prepared::Description;
 use recent::Recent;
 
 use self::block::Block;

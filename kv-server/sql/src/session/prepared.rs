@@ -16,7 +16,7 @@ use crate::txn::{Access, Charge, Context, PlanCache};
 use crate::write::Write;
 
 /// The longest text that a session parses.
-pub const STATEMENT_BYTES_MAX: usize = 32 << 20;
+pub(crate) const STATEMENT_BYTES_MAX: usize = 32 << 20;
 
 pub(super) const SHOWN_BYTES_MAX: usize = 1023;
 /// The syntax tree of a text up to this length is not measured, but assumed to be [`TREE_FACTOR`] times as large.

@@ -15,7 +15,6 @@ use kv_server::pb_ranged as pb;
 use pb::operation::Op;
 use pb::restore_request::Step;
 use prost::Message;
-use tonic::Code;
 
 use super::admin::Admin;
 use super::ask::{DATABASE_PREFIX, ServerArgs, refused};

@@ -9,14 +9,14 @@ use super::Verdict;
 
 /// Where each command took effect, and where each process stands.
 #[derive(Debug, Default)]
-pub struct AppliedOnce {
+pub(crate) struct AppliedOnce {
     commands: HashMap<u64, u64>,
     applied: BTreeMap<u64, u64>,
 }
 
 impl AppliedOnce {
     /// A process starts with what its engine holds.
-    pub fn started(&mut self, node: u64, applied: u64) {
+    pub(crate) fn started(&mut self, node: u64, applied: u64) {
         self.applied.insert(node, applied);
     }
 
@@ -24,7 +24,7 @@ impl AppliedOnce {
     ///
     /// # Errors
     /// When the command took effect elsewhere, or the index is not the next one.
-    pub fn applied(&mut self, node: u64, index: u64, tag: Option<u64>) -> Verdict {
+    pub(crate) fn applied(&mut self, node: u64, index: u64, tag: Option<u64>) -> Verdict {
         let before = self.applied.insert(node, index).unwrap_or(0);
         if index != before + 1 {
             return Err(format!("member {node} applied {index} after {before}"));

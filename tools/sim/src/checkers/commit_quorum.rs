@@ -9,7 +9,7 @@ use super::{Verdict, Voters};
 
 /// The commit index that was last seen at the leader of each term.
 #[derive(Debug, Default)]
-pub struct CommitQuorum(BTreeMap<u64, u64>);
+pub(crate) struct CommitQuorum(BTreeMap<u64, u64>);
 
 impl CommitQuorum {
     /// The leader of `term` says that `commit` is committed. It was at `before` when the election was won.
@@ -18,7 +18,7 @@ impl CommitQuorum {
     ///
     /// # Errors
     /// When it has moved without a majority in any of them, or to an entry of another term.
-    pub fn leads(
+    pub(crate) fn leads(
         &mut self,
         term: u64,
         commit: u64,

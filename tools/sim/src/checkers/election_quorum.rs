@@ -9,11 +9,11 @@ use super::{Verdict, Voters};
 
 /// Who voted for whom in each term.
 #[derive(Debug, Default)]
-pub struct ElectionQuorum(BTreeMap<(u64, u64), BTreeSet<u64>>);
+pub(crate) struct ElectionQuorum(BTreeMap<(u64, u64), BTreeSet<u64>>);
 
 impl ElectionQuorum {
     /// A granted vote leaves a member, or a candidate asks for others beside its own.
-    pub fn voted(&mut self, node: u64, term: u64, candidate: u64) {
+    pub(crate) fn voted(&mut self, node: u64, term: u64, candidate: u64) {
         self.0.entry((term, candidate)).or_default().insert(node);
     }
 
@@ -21,7 +21,7 @@ impl ElectionQuorum {
     ///
     /// # Errors
     /// When it has no majority in any of them.
-    pub fn leads(&self, node: u64, term: u64, voters: &[&Voters]) -> Verdict {
+    pub(crate) fn leads(&self, node: u64, term: u64, voters: &[&Voters]) -> Verdict {
         let none = BTreeSet::new();
         let votes = self.0.get(&(term, node)).unwrap_or(&none);
         if voters.iter().any(|voters| voters.majority(votes)) {

@@ -8,14 +8,14 @@ use super::Verdict;
 
 /// Who led in each term.
 #[derive(Debug, Default)]
-pub struct ElectionSafety(BTreeMap<u64, u64>);
+pub(crate) struct ElectionSafety(BTreeMap<u64, u64>);
 
 impl ElectionSafety {
     /// A member leads in a term.
     ///
     /// # Errors
     /// When another one led in it.
-    pub fn leads(&mut self, node: u64, term: u64) -> Verdict {
+    pub(crate) fn leads(&mut self, node: u64, term: u64) -> Verdict {
         match *self.0.entry(term).or_insert(node) {
             known if known == node => Ok(()),
             known => Err(format!(

@@ -8,14 +8,14 @@ use super::Verdict;
 
 /// The term in which each member leads, and how long its log was.
 #[derive(Debug, Default)]
-pub struct LeaderAppendOnly(BTreeMap<u64, (u64, u64)>);
+pub(crate) struct LeaderAppendOnly(BTreeMap<u64, (u64, u64)>);
 
 impl LeaderAppendOnly {
     /// A member leads, and `kept` of its log's entries are those of the last look.
     ///
     /// # Errors
     /// When it led in the same term then and had more entries.
-    pub fn leads(&mut self, node: u64, term: u64, kept: u64, last: u64) -> Verdict {
+    pub(crate) fn leads(&mut self, node: u64, term: u64, kept: u64, last: u64) -> Verdict {
         match self.0.insert(node, (term, last)) {
             Some((before, length)) if before == term && kept < length => Err(format!(
                 "member {node} leads in term {term} and cut its log from {length} to {kept}"
@@ -25,7 +25,7 @@ impl LeaderAppendOnly {
     }
 
     /// A member does not lead, or has ended.
-    pub fn follows(&mut self, node: u64) {
+    pub(crate) fn follows(&mut self, node: u64) {
         self.0.remove(&node);
     }
 }

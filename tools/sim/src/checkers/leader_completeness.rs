@@ -9,11 +9,11 @@ use super::Verdict;
 
 /// The last entry known to be committed when a leader of each term said so: index and the entry's term.
 #[derive(Debug, Default)]
-pub struct LeaderCompleteness(BTreeMap<u64, (u64, u64)>);
+pub(crate) struct LeaderCompleteness(BTreeMap<u64, (u64, u64)>);
 
 impl LeaderCompleteness {
     /// The leader of `term` has committed up to `index`, whose entry is of `entry_term`.
-    pub fn committed(&mut self, term: u64, index: u64, entry_term: u64) {
+    pub(crate) fn committed(&mut self, term: u64, index: u64, entry_term: u64) {
         let newest = self.0.entry(term).or_default();
         *newest = (*newest).max((index, entry_term));
     }
@@ -22,7 +22,12 @@ impl LeaderCompleteness {
     ///
     /// # Errors
     /// When an entry that was committed in an earlier term is not there.
-    pub fn leads(&self, node: u64, term: u64, term_at: impl Fn(u64) -> Option<u64>) -> Verdict {
+    pub(crate) fn leads(
+        &self,
+        node: u64,
+        term: u64,
+        term_at: impl Fn(u64) -> Option<u64>,
+    ) -> Verdict {
         let newest = self.0.range(..term).map(|(_, committed)| *committed).max();
         let Some((index, entry_term)) = newest.filter(|(index, _)| *index > 0) else {
             return Ok(());

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use super::Verdict;
 
 /// What the fastest clock of a run gains, in percent.
-pub const CLOCK_PERCENT_MAX: u64 = 105;
+pub(crate) const CLOCK_PERCENT_MAX: u64 = 105;
 
 /// What a lessor takes for time of a clock that jumps, in ticks: it cannot tell less from a late call.
 const JUMP_TICKS_MAX: u64 = 25;
@@ -19,7 +19,7 @@ pub(super) type Granted = (u64, i64);
 
 /// When each lease last had its full time, and how long that is in ticks.
 #[derive(Debug, Default)]
-pub struct LeaseLife {
+pub(crate) struct LeaseLife {
     leases: BTreeMap<Granted, Life>,
     newest: u64,
     /// Clocks that have jumped so far.
@@ -37,17 +37,17 @@ struct Life {
 impl LeaseLife {
     /// The newest entry that somebody has applied.
     #[must_use]
-    pub fn newest(&self) -> u64 {
+    pub(crate) fn newest(&self) -> u64 {
         self.newest
     }
 
     /// Somebody was the first to apply this entry.
-    pub fn reached(&mut self, index: u64) {
+    pub(crate) fn reached(&mut self, index: u64) {
         self.newest = index;
     }
 
     /// A lease was granted or renewed at this tick.
-    pub fn full(&mut self, granted: Granted, now: u64, ttl_ticks: u64) {
+    pub(crate) fn full(&mut self, granted: Granted, now: u64, ttl_ticks: u64) {
         let life = Life {
             full_at: now,
             ttl: ttl_ticks,
@@ -60,7 +60,7 @@ impl LeaseLife {
     }
 
     /// The clock of a member jumps forward.
-    pub fn clock_jumped(&mut self) {
+    pub(crate) fn clock_jumped(&mut self) {
         self.jumps += 1;
     }
 
@@ -68,7 +68,7 @@ impl LeaseLife {
     ///
     /// # Errors
     /// When that time has not passed on any clock.
-    pub fn expired(&mut self, granted: Granted, now: u64) -> Verdict {
+    pub(crate) fn expired(&mut self, granted: Granted, now: u64) -> Verdict {
         let Some(life) = self.leases.remove(&granted) else {
             return Ok(());
         };

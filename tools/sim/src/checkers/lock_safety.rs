@@ -15,7 +15,7 @@ use super::Verdict;
 
 /// What is known of the locks after the newest entry.
 #[derive(Debug, Default)]
-pub struct LockSafety {
+pub(crate) struct LockSafety {
     keys: BTreeMap<Bytes, Entry>,
     catalog: Arc<Catalog>,
     /// Keys whose delay is not over, with the entry that granted its lease.
@@ -29,7 +29,7 @@ impl LockSafety {
     ///
     /// # Errors
     /// When a lock is held that cannot be.
-    pub fn applied(
+    pub(crate) fn applied(
         &mut self,
         index: u64,
         op: Option<&Op>,
@@ -84,7 +84,7 @@ impl LockSafety {
 
     /// An archive is the state from now on: what was true before it says nothing of its locks.
     #[must_use]
-    pub fn restored(&self) -> Self {
+    pub(crate) fn restored(&self) -> Self {
         Self {
             taken: self.taken,
             lost: self.lost,
@@ -94,7 +94,7 @@ impl LockSafety {
 
     /// Locks that were taken, and those that were lost with their session.
     #[must_use]
-    pub fn seen(&self) -> (u64, u64) {
+    pub(crate) fn seen(&self) -> (u64, u64) {
         (self.taken, self.lost)
     }
 }

@@ -10,14 +10,14 @@ use super::{Seen, Verdict};
 
 /// Each entry that was ever in a log, by index and term: its hash, and the term before it.
 #[derive(Debug, Default)]
-pub struct LogMatching(HashMap<(u64, u64), (u64, u64)>);
+pub(crate) struct LogMatching(HashMap<(u64, u64), (u64, u64)>);
 
 impl LogMatching {
     /// A log holds an entry, after one of term `before`.
     ///
     /// # Errors
     /// When another log holds, or held, something else with this index and term.
-    pub fn holds(&mut self, node: u64, entry: Seen, before: u64) -> Verdict {
+    pub(crate) fn holds(&mut self, node: u64, entry: Seen, before: u64) -> Verdict {
         let Seen { index, term, hash } = entry;
         if before > term {
             return Err(format!(

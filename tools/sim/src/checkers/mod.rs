@@ -22,21 +22,21 @@ mod state_hash;
 mod state_machine_safety;
 mod watch_guarantees;
 
-pub use applied_once::AppliedOnce;
-pub use commit_quorum::CommitQuorum;
-pub use election_quorum::ElectionQuorum;
-pub use election_safety::ElectionSafety;
-pub use leader_append_only::LeaderAppendOnly;
-pub use leader_completeness::LeaderCompleteness;
-pub use lease_life::{CLOCK_PERCENT_MAX, LeaseLife};
-pub use lock_safety::LockSafety;
-pub use log_matching::LogMatching;
+pub(crate) use applied_once::AppliedOnce;
+pub(crate) use commit_quorum::CommitQuorum;
+pub(crate) use election_quorum::ElectionQuorum;
+pub(crate) use election_safety::ElectionSafety;
+pub(crate) use leader_append_only::LeaderAppendOnly;
+pub(crate) use leader_completeness::LeaderCompleteness;
+pub(crate) use lease_life::LeaseLife;
+pub(crate) use lock_safety::LockSafety;
+pub(crate) use log_matching::LogMatching;
 pub use monotonic::{Monotonic, Place};
-pub use one_vote::OneVote;
-pub use serializable_reads::SerializableReads;
-pub use state_hash::StateHash;
-pub use state_machine_safety::StateMachineSafety;
-pub use watch_guarantees::WatchGuarantees;
+pub(crate) use one_vote::OneVote;
+pub(crate) use serializable_reads::SerializableReads;
+pub(crate) use state_hash::StateHash;
+pub(crate) use state_machine_safety::StateMachineSafety;
+pub(crate) use watch_guarantees::WatchGuarantees;
 
 /// What a checker says: nothing, or why it refuses.
 pub type Verdict = Result<(), String>;

@@ -9,14 +9,14 @@ use super::Verdict;
 
 /// The newest vote that each member let out, with its term.
 #[derive(Debug, Default)]
-pub struct OneVote(BTreeMap<u64, (u64, u64)>);
+pub(crate) struct OneVote(BTreeMap<u64, (u64, u64)>);
 
 impl OneVote {
     /// A granted vote, or a request that shows the own one, leaves a member.
     ///
     /// # Errors
     /// When it had voted for somebody else in this term.
-    pub fn sent(&mut self, node: u64, term: u64, candidate: u64) -> Verdict {
+    pub(crate) fn sent(&mut self, node: u64, term: u64, candidate: u64) -> Verdict {
         match self.0.get(&node) {
             Some((known, other)) if *known == term && *other != candidate => Err(format!(
                 "member {node} voted for {other} and for {candidate} in term {term}"
@@ -33,7 +33,7 @@ impl OneVote {
     ///
     /// # Errors
     /// When it has forgotten a vote that it let out.
-    pub fn started(&self, node: u64, term: u64, vote: Option<u64>) -> Verdict {
+    pub(crate) fn started(&self, node: u64, term: u64, vote: Option<u64>) -> Verdict {
         match self.0.get(&node) {
             Some((voted, candidate))
                 if term < *voted || (term == *voted && vote != Some(*candidate)) =>
@@ -48,7 +48,7 @@ impl OneVote {
 
     /// The newest term in which a member let out a vote.
     #[must_use]
-    pub fn newest_term(&self, node: u64) -> u64 {
+    pub(crate) fn newest_term(&self, node: u64) -> u64 {
         self.0.get(&node).map_or(0, |(term, _)| *term)
     }
 }

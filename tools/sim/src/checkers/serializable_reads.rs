@@ -9,14 +9,14 @@ use super::Verdict;
 
 /// The newest revision that each process has answered with.
 #[derive(Debug, Default)]
-pub struct SerializableReads(BTreeMap<u64, i64>);
+pub(crate) struct SerializableReads(BTreeMap<u64, i64>);
 
 impl SerializableReads {
     /// A read was answered by a member, at a revision.
     ///
     /// # Errors
     /// When an earlier answer was newer.
-    pub fn answered(&mut self, node: u64, revision: i64) -> Verdict {
+    pub(crate) fn answered(&mut self, node: u64, revision: i64) -> Verdict {
         let newest = self.0.entry(node).or_default();
         if revision < *newest {
             return Err(format!(
@@ -28,7 +28,7 @@ impl SerializableReads {
     }
 
     /// The process has ended.
-    pub fn ended(&mut self, node: u64) {
+    pub(crate) fn ended(&mut self, node: u64) {
         self.0.remove(&node);
     }
 }

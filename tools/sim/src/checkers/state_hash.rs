@@ -9,7 +9,7 @@ use super::Verdict;
 
 /// The first hash that was seen at each applied index.
 #[derive(Debug, Default)]
-pub struct StateHash {
+pub(crate) struct StateHash {
     hashes: BTreeMap<u64, u64>,
     compared: u64,
 }
@@ -19,7 +19,7 @@ impl StateHash {
     ///
     /// # Errors
     /// When another one's was different.
-    pub fn at(&mut self, node: u64, applied: u64, hash: u64) -> Verdict {
+    pub(crate) fn at(&mut self, node: u64, applied: u64, hash: u64) -> Verdict {
         match self.hashes.get(&applied) {
             None => {
                 self.hashes.insert(applied, hash);
@@ -37,7 +37,7 @@ impl StateHash {
 
     /// How often two hashes were compared.
     #[must_use]
-    pub fn compared(&self) -> u64 {
+    pub(crate) fn compared(&self) -> u64 {
         self.compared
     }
 }

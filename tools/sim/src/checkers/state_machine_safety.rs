@@ -7,12 +7,12 @@ use super::{Seen, Verdict};
 
 /// What was applied, by index from 1.
 #[derive(Debug, Default)]
-pub struct StateMachineSafety(Vec<(u64, u64)>);
+pub(crate) struct StateMachineSafety(Vec<(u64, u64)>);
 
 impl StateMachineSafety {
     /// The first index that nobody has applied.
     #[must_use]
-    pub fn next(&self) -> u64 {
+    pub(crate) fn next(&self) -> u64 {
         self.0.len() as u64 + 1
     }
 
@@ -20,7 +20,7 @@ impl StateMachineSafety {
     ///
     /// # Errors
     /// When another one was applied there, or one before it never was.
-    pub fn applied(&mut self, node: u64, entry: Seen) -> Verdict {
+    pub(crate) fn applied(&mut self, node: u64, entry: Seen) -> Verdict {
         let Seen { index, term, hash } = entry;
         let known = self.0.len() as u64;
         if index > known + 1 {

@@ -9,20 +9,20 @@ use super::Verdict;
 
 /// What one watcher of the whole key space has received.
 #[derive(Debug)]
-pub struct WatchGuarantees {
+pub(crate) struct WatchGuarantees {
     next: i64,
 }
 
 impl WatchGuarantees {
     /// A watcher that starts at a revision.
     #[must_use]
-    pub fn from(revision: i64) -> Self {
+    pub(crate) fn from(revision: i64) -> Self {
         Self { next: revision }
     }
 
     /// The revision from which the watch is resumed.
     #[must_use]
-    pub fn next(&self) -> i64 {
+    pub(crate) fn next(&self) -> i64 {
         self.next
     }
 
@@ -30,7 +30,7 @@ impl WatchGuarantees {
     ///
     /// # Errors
     /// When they are not what comes next, whole.
-    pub fn events<E: PartialEq + std::fmt::Debug>(
+    pub(crate) fn events<E: PartialEq + std::fmt::Debug>(
         &mut self,
         events: &[(i64, E)],
         expected: impl Fn(i64) -> Option<Vec<E>>,
@@ -58,7 +58,7 @@ impl WatchGuarantees {
     ///
     /// # Errors
     /// When it was not.
-    pub fn bookmark(&self, revision: i64) -> Verdict {
+    pub(crate) fn bookmark(&self, revision: i64) -> Verdict {
         if revision >= self.next {
             return Err(format!(
                 "progress is {revision}, but the events of {} were not delivered",
@@ -72,7 +72,7 @@ impl WatchGuarantees {
     ///
     /// # Errors
     /// When what is next is still there, or the floor is none.
-    pub fn compacted(&mut self, floor: i64, known_floor: i64) -> Verdict {
+    pub(crate) fn compacted(&mut self, floor: i64, known_floor: i64) -> Verdict {
         if floor <= self.next || floor > known_floor {
             return Err(format!(
                 "a watch from {} is ended by compaction at {floor}; the floor is {known_floor}",

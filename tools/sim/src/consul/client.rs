@@ -14,7 +14,7 @@ use crate::checkers::linearizable::Action;
 use crate::world::client::{ClientOp, KEYS, name};
 
 /// Where the names of locks begin.
-pub const LOCKS: &[u8] = b"l/";
+pub(crate) const LOCKS: &[u8] = b"l/";
 /// Locks, and nodes.
 const FEW: u64 = 3;
 const SECOND: u64 = 1_000_000_000;

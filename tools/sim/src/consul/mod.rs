@@ -8,7 +8,7 @@
 
 pub mod client;
 mod reference;
-pub mod restorer;
+pub(crate) mod restorer;
 pub mod waiter;
 
-pub use reference::Reference;
+pub(crate) use reference::Reference;

@@ -24,7 +24,7 @@ use super::restorer::finishes;
 use crate::checkers::LockSafety;
 
 /// See the module.
-pub struct Reference {
+pub(crate) struct Reference {
     machine: KvStateMachine,
     store: Arc<Store>,
     locks: LockSafety,
@@ -61,7 +61,7 @@ impl Reference {
     ///
     /// # Panics
     /// When a lock is not as it must be.
-    pub fn apply(&mut self, entry: &Entry) -> CommandOutput {
+    pub(crate) fn apply(&mut self, entry: &Entry) -> CommandOutput {
         let is_change = entry.kind == EntryKind::Config;
         let membership = is_change.then(|| Membership::decode(&entry.payload));
         let membership = membership.map(|decoded| decoded.expect("the log holds memberships"));
@@ -94,31 +94,31 @@ impl Reference {
 
     /// The newest revision.
     #[must_use]
-    pub fn revision(&self) -> i64 {
+    pub(crate) fn revision(&self) -> i64 {
         self.store.revision()
     }
 
     /// The leases that there are.
     #[must_use]
-    pub fn leases(&self) -> Vec<LeaseInfo> {
+    pub(crate) fn leases(&self) -> Vec<LeaseInfo> {
         self.store.leases()
     }
 
     /// The leases that an entry granted, each with its seconds.
     #[must_use]
-    pub fn granted(&self, index: u64) -> &[(i64, i64)] {
+    pub(crate) fn granted(&self, index: u64) -> &[(i64, i64)] {
         self.granted.get(&index).map_or(&[], Vec::as_slice)
     }
 
     /// Nodes, services, checks and sessions.
     #[must_use]
-    pub fn catalog(&self) -> Arc<Catalog> {
+    pub(crate) fn catalog(&self) -> Arc<Catalog> {
         self.store.catalog()
     }
 
     /// Locks that were taken, and sessions that ended while they held one.
     #[must_use]
-    pub fn locks(&self) -> (u64, u64) {
+    pub(crate) fn locks(&self) -> (u64, u64) {
         self.locks.seen()
     }
 }

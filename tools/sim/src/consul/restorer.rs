@@ -27,7 +27,7 @@ const VALUES: u64 = 1 << 60;
 
 /// See the module.
 #[derive(Debug)]
-pub struct Restorer {
+pub(crate) struct Restorer {
     id: String,
     steps: VecDeque<Step>,
     registers: Vec<(u64, Action)>,
@@ -41,7 +41,7 @@ impl Restorer {
     /// # Panics
     /// When there is none, or it has another form.
     #[must_use]
-    pub fn new(store: &Store, unique: u64) -> Self {
+    pub(crate) fn new(store: &Store, unique: u64) -> Self {
         let archive = store.archive().expect("an engine in memory can be read");
         let mut stream = Vec::new();
         archive.write(&mut stream).expect("memory takes all");
@@ -70,7 +70,7 @@ impl Restorer {
     }
 
     /// The next step, which is asked for by this call; none after the last one.
-    pub fn next(&mut self, call: u64) -> Option<Op> {
+    pub(crate) fn next(&mut self, call: u64) -> Option<Op> {
         self.call = call;
         let step = Do::Restore(RestoreOperation {
             id: self.id.clone(),
@@ -82,7 +82,7 @@ impl Restorer {
 
     /// What the step that comes next does to registers.
     #[must_use]
-    pub fn writes(&self) -> &[(u64, Action)] {
+    pub(crate) fn writes(&self) -> &[(u64, Action)] {
         match self.steps.front() {
             Some(Step::Finish(_)) => &self.registers,
             _ => &[],
@@ -91,13 +91,13 @@ impl Restorer {
 
     /// Whether the last step that was asked for puts the archive in force.
     #[must_use]
-    pub fn finishes(&self) -> bool {
+    pub(crate) fn finishes(&self) -> bool {
         self.steps.len() == SWEEPS
     }
 
     /// Whether an answer is the one that it waits for, and lets it go on.
     #[must_use]
-    pub fn goes_on(&self, call: u64, output: &CommandOutput) -> bool {
+    pub(crate) fn goes_on(&self, call: u64, output: &CommandOutput) -> bool {
         call == self.call && matches!(output, Ok(CommandResult::Consul(Ok(_))))
     }
 }

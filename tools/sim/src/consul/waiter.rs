@@ -16,7 +16,7 @@ use crate::world::client::name;
 const ANSWERS_MAX: usize = 1_000;
 
 /// See the module.
-pub struct Waiter {
+pub(crate) struct Waiter {
     subject: Subject,
     /// Of the last answer; 0 before the first.
     index: u64,
@@ -30,7 +30,7 @@ pub struct Waiter {
 impl Waiter {
     /// Some clients, each with something else to wait for.
     #[must_use]
-    pub fn all() -> Vec<Self> {
+    pub(crate) fn all() -> Vec<Self> {
         let subjects = [
             Subject::Key(name(0)),
             Subject::Key(name(1)),
@@ -55,12 +55,12 @@ impl Waiter {
 
     /// Answers that it has had.
     #[must_use]
-    pub fn answers(&self) -> u64 {
+    pub(crate) fn answers(&self) -> u64 {
         self.answers
     }
 
     /// The process of a member has ended.
-    pub fn cut_off(&mut self, member: usize) {
+    pub(crate) fn cut_off(&mut self, member: usize) {
         if self.member == Some(member) {
             (self.member, self.follower) = (None, None);
         }
@@ -70,7 +70,7 @@ impl Waiter {
     ///
     /// # Errors
     /// When an index falls, or a change is missed.
-    pub fn take(&mut self, member: usize, store: &Store) -> Verdict {
+    pub(crate) fn take(&mut self, member: usize, store: &Store) -> Verdict {
         if *self.member.get_or_insert(member) != member {
             return Ok(());
         }
@@ -136,7 +136,7 @@ impl Waiter {
     ///
     /// # Errors
     /// When it has another one.
-    pub fn rests(&mut self, member: usize, store: &Store) -> Verdict {
+    pub(crate) fn rests(&mut self, member: usize, store: &Store) -> Verdict {
         self.take(member, store)?;
         let (index, body) = look(store, &self.subject);
         let lags = store.changes().newest() < self.index;

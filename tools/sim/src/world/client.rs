@@ -192,14 +192,14 @@ pub fn value(kvs: &[KeyValue]) -> Option<u64> {
 
 /// The operations on each register.
 #[derive(Debug, Default)]
-pub struct Histories {
+pub(crate) struct Histories {
     operations: Vec<(u64, Operation)>,
     now: u64,
 }
 
 impl Histories {
     /// An operation is sent; returns its place.
-    pub fn sent(&mut self, key: u64, action: Action) -> usize {
+    pub(crate) fn sent(&mut self, key: u64, action: Action) -> usize {
         let operation = Operation {
             sent: self.tick(),
             answer: None,
@@ -210,19 +210,19 @@ impl Histories {
     }
 
     /// It is answered.
-    pub fn answered(&mut self, at: usize, seen: Option<u64>) {
+    pub(crate) fn answered(&mut self, at: usize, seen: Option<u64>) {
         let now = self.tick();
         self.operations[at].1.answer = Some((now, seen));
     }
 
     /// Nothing was done, as a promise: it is as if it had never been sent.
-    pub fn refused(&mut self, at: usize) {
+    pub(crate) fn refused(&mut self, at: usize) {
         self.operations[at].1.action = Action::Get;
     }
 
     /// One history per register.
     #[must_use]
-    pub fn by_key(&self) -> Vec<Vec<Operation>> {
+    pub(crate) fn by_key(&self) -> Vec<Vec<Operation>> {
         let of = |key| {
             let own = self.operations.iter().filter(|(at, _)| *at == key);
             own.map(|(_, operation)| *operation).collect()

@@ -12,7 +12,7 @@ use super::what_if::{DEED_TICKS, Deed};
 pub const SECOND: u64 = 100;
 
 /// Watchers of a run.
-pub const WATCHERS: u64 = 2;
+pub(crate) const WATCHERS: u64 = 2;
 
 /// One thing that goes wrong. Members are named by their place, from 0; times are ticks.
 #[expect(
@@ -320,7 +320,7 @@ pub struct Net {
 impl Net {
     /// As bad as both.
     #[must_use]
-    pub fn worse(self, other: Self) -> Self {
+    pub(crate) fn worse(self, other: Self) -> Self {
         Self {
             loss: self.loss.max(other.loss),
             duplicates: self.duplicates.max(other.duplicates),

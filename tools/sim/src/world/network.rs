@@ -38,7 +38,7 @@ impl Network {
     }
 
     /// What each member is sent comes later by up to so many ticks.
-    pub fn set_late(&mut self, late: Vec<u64>) {
+    pub(crate) fn set_late(&mut self, late: Vec<u64>) {
         self.late = late;
     }
 
@@ -67,7 +67,7 @@ impl Network {
 
     /// True when a direction carries something.
     #[must_use]
-    pub fn carries(&self, from: usize, to: usize) -> bool {
+    pub(crate) fn carries(&self, from: usize, to: usize) -> bool {
         self.cut.get(&(from, to)).is_none_or(|count| *count == 0)
     }
 

@@ -4,7 +4,7 @@ use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 /// Collects the events of a run.
-pub struct Trace {
+pub(crate) struct Trace {
     hasher: DefaultHasher,
     tell: bool,
     /// Units of time in a second.
@@ -14,7 +14,7 @@ pub struct Trace {
 impl Trace {
     /// A trace that prints each event when `tell` is set.
     #[must_use]
-    pub fn new(tell: bool) -> Self {
+    pub(crate) fn new(tell: bool) -> Self {
         // Its keys are fixed, so that the same events give the same hash in each process.
         Self {
             hasher: DefaultHasher::new(),
@@ -25,7 +25,7 @@ impl Trace {
 
     /// The same for a world that counts milliseconds, not ticks.
     #[must_use]
-    pub fn in_milliseconds(tell: bool) -> Self {
+    pub(crate) fn in_milliseconds(tell: bool) -> Self {
         Self {
             per_second: 1_000.0,
             ..Self::new(tell)
@@ -33,7 +33,7 @@ impl Trace {
     }
 
     /// Something happened.
-    pub fn event(&mut self, now: u64, what: &impl Hash, story: impl FnOnce() -> String) {
+    pub(crate) fn event(&mut self, now: u64, what: &impl Hash, story: impl FnOnce() -> String) {
         (now, what).hash(&mut self.hasher);
         if self.tell {
             self.say(now, &story());
@@ -41,7 +41,7 @@ impl Trace {
     }
 
     /// For the reader only: whether it is printed does not change the hash.
-    pub fn say(&self, now: u64, story: &impl fmt::Display) {
+    pub(crate) fn say(&self, now: u64, story: &impl fmt::Display) {
         if self.tell {
             let digits = self.per_second.log10().round() as usize;
             eprintln!("{:>8.digits$}s  {story}", now as f64 / self.per_second);
@@ -50,7 +50,7 @@ impl Trace {
 
     /// The hash of all events so far.
     #[must_use]
-    pub fn hash(&self) -> u64 {
+    pub(crate) fn hash(&self) -> u64 {
         self.hasher.finish()
     }
 }

@@ -51,7 +51,7 @@ impl Watcher {
     }
 
     /// From now on it takes nothing, or all there is.
-    pub fn set_slow(&mut self, slow: bool) {
+    pub(crate) fn set_slow(&mut self, slow: bool) {
         self.behind |= self.slow && !slow;
         self.slow = slow;
     }
@@ -63,12 +63,12 @@ impl Watcher {
     }
 
     /// True once after a time in which it took nothing.
-    pub fn was_behind(&mut self) -> bool {
+    pub(crate) fn was_behind(&mut self) -> bool {
         std::mem::take(&mut self.behind)
     }
 
     /// The member is gone.
-    pub fn cut_off(&mut self) {
+    pub(crate) fn cut_off(&mut self) {
         self.stream = None;
     }
 
@@ -90,7 +90,7 @@ impl Watcher {
     }
 
     /// Asks how far the stream is.
-    pub fn ask_progress(&mut self, node: &Node) {
+    pub(crate) fn ask_progress(&mut self, node: &Node) {
         if let Some((_, feed)) = &mut self.stream {
             let request = RequestUnion::ProgressRequest(WatchProgressRequest {});
             request_of(feed, request, &node.up().store);

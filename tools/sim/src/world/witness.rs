@@ -52,7 +52,7 @@ impl Known {
 }
 
 /// All checkers that look at members.
-pub struct Witness {
+pub(crate) struct Witness {
     members: Vec<Known>,
     oracle: Shared<Oracle>,
     film: Option<Shared<Film>>,
@@ -97,7 +97,7 @@ impl From<String> for Refusal {
 impl Witness {
     /// Watches so many members, with an oracle that knows what was applied. The entries that it reads go into the film, if there is one.
     #[must_use]
-    pub fn new(members: usize, oracle: Shared<Oracle>, film: Option<Shared<Film>>) -> Self {
+    pub(crate) fn new(members: usize, oracle: Shared<Oracle>, film: Option<Shared<Film>>) -> Self {
         Self {
             members: vec![Known::default(); members],
             oracle,
@@ -119,7 +119,7 @@ impl Witness {
     }
 
     /// One more member is watched.
-    pub fn joined(&mut self) {
+    pub(crate) fn joined(&mut self) {
         self.members.push(Known::default());
     }
 
@@ -130,13 +130,13 @@ impl Witness {
 
     /// Terms in which somebody led.
     #[must_use]
-    pub fn terms_led(&self) -> u64 {
+    pub(crate) fn terms_led(&self) -> u64 {
         self.terms_led
     }
 
     /// Hashes that were compared.
     #[must_use]
-    pub fn hashes_compared(&self) -> u64 {
+    pub(crate) fn hashes_compared(&self) -> u64 {
         self.hashes.compared()
     }
 
@@ -144,7 +144,7 @@ impl Witness {
     ///
     /// # Errors
     /// When it has forgotten what it had promised, or its log cannot be read.
-    pub fn started(&mut self, at: usize, node: &Node) -> Result<(), Refusal> {
+    pub(crate) fn started(&mut self, at: usize, node: &Node) -> Result<(), Refusal> {
         let info = log_of(node);
         let (term, vote) = (info.hard_state.term.0, info.hard_state.vote.map(|v| v.0));
         self.votes.started(node.id.0, term, vote)?;
@@ -165,7 +165,7 @@ impl Witness {
     }
 
     /// A member's process has ended.
-    pub fn ended(&mut self, at: usize, node: u64) {
+    pub(crate) fn ended(&mut self, at: usize, node: u64) {
         let promised = self.votes.newest_term(node);
         self.monotonic.ended(node, promised);
         self.append_only.follows(node);
@@ -177,7 +177,7 @@ impl Witness {
     ///
     /// # Errors
     /// When it is a second vote.
-    pub fn sent(&mut self, from: u64, to: u64, message: &Message) -> Verdict {
+    pub(crate) fn sent(&mut self, from: u64, to: u64, message: &Message) -> Verdict {
         match message.body {
             Body::VoteReply { granted: true } => {
                 self.elected.voted(from, message.term.0, to);
@@ -195,7 +195,7 @@ impl Witness {
     ///
     /// # Errors
     /// When a property does not hold, or its log cannot be read.
-    pub fn turned(&mut self, at: usize, node: &Node, now: u64) -> Result<(), Refusal> {
+    pub(crate) fn turned(&mut self, at: usize, node: &Node, now: u64) -> Result<(), Refusal> {
         let status = node.core_status();
         let id = node.id.0;
         let (term, commit, last) = (status.term.0, status.commit.0, status.last_index.0);
@@ -379,7 +379,7 @@ impl Witness {
     ///
     /// # Errors
     /// When it is not that of the others.
-    pub fn final_hash(&mut self, node: &Node) -> Verdict {
+    pub(crate) fn final_hash(&mut self, node: &Node) -> Verdict {
         let hash = node.up().store.state_hash();
         let hash = hash.map_err(|error| error.to_string())?;
         self.hashes.at(node.id.0, node.applied().0, hash)?;

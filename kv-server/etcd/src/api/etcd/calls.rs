@@ -43,7 +43,7 @@ impl EtcdApi {
     }
 
     /// As [`Self::range`]; the keys of a long list are written out, and not in the answer.
-    pub async fn range_list(
+    pub(crate) async fn range_list(
         &self,
         request: pb::RangeRequest,
     ) -> Result<(pb::RangeResponse, WrittenKeys), ApiError> {
@@ -58,7 +58,10 @@ impl EtcdApi {
     }
 
     /// Begins a range that is answered in parts, all as of the revision at which the first is read.
-    pub async fn range_begin(&self, request: pb::RangeRequest) -> Result<RangeCursor, ApiError> {
+    pub(crate) async fn range_begin(
+        &self,
+        request: pb::RangeRequest,
+    ) -> Result<RangeCursor, ApiError> {
         self.check_range(&request)?;
         let (serializable, target) = (request.serializable, self.options.max_request_bytes);
         let mut cursor = RangeCursor::new(request, target)?;
@@ -71,7 +74,7 @@ impl EtcdApi {
 
     /// The next part of such a range, and where it goes on. The header is complete in the last one, and none is
     /// in those before; so are `more` and `count`.
-    pub async fn range_next(
+    pub(crate) async fn range_next(
         &self,
         cursor: RangeCursor,
     ) -> Result<(pb::RangeResponse, Option<RangeCursor>), ApiError> {
@@ -372,7 +375,7 @@ impl EtcdApi {
     }
 
     /// Notes what the connection proves about the caller, and the caller's credentials for other keyspaces.
-    pub fn set_evidence(
+    pub(crate) fn set_evidence(
         &mut self,
         transport: flotilla_http::Transport,
         proofs: Option<Arc<Proofs>>,
@@ -381,7 +384,7 @@ impl EtcdApi {
     }
 
     /// Fails if only the users of another keyspace may administer the server.
-    pub fn check_server_scope(&self) -> Result<(), ApiError> {
+    pub(crate) fn check_server_scope(&self) -> Result<(), ApiError> {
         if self.options.changes_members || !self.cluster.protections().users {
             return Ok(());
         }
@@ -412,7 +415,7 @@ impl EtcdApi {
 
     /// Ends once no leader was known for about three election timeouts: streams that carry `hasleader` are
     /// ended then.
-    pub async fn leader_lost(&self) {
+    pub(crate) async fn leader_lost(&self) {
         let mut looks = 0;
         while looks < LEADER_LOST_LOOKS {
             sleep(Duration::from_millis(self.options.election_ms)).await;

@@ -16,7 +16,7 @@ use pb::range_request::{SortOrder, SortTarget};
 const KEYS_FIRST: usize = 10;
 
 /// Where a streamed range goes on.
-pub struct RangeCursor {
+pub(crate) struct RangeCursor {
     /// On whose behalf; ended when users or roles change.
     access: Access,
     /// The rest of the range: its key moves, and it is pinned to a revision once the first part was read.

@@ -1,7 +1,10 @@
 //! The part of the users that SQL manages. Each SQL role is a user, with a [`Record`] whose data only the SQL layer reads.
 //!
 //! This module is internal: any release may change it.
-#![allow(missing_docs, reason = "an internal interface, whose plain items need no comment")]
+#![allow(
+    missing_docs,
+    reason = "an internal interface, whose plain items need no comment"
+)]
 
 use std::fmt;
 

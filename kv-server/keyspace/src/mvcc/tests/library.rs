@@ -14,9 +14,10 @@ use super::*;
 use crate::state::backup::{RestoreChange, copy_restored};
 use crate::state::snapshot::Content;
 use crate::state::spill::Limits;
+use crate::state::tables::deadlines::id_of_deadline;
 use crate::txn::{
     Begin, Cursor, Expire, Life, Put, Rest, Rests, Savepoint, Span, Transaction, TxnOp,
-    deadline_of_id, id_of_deadline, lock,
+    deadline_of_id, lock,
 };
 
 const KEYS: [&str; 12] = [

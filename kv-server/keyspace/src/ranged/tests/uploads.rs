@@ -13,6 +13,7 @@ use raft_log::vfs::sim::SimFs;
 
 use super::*;
 use crate::mvcc::read::Read as _;
+use crate::ranged::piece::key_after;
 use crate::state::codec::{RANGE_EXTENT, RANGE_PIECE, RANGE_WRITTEN};
 use crate::state::kinds;
 use crate::state::repair::Repair;

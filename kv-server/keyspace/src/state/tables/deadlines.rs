@@ -23,7 +23,7 @@ const LAST_MS: u64 = IDS - (1 << 32);
 
 /// The id of a deadline in milliseconds since 1970.
 #[must_use]
-pub fn id_of_deadline(ms: u64) -> i64 {
+pub(crate) fn id_of_deadline(ms: u64) -> i64 {
     FIRST_ID + ms.min(LAST_MS).cast_signed()
 }
 

@@ -24,7 +24,7 @@ use flotilla_proto::command::{Keyspace, KeyspaceKind, RegisterKeyspace};
 /// How many there may be beside the default one: each takes a group, which costs memory on every member.
 pub const KEYSPACES_MAX: usize = 1_000;
 /// Bytes of a name.
-pub const KEYSPACE_NAME_MAX: usize = 63;
+pub(crate) const KEYSPACE_NAME_MAX: usize = 63;
 /// The default keyspace's group is the one before.
 const FIRST_GROUP: u64 = 2;
 /// The name of the map of ranged keyspaces, which no keyspace can have.

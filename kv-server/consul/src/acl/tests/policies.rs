@@ -64,7 +64,7 @@ async fn roles_and_identities_give_what_they_stand_for() {
 }
 
 #[tokio::test]
-async fn policy_in_capitals_is_stored_in_lower_case_and_shown_as_submitted() {
+async fn policy_in_capitals_is_shown_as_submitted_also_if_an_earlier_release_normalised_it() {
     let client = managed().await;
     let rules = r#"Key "A" { Policy = "Write" }"#;
     let secret = token_with(&client, "a", rules).await;
@@ -77,9 +77,16 @@ async fn policy_in_capitals_is_stored_in_lower_case_and_shown_as_submitted() {
     let catalog = client.server.home().keyspace.catalog();
     let id = shown["ID"].as_str().unwrap();
     let document = catalog.document(Kind::Policy, id.as_bytes()).unwrap();
-    let stored: Value = serde_json::from_slice(&document.body).unwrap();
-    let (_comment, stored) = stored["Rules"].as_str().unwrap().split_once('\n').unwrap();
-    assert_eq!(stored, "key \"A\" { policy = \"write\" }\n");
+    let mut stored: Value = serde_json::from_slice(&document.body).unwrap();
+    assert_eq!(stored["Rules"], rules);
+
+    let strict = "key \"A\" { policy = \"write\" }\n";
+    stored["Rules"] = json!(format!("# Submitted as: {}\n{strict}", json!(rules)));
+    let (body, index) = (stored.to_string(), document.modify_index);
+    let set = crate::acl::store::set(Kind::Policy, id.as_bytes(), body.as_bytes(), index);
+    client.server.home().commit([set]).await.unwrap().unwrap();
+    let shown = get(&client, ROOT, "/v1/acl/policy/name/a").await.json();
+    assert_eq!(shown["Rules"], rules);
 }
 
 #[tokio::test]

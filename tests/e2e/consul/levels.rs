@@ -9,8 +9,8 @@ use kv_server::node::Level;
 use multiraft::forward::ForwardMessage;
 use multiraft::liveness::Beat;
 use multiraft::transport::{
-    Inbound, Links, Me, Members, QueueLimits, Refusal, SNAPSHOT_BYTES_PER_SECOND, StoreGate,
-    Transport, TransportSetup,
+    Inbound, Links, Me, Members, QueueLimits, SNAPSHOT_BYTES_PER_SECOND, StoreGate, Transport,
+    TransportSetup,
 };
 use raft_log::{GroupId, NodeId, StoreId};
 use raft_node::core::Message;
@@ -89,15 +89,10 @@ fn members_without_a_recorded_level_use_the_floor_and_refuse_a_member_below_it()
     let mut cluster = Cluster::new(binary(), 3, &flags);
     cluster.start_all_but(2);
     let older = start_member(&cluster, 1, Level::FLOOR.0 - 1);
-    until("the refusals", || {
-        older.watcher().status().iter().all(|link| {
-            let Some(Refusal::ByPeer(refusal)) = &link.refusal else {
-                return false;
-            };
-            !link.linked
-                && refusal.contains("it has protocol version 15, and the cluster requires 16")
-        })
-    });
+    for at in [0, 1] {
+        let refusal = "it has protocol version 15, and the cluster requires 16";
+        cluster.server(at).wait_for_line(refusal);
+    }
     older.stop();
     member(&cluster, 2, Level::FLOOR.0).stop();
 

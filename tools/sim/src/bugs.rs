@@ -68,7 +68,7 @@ mod table {
         (Bug::Node(node::Bug::TermNotPersisted), 40, 1),
         (Bug::Node(node::Bug::HeartbeatCommitUnbounded), 40, 1),
         (Bug::Node(node::Bug::JointByOneMajority), 100, 19),
-        (Bug::Node(node::Bug::LearnersCount), 40, 3),
+        (Bug::Node(node::Bug::LearnersCount), 40, 5),
         (Bug::Node(node::Bug::NewMemberMatched), 40, 3),
         (Bug::Node(node::Bug::LeaveJointEarly), 100, 19),
         (Bug::Node(node::Bug::LeaseFromAnswer), 400, 300),

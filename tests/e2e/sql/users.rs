@@ -244,7 +244,7 @@ fn each_statement_needs_the_permission_that_its_user_has_now() {
     add_user(url, "alice", "secret");
     Client::connect(port).run("CREATE TABLE t (id int)");
     auth!(url, auth_enable, pb::AuthEnableRequest {});
-    expect_login(port, "alice", "secret", "clear 42501");
+    expect_login(port, "alice", "secret", "scram 42501");
 
     grant(url, "alice", Type::Read);
     let mut alice = log_in(port, "alice", "secret").1.unwrap();

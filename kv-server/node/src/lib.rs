@@ -40,13 +40,13 @@ mod startup;
 mod support;
 mod upkeep;
 
-use std::sync::{Arc, Mutex, mpsc};
+use std::sync::{Arc, mpsc};
 use std::time::SystemTime;
 
 use multiraft::{HostHandle, Proposer};
 use raft_log::Log;
 use raft_log::snapshot::SnapshotStore;
-use raft_log::vfs::{RealFs, VfsLock};
+use raft_log::vfs::VfsLock;
 
 use flotilla_engine::Engine;
 use flotilla_keyspace::mvcc::{self, KvStateMachine};
@@ -55,7 +55,6 @@ use keyspaces::keyspace::NodeContext;
 use keyspaces::reconciler::Event;
 use membership::calls::NodeCalls;
 use startup::running::Running;
-use startup::start::Attempt;
 
 pub use flotilla_proto::command::KeyspaceKind;
 pub use keyspaces::datacenter::{NameTaken, claim};
@@ -129,38 +128,6 @@ pub struct Node {
 }
 
 impl Node {
-    /// Brings a data directory up. `on_failure` is called once when the node cannot go on; `observers` see how long its disk takes.
-    pub fn start(
-        config: &NodeConfig,
-        on_failure: Box<dyn FnOnce(&str) + Send>,
-        observers: Observers,
-    ) -> Result<Self, NodeError> {
-        let on_failure = Arc::new(Mutex::new(Some(on_failure)));
-        let attempt = |attempt| {
-            let on_failure = Arc::clone(&on_failure);
-            let report = move |cause: &str| {
-                if let Some(report) = on_failure.lock().ok().and_then(|mut once| once.take()) {
-                    report(cause);
-                }
-            };
-            Self::start_once(config, attempt, Box::new(report), observers.clone())
-        };
-        match attempt(Attempt::First) {
-            // The failed read has marked its table as suspect, so the next attempt rebuilds the engine, or corrects the page.
-            Err(error) if error.engine_damage().is_some() => {
-                attempt(Attempt::AfterDamage).map_err(files::engine::not_rebuilt)
-            }
-            Err(error)
-                if error.is_full_disk()
-                    && config.writes_real_files()
-                    && files::directory::reserve(&RealFs::new(), &config.data_dir).is_some() =>
-            {
-                attempt(Attempt::AfterFullDisk)
-            }
-            started => started,
-        }
-    }
-
     /// The default keyspace, for who answers requests.
     #[must_use]
     pub fn front(&self) -> Front {

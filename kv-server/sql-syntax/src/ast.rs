@@ -9,6 +9,8 @@
 )]
 
 mod expression;
+pub mod roles;
+pub mod routine;
 mod schema;
 mod statement;
 mod walk;

@@ -29,11 +29,10 @@ mod lexer;
 mod literal;
 mod parser;
 pub mod plpgsql;
-pub mod roles;
-pub mod routine;
 mod size;
 mod text;
 
+pub use ast::{roles, routine};
 pub use error::SyntaxError;
 pub use parser::MAX_DEPTH;
 use parser::Parser;

@@ -38,6 +38,7 @@ use flotilla_keyspace::mvcc::{
     CommandOutput, KvStateMachine, MAP_NAME, Store, check_kind, group_of,
 };
 use flotilla_keyspace::sha256::Sha256;
+use flotilla_keyspace::{LocalKeyspace, ScanPool};
 use flotilla_proto::command::{
     Command, KeyspaceKind, PublishMember, RegisterKeyspace, command::Op,
 };
@@ -69,6 +70,17 @@ pub struct Front {
     pub replica: GroupReplica,
     /// The applied state.
     pub view: NodeView,
+}
+
+impl Front {
+    /// The keyspace for a front end. `scans` runs its long reads.
+    #[must_use]
+    pub fn local(&self, scans: Arc<ScanPool>) -> LocalKeyspace {
+        let (replica, state) = (Arc::new(self.replica.clone()), self.view.state.clone());
+        let mut local = LocalKeyspace::new(replica, NodeId(self.member), state, scans);
+        local.read_keys_with(Arc::clone(&self.keyspace.readers));
+        local
+    }
 }
 
 /// Begins to serve a keyspace, or says why it cannot.

@@ -11,7 +11,6 @@ use raft_log::{GroupId, Log, NodeId, Space};
 use crate::health::{Events, backups};
 use crate::keyspaces::keyspace::NodeContext;
 use crate::keyspaces::quota::{Quota, fits_disk};
-use crate::keyspaces::reconciler::Front;
 use crate::keyspaces::replica::GroupReplica;
 #[cfg(feature = "net")]
 use crate::membership::leaving::Leaving;
@@ -23,7 +22,7 @@ use flotilla_keyspace::auth::AuthState;
 use flotilla_keyspace::auth::protection::{Configured, Protections};
 use flotilla_keyspace::lease::Lessor;
 use flotilla_keyspace::mvcc::{CommandOutput, SpaceLimits, Store};
-use flotilla_keyspace::{Cluster, DataSize, Error, LocalKeyspace, LocalState, Replica, ScanPool};
+use flotilla_keyspace::{Cluster, DataSize, Error, LocalKeyspace, LocalState, Replica};
 use flotilla_proto::command::{Command, SetAlarm, command::Op};
 use flotilla_proto::etcdserverpb as pb;
 
@@ -45,7 +44,7 @@ const ALL_CORRUPT: pb::AlarmMember = pb::AlarmMember {
 /// A keyspace on this member, and the members and the disk around it. Cheap to clone.
 #[derive(Clone)]
 pub struct NodeView {
-    state: LocalState,
+    pub(super) state: LocalState,
     engine: Arc<dyn Engine>,
     log: Log,
     /// Knows members that have not told anything of themselves yet.
@@ -155,17 +154,6 @@ impl NodeView {
 impl AsRef<LocalState> for NodeView {
     fn as_ref(&self) -> &LocalState {
         &self.state
-    }
-}
-
-impl Front {
-    /// The keyspace for a front end. `scans` runs its long reads.
-    #[must_use]
-    pub fn local(&self, scans: Arc<ScanPool>) -> LocalKeyspace {
-        let (replica, state) = (Arc::new(self.replica.clone()), self.view.state.clone());
-        let mut local = LocalKeyspace::new(replica, NodeId(self.member), state, scans);
-        local.read_keys_with(Arc::clone(&self.keyspace.readers));
-        local
     }
 }
 

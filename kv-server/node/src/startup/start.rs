@@ -2,7 +2,7 @@
 
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
 use multiraft::forward::{ForwardLimits, Forwarding, Outcomes};
@@ -53,7 +53,7 @@ use flotilla_proto::command::KeyspaceKind;
 
 /// What an earlier attempt of this start has found.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Attempt {
+enum Attempt {
     First,
     /// This one corrects damaged pages.
     AfterDamage,
@@ -62,7 +62,39 @@ pub(crate) enum Attempt {
 }
 
 impl Node {
-    pub(crate) fn start_once(
+    /// Brings a data directory up. `on_failure` is called once when the node cannot go on; `observers` see how long its disk takes.
+    pub fn start(
+        config: &NodeConfig,
+        on_failure: Box<dyn FnOnce(&str) + Send>,
+        observers: Observers,
+    ) -> Result<Self, NodeError> {
+        let on_failure = Arc::new(Mutex::new(Some(on_failure)));
+        let attempt = |attempt| {
+            let on_failure = Arc::clone(&on_failure);
+            let report = move |cause: &str| {
+                if let Some(report) = on_failure.lock().ok().and_then(|mut once| once.take()) {
+                    report(cause);
+                }
+            };
+            Self::start_once(config, attempt, Box::new(report), observers.clone())
+        };
+        match attempt(Attempt::First) {
+            // The failed read has marked its table as suspect, so the next attempt rebuilds the engine, or corrects the page.
+            Err(error) if error.engine_damage().is_some() => {
+                attempt(Attempt::AfterDamage).map_err(engine::not_rebuilt)
+            }
+            Err(error)
+                if error.is_full_disk()
+                    && config.writes_real_files()
+                    && reserve(&RealFs::new(), &config.data_dir).is_some() =>
+            {
+                attempt(Attempt::AfterFullDisk)
+            }
+            started => started,
+        }
+    }
+
+    fn start_once(
         config: &NodeConfig,
         attempt: Attempt,
         on_failure: Box<dyn FnOnce(&str) + Send>,

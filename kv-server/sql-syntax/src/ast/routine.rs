@@ -1,10 +1,6 @@
 //! The statements about functions, procedures and triggers. A *routine* is a function or a procedure.
 //!
 //! This module is internal: any release may change it.
-#![allow(
-    missing_docs,
-    reason = "an internal interface, whose plain items need no comment"
-)]
 
 use crate::ast::{Expr, ExprKind, Name, QualifiedName, Statement, TypeName};
 

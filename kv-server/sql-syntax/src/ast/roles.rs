@@ -1,10 +1,6 @@
 //! The statements about roles, owners and privileges.
 //!
 //! This module is internal: any release may change it.
-#![allow(
-    missing_docs,
-    reason = "an internal interface, whose plain items need no comment"
-)]
 
 use crate::ast::{Name, QualifiedName};
 use crate::routine::RoutineName;

@@ -179,7 +179,6 @@ impl Proposal {
         }
     }
 
-    /// For the entries that need the protocol level `LIBRARY`.
     pub(crate) fn of_txn(op: &TxnOp, demand: Demand) -> Self {
         Self {
             command: op.to_bytes(),

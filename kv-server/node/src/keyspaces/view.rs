@@ -150,7 +150,6 @@ impl NodeView {
     }
 }
 
-/// For who makes a [`LocalKeyspace`].
 impl AsRef<LocalState> for NodeView {
     fn as_ref(&self) -> &LocalState {
         &self.state

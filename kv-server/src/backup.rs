@@ -56,7 +56,7 @@ type Records = ReceiverStream<Result<Record, Status>>;
 impl Service {
     async fn start(self, request: Request<Call>) -> Result<Response<Records>, Status> {
         let (metadata, extensions, Call { op }) = request.into_parts();
-        let caller = on_behalf_of(&*self.api, &Request::from_parts(metadata, extensions, ()));
+        let caller = on_behalf_of(&self.api, &Request::from_parts(metadata, extensions, ()));
         caller.check_owner().await?;
         let op =
             op.ok_or_else(|| Status::unimplemented("the member does not know this request"))?;

@@ -67,7 +67,7 @@ fn with_pages(
                 return unclaimed(request.uri().path()).into_http::<axum::body::Body>();
             }
             let line = Line::of(&request);
-            pages::answer(&*api, &metrics, &line).await
+            pages::answer(&api, &metrics, &line).await
         }
     })
 }

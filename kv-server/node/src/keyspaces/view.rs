@@ -22,7 +22,7 @@ use flotilla_keyspace::auth::AuthState;
 use flotilla_keyspace::auth::protection::{Configured, Protections};
 use flotilla_keyspace::lease::Lessor;
 use flotilla_keyspace::mvcc::{CommandOutput, SpaceLimits, Store};
-use flotilla_keyspace::{Cluster, DataSize, Error, LocalKeyspace, LocalState, Replica};
+use flotilla_keyspace::{Cluster, DataSize, Error, LocalState, Replica};
 use flotilla_proto::command::{Command, SetAlarm, command::Op};
 use flotilla_proto::etcdserverpb as pb;
 

@@ -63,7 +63,7 @@ struct Waiting<'a> {
 impl Waiting<'_> {
     async fn give_up(mut self) {
         if let Some(candidate) = self.candidate.take() {
-            leave(&**self.api, candidate.removal()).await;
+            leave(self.api, candidate.removal()).await;
         }
     }
 
@@ -80,7 +80,7 @@ impl Drop for Waiting<'_> {
         let (api, removal) = (Arc::clone(self.api), candidate.removal());
         // Without a runtime the server stops: the lease ends the key.
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            runtime.spawn(async move { leave(&*api, removal).await });
+            runtime.spawn(async move { leave(&api, removal).await });
         }
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use multiraft::{HostError, reply};
 use prost::Message;
-use raft_log::{GroupId, Log, NodeId, Space};
+use raft_log::{GroupId, Log, Space};
 
 use crate::health::{Events, backups};
 use crate::keyspaces::keyspace::NodeContext;
@@ -168,7 +168,7 @@ impl Cluster for NodeView {
         };
         let (vfs, dir) = peers.directory();
         let noted = match is_leaving {
-            true => Leaving::begin(vfs, dir, NodeId(self.member)),
+            true => Leaving::begin(vfs, dir, raft_log::NodeId(self.member)),
             false => Leaving::remove(vfs, dir),
         };
         noted.map_err(|error| Error::Internal(error.to_string()))

@@ -1,6 +1,6 @@
 #![no_main]
 
-use flotilla_sql_syntax::{parse, parse_expression,  rename_column, statement_length};
+use flotilla_sql_syntax::{parse, parse_expression, rename_column, statement_length};
 
 libfuzzer_sys::fuzz_target!(|text: &str| {
     match parse(text, || false) {

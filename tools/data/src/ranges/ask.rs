@@ -53,7 +53,11 @@ impl fmt::Debug for Session {
 }
 
 pub(super) fn refused(error: Error) -> Failure {
-    Failure::Failed(error.to_string())
+    Failure::Failed(error.to_string()).because(cause_of(&error))
+}
+
+fn cause_of(error: &Error) -> Option<Cause> {
+    (error.kind() == ErrorKind::NoKeyspace).then_some(Cause::NoKeyspace)
 }
 
 impl ServerArgs {
@@ -134,7 +138,7 @@ impl ServerArgs {
             _ if text.ends_with("user name is empty") => format!("{text}; log in with --user"),
             _ => text,
         })
-        .because((error.kind() == ErrorKind::NoKeyspace).then_some(Cause::NoKeyspace))
+        .because(cause_of(&error))
     }
 
     /// The same for work that may fail in other ways too.

@@ -132,7 +132,7 @@ impl Liveness {
     /// forgotten.
     ///
     /// # Panics
-    /// If there are more than [`PEERS_MAX`].
+    /// If there are more than `PEERS_MAX`.
     pub fn set_peers(&mut self, now: u64, stores: &BTreeMap<NodeId, Option<StoreId>>) {
         assert!(stores.len() <= PEERS_MAX, "a cluster has few stores");
         self.peers.retain(|id, _| stores.contains_key(id));

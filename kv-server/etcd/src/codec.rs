@@ -1,7 +1,7 @@
 //! How messages become the frames of gRPC: as prost does it, in a buffer that has the right size from the start.
 //!
 //! The generated services use this. A long list has a way of its own: whoever reads it from the store writes its keys out
-//! one by one ([`KeyWriter`]), and the answer's body puts them behind the rest ([`with_written_keys`]). So it is in
+//! one by one (`KeyWriter`), and the answer's body puts them behind the rest (`with_written_keys`). So it is in
 //! memory once, as what is sent.
 
 use std::marker::PhantomData;

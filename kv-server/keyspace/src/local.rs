@@ -124,7 +124,7 @@ impl LocalKeyspace {
         &self.parts.state.store
     }
 
-    /// Admits a command that changes clients' data. With `true` the caller must also pass [`Store::claim_space`], which reads keys.
+    /// Admits a command that changes clients' data. With `true` the caller must also pass `Store::claim_space`, which reads keys.
     ///
     /// # Errors
     /// As [`Self::check_sound`], and [`Error::NoSpace`] if the disk or the quota has no room.

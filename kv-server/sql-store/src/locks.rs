@@ -30,7 +30,7 @@ pub(crate) const CAPACITY: usize = 1_000_000;
 pub enum Outcome {
     /// The owner holds the locks. With [`Wait::Skip`] these are their positions; otherwise the list is empty.
     Granted(Vec<u32>),
-    /// [`Table::pop_resolved`] returns the result later.
+    /// `Table::pop_resolved` returns the result later.
     Waiting,
     /// The owner keeps none of the request's locks.
     Failed(StoreErrorKind),

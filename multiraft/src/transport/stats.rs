@@ -198,7 +198,7 @@ pub struct PeerFigures {
     pub id: NodeId,
     /// Round trips that were measured.
     pub trips: u64,
-    /// Those that took longer than [`SLOW_TRIP`].
+    /// Those that took longer than `SLOW_TRIP`.
     pub slow_trips: u64,
     /// The newest one.
     pub newest_trip: Option<Duration>,

@@ -95,7 +95,7 @@ pub enum ChangeError {
     },
     /// Nobody would vote.
     NoVoters,
-    /// More than [`VOTERS_MAX`] would vote.
+    /// More than `VOTERS_MAX` would vote.
     TooManyVoters,
 }
 

@@ -76,7 +76,7 @@ pub struct Setup {
     pub agent: Agent,
     /// The name of its datacenter.
     pub datacenter: String,
-    /// It holds the journal, in [`DIRECTORY`].
+    /// It holds the journal, in `DIRECTORY`.
     pub data_dir: PathBuf,
     /// The URLs from `retry_join`; see [`server_url`].
     pub servers: Vec<String>,

@@ -147,7 +147,7 @@ impl Authenticator {
     }
 
     /// Waits until this member has applied what made a token, for at most about `patience`: then
-    /// [`Self::identify_now`] knows all that is to be known of it.
+    /// `Self::identify_now` knows all that is to be known of it.
     pub async fn catch_up(
         &self,
         caller: &Caller,

@@ -302,7 +302,7 @@ impl AuthState {
         self.check_keys(who, |held| held.ranged_read.covers(key, range_end))
     }
 
-    /// As [`Self::check_write`], for the keys `@NAME/KEY` of a ranged keyspace or an SQL database.
+    /// As `Self::check_write`, for the keys `@NAME/KEY` of a ranged keyspace or an SQL database.
     pub fn check_ranged_write(
         &self,
         who: Option<&Identity>,

@@ -72,7 +72,7 @@ pub fn check_delete(request: &DeleteRangeRequest) -> Result<(), Error> {
 pub(crate) const TXN_DEPTH_MAX: usize = 32;
 
 /// Checks a transaction with everything in it. `max_txn_ops` bounds the longest of its three lists; a nested
-/// transaction gets what that leaves, and nests at most [`TXN_DEPTH_MAX`] deep.
+/// transaction gets what that leaves, and nests at most `TXN_DEPTH_MAX` deep.
 ///
 /// # Errors
 /// Those of its parts, too many operations, a key that one path would change twice.

@@ -347,7 +347,7 @@ impl Store {
         self.claim_for_deletes(std::iter::once(op))
     }
 
-    /// As [`Self::claim_space`], for an encoded command of an etcd keyspace. It decodes a large one in parts.
+    /// As `Self::claim_space`, for an encoded command of an etcd keyspace. It decodes a large one in parts.
     ///
     /// # Errors
     /// The same.

@@ -1,6 +1,6 @@
 //! When history is compacted without being asked to: etcd's two modes, as a schedule that is told the time.
 //!
-//! Whoever has a clock calls [`CompactionSchedule::poll`] now and then, and proposes what it returns. It proposes nothing
+//! Whoever has a clock calls `CompactionSchedule::poll` now and then, and proposes what it returns. It proposes nothing
 //! itself and reads no clock. Every member keeps one, so that a new leader knows the revisions of the last hours.
 //!
 //! Source: etcd's documented modes of auto-compaction and their intervals.

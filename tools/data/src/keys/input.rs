@@ -53,7 +53,7 @@ pub(super) fn read(input: &mut dyn Read, allows: Allows, visit: Visit<'_>) -> Re
 
 fn unreadable(error: io::Error) -> Failure {
     match error.kind() {
-        io::ErrorKind::InvalidData => Failure::Damaged(error.to_string()),
+        io::ErrorKind::InvalidData => Failure::Damaged(format!("{error}; {FORMATS}")),
         _ => Failure::Failed(error.to_string()),
     }
 }
@@ -168,7 +168,7 @@ fn read_document(
         accept(parse(&entry), place, visit)
     };
     let invalid = |error: serde_json::Error| match error.is_io() {
-        true => Failure::Failed(error.to_string()),
+        true => unreadable(error.into()),
         false => Failure::Damaged(format!(
             "line {}: {}; {FORMATS}",
             error.line(),
@@ -300,6 +300,21 @@ mod tests {
             ];
             for form in forms {
                 assert_eq!(parse(&form).unwrap(), expected, "{form:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn invalid_text_is_damage_in_each_format_and_at_any_distance() {
+        for text in [LINES, CONSUL, ETCDCTL] {
+            for padding in [0, 200_000] {
+                let input = [text.as_bytes(), &b"\n".repeat(padding), b"\xe9\n"].concat();
+                let line = text.lines().count() + padding + 1;
+                let expected =
+                    format!("line {line}: not valid UTF-8; save the file as UTF-8; {FORMATS}");
+                let failure = parse(&input).unwrap_err();
+                assert!(matches!(failure, Failure::Damaged(_)), "{failure:?}");
+                assert_eq!(failure.text(), expected);
             }
         }
     }

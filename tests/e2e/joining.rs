@@ -354,6 +354,9 @@ fn only_a_server_with_the_peer_secret_joins() {
     let mut second = setup(&dir, "b", &[LAX, "--join", &first.url()]);
     second.spawn().wait_for_line("the same `encrypt` key");
     assert_eq!(listed(&first, "name"), ["a"]);
+    // The same key, as PowerShell saves it.
+    let units = "\u{feff}AAAAAAAAAAAAAAAAAAAAAA==\r\n".encode_utf16();
+    fs::write(&file, Vec::from_iter(units.flat_map(u16::to_le_bytes))).unwrap();
     second.flags.push(flag);
     assert!(has_key(&second.start()));
 }

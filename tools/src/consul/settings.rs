@@ -62,7 +62,8 @@ fn peer_secret(options: &Settings) -> Result<Option<Source>, Failure> {
         return Ok(None);
     }
     let name = format!("--peer-secret-file {path}");
-    let key = std::fs::read_to_string(path);
+    let key = std::fs::read(path).map_err(|error| error.to_string());
+    let key = key.and_then(|bytes| multiraft::text::decode(&bytes));
     let key = key.map_err(|error| Failure::Usage(format!("{name}: {error}")))?;
     if key.trim().is_empty() {
         return Err(Failure::Usage(format!("{name}: the file is empty")));

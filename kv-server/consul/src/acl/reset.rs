@@ -5,9 +5,10 @@
 )]
 
 use std::fs::{self, File};
-use std::io::{ErrorKind, Read};
+use std::io::{BufReader, ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
+use multiraft::text::Text;
 use tracing::warn;
 
 const NAME: &str = "acl-bootstrap-reset";
@@ -21,8 +22,9 @@ impl Reset {
     /// Finds the file, if it holds `index`. Logs why an existing file does not count.
     pub(super) fn find(data_dir: &Path, index: u64) -> Option<Self> {
         let (path, mut text) = (data_dir.join(NAME), String::new());
-        let read =
-            File::open(&path).and_then(|file| file.take(BYTES_MAX).read_to_string(&mut text));
+        let read = File::open(&path).and_then(|file| {
+            Text::new(BufReader::new(file.take(BYTES_MAX))).read_to_string(&mut text)
+        });
         match read {
             Ok(_) if text.trim().parse() == Ok(index) => return Some(Self(path)),
             Ok(_) => warn!(?path, index, "the file does not hold the reset index"),

@@ -244,7 +244,7 @@ async fn bootstrap_is_reset_once_by_a_file_with_its_index() {
     let file = server.dir.path().join("acl-bootstrap-reset");
     fs::write(&file, format!("{index}0")).unwrap();
     assert_eq!(bootstrap().await.status, 403);
-    fs::write(&file, format!("{index}\n")).unwrap();
+    fs::write(&file, format!("\u{feff}{index}\r\n")).unwrap();
     let second = bootstrap().await.json();
     assert!(!file.exists());
     for token in [first, second] {

@@ -12,6 +12,7 @@ use jsonwebtoken::{
     Algorithm, AlgorithmFamily, DecodingKey, EncodingKey, Header, Validation, decode, encode,
     get_current_timestamp,
 };
+use multiraft::text;
 use serde::{Deserialize, Serialize};
 use tonic::Code;
 
@@ -162,7 +163,6 @@ type Keys = (Option<EncodingKey>, DecodingKey);
 
 fn keys(algorithm: Algorithm, options: &JwtOptions) -> Result<Keys, String> {
     let private = options.private_key.as_deref();
-    let public = options.public_key.as_deref();
     let family = algorithm.family();
     if family == AlgorithmFamily::Hmac {
         let secret = private.filter(|secret| !secret.is_empty());
@@ -173,6 +173,10 @@ fn keys(algorithm: Algorithm, options: &JwtOptions) -> Result<Keys, String> {
         );
         return Ok((Some(signing), verifying));
     }
+    // A PEM file may have comments in any encoding, so invalid text is left to its parser.
+    let decoded = |pem: &[u8]| text::decode(pem).map_or_else(|_| pem.to_vec(), String::into_bytes);
+    let [private, public] = [private, options.public_key.as_deref()].map(|pem| pem.map(decoded));
+    let (private, public) = (private.as_deref(), public.as_deref());
     let unreadable =
         |which, error| format!("{which} is not an unencrypted PEM key for {algorithm:?}: {error}");
     let signing = private

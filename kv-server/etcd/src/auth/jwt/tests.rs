@@ -68,6 +68,23 @@ fn token_of_each_method_is_verified_with_the_public_key_alone() {
 }
 
 #[test]
+fn keys_may_be_in_utf16_but_a_secret_is_never_decoded() {
+    let utf16 = |bytes: &[u8]| -> Vec<u8> {
+        let text = format!("\u{feff}{}", str::from_utf8(bytes).unwrap());
+        text.encode_utf16().flat_map(u16::to_le_bytes).collect()
+    };
+    for (method, (private, public)) in [("RS256", RSA), ("ES256", EC), ("EdDSA", ED)] {
+        let saved = options(method, Some(&utf16(private)), Some(&utf16(public)));
+        let token = Jwt::new(&saved).unwrap().sign("alice", 7).unwrap();
+        let verifies = Jwt::new(&options(method, None, Some(public))).unwrap();
+        assert_eq!(verifies.verify(&token), known("alice", 7), "{method}");
+    }
+    let hmac = |secret: &[u8]| Jwt::new(&options("HS256", Some(secret), None)).unwrap();
+    let token = hmac(&utf16(b"a secret")).sign("alice", 7).unwrap();
+    assert_eq!(hmac(b"a secret").verify(&token), None);
+}
+
+#[test]
 fn key_as_openssl_writes_it_signs_with_its_own_curve_only() {
     for (method, key, other) in [("ES256", EC_256, EC_384), ("ES384", EC_384, EC_256)] {
         let jwt = Jwt::new(&options(method, Some(key), None)).unwrap();

@@ -137,7 +137,8 @@ impl Shared {
         }
         while self.held(MAP_GROUP).is_none() {
             if !client.pause().await {
-                let text = "the range directory has not started yet, perhaps because the cluster has no leader; try again";
+                let text = "the range directory has not started yet, perhaps because a disk is full or the cluster has no leader; \
+                    the member's log names the cause";
                 return Err(RangedError::NotReady(text.to_owned()));
             }
         }

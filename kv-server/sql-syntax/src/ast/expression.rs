@@ -118,10 +118,10 @@ pub enum ExprKind {
         value: Box<Expr>,
         index: Box<Expr>,
     },
+    /// `a[1:2][:3]` is one slice with two dimensions.
     Slice {
         value: Box<Expr>,
-        low: Option<Box<Expr>>,
-        high: Option<Box<Expr>>,
+        dimensions: Box<[SliceBounds]>,
     },
     /// `(value).name`.
     Field {
@@ -153,6 +153,13 @@ pub enum ExprKind {
     Call(Box<Call>),
 }
 
+/// `[low:high]`. Within a slice, `[n]` is `[1:n]`.
+#[derive(Clone, Debug)]
+pub struct SliceBounds {
+    pub low: Option<Expr>,
+    pub high: Option<Expr>,
+}
+
 /// An operator of an [`ExprKind::Chain`], with its right operand.
 #[derive(Clone, Debug)]
 pub struct Link {
@@ -180,7 +187,7 @@ pub enum IsTest {
 #[derive(Clone, Debug)]
 pub struct Call {
     pub name: QualifiedName,
-    pub arguments: Vec<Expr>,
+    pub arguments: Vec<Argument>,
     /// `count(*)`.
     pub is_star: bool,
     /// Whether `order_by` comes from `WITHIN GROUP`.
@@ -189,6 +196,30 @@ pub struct Call {
     pub order_by: Vec<OrderItem>,
     pub filter: Option<Expr>,
     pub over: Option<Box<Window>>,
+}
+
+/// `[VARIADIC] [name =>] value`.
+#[derive(Clone, Debug)]
+pub struct Argument {
+    pub name: Option<Box<str>>,
+    /// Only the last argument can have `VARIADIC`.
+    pub is_variadic: bool,
+    pub value: Expr,
+}
+
+impl Argument {
+    /// An argument with neither a name nor `VARIADIC`.
+    pub fn plain(value: Expr) -> Self {
+        Self {
+            name: None,
+            is_variadic: false,
+            value,
+        }
+    }
+
+    pub fn is_plain(&self) -> bool {
+        self.name.is_none() && !self.is_variadic
+    }
 }
 
 #[derive(Clone, Debug, Default)]
@@ -362,6 +393,8 @@ pub enum FromItem {
     Function {
         call: Expr,
         alias: Option<Alias>,
+        /// The type of each column of the alias in `f() AS t(a int)`. Empty without such a column definition list.
+        column_types: Box<[TypeName]>,
         with_ordinality: bool,
     },
     Join(Box<Join>),

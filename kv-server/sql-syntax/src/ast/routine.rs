@@ -2,74 +2,7 @@
 //!
 //! This module is internal: any release may change it.
 
-use crate::ast::{Expr, ExprKind, Name, QualifiedName, Statement, TypeName};
-
-/// The schema of the calls that stand for syntax which [`ExprKind`] lacks.
-pub(crate) const SYNTAX: &str = "pg_oid";
-/// `name => value` is a call with the name as a string, and the value.
-pub(crate) const NAMED: &str = "named";
-/// `VARIADIC value`.
-pub const VARIADIC: &str = "variadic";
-/// `f() AS t(a int)` is a call with `f()`, and a typed null for each column. The alias has the names.
-pub const DEFINED: &str = "defined";
-/// In `SET (a, b) = (SELECT ...)` each value is such a call. The first has the subquery and the number of columns.
-pub const SELECTED: &str = "selected";
-/// `a[1:2][:3]` is one slice, whose lower bound is a call with both bounds of each dimension. An absent one is `DEFAULT`.
-pub(crate) const BOUNDS: &str = "bounds";
-
-/// The operands of an expression, if it is the syntax with this name.
-pub fn operands_of<'a>(expr: &'a Expr, syntax: &str) -> Option<&'a [Expr]> {
-    match &expr.kind {
-        ExprKind::Call(call)
-            if call.name.schema.as_deref() == Some(SYNTAX) && call.name.name == syntax =>
-        {
-            Some(&call.arguments)
-        }
-        _ => None,
-    }
-}
-
-/// The lower and the upper bound of each dimension of a slice.
-pub fn slice_bounds<'a>(low: Option<&'a Expr>, high: Option<&'a Expr>) -> Vec<Option<&'a Expr>> {
-    let given = |bound: &'a Expr| (!matches!(bound.kind, ExprKind::Default)).then_some(bound);
-    match low.and_then(|low| operands_of(low, BOUNDS)) {
-        Some(all) => all.iter().map(given).collect(),
-        None => vec![low, high],
-    }
-}
-
-/// An argument of a call.
-pub struct Argument<'a> {
-    pub name: Option<&'a str>,
-    pub is_variadic: bool,
-    pub value: &'a Expr,
-}
-
-impl<'a> Argument<'a> {
-    pub fn of(expr: &'a Expr) -> Self {
-        let (is_variadic, expr) = match operands_of(expr, VARIADIC) {
-            Some([inner]) => (true, inner),
-            _ => (false, expr),
-        };
-        let (name, value) = match operands_of(expr, NAMED) {
-            Some(
-                [
-                    Expr {
-                        kind: ExprKind::String(name),
-                        ..
-                    },
-                    value,
-                ],
-            ) => (Some(&**name), value),
-            _ => (None, expr),
-        };
-        Self {
-            name,
-            is_variadic,
-            value,
-        }
-    }
-}
+use crate::ast::{Expr, Name, QualifiedName, Statement, TypeName};
 
 #[derive(Clone, Debug)]
 pub enum RoutineCommand {

@@ -233,11 +233,25 @@ pub enum ConflictAction {
     },
 }
 
-/// `SET (a, b) = (1, 2)` is given as two assignments.
 #[derive(Clone, Debug)]
-pub struct Assignment {
-    pub target: Target,
-    pub value: Expr,
+pub enum Assignment {
+    /// `SET (a, b) = (1, 2)` is given as two of these.
+    Value { target: Target, value: Expr },
+    /// `SET (a, b) = (SELECT ...)`. The offset is that of the subquery.
+    Subquery {
+        targets: Vec<Target>,
+        query: Box<Query>,
+        offset: usize,
+    },
+}
+
+impl Assignment {
+    pub fn targets(&self) -> &[Target] {
+        match self {
+            Self::Value { target, .. } => std::slice::from_ref(target),
+            Self::Subquery { targets, .. } => targets,
+        }
+    }
 }
 
 /// A column that a statement writes, or a part of it, as in `SET address.lines[1] = 'x'`.

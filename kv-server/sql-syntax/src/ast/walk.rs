@@ -1,6 +1,6 @@
 //! Walks and compares expressions.
 
-use super::{Call, Expr, ExprKind, FrameBound, GroupItem, OrderItem, Window};
+use super::{Call, Expr, ExprKind, FrameBound, GroupItem, OrderItem, SliceBounds, Window};
 
 impl GroupItem {
     pub fn offset(&self) -> usize {
@@ -71,12 +71,10 @@ impl Expr {
                 value, low, high, ..
             } => [&**value, low, high].into_iter().for_each(visit),
             K::InList { value, list, .. } => [&**value].into_iter().chain(list).for_each(visit),
-            K::Slice { value, low, high } => {
+            K::Slice { value, dimensions } => {
                 visit(value);
-                low.as_deref()
-                    .into_iter()
-                    .chain(high.as_deref())
-                    .for_each(visit);
+                let bounds = dimensions.iter().flat_map(|it| [&it.low, &it.high]);
+                bounds.flatten().for_each(visit);
             }
             K::Case {
                 operand,
@@ -95,6 +93,7 @@ impl Expr {
                 let order = call.order_by.iter().map(|item| &item.expr);
                 call.arguments
                     .iter()
+                    .map(|argument| &argument.value)
                     .chain(order)
                     .chain(&call.filter)
                     .for_each(&mut *visit);
@@ -207,8 +206,11 @@ fn is_same_node(a: &ExprKind, b: &ExprKind) -> bool {
                 ..
             },
         ) => (a, x) == (b, y),
-        (K::Slice { low: a, .. }, K::Slice { low: b, .. })
-        | (K::Case { operand: a, .. }, K::Case { operand: b, .. }) => a.is_some() == b.is_some(),
+        (K::Slice { dimensions: a, .. }, K::Slice { dimensions: b, .. }) => {
+            let given = |bounds: &SliceBounds| (bounds.low.is_some(), bounds.high.is_some());
+            a.iter().map(given).eq(b.iter().map(given))
+        }
+        (K::Case { operand: a, .. }, K::Case { operand: b, .. }) => a.is_some() == b.is_some(),
         (K::Cast { to: a, .. }, K::Cast { to: b, .. }) => {
             (&a.schema, &a.name, &a.modifiers, a.is_array)
                 == (&b.schema, &b.name, &b.modifiers, b.is_array)
@@ -229,6 +231,8 @@ fn is_same_call(a: &Call, b: &Call) -> bool {
         )
     };
     (&a.name.schema, &a.name.name, shape(a)) == (&b.name.schema, &b.name.name, shape(b))
+        && (a.arguments.iter().zip(&b.arguments))
+            .all(|(a, b)| (&a.name, a.is_variadic) == (&b.name, b.is_variadic))
         && is_same_order(&a.order_by, &b.order_by)
         && match (&a.over, &b.over) {
             (Some(a), Some(b)) => is_same_window(a, b),

@@ -4,7 +4,8 @@ use super::Parser;
 use super::primary::cast;
 use super::types::{builtin, named_type};
 use crate::ast::{
-    Call, Exclusion, Expr, ExprKind, Frame, FrameBound, FrameUnit, QualifiedName, Window,
+    Argument, Call, Exclusion, Expr, ExprKind, Frame, FrameBound, FrameUnit, QualifiedName,
+    TypeName, Window,
 };
 use crate::error::{Result, SYNTAX_ERROR, fail};
 use crate::keyword::Class;
@@ -62,7 +63,7 @@ impl Parser<'_> {
         }
         let mut call = self.name_and_arguments()?;
         if self.kind() == Kind::String && !call.arguments.is_empty() {
-            return self.literal_of(named_type(call.name, &call.arguments)?);
+            return self.literal_of(called_type(*call)?);
         }
         if call.order_by.is_empty() && !call.is_distinct && self.clause("within", "group (")? {
             if self.word != "order" {
@@ -96,7 +97,7 @@ impl Parser<'_> {
     }
 
     /// The arguments of `make_interval` by position. Those that are left out are 0.
-    fn interval_arguments(&mut self) -> Result<Vec<Expr>> {
+    fn interval_arguments(&mut self) -> Result<Vec<Argument>> {
         const NAMES: [&str; 7] = ["years", "months", "weeks", "days", "hours", "mins", "secs"];
         let (mut arguments, mut has_names, offset) = (Vec::new(), false, self.offset());
         while arguments.is_empty() || self.eat(",") {
@@ -120,9 +121,11 @@ impl Parser<'_> {
             }
             arguments[at] = Some(self.argument()?);
         }
-        let zero = || Expr {
-            kind: ExprKind::Integer(0),
-            offset,
+        let zero = || {
+            Argument::plain(Expr {
+                kind: ExprKind::Integer(0),
+                offset,
+            })
         };
         Ok(arguments
             .into_iter()
@@ -130,11 +133,26 @@ impl Parser<'_> {
             .collect())
     }
 
-    fn argument(&mut self) -> Result<Expr> {
-        if self.word == "variadic" || matches!(self.peek(1), "=>" | ":=") {
-            return self.marked_argument();
+    fn argument(&mut self) -> Result<Argument> {
+        let (is_variadic, name) = (self.eat("variadic"), self.argument_name()?);
+        let value = self.expression()?;
+        if is_variadic && self.word == "," {
+            return self.unexpected();
         }
-        self.expression()
+        Ok(Argument {
+            name,
+            is_variadic,
+            value,
+        })
+    }
+
+    fn argument_name(&mut self) -> Result<Option<Box<str>>> {
+        if !matches!(self.peek(1), "=>" | ":=") {
+            return Ok(None);
+        }
+        let name = self.label()?;
+        self.advance();
+        Ok(Some(name.text.into()))
     }
 
     fn refuse_named_argument(&self) -> Result<()> {
@@ -405,7 +423,17 @@ impl Parser<'_> {
     }
 }
 
-pub(super) fn new_call(name: QualifiedName, arguments: Vec<Expr>) -> Box<Call> {
+/// The type of a constant such as `timestamptz(3) '...'`, which begins like a call.
+fn called_type(call: Call) -> Result<TypeName> {
+    if let Some(argument) = call.arguments.iter().find(|it| !it.is_plain()) {
+        let message = "type modifiers must be simple constants or identifiers";
+        return fail(SYNTAX_ERROR, message, argument.value.offset);
+    }
+    let modifiers = Vec::from_iter(call.arguments.into_iter().map(|it| it.value));
+    named_type(call.name, &modifiers)
+}
+
+fn new_call(name: QualifiedName, arguments: Vec<Argument>) -> Box<Call> {
     Box::new(Call {
         name,
         arguments,
@@ -426,5 +454,6 @@ pub(super) fn call(name: &str, arguments: Vec<Expr>, offset: usize) -> ExprKind 
         name: name.to_owned(),
         offset,
     };
+    let arguments = arguments.into_iter().map(Argument::plain).collect();
     ExprKind::Call(new_call(name, arguments))
 }

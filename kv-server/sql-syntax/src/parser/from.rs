@@ -1,7 +1,7 @@
 //! The items of `FROM`: tables, subqueries, functions and joins.
 
 use super::Parser;
-use crate::ast::{Alias, FromItem, Join, JoinCondition, JoinKind};
+use crate::ast::{Alias, Expr, FromItem, Join, JoinCondition, JoinKind, Name};
 use crate::error::{Result, SYNTAX_ERROR, fail};
 
 impl Parser<'_> {
@@ -140,6 +140,43 @@ impl Parser<'_> {
         Ok(FromItem::Function {
             call,
             alias: self.alias()?,
+            column_types: Box::default(),
+            with_ordinality,
+        })
+    }
+
+    fn at_column_definitions(&self) -> bool {
+        let name = usize::from(self.word == "as");
+        self.sees("as (")
+            || ((name == 1 || self.at_name())
+                && self.peek(name + 1) == "("
+                && !matches!(self.peek(name + 3), "," | ")" | ""))
+    }
+
+    fn column_definitions(&mut self, call: Expr, with_ordinality: bool) -> Result<FromItem> {
+        self.eat("as");
+        let offset = self.offset();
+        if with_ordinality {
+            let message = "WITH ORDINALITY cannot be used with a column definition list";
+            return fail(SYNTAX_ERROR, message, offset);
+        }
+        let name = match self.word {
+            "(" => Name {
+                text: call.label().unwrap_or("?column?").to_owned(),
+                offset,
+            },
+            _ => self.name()?,
+        };
+        let definitions = self.list_in_parentheses(|parser| {
+            let definition = (parser.name()?, parser.type_name()?);
+            parser.refuse("collate", "COLLATE in a column definition list")?;
+            Ok(definition)
+        })?;
+        let (columns, types): (Vec<_>, Vec<_>) = definitions.into_iter().unzip();
+        Ok(FromItem::Function {
+            call,
+            alias: Some(Alias { name, columns }),
+            column_types: types.into(),
             with_ordinality,
         })
     }

@@ -2,13 +2,11 @@
 
 use super::Parser;
 use super::expression::number;
-use super::routine::syntax;
 use super::types::{builtin, named_type};
-use crate::ast::{Expr, ExprKind, TypeName};
+use crate::ast::{Expr, ExprKind, SliceBounds, TypeName};
 use crate::error::{Result, fail};
 use crate::keyword::Class;
 use crate::lexer::Kind;
-use crate::routine::BOUNDS;
 
 impl Parser<'_> {
     pub(super) fn primary(&mut self) -> Result<Expr> {
@@ -102,18 +100,17 @@ impl Parser<'_> {
 
     /// Adjacent brackets, after the first `[`. If one has a colon, they are one slice, in which `[n]` means `[1:n]`.
     fn subscripts(&mut self, value: Box<Expr>) -> Result<ExprKind> {
-        let (offset, mut bounds, mut is_slice) = (value.offset, Vec::new(), false);
+        let (offset, mut dimensions, mut is_slice) = (value.offset, Vec::new(), false);
         loop {
             let first = (self.word != ":").then(|| self.expression()).transpose()?;
             if self.either("]", ":")? {
                 let (kind, offset) = (ExprKind::Integer(1), self.offset() - 1);
-                bounds.extend([Some(Expr { kind, offset }), first]);
+                let low = Some(Expr { kind, offset });
+                dimensions.push(SliceBounds { low, high: first });
             } else {
                 is_slice = true;
-                bounds.extend([
-                    first,
-                    (self.word != "]").then(|| self.expression()).transpose()?,
-                ]);
+                let high = (self.word != "]").then(|| self.expression()).transpose()?;
+                dimensions.push(SliceBounds { low: first, high });
                 self.expect("]")?;
             }
             if !self.eat("[") {
@@ -122,11 +119,9 @@ impl Parser<'_> {
             self.wrap()?;
         }
         if !is_slice {
-            let indexes = bounds
+            let indexes = dimensions
                 .into_iter()
-                .flatten()
-                .skip(1)
-                .step_by(2)
+                .filter_map(|it| it.high)
                 .map(Box::new);
             let subscript = |value, index| {
                 Box::new(Expr {
@@ -136,18 +131,9 @@ impl Parser<'_> {
             };
             return Ok(indexes.fold(value, subscript).kind);
         }
-        let [low, high] = <[_; 2]>::try_from(bounds).unwrap_or_else(|all| {
-            let absent = || Expr {
-                kind: ExprKind::Default,
-                offset,
-            };
-            let all = all.into_iter().map(|bound| bound.unwrap_or_else(absent));
-            [Some(syntax(BOUNDS, all.collect(), offset)), None]
-        });
         Ok(ExprKind::Slice {
             value,
-            low: low.map(Box::new),
-            high: high.map(Box::new),
+            dimensions: dimensions.into(),
         })
     }
 

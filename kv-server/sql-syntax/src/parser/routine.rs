@@ -1,21 +1,16 @@
-//! The statements of [`crate::routine`], and the forms of arguments and results that only routines have.
+//! The statements of [`crate::routine`].
 
 use std::mem::discriminant;
 
 use super::Parser;
-use super::call::new_call;
-use super::primary::cast;
 use super::query::new_query;
-use crate::ast::{
-    Alias, Expr, ExprKind, FromItem, Name, QualifiedName, QueryBody, Select, SelectItem, Statement,
-    StatementKind,
-};
+use crate::ast::{Name, QueryBody, Select, SelectItem, Statement, StatementKind};
 use crate::error::{FEATURE_NOT_SUPPORTED, Result, SYNTAX_ERROR, fail};
 use crate::keyword::Class;
 use crate::lexer::Kind;
 use crate::routine::{
-    Attribute, Body, CreateRoutine, CreateTrigger, DEFINED, Mode, NAMED, Parameter, RoutineChange,
-    RoutineCommand, RoutineName, SYNTAX, TriggerChange, TypeReference, VARIADIC, fires,
+    Attribute, Body, CreateRoutine, CreateTrigger, Mode, Parameter, RoutineChange, RoutineCommand,
+    RoutineName, TriggerChange, TypeReference, fires,
 };
 
 const INVALID_DEFINITION: &str = "42P13";
@@ -44,19 +39,6 @@ const FLAGS: [(&str, Attribute); 15] = [
     ("leakproof", Attribute::Leakproof(true)),
     ("not leakproof", Attribute::Leakproof(false)),
 ];
-
-pub(super) fn syntax(name: &str, operands: Vec<Expr>, offset: usize) -> Expr {
-    let name = QualifiedName {
-        database: None,
-        schema: Some(SYNTAX.to_owned()),
-        name: name.to_owned(),
-        offset,
-    };
-    Expr {
-        kind: ExprKind::Call(new_call(name, operands)),
-        offset,
-    }
-}
 
 impl Parser<'_> {
     /// Parses a statement if it is about routines or triggers.
@@ -494,84 +476,6 @@ impl Parser<'_> {
             name,
             table,
             change,
-        })
-    }
-
-    /// An argument with `VARIADIC` or a name.
-    pub(super) fn marked_argument(&mut self) -> Result<Expr> {
-        let (start, outer, is_variadic) = (self.offset(), self.enter(2)?, self.eat("variadic"));
-        let value = if matches!(self.peek(1), "=>" | ":=") {
-            let Name { text, offset } = self.label()?;
-            self.advance();
-            syntax(
-                NAMED,
-                vec![
-                    Expr {
-                        kind: ExprKind::String(text),
-                        offset,
-                    },
-                    self.expression()?,
-                ],
-                offset,
-            )
-        } else {
-            self.expression()?
-        };
-        self.leave(outer);
-        match is_variadic {
-            true if self.word == "," => self.unexpected(),
-            true => Ok(syntax(VARIADIC, vec![value], start)),
-            false => Ok(value),
-        }
-    }
-
-    pub(super) fn at_column_definitions(&self) -> bool {
-        let name = usize::from(self.word == "as");
-        self.sees("as (")
-            || ((name == 1 || self.at_name())
-                && self.peek(name + 1) == "("
-                && !matches!(self.peek(name + 3), "," | ")" | ""))
-    }
-
-    pub(super) fn column_definitions(
-        &mut self,
-        call: Expr,
-        with_ordinality: bool,
-    ) -> Result<FromItem> {
-        self.wrap()?;
-        self.eat("as");
-        let offset = self.offset();
-        if with_ordinality {
-            return fail(
-                SYNTAX_ERROR,
-                "WITH ORDINALITY cannot be used with a column definition list",
-                offset,
-            );
-        }
-        let name = match self.word {
-            "(" => Name {
-                text: call.label().unwrap_or("?column?").to_owned(),
-                offset,
-            },
-            _ => self.name()?,
-        };
-        let definitions = self.list_in_parentheses(|parser| {
-            let (name, offset, ty) = (parser.name()?, parser.offset(), parser.type_name()?);
-            parser.refuse("collate", "COLLATE in a column definition list")?;
-            Ok((
-                name,
-                Expr {
-                    kind: cast(ExprKind::Null, offset, ty),
-                    offset,
-                },
-            ))
-        })?;
-        let (columns, mut operands): (Vec<_>, Vec<_>) = definitions.into_iter().unzip();
-        operands.insert(0, call);
-        Ok(FromItem::Function {
-            call: syntax(DEFINED, operands, offset),
-            alias: Some(Alias { name, columns }),
-            with_ordinality,
         })
     }
 }

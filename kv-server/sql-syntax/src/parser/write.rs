@@ -217,7 +217,7 @@ impl Parser<'_> {
             } else {
                 let target = self.target_column()?;
                 self.expect("=")?;
-                assignments.push(Assignment {
+                assignments.push(Assignment::Value {
                     target,
                     value: self.expression()?,
                 });
@@ -230,17 +230,12 @@ impl Parser<'_> {
         let columns = self.list_in_parentheses(Self::target_column)?;
         self.expect("=")?;
         let Expr { kind, offset } = self.expression()?;
-        if let ExprKind::Subquery(_) = kind {
-            let count = ExprKind::Integer(columns.len() as i64);
-            let mut operands = Vec::from([kind, count].map(|kind| Expr { kind, offset }));
-            assignments.extend(columns.into_iter().map(|target| Assignment {
-                target,
-                value: super::routine::syntax(
-                    crate::routine::SELECTED,
-                    std::mem::take(&mut operands),
-                    offset,
-                ),
-            }));
+        if let ExprKind::Subquery(query) = kind {
+            assignments.push(Assignment::Subquery {
+                targets: columns,
+                query,
+                offset,
+            });
             return Ok(());
         }
         let ExprKind::Row(values) = kind else {
@@ -263,7 +258,7 @@ impl Parser<'_> {
             );
         }
         let pairs = columns.into_iter().zip(values);
-        assignments.extend(pairs.map(|(target, value)| Assignment { target, value }));
+        assignments.extend(pairs.map(|(target, value)| Assignment::Value { target, value }));
         Ok(())
     }
 

@@ -1,7 +1,9 @@
 //! Tests of the parser through its public interface.
 
-use flotilla_sql_syntax::ast::{Expr, ExprKind, Statement};
-use flotilla_sql_syntax::{SyntaxError, parse_expression, rename_column, statement_length};
+use flotilla_sql_syntax::ast::{Argument, Expr, ExprKind, Statement};
+use flotilla_sql_syntax::{
+    SyntaxError, parse_expression, rename_column, statement_length, token_sizes,
+};
 
 /// Statements that PostgreSQL 15 parses, one on each line.
 const SUPPORTED: &str = include_str!("../supported.sql");
@@ -20,6 +22,29 @@ fn supported_statement_parses_whole() {
         let statements = parse(text).unwrap_or_else(|error| panic!("{text}: {error:?}"));
         assert_eq!(statements.len(), 1, "{text}");
         assert_eq!(statements[0].span, 0..text.len(), "{text}");
+    }
+}
+
+#[test]
+fn expressions_that_differ_in_argument_names_or_slice_bounds_are_not_the_same() {
+    let texts = [
+        "f(1)",
+        "f(a => 1)",
+        "f(b => 1)",
+        "f(VARIADIC 1)",
+        "f(VARIADIC a => 1)",
+        "f(pg_oid.named('a', 1))",
+        "a[1:]",
+        "a[:1]",
+        "a[1:][:]",
+        "a[:][1:]",
+        "a[1:DEFAULT][:]",
+    ];
+    let exprs = texts.map(|text| (text, parse_expression(text).unwrap()));
+    for (a, left) in &exprs {
+        for (b, right) in &exprs {
+            assert_eq!(left.is_same(right), a == b, "{a} and {b}");
+        }
     }
 }
 
@@ -97,6 +122,7 @@ fn deep_statement_is_54001_and_overflows_no_stack() {
         ("(", ")"),
         ("(SELECT ", ")"),
         ("f(", ")"),
+        ("f(VARIADIC a => ", ")"),
         ("NOT ", ""),
         ("CASE WHEN a THEN ", " END"),
         ("1 FROM (SELECT ", ") t"),
@@ -110,6 +136,13 @@ fn deep_statement_is_54001_and_overflows_no_stack() {
         let text = format!("SELECT {}a{}", before.repeat(20_000), after.repeat(20_000));
         assert_eq!(code(&text), Some("54001"), "{before}a{after}");
     }
+}
+
+#[test]
+fn estimate_of_a_call_covers_its_arguments() {
+    let text = format!("f((1)[1]{})", ",1".repeat(99));
+    let bytes: usize = token_sizes(&text).map(|(tree, _)| tree).sum();
+    assert!(bytes >= 100 * size_of::<Argument>());
 }
 
 #[test]

@@ -72,7 +72,7 @@ impl Expression {
             && let ast::ExprKind::Call(call) = &mut ast.kind
             && let Some(inner) = call.arguments.pop()
         {
-            ast = inner;
+            ast = inner.value;
         }
         let has_current_rules = has_current_rules || text.starts_with(Self::COMPATIBLE_MARK);
         let text = text.to_owned();

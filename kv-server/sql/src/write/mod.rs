@@ -18,9 +18,8 @@ use std::sync::Arc;
 
 use flotilla_sql_store::testing::{Bug, bug};
 use flotilla_sql_store::{Confirmation, Mode, Wait};
-use flotilla_sql_syntax::ast::{self, ExprKind, StatementKind};
+use flotilla_sql_syntax::ast::{self, Assignment, ExprKind, StatementKind};
 use flotilla_sql_syntax::routine::fires::{BEFORE, DELETE, INSERT, INSTEAD, ROW, UPDATE};
-use flotilla_sql_syntax::routine::{SELECTED, operands_of};
 use flotilla_sql_types::{Error, Result, Value, budget, code};
 
 pub(crate) use edit::insert_rows;
@@ -491,39 +490,55 @@ struct Assignments(Vec<(usize, Option<Expr>)>);
 
 impl Assignments {
     fn bind(
-        list: &[ast::Assignment],
+        list: &[Assignment],
         table: &Table,
         scope: &Scope,
         binder: &mut Binder<'_>,
     ) -> Result<Self> {
         let mut bound: Vec<(usize, Option<Expr>)> = Vec::with_capacity(list.len());
         let (mut partial, mut selected) = (Vec::new(), Vec::new().into_iter());
-        for ast::Assignment { target, value } in list {
+        let targets =
+            (list.iter()).flat_map(|it| it.targets().iter().map(move |target| (target, it)));
+        for (target, assignment) in targets {
             let (name, offset, path) =
                 (&target.column.text, target.column.offset, &target.path[..]);
             let position = table.find_column(name).map_err(|e| e.at(offset))?;
             binder.require(table.oid, Privileges::UPDATE, &[position]);
             let column = &table.columns[position];
-            if let Some([query, count]) = operands_of(value, SELECTED)
-                && let (ExprKind::Subquery(query), ExprKind::Integer(count)) =
-                    (&query.kind, &count.kind)
+            if let Assignment::Subquery {
+                targets,
+                query,
+                offset,
+            } = assignment
+                && selected.as_slice().is_empty()
             {
                 selected = binder
-                    .selected_values(query, *count, scope, value.offset)?
+                    .selected_values(query, targets.len(), scope, *offset)?
                     .into_iter();
             }
-            let expr = match (path, selected.next()) {
-                ([], Some(value)) => Some(binder.assign(value, column)?),
-                ([], None) => bind_value(value, column, scope, "UPDATE", binder)?,
-                (_, selected) => {
+            let mut next = || {
+                selected
+                    .next()
+                    .expect("a subquery has a value for each target")
+            };
+            let expr = match (path, assignment) {
+                ([], Assignment::Value { value, .. }) => {
+                    bind_value(value, column, scope, "UPDATE", binder)?
+                }
+                ([], Assignment::Subquery { .. }) => Some(binder.assign(next(), column)?),
+                _ => {
                     let earlier = bound
                         .iter()
                         .position(|it| it.0 == position && partial.contains(&position));
                     let whole = earlier
                         .and_then(|at| bound.remove(at).1)
                         .unwrap_or(Expr::column(position));
-                    let value =
-                        selected.map_or_else(|| binder.part_value(value, scope, "UPDATE"), Ok)?;
+                    let value = match assignment {
+                        Assignment::Value { value, .. } => {
+                            binder.part_value(value, scope, "UPDATE")?
+                        }
+                        Assignment::Subquery { .. } => next(),
+                    };
                     partial.push(position);
                     Some(
                         binder

@@ -22,6 +22,8 @@ fn missing_built_in_is_unsupported() {
         "set quote_all_identifiers = on",
         "show SHARED_BUFFERS",
         "select current_setting('wal_buffers', true)",
+        "select * from unnest(variadic array[1])",
+        "select * from json_to_record(variadic '{}') as t(a int)",
     ] {
         assert_eq!(member.query(&mut session, text), "0A000", "{text}");
     }

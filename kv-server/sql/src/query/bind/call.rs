@@ -14,6 +14,7 @@ use crate::schema::{BY_OID, Space, extensions};
 use crate::txn::session_function;
 
 pub(super) const ARGUMENTS_MAX: usize = 100;
+pub(super) const NOT_PLAIN: &str = "VARIADIC or a named argument in a call of a built-in function";
 /// The deepest nesting of aggregates of outer queries. Each one binds its arguments twice.
 const OUTER_AGGREGATES_MAX: usize = 3;
 const RANGES_FUNCTION: &str = "flotilla_ranges";
@@ -113,7 +114,7 @@ impl Binder<'_> {
             }
         };
         if !exists {
-            let types = types_of(&self.bind_all(&call.arguments)?);
+            let types = types_of(&self.plain_arguments(call)?);
             let name = schema.map_or(name.name.clone(), |schema| {
                 format!("{schema}.{}", name.name)
             });
@@ -123,9 +124,16 @@ impl Binder<'_> {
             let message = format!("cannot pass more than {ARGUMENTS_MAX} arguments to a function");
             return fail(code::TOO_MANY_ARGUMENTS, message, offset);
         }
-        let mut values = self.bind_all(&call.arguments)?;
+        let mut values = self.plain_arguments(call)?;
         values.iter_mut().for_each(|value| self.refresh(value));
         Ok(values)
+    }
+
+    fn plain_arguments(&mut self, call: &ast::Call) -> Result<Vec<Typed>> {
+        if !call.arguments.iter().all(ast::Argument::is_plain) {
+            return Err(Error::unsupported(NOT_PLAIN).at(call.name.offset));
+        }
+        self.bind_all(call.arguments.iter().map(|argument| &argument.value))
     }
 
     /// A constant of an enum, or of its array, in a stored expression: a call of the type's oid with the ranks of the labels.
@@ -561,7 +569,7 @@ pub(super) fn check_equality(value: &Typed) -> Result<()> {
 /// The value of a stored constant of an enum, or of its array.
 pub(crate) fn labels_of(call: &ast::Call, ty: Type) -> Value {
     let mut ranks = call.arguments.iter().map(|rank| {
-        if let ExprKind::Integer(rank) = rank.kind {
+        if let ExprKind::Integer(rank) = rank.value.kind {
             Value::Int(rank)
         } else {
             Value::Null

@@ -4,7 +4,6 @@ use std::cmp::Ordering;
 use std::sync::Arc;
 
 use flotilla_sql_syntax::ast::{self, ExprKind, IsTest};
-use flotilla_sql_syntax::routine::slice_bounds;
 use flotilla_sql_types::cast::{self, Coercion};
 use flotilla_sql_types::{Error, NO_MODIFIER, Numeric, Result, Type, Value, budget, code};
 
@@ -130,7 +129,7 @@ impl Binder<'_> {
             K::ArrayQuery(query) => self.value_query(query, SubqueryKind::Array, at),
             K::Array(elements) => self.array(elements, None, at),
             K::Subscript { value, index } => self.subscript(value, index),
-            K::Slice { value, low, high } => self.slice(value, low.as_deref(), high.as_deref()),
+            K::Slice { value, dimensions } => self.slice(value, dimensions),
             K::Cast { value, to } => self.cast(value, to, at),
             K::Collate { value, collation } => self.with_collation(value, collation, at),
             K::Case {
@@ -154,7 +153,11 @@ impl Binder<'_> {
         }
     }
 
-    pub(super) fn bind_all(&mut self, exprs: &[ast::Expr]) -> Result<Vec<Typed>> {
+    pub(super) fn bind_all<'e>(
+        &mut self,
+        exprs: impl IntoIterator<Item = &'e ast::Expr, IntoIter: ExactSizeIterator>,
+    ) -> Result<Vec<Typed>> {
+        let exprs = exprs.into_iter();
         budget::allocate(exprs.len() * (size_of::<Typed>() - size_of::<Expr>()))?;
         let mut values = Vec::with_capacity(exprs.len());
         for expr in exprs {
@@ -512,12 +515,7 @@ impl Binder<'_> {
         self.operate("#>", value, path, offset)
     }
 
-    fn slice(
-        &mut self,
-        value: &ast::Expr,
-        low: Option<&ast::Expr>,
-        high: Option<&ast::Expr>,
-    ) -> Result<Typed> {
+    fn slice(&mut self, value: &ast::Expr, dimensions: &[ast::SliceBounds]) -> Result<Typed> {
         let mut value = self.bind(value)?;
         element_type(&value)?;
         if value.ty.is_vector() {
@@ -525,12 +523,12 @@ impl Binder<'_> {
             value = self.explicit(value, (array, NO_MODIFIER), 0)?;
         }
         let mut operands = vec![value.expr];
-        for (bound, default) in slice_bounds(low, high)
-            .into_iter()
-            .zip([i32::MIN, i32::MAX].into_iter().cycle())
-        {
-            operands.push(match bound.map(|bound| self.bind(bound)).transpose()? {
-                Some(bound) => self.array_index(bound)?,
+        let bounds = dimensions
+            .iter()
+            .flat_map(|it| [(&it.low, i32::MIN), (&it.high, i32::MAX)]);
+        for (bound, default) in bounds {
+            operands.push(match bound {
+                Some(bound) => self.bind(bound).and_then(|bound| self.array_index(bound))?,
                 None => Expr::Constant(Value::Int(default.into())),
             });
         }

@@ -64,8 +64,9 @@ impl Binder<'_> {
             FromItem::Function {
                 call,
                 alias,
+                column_types,
                 with_ordinality,
-            } => self.function_source(call, alias.as_ref(), *with_ordinality, before),
+            } => self.function_source(call, alias.as_ref(), column_types, *with_ordinality, before),
             FromItem::Join(join) => {
                 let outer = (self.descend(1)?, self.level().is_in_outer_join);
                 self.level().is_in_outer_join |= join.kind != JoinKind::Inner;
@@ -228,6 +229,7 @@ impl Binder<'_> {
         &mut self,
         call: &ast::Expr,
         alias: Option<&ast::Alias>,
+        column_types: &[ast::TypeName],
         with_ordinality: bool,
         visible: &[Entry],
     ) -> Result<Sources> {
@@ -235,17 +237,21 @@ impl Binder<'_> {
         let (name, names) = alias.map_or((column_name(call), &[][..]), |alias| {
             (&alias.name.text, &alias.columns)
         });
-        let ((query, mut columns), dependencies) =
-            self.capturing(|binder| match binder.routine_rows(call, name, names)? {
+        let ((query, mut columns), dependencies) = self.capturing(|binder| {
+            match binder.routine_rows(call, name, names, column_types)? {
                 Some((query, column)) => Ok((query, vec![column])),
                 None => binder.built_in_rows(call, name),
-            })?;
+            }
+        })?;
         let mut source = dependencies.derived(query, name);
         if with_ordinality {
             source.is_numbered = true;
             columns.push(computed_column("ordinality", Type::INT8, NO_MODIFIER));
         }
-        let names = self.result_names(call, &columns, names);
+        let names = match column_types {
+            [] => self.result_names(call, &columns, names),
+            _ => names.to_vec(),
+        };
         self.add_source(source, Kind::Function, columns, &names)
     }
 

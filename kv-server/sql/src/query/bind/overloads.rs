@@ -1,6 +1,6 @@
 //! Chooses among the routines of one name, by "Type Conversion" in PostgreSQL's manual.
 
-use flotilla_sql_syntax::routine::Argument;
+use flotilla_sql_syntax::ast::Argument;
 use flotilla_sql_types::cast::{self, Coercion};
 use flotilla_sql_types::{Error, NO_MODIFIER, Result, Type, budget, code, functions, reference};
 
@@ -25,7 +25,7 @@ pub(super) struct Candidate<'a> {
 }
 
 impl<'a> Candidate<'a> {
-    pub(super) fn of(found: FoundRoutine<'a>, arguments: &[Argument<'_>]) -> Option<Self> {
+    pub(super) fn of(found: FoundRoutine<'a>, arguments: &[Argument]) -> Option<Self> {
         let parameters = &found.1.parameters;
         let given: Vec<_> = (0..parameters.len())
             .filter(|at| found.1.is_procedure || parameters[*at].mode.is_input())
@@ -43,7 +43,7 @@ impl<'a> Candidate<'a> {
         };
         for (at, argument) in arguments.iter().enumerate() {
             candidate.collects = repeated.is_some() && at + 1 >= given.len();
-            let position = *match argument.name {
+            let position = *match argument.name.as_deref() {
                 Some(_) if repeated.is_some() => return None,
                 Some(name) => given.iter().find(|at| {
                     parameters[**at].name == name && !candidate.positions.contains(at)

@@ -1,8 +1,8 @@
 //! The references between the queries of a `WITH RECURSIVE`: the order in which to bind them, and where one may refer to itself.
 
 use flotilla_sql_syntax::ast::{
-    self, CommonQuery, ConflictAction, ExprKind, FromItem, JoinCondition, JoinKind, QueryBody,
-    SelectItem, SetOperator, StatementKind,
+    self, Assignment, CommonQuery, ConflictAction, ExprKind, FromItem, JoinCondition, JoinKind,
+    QueryBody, SelectItem, SetOperator, StatementKind,
 };
 use flotilla_sql_types::{Result, code};
 
@@ -120,8 +120,13 @@ impl<'a> References<'a> {
             _ => return,
         };
         self.lists(items, from, None);
-        let values = assignments.iter().map(|it| &it.value);
-        values.chain(filter).for_each(|expr| self.expr(expr));
+        for assignment in assignments {
+            match assignment {
+                Assignment::Value { value, .. } => self.expr(value),
+                Assignment::Subquery { query, .. } => self.subquery(query),
+            }
+        }
+        filter.iter().for_each(|expr| self.expr(expr));
     }
 
     fn query(&mut self, query: &'a ast::Query, obstacle: Obstacle) {
@@ -208,8 +213,12 @@ impl<'a> References<'a> {
         | ExprKind::ArrayQuery(query)
         | ExprKind::AnyQuery { query, .. } = &expr.kind
         {
-            self.query(query, Some("within a subquery"));
+            self.subquery(query);
         }
         expr.for_each_child(&mut |child| self.expr(child));
+    }
+
+    fn subquery(&mut self, query: &'a ast::Query) {
+        self.query(query, Some("within a subquery"));
     }
 }

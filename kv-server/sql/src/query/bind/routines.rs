@@ -5,8 +5,7 @@
 
 use std::sync::Arc;
 
-use flotilla_sql_syntax::ast::{self, ExprKind};
-use flotilla_sql_syntax::routine::{Argument, DEFINED, operands_of};
+use flotilla_sql_syntax::ast::{self, Argument, ExprKind};
 use flotilla_sql_types::cast::Coercion;
 use flotilla_sql_types::composite::record;
 use flotilla_sql_types::functions::{self, Volatility};
@@ -14,7 +13,7 @@ use flotilla_sql_types::{
     Error, Modifier, NO_MODIFIER, Result, Shape, Type, Value, code, reference,
 };
 
-use super::call::{ARGUMENTS_MAX, check_plain, returns_set, types_of};
+use super::call::{ARGUMENTS_MAX, NOT_PLAIN, check_plain, returns_set, types_of};
 use super::collation::is_collatable;
 use super::overloads::{Candidate, Elements, keep_best};
 use super::query::{check_column_count, computed_column};
@@ -41,7 +40,7 @@ pub(crate) struct BoundCall {
     collation: Collation,
 }
 
-fn check_names(arguments: &[Argument<'_>]) -> Result<()> {
+fn check_names(arguments: &[Argument]) -> Result<()> {
     if arguments.len() > ARGUMENTS_MAX {
         return Err(Error::new(
             code::TOO_MANY_ARGUMENTS,
@@ -49,8 +48,8 @@ fn check_names(arguments: &[Argument<'_>]) -> Result<()> {
         ));
     }
     for (at, argument) in arguments.iter().enumerate() {
-        let mut earlier = arguments[..at].iter().filter_map(|it| it.name);
-        let problem = match argument.name {
+        let mut earlier = arguments[..at].iter().filter_map(|it| it.name.as_deref());
+        let problem = match argument.name.as_deref() {
             None if earlier.next().is_some() => {
                 "positional argument cannot follow named argument".to_owned()
             }
@@ -70,10 +69,6 @@ fn is_stored(call: &ast::Call) -> bool {
 
 fn is_built_in(found: &FoundRoutine<'_>) -> bool {
     found.0.oid < FIRST_OID
-}
-
-fn is_marked(expr: &ast::Expr) -> bool {
-    !std::ptr::eq(Argument::of(expr).value, expr)
 }
 
 impl<'a> Binder<'a> {
@@ -108,32 +103,22 @@ impl<'a> Binder<'a> {
         is_procedure: bool,
     ) -> Result<Option<Box<BoundCall>>> {
         let mut found = self.routines_for(&call.name);
+        let arguments = &call.arguments;
         // Otherwise each call of another form would bind its arguments twice.
-        found.retain(|it| {
-            !is_built_in(it)
-                || Candidate::of(
-                    *it,
-                    &Vec::from_iter(call.arguments.iter().map(Argument::of)),
-                )
-                .is_some()
-        });
-        let has_names = call
-            .arguments
-            .iter()
-            .any(|it| Argument::of(it).name.is_some());
+        found.retain(|it| !is_built_in(it) || Candidate::of(*it, arguments).is_some());
+        let has_names = arguments.iter().any(|it| it.name.is_some());
         if found.is_empty() && !is_procedure && !has_names {
             return Ok(None);
         }
-        let arguments: Vec<_> = call.arguments.iter().map(Argument::of).collect();
-        check_names(&arguments)?;
+        check_names(arguments)?;
         let mut values = Vec::with_capacity(arguments.len());
-        for argument in &arguments {
-            values.push(self.bind(argument.value)?);
+        for argument in arguments {
+            values.push(self.bind(&argument.value)?);
         }
         values.iter_mut().for_each(|value| self.refresh(value));
         let candidates = found
             .into_iter()
-            .filter_map(|it| Candidate::of(it, &arguments))
+            .filter_map(|it| Candidate::of(it, arguments))
             .collect();
         let chosen = self
             .choose_routine(call, candidates, &values, is_procedure)
@@ -151,7 +136,7 @@ impl<'a> Binder<'a> {
         let (name, schema, has_marks) = (
             &*call.name.name,
             call.name.schema.as_deref(),
-            call.arguments.iter().any(is_marked),
+            !call.arguments.iter().all(Argument::is_plain),
         );
         if !is_stored(call) {
             self.catalog.check_database(&call.name)?;
@@ -182,19 +167,14 @@ impl<'a> Binder<'a> {
                 return Ok(None);
             }
             [] if has_marks && !reference::functions_named(name).is_empty() => {
-                return Err(Error::unsupported(
-                    "VARIADIC or a named argument in a call of a built-in function",
-                ));
+                return Err(Error::unsupported(NOT_PLAIN));
             }
             [] => (code::UNDEFINED_FUNCTION, noun, "does not exist"),
             _ => (code::AMBIGUOUS_FUNCTION, noun, "is not unique"),
         };
-        let shown = |(expr, value): (_, &Typed)| {
-            Argument::of(expr)
-                .name
-                .map_or(value.ty.to_string(), |name| {
-                    format!("{name} => {}", value.ty)
-                })
+        let shown = |(argument, value): (&Argument, &Typed)| match &argument.name {
+            Some(name) => format!("{name} => {}", value.ty),
+            None => value.ty.to_string(),
         };
         let list: Vec<_> = call.arguments.iter().zip(values).map(shown).collect();
         let qualifier = schema
@@ -350,12 +330,12 @@ impl<'a> Binder<'a> {
     }
 
     fn variadic_built_in(&mut self, call: &ast::Call, offset: usize) -> Result<Option<Typed>> {
-        if !call.arguments.iter().any(is_marked) {
+        if call.arguments.iter().all(Argument::is_plain) {
             return Ok(None);
         }
         let (name, mut values) = (&*call.name.name, Vec::new());
         for argument in &call.arguments {
-            values.push(self.bind(Argument::of(argument).value)?);
+            values.push(self.bind(&argument.value)?);
         }
         if reference::functions_named(name).is_empty()
             || !matches!(call.name.schema.as_deref(), None | Some("pg_catalog"))
@@ -386,10 +366,10 @@ impl<'a> Binder<'a> {
         if qualifier.is_empty() || self.routines_for(&name).iter().all(is_built_in) {
             return Ok(None);
         }
-        let arguments = vec![ast::Expr {
+        let arguments = vec![Argument::plain(ast::Expr {
             kind: ExprKind::Star(qualifier.to_vec()),
             offset,
-        }];
+        })];
         let call = ast::Call {
             name,
             arguments,
@@ -446,20 +426,17 @@ impl<'a> Binder<'a> {
         Ok(bound)
     }
 
-    fn defined_fields(&self, nulls: &[ast::Expr], names: &[ast::Name]) -> Result<Fields> {
+    fn defined_fields(&self, names: &[ast::Name], types: &[ast::TypeName]) -> Result<Fields> {
         check_column_count(names.len())?;
         let (mut shape, mut modifiers) = (Vec::<(String, Type)>::new(), Vec::new());
-        for (null, name) in nulls.iter().zip(names) {
-            let ExprKind::Cast { to, .. } = &null.kind else {
-                continue;
-            };
+        for (name, ty) in names.iter().zip(types) {
             if shape.iter().any(|it| it.0 == name.text) {
                 return Err(Error::new(
                     code::DUPLICATE_COLUMN,
                     format!("column name \"{}\" specified more than once", name.text),
                 ));
             }
-            let (ty, modifier) = self.catalog.named_type(to)?;
+            let (ty, modifier) = self.catalog.named_type(ty)?;
             if ty == Type::UNKNOWN {
                 return Err(Error::new(
                     code::INVALID_TABLE_DEFINITION,
@@ -478,10 +455,11 @@ impl<'a> Binder<'a> {
         expr: &ast::Expr,
         name: &str,
         columns: &[ast::Name],
+        column_types: &[ast::TypeName],
     ) -> Result<Option<(Query, OutputColumn)>> {
-        let (expr, defined) = match operands_of(expr, DEFINED) {
-            Some([call, nulls @ ..]) => (call, Some(self.defined_fields(nulls, columns)?)),
-            _ => (expr, None),
+        let defined = match column_types {
+            [] => None,
+            _ => Some(self.defined_fields(columns, column_types)?),
         };
         let ExprKind::Call(call) = &expr.kind else {
             return defined.map_or(Ok(None), |_| {

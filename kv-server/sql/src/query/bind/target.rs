@@ -89,14 +89,14 @@ impl Binder<'_> {
     pub(crate) fn selected_values(
         &mut self,
         query: &ast::Query,
-        count: i64,
+        count: usize,
         scope: &Scope,
         offset: usize,
     ) -> Result<Vec<super::Typed>> {
         self.enter(scope.clone(), "UPDATE");
         let bound = self.subquery(query)?;
         let types: Vec<_> = bound.0.outputs.iter().map(|output| output.ty).collect();
-        if types.len() as i64 != count {
+        if types.len() != count {
             return super::fail(
                 code::SYNTAX_ERROR,
                 "number of columns does not match number of values",

@@ -603,12 +603,10 @@ impl Printer<'_> {
             K::Subscript { value, index } => {
                 format!("{}[{}]", self.container(value, false), self.top(index))
             }
-            K::Slice { value, low, high } => {
-                let bounds =
-                    flotilla_sql_syntax::routine::slice_bounds(low.as_deref(), high.as_deref());
+            K::Slice { value, dimensions } => {
                 let mut text = self.container(value, true);
-                for pair in bounds.chunks(2) {
-                    let [low, high] = [pair[0], pair[1]]
+                for bounds in dimensions {
+                    let [low, high] = [bounds.low.as_ref(), bounds.high.as_ref()]
                         .map(|bound| bound.map(|bound| self.top(bound)).unwrap_or_default());
                     text += &format!("[{low}:{high}]");
                 }
@@ -720,7 +718,8 @@ impl Printer<'_> {
         let overload = call
             .arguments
             .first()
-            .and_then(|first| extensions::of_overload(name, self.target_of(first)));
+            .filter(|first| first.is_plain())
+            .and_then(|first| extensions::of_overload(name, self.target_of(&first.value)));
         let shown = match (
             self.catalog
                 .extension_of(name)
@@ -734,14 +733,18 @@ impl Printer<'_> {
             (
                 None,
                 [
-                    Expr {
-                        kind: ExprKind::String(field),
+                    ast::Argument {
+                        value:
+                            Expr {
+                                kind: ExprKind::String(field),
+                                ..
+                            },
                         ..
                     },
-                    value,
+                    source,
                 ],
             ) if name == "extract" && field.bytes().all(|b| b.is_ascii_lowercase()) => {
-                return format!("EXTRACT({field} FROM {})", self.argument(value));
+                return format!("EXTRACT({field} FROM {})", self.argument(&source.value));
             }
             (Some(extension), _) => {
                 self.uses.insert(extension.oid());
@@ -759,7 +762,7 @@ impl Printer<'_> {
         let arguments = if call.is_star {
             "*".to_owned()
         } else {
-            self.marked_arguments(&call.arguments)
+            self.call_arguments(&call.arguments)
         };
         let order = if call.order_by.is_empty() {
             String::new()

@@ -393,6 +393,7 @@ impl Printer<'_> {
                 call,
                 alias: name,
                 with_ordinality,
+                ..
             } => {
                 self.top(call)
                     + if *with_ordinality {

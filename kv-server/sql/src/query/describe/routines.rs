@@ -1,7 +1,7 @@
 //! The definitions of routines and triggers, as `pg_get_functiondef`, `pg_get_triggerdef` and their relatives print them.
 
-use flotilla_sql_syntax::ast::{self, ExprKind, QueryBody, SelectItem, StatementKind};
-use flotilla_sql_syntax::routine::{Argument, DEFINED, Mode, fires, operands_of};
+use flotilla_sql_syntax::ast::{self, Argument, ExprKind, QueryBody, SelectItem, StatementKind};
+use flotilla_sql_syntax::routine::{Mode, fires};
 use flotilla_sql_syntax::{parse, quote_identifier};
 use flotilla_sql_types::{Error, Result, Value, reference};
 
@@ -17,19 +17,20 @@ use crate::txn::settings::schemas;
 
 impl Printer<'_> {
     /// Arguments, with their names and `VARIADIC`.
-    pub(super) fn marked_arguments(&mut self, arguments: &[ast::Expr]) -> String {
-        self.list(arguments, ", ", |printer, expr| {
+    pub(super) fn call_arguments(&mut self, arguments: &[Argument]) -> String {
+        self.list(arguments, ", ", |printer, argument| {
             let Argument {
                 name,
                 is_variadic,
                 value,
-            } = Argument::of(expr);
+            } = argument;
             let name = name
+                .as_ref()
                 .map(|name| format!("{} => ", quote_identifier(name)))
                 .unwrap_or_default();
             format!(
                 "{}{name}{}",
-                if is_variadic { "VARIADIC " } else { "" },
+                if *is_variadic { "VARIADIC " } else { "" },
                 printer.argument(value)
             )
         })
@@ -58,9 +59,9 @@ impl Printer<'_> {
         let (fixed, collected) = call
             .arguments
             .split_at(first.copied().unwrap_or(call.arguments.len()));
-        let mut arguments = self.marked_arguments(fixed);
+        let mut arguments = self.call_arguments(fixed);
         if !collected.is_empty() {
-            let elements = self.list(collected, ", ", |printer, expr| printer.argument(expr));
+            let elements = self.list(collected, ", ", |printer, it| printer.argument(&it.value));
             arguments.extend((!fixed.is_empty()).then_some(", "));
             arguments += &format!("VARIADIC ARRAY[{elements}]");
         }
@@ -72,15 +73,14 @@ impl Printer<'_> {
         let ast::FromItem::Function {
             call,
             alias,
+            column_types,
             with_ordinality,
         } = item
         else {
             return None;
         };
-        if let (Some(columns), None) = (
-            self.notes.results.get(&call.offset),
-            operands_of(call, DEFINED),
-        ) {
+        if column_types.is_empty() {
+            let columns = self.notes.results.get(&call.offset)?;
             let dropped = (self.style == Style::Stored).then_some("?");
             let columns = names(columns.iter().filter_map(|it| it.as_deref().or(dropped)));
             let columns = if columns.is_empty() {
@@ -97,13 +97,9 @@ impl Printer<'_> {
             };
             return Some(format!("{}{ordinality} {alias}{columns}", self.top(call)));
         }
-        let alias = alias.as_ref()?;
-        let ((call, nulls), mut columns) = (operands_of(call, DEFINED)?.split_first()?, Vec::new());
-        for (null, name) in nulls.iter().zip(&alias.columns) {
-            let ExprKind::Cast { to, .. } = &null.kind else {
-                return None;
-            };
-            let (ty, modifier) = self.catalog.named_type(to).ok()?;
+        let (alias, mut columns) = (alias.as_ref()?, Vec::new());
+        for (name, ty) in alias.columns.iter().zip(column_types) {
+            let (ty, modifier) = self.catalog.named_type(ty).ok()?;
             columns.push(format!(
                 "{} {}",
                 quote_identifier(&name.text),

@@ -5,11 +5,14 @@
 use crate::ast::{Name, QualifiedName};
 use crate::routine::RoutineName;
 
-/// The name that stands for `SESSION_USER`.
-pub const SESSION_USER: &str = "\0session";
-
-/// The name of a role, or `public`. `None` is `CURRENT_USER`.
-pub type RoleName = Option<Name>;
+#[derive(Clone, Debug)]
+pub enum RoleName {
+    /// The name of a role, or `public`.
+    Named(Name),
+    /// Also `CURRENT_ROLE`.
+    CurrentUser,
+    SessionUser,
+}
 
 #[derive(Clone, Debug)]
 pub enum RoleCommand {

@@ -1,5 +1,6 @@
 //! Statements that change the schema.
 
+use super::roles::RoleName;
 use super::{Expr, Name, QualifiedName, Query, StatementKind, TypeName};
 
 /// `CREATE UNLOGGED TABLE` is given as a storage parameter of this name, which descriptors store.
@@ -271,8 +272,7 @@ pub struct AlterObject {
 pub enum ObjectChange {
     Rename(Name),
     SetSchema(Name),
-    /// `None` is `CURRENT_USER`.
-    SetOwner(Option<Name>),
+    SetOwner(RoleName),
     Enum(EnumChange),
 }
 

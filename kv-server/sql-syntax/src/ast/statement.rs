@@ -7,7 +7,7 @@ use super::{
     DropObjects, Expr, FromItem, IndexElement, Name, NamedOption, OtherObject, QualifiedName,
     Query, Reindexed, SelectItem, Sequence, Truncate, TypeCommand, TypeName, With,
 };
-use crate::roles::RoleCommand;
+use crate::roles::{RoleCommand, RoleName};
 use crate::routine::RoutineCommand;
 
 #[derive(Clone, Debug)]
@@ -46,7 +46,7 @@ pub enum StatementKind {
     CreateSchema {
         name: Name,
         if_not_exists: bool,
-        owner: Option<Name>,
+        owner: RoleName,
     },
     CreateEnum {
         name: QualifiedName,
@@ -91,10 +91,9 @@ pub enum StatementKind {
         name: Name,
         to: Name,
     },
-    /// `None` is `CURRENT_USER`.
     SetDatabaseOwner {
         name: Name,
-        owner: Option<Name>,
+        owner: RoleName,
     },
     DropDatabase {
         name: Name,

@@ -1,10 +1,9 @@
 //! Views, schemas, enums, extensions and comments.
 
 use super::Parser;
-use crate::ast::{
-    Commented, CreateView, EnumChange, Name, ObjectChange, ObjectKind, StatementKind,
-};
+use crate::ast::{Commented, CreateView, EnumChange, ObjectChange, ObjectKind, StatementKind};
 use crate::error::{Result, SYNTAX_ERROR, fail};
+use crate::roles::RoleName;
 
 impl Parser<'_> {
     pub(super) fn create_view(
@@ -37,17 +36,14 @@ impl Parser<'_> {
         Ok(StatementKind::Refresh { view, with_data })
     }
 
-    pub(super) fn role(&mut self) -> Result<Option<Name>> {
+    pub(super) fn role(&mut self) -> Result<RoleName> {
         if self.eat("session_user") {
-            return Ok(Some(Name {
-                text: crate::roles::SESSION_USER.to_owned(),
-                offset: self.offset(),
-            }));
+            Ok(RoleName::SessionUser)
+        } else if self.eat("current_user") || self.eat("current_role") {
+            Ok(RoleName::CurrentUser)
+        } else {
+            self.name().map(RoleName::Named)
         }
-        if self.eat("current_user") || self.eat("current_role") {
-            return Ok(None);
-        }
-        self.name().map(Some)
     }
 
     pub(super) fn create_schema(&mut self) -> Result<StatementKind> {
@@ -57,12 +53,13 @@ impl Parser<'_> {
         } else {
             Some(self.name()?)
         };
-        let owner = self.after("authorization", Self::role)?.flatten();
-        let Some(name) = name.or(owner
-            .clone()
-            .filter(|it| it.text != crate::roles::SESSION_USER))
-        else {
-            return self.unsupported("CREATE SCHEMA without a name");
+        let owner = self
+            .after("authorization", Self::role)?
+            .unwrap_or(RoleName::CurrentUser);
+        let name = match (name, &owner) {
+            (Some(name), _) => name,
+            (None, RoleName::Named(owner)) => owner.clone(),
+            (None, _) => return self.unsupported("CREATE SCHEMA without a name"),
         };
         self.refuse_any("create,grant", "CREATE SCHEMA with")?;
         Ok(StatementKind::CreateSchema {

@@ -66,7 +66,7 @@ impl<'a> Request<'a> {
             whole: Privileges::NONE,
             columns: Vec::new(),
         };
-        if roles::find(cx, grant.grantor.as_ref().and_then(Option::as_ref))?.oid
+        if roles::find(cx, grant.grantor.as_ref().unwrap_or(&RoleName::CurrentUser))?.oid
             != cx.catalog().actor.oid
         {
             return Err(Error::new(
@@ -76,11 +76,13 @@ impl<'a> Request<'a> {
         }
         for name in &grant.grantees {
             request.grantees.push(match name {
-                Some(name) if name.text == "public" && grant.has_option && !grant.is_revoke => {
+                RoleName::Named(name)
+                    if name.text == "public" && grant.has_option && !grant.is_revoke =>
+                {
                     return invalid("grant options can only be granted to roles");
                 }
-                Some(name) if name.text == "public" => PUBLIC,
-                _ => stored_oid(roles::find(cx, name.as_ref())?.oid),
+                RoleName::Named(name) if name.text == "public" => PUBLIC,
+                _ => stored_oid(roles::find(cx, name)?.oid),
             });
         }
         let (class, noun) = class_of(word);
@@ -505,11 +507,11 @@ pub(super) async fn alter_defaults(
         );
     }
     for creator in if creators.is_empty() {
-        &[None]
+        &[RoleName::CurrentUser]
     } else {
         creators
     } {
-        let role = stored_oid(roles::find(cx, creator.as_ref())?.oid);
+        let role = stored_oid(roles::find(cx, creator)?.oid);
         owners::check_member(cx, role)?;
         for &schema in &oids {
             names::lock_descriptor(cx, schema).await?;

@@ -141,7 +141,7 @@ fn start<'a>(cx: &'a mut Context, kind: &'a StatementKind) -> Result<Pending<'a,
             cx,
             &name.text,
             *if_not_exists,
-            owner.as_ref(),
+            owner,
         )),
         Kind::CreateEnum { name, labels } => Box::pin(objects::create_enum(cx, name, labels)),
         Kind::CreateExtension {
@@ -172,7 +172,7 @@ fn start<'a>(cx: &'a mut Context, kind: &'a StatementKind) -> Result<Pending<'a,
         } => Box::pin(reindex::run(cx, *target, name, options)),
         Kind::RenameDatabase { name, to } => Box::pin(databases::rename(cx, &name.text, &to.text)),
         Kind::SetDatabaseOwner { name, owner } => {
-            Box::pin(owners::set_of_database(cx, &name.text, owner.as_ref()))
+            Box::pin(owners::set_of_database(cx, &name.text, owner))
         }
         Kind::SetHistory { database, value } => {
             Box::pin(databases::set_history(cx, &database.text, value.as_deref()))

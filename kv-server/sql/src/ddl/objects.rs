@@ -6,6 +6,7 @@ use flotilla_sql_store::{Mode, Wait};
 use flotilla_sql_syntax::ast::{
     AlterObject, Commented, EnumChange, Name, ObjectChange, ObjectKind, QualifiedName,
 };
+use flotilla_sql_syntax::roles::RoleName;
 use flotilla_sql_types::{Error, Result, Type, code};
 
 use super::names::{self, Found};
@@ -59,7 +60,7 @@ pub(super) async fn create_schema(
     cx: &mut Context,
     name: &str,
     if_not_exists: bool,
-    owner: Option<&Name>,
+    owner: &RoleName,
 ) -> Result<()> {
     check_schema_name(name)?;
     let (owner, is_new) = (
@@ -307,10 +308,10 @@ pub(super) async fn alter(cx: &mut Context, alter: &AlterObject) -> Result<()> {
     match (&alter.change, &mut object, index) {
         // An index always belongs to the owner of its table.
         (ObjectChange::SetOwner(owner), _, Some(_)) => {
-            return owners::new_owner(cx, owner.as_ref(), false).await.map(drop);
+            return owners::new_owner(cx, owner, false).await.map(drop);
         }
         (ObjectChange::SetOwner(owner), object, None) => {
-            return Box::pin(owners::set(cx, object, owner.as_ref())).await;
+            return Box::pin(owners::set(cx, object, owner)).await;
         }
         (ObjectChange::SetSchema(name), object, None) => {
             let schema = cx.catalog().creation_schema(Some(&name.text))?;

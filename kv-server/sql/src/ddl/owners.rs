@@ -1,7 +1,6 @@
 //! `OWNER TO`, `REASSIGN OWNED`, `DROP OWNED`, and the search for all that refers to a role.
 
 use flotilla_sql_store::{Mode, Wait};
-use flotilla_sql_syntax::ast::Name;
 use flotilla_sql_syntax::roles::RoleName;
 use flotilla_sql_syntax::routine::RoutineName;
 use flotilla_sql_types::{Error, Result, Value, code};
@@ -28,11 +27,7 @@ pub(super) fn check_member(cx: &Context, role: u32) -> Result<()> {
 
 /// Resolves the role to which the current one gives an object. Whoever may write the whole database can restore any dump of it, but
 /// must not make a routine run with the rights of another.
-pub(super) async fn new_owner(
-    cx: &mut Context,
-    name: Option<&Name>,
-    is_routine: bool,
-) -> Result<u32> {
+pub(super) async fn new_owner(cx: &mut Context, name: &RoleName, is_routine: bool) -> Result<u32> {
     if roles::find(cx, name).is_err() {
         cx.refresh_roles().await?;
     }
@@ -44,7 +39,7 @@ pub(super) async fn new_owner(
 }
 
 /// Changes the owner of a locked object that the current role owns.
-pub(super) async fn set(cx: &mut Context, object: &Object, name: Option<&Name>) -> Result<()> {
+pub(super) async fn set(cx: &mut Context, object: &Object, name: &RoleName) -> Result<()> {
     if roles::find(cx, name)
         .is_ok_and(|role| stored_oid(role.oid) == cx.catalog().owner_of(object.oid()))
     {
@@ -86,7 +81,7 @@ pub(super) async fn set_of_routine(
     cx: &mut Context,
 
     name: &RoutineName,
-    owner: Option<&Name>,
+    owner: &RoleName,
 ) -> Result<()> {
     let oid = cx.catalog().find_routine(name)?.oid;
     cx.catalog().check_owner(oid)?;
@@ -145,11 +140,7 @@ pub(super) fn check_creates_databases(cx: &Context) -> Result<()> {
     }
 }
 
-pub(super) async fn set_of_database(
-    cx: &mut Context,
-    name: &str,
-    owner: Option<&Name>,
-) -> Result<()> {
+pub(super) async fn set_of_database(cx: &mut Context, name: &str, owner: &RoleName) -> Result<()> {
     cx.refresh_roles().await?;
     cx.database_argument(&Value::text(name)).await?;
     let owner = stored_oid(roles::find(cx, owner)?.oid);
@@ -250,7 +241,7 @@ pub(super) async fn check_unused(cx: &mut Context, role: &Role) -> Result<()> {
 
 /// A role whose privileges the current one has.
 fn inherited<'a>(cx: &'a Context, name: &RoleName, verb: &str) -> Result<&'a Role> {
-    let role = roles::find(cx, name.as_ref())?;
+    let role = roles::find(cx, name)?;
     if cx.catalog().actor.owns(role.oid) {
         Ok(role)
     } else {

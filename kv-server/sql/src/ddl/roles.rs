@@ -1,9 +1,7 @@
 //! `CREATE`, `ALTER` and `DROP ROLE`, memberships, and the stored settings of roles and databases.
 
 use flotilla_sql_syntax::ast::Name;
-use flotilla_sql_syntax::roles::{
-    Class, Grant, RoleCommand, RoleName, RoleOption, SESSION_USER, Setting,
-};
+use flotilla_sql_syntax::roles::{Class, Grant, RoleCommand, RoleName, RoleOption, Setting};
 use flotilla_sql_types::calendar::UNIX_EPOCH_US;
 use flotilla_sql_types::{Error, Result, Type, Value, code, from_text, scram};
 
@@ -106,7 +104,7 @@ pub(super) async fn run(cx: &mut Context, command: &RoleCommand) -> Result<Strin
                         "column names cannot be included in GRANT/REVOKE ROLE",
                     ));
                 }
-                change_members(cx, &Some(role.clone()), &grant.grantees, grant)?;
+                change_members(cx, &RoleName::Named(role.clone()), &grant.grantees, grant)?;
             }
         }
         C::Privileges(grant, class, targets) => {
@@ -119,7 +117,7 @@ pub(super) async fn run(cx: &mut Context, command: &RoleCommand) -> Result<Strin
             class,
         } => Box::pin(grants::alter_defaults(cx, roles, schemas, grant, *class)).await?,
         C::SetRoutineOwner(_, name, owner) => {
-            Box::pin(owners::set_of_routine(cx, name, owner.as_ref())).await?
+            Box::pin(owners::set_of_routine(cx, name, owner)).await?
         }
         C::ReassignOwned(roles, to) => Box::pin(owners::reassign(cx, roles, to)).await?,
         C::DropOwned { roles, is_cascade } => {
@@ -145,12 +143,12 @@ fn check_length(bytes: usize) -> Result<()> {
     Ok(())
 }
 
-pub(super) fn find<'a>(cx: &'a Context, name: Option<&Name>) -> Result<&'a Role> {
+pub(super) fn find<'a>(cx: &'a Context, name: &RoleName) -> Result<&'a Role> {
     cx.cancel.check()?;
-    let oid = match name.map(|name| &*name.text) {
-        None => cx.catalog().actor.oid,
-        Some(SESSION_USER) => cx.session_role(),
-        Some(name) => return cx.catalog().roles.find(name),
+    let oid = match name {
+        RoleName::CurrentUser => cx.catalog().actor.oid,
+        RoleName::SessionUser => cx.session_role(),
+        RoleName::Named(name) => return cx.catalog().roles.find(&name.text),
     };
     cx.catalog()
         .roles
@@ -161,7 +159,8 @@ pub(super) fn find<'a>(cx: &'a Context, name: Option<&Name>) -> Result<&'a Role>
 /// Whether the current role is a superuser, or has an attribute.
 pub(super) fn may(cx: &Context, attribute: fn(&Role) -> bool) -> bool {
     cx.access == Access::Root
-        || find(cx, None).is_ok_and(|role| attribute(role) && !role.account.is_root)
+        || find(cx, &RoleName::CurrentUser)
+            .is_ok_and(|role| attribute(role) && !role.account.is_root)
 }
 
 /// Whether only a superuser may take a role over: it has rights outside of SQL, or can become a role that has.
@@ -183,7 +182,7 @@ fn reserved(name: &str) -> Error {
 
 /// A copy of a role that the current one may change.
 fn managed(cx: &Context, name: &RoleName) -> Result<Role> {
-    let role = find(cx, name.as_ref())?;
+    let role = find(cx, name)?;
     match cx.access {
         _ if role.is_predefined() => Err(reserved(role.name())),
         Access::Root => Ok(role.clone()),
@@ -198,7 +197,7 @@ fn managed(cx: &Context, name: &RoleName) -> Result<Role> {
 
 /// Like [`managed`], for what a role that was created in SQL may change about itself.
 fn own_or_managed(cx: &Context, name: &RoleName) -> Result<Role> {
-    match find(cx, name.as_ref())? {
+    match find(cx, name)? {
         role if role.oid == cx.catalog().actor.oid
             && role.is_native
             && role.is_stored
@@ -331,7 +330,7 @@ fn apply(cx: &mut Context, mut role: Role, options: &[RoleOption]) -> Result<()>
             text.to_owned(),
         );
     }
-    let own = [Some(Name {
+    let own = [RoleName::Named(Name {
         text: role.name().to_owned(),
         offset: 0,
     })];
@@ -378,7 +377,7 @@ async fn remove(cx: &mut Context, name: &RoleName, if_exists: bool) -> Result<()
     if !may(cx, |it| it.creates_roles) {
         return denied("permission denied to drop role");
     }
-    let role = match find(cx, name.as_ref()) {
+    let role = match find(cx, name) {
         Ok(role) => role.clone(),
         Err(error) => {
             return names::skip_missing(
@@ -413,7 +412,7 @@ fn change_members(
     members: &[RoleName],
     grant: &Grant,
 ) -> Result<()> {
-    let (catalog, role) = (cx.catalog().clone(), find(cx, role.as_ref())?.clone());
+    let (catalog, role) = (cx.catalog().clone(), find(cx, role)?.clone());
     let (name, is_admin) = (
         role.name(),
         catalog.roles.is_admin(&catalog.actor, role.oid),
@@ -424,7 +423,7 @@ fn change_members(
             .grantor
             .as_ref()
             .filter(|_| !grant.is_revoke)
-            .and_then(Option::as_ref),
+            .unwrap_or(&RoleName::CurrentUser),
     )?
     .oid;
 
@@ -443,10 +442,7 @@ fn change_members(
         is_admin: grant.has_option,
     };
     for member in members {
-        let (roles, mut member) = (
-            cx.catalog().roles.clone(),
-            find(cx, member.as_ref())?.clone(),
-        );
+        let (roles, mut member) = (cx.catalog().roles.clone(), find(cx, member)?.clone());
         if member.is_predefined() || role.oid == DATABASE_OWNER {
             return Err(Error::unsupported("this membership of a predefined role"));
         }

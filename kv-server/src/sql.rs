@@ -9,8 +9,8 @@ use bytes::Bytes;
 use flotilla_http::Protocol;
 use flotilla_keyspace::LocalKeyspace;
 use flotilla_postgres::{Options, Server, Users};
-use flotilla_sql::store::Pending;
 use flotilla_sql::{Engine, Limits};
+use flotilla_sql_store::Pending;
 use tokio::time::timeout;
 
 use crate::api::ScanPool;

@@ -1,7 +1,7 @@
 //! Decodes the messages of clients: "Message Formats" in PostgreSQL's manual, protocol 3.0. It does no IO, and the messages borrow
 //! from their frames.
 
-use flotilla_sql::types::{Error, Result, code, utf8};
+use flotilla_sql_types::{Error, Result, code, utf8};
 
 /// The longest message before a client has logged in, as in PostgreSQL.
 pub(crate) const STARTUP_BYTES_MAX: usize = 10_000;

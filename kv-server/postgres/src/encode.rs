@@ -2,7 +2,7 @@
 
 use bytes::BufMut;
 use flotilla_sql::Column;
-use flotilla_sql::types::{self, Context, Error, Result, Value, code};
+use flotilla_sql_types::{self as types, Context, Error, Result, Value, code};
 
 /// Messages that have not been sent yet.
 #[derive(Default)]

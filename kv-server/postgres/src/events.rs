@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Wake, Waker};
 
-use flotilla_sql::store::{Connection, Event};
-use flotilla_sql::types::{Error, Result, code};
+use flotilla_sql_store::{Connection, Event};
+use flotilla_sql_types::{Error, Result, code};
 
 use crate::encode::Output;
 use crate::registry::lock;

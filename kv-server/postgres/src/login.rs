@@ -7,7 +7,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use flotilla_keyspace::auth::AuthState;
-use flotilla_sql::types::{Error, Result, code};
+use flotilla_sql_types::{Error, Result, code};
 use hmac_sha256::HMAC;
 
 use crate::decode::{self, HEADER_BYTES, STARTUP_BYTES_MAX, violation};

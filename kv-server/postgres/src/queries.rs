@@ -10,9 +10,9 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use bytes::Bytes;
-use flotilla_sql::types::calendar::UNIX_EPOCH_US;
-use flotilla_sql::types::{self, Error, Result, Type, Value, code};
 use flotilla_sql::{Access, Progress, Session, Status};
+use flotilla_sql_types::calendar::UNIX_EPOCH_US;
+use flotilla_sql_types::{self as types, Error, Result, Type, Value, code};
 use tokio::time::{Instant, sleep};
 
 use crate::decode::{self, Bind, MESSAGE_BYTES_MAX, Message, Target, violation};

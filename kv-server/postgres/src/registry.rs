@@ -7,7 +7,7 @@ use std::task::Waker;
 
 use flotilla_keyspace::series::{Series, Value};
 use flotilla_sql::Cancel;
-use flotilla_sql::types::{Error, Result, code};
+use flotilla_sql_types::{Error, Result, code};
 
 use crate::slow::SlowStatements;
 use crate::users::Login;

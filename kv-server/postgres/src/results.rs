@@ -3,9 +3,9 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use flotilla_sql::store::Pending;
-use flotilla_sql::types::{Context, Error, Result, Value, code};
 use flotilla_sql::{Client, Column, Notice};
+use flotilla_sql_store::Pending;
+use flotilla_sql_types::{Context, Error, Result, Value, code};
 
 use crate::decode::{self, MESSAGE_BYTES_MAX, violation};
 use crate::encode::Output;

@@ -4,7 +4,7 @@ pub(crate) mod client;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use flotilla_sql::types::{Error, Result, utf8};
+use flotilla_sql_types::{Error, Result, utf8};
 use hmac_sha256::{HMAC, Hash};
 
 use crate::decode::violation;

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use flotilla_http::{Incoming, Negotiated, Protocol};
 use flotilla_keyspace::series::SeriesSource;
-use flotilla_sql::store::Pending;
-use flotilla_sql::types::{Error, Result, code};
 use flotilla_sql::{Engine, Startup};
+use flotilla_sql_store::Pending;
+use flotilla_sql_types::{Error, Result, code};
 use multiraft_net::tls::{POSTGRESQL, ServerTls, ShownCertificate};
 use tokio::io::ReadBuf;
 use tokio::sync::watch;

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use flotilla_http::Counted;
 use flotilla_sql::Charge;
-use flotilla_sql::types::{Error, Result, code};
+use flotilla_sql_types::{Error, Result, code};
 use multiraft_net::tls::TlsStream;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use flotilla_keyspace::auth::{AuthState, Identity};
 use flotilla_sql::Access;
-use flotilla_sql::store::Pending;
-use flotilla_sql::types::{Error, Result, code};
+use flotilla_sql_store::Pending;
+use flotilla_sql_types::{Error, Result, code};
 
 /// The users of a cluster, as one member knows them.
 pub trait Users: Send + Sync {

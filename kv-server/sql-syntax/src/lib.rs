@@ -32,7 +32,6 @@ pub mod plpgsql;
 mod size;
 mod text;
 
-pub use ast::{roles, routine};
 pub use error::SyntaxError;
 pub use parser::MAX_DEPTH;
 use parser::Parser;

@@ -10,9 +10,9 @@
 
 use std::sync::Arc;
 
+use crate::ast::routine::TypeReference;
 use crate::ast::{FetchDirection, QualifiedName};
 use crate::lexer::{Kind, Lexer};
-use crate::routine::TypeReference;
 use crate::{parse_name, statement_length};
 
 /// A position in [`Program::variables`].

@@ -1,4 +1,4 @@
-//! PostgreSQL-compatible SQL over a transactional key-value [`Store`](store::Store).
+//! PostgreSQL-compatible SQL over a transactional key-value [`Store`](flotilla_sql_store::Store).
 //!
 //! An [`Engine`] opens [`Session`]s, which run statements and send their results to a [`Client`]. The crate does no IO, and has no runtime
 //! and no clock: the store provides them. `flotilla-postgres` serves sessions over the network, and `flotilla-db` inside a program.
@@ -19,4 +19,3 @@ mod write;
 pub use client::{Client, Column};
 pub use session::{Description, Engine, Progress, Session, Startup, Status};
 pub use txn::{Access, Cancel, Charge, Limits, Notice, Severity, SpillFile};
-pub use {flotilla_sql_store as store, flotilla_sql_syntax as syntax, flotilla_sql_types as types};

@@ -11,10 +11,10 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use flotilla_keyspace::mvcc::KvStateMachine;
-use flotilla_sql::store::Event;
-use flotilla_sql::syntax::{self, ast::StatementKind};
-use flotilla_sql::types::{self, code};
 use flotilla_sql::{Access, Engine, Limits, Startup, Status};
+use flotilla_sql_store::Event;
+use flotilla_sql_syntax::ast::StatementKind;
+use flotilla_sql_types::{self as types, code};
 use multiraft::Proposer;
 
 use crate::ranged::ranges;
@@ -291,7 +291,7 @@ impl Session {
 }
 
 fn starts_with_commit(text: &str) -> bool {
-    let statements = syntax::parse(text, || false).unwrap_or_default();
+    let statements = flotilla_sql_syntax::parse(text, || false).unwrap_or_default();
     (statements.first()).is_some_and(|first| matches!(first.kind, StatementKind::Commit { .. }))
 }
 

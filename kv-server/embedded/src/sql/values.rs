@@ -4,9 +4,9 @@ use std::any::type_name;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use flotilla_sql::store::Pending;
-use flotilla_sql::types::{self, Context, Type, code};
 use flotilla_sql::{Client, Column, Notice, Severity};
+use flotilla_sql_store::Pending;
+use flotilla_sql_types::{self as types, Context, Type, code};
 
 use crate::{Error, ErrorKind, Result};
 

@@ -1,9 +1,7 @@
 //! The statements about roles, owners and privileges.
-//!
-//! This module is internal: any release may change it.
 
+use crate::ast::routine::RoutineName;
 use crate::ast::{Name, QualifiedName};
-use crate::routine::RoutineName;
 
 #[derive(Clone, Debug)]
 pub enum RoleName {

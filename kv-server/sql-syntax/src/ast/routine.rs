@@ -1,6 +1,4 @@
 //! The statements about functions, procedures and triggers. A *routine* is a function or a procedure.
-//!
-//! This module is internal: any release may change it.
 
 use crate::ast::{Expr, Name, QualifiedName, Statement, TypeName};
 

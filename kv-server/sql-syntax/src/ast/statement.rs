@@ -7,8 +7,8 @@ use super::{
     DropObjects, Expr, FromItem, IndexElement, Name, NamedOption, OtherObject, QualifiedName,
     Query, Reindexed, SelectItem, Sequence, Truncate, TypeCommand, TypeName, With,
 };
-use crate::roles::{RoleCommand, RoleName};
-use crate::routine::RoutineCommand;
+use crate::ast::roles::{RoleCommand, RoleName};
+use crate::ast::routine::RoutineCommand;
 
 #[derive(Clone, Debug)]
 pub struct Statement {

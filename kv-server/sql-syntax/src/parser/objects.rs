@@ -1,9 +1,9 @@
 //! Views, schemas, enums, extensions and comments.
 
 use super::Parser;
+use crate::ast::roles::RoleName;
 use crate::ast::{Commented, CreateView, EnumChange, ObjectChange, ObjectKind, StatementKind};
 use crate::error::{Result, SYNTAX_ERROR, fail};
-use crate::roles::RoleName;
 
 impl Parser<'_> {
     pub(super) fn create_view(

@@ -8,13 +8,13 @@ use std::sync::Arc;
 
 use super::Parser;
 use super::types::builtin;
+use crate::ast::routine::TypeReference;
 use crate::error::{Result, SYNTAX_ERROR, fail};
 use crate::lexer::Kind;
 use crate::plpgsql::{
     Address, Condition, Conflict, Fragment, FragmentId, Instruction, Namespace, Program, Returns,
     Selector, Signature, Slot, Step, TRIGGER_VARIABLES, Target, Variable, VariableType,
 };
-use crate::routine::TypeReference;
 
 /// A lookup takes time in the number of names.
 const NAMES_MAX: usize = 10_000;

@@ -1,12 +1,12 @@
-//! The statements of [`crate::roles`].
+//! The statements of [`crate::ast::roles`].
 
 use std::mem::discriminant;
 
 use super::Parser;
+use crate::ast::roles::{Class, Grant, RoleCommand, RoleName, RoleOption, Setting, Targets};
+use crate::ast::routine::RoutineName;
 use crate::ast::{Name, StatementKind};
 use crate::error::{Result, SYNTAX_ERROR, fail};
-use crate::roles::{Class, Grant, RoleCommand, RoleName, RoleOption, Setting, Targets};
-use crate::routine::RoutineName;
 
 fn class_of(word: &str) -> Option<Class> {
     Some(match word {

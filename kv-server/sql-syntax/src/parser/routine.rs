@@ -1,17 +1,17 @@
-//! The statements of [`crate::routine`].
+//! The statements of [`crate::ast::routine`].
 
 use std::mem::discriminant;
 
 use super::Parser;
 use super::query::new_query;
+use crate::ast::routine::{
+    Attribute, Body, CreateRoutine, CreateTrigger, Mode, Parameter, RoutineChange, RoutineCommand,
+    RoutineName, TriggerChange, TypeReference, fires,
+};
 use crate::ast::{Name, QueryBody, Select, SelectItem, Statement, StatementKind};
 use crate::error::{FEATURE_NOT_SUPPORTED, Result, SYNTAX_ERROR, fail};
 use crate::keyword::Class;
 use crate::lexer::Kind;
-use crate::routine::{
-    Attribute, Body, CreateRoutine, CreateTrigger, Mode, Parameter, RoutineChange, RoutineCommand,
-    RoutineName, TriggerChange, TypeReference, fires,
-};
 
 const INVALID_DEFINITION: &str = "42P13";
 const REDUNDANT: &str = "conflicting or redundant options";

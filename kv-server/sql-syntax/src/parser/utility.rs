@@ -1,12 +1,12 @@
 //! `REINDEX`, `ALTER DATABASE`, the properties of relations, and `DROP` of objects that no statement can create.
 
 use super::Parser;
+use crate::ast::routine::TypeReference;
 use crate::ast::{
     Name, NamedOption, OptionValue, OtherObject, PropertyChange, Reindexed, StatementKind,
     TypeName, UNLOGGED,
 };
 use crate::error::Result;
-use crate::routine::TypeReference;
 
 const TRIGGER_STATES: [(&str, u8); 4] = [
     ("disable trigger", b'D'),

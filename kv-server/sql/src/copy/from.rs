@@ -7,7 +7,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use flotilla_sql_store::{Mode, Wait};
-use flotilla_sql_syntax::routine::fires::INSERT;
+use flotilla_sql_syntax::ast::routine::fires::INSERT;
 use flotilla_sql_types::{
     Error, Result, Value, code, fit, from_binary, from_text, names_to_numbers,
 };

@@ -9,8 +9,8 @@ mod input;
 mod options;
 mod to;
 
+use flotilla_sql_syntax::ast::routine::fires::{INSERT, INSTEAD, ROW};
 use flotilla_sql_syntax::ast::{Copy, CopySource, Name};
-use flotilla_sql_syntax::routine::fires::{INSERT, INSTEAD, ROW};
 use flotilla_sql_types::{Error, Result, code};
 
 use self::options::Options;

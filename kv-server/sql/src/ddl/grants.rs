@@ -1,7 +1,7 @@
 //! `GRANT` and `REVOKE` of privileges, and `ALTER DEFAULT PRIVILEGES`.
 
+use flotilla_sql_syntax::ast::roles::{Class as Word, Grant, RoleName, Targets};
 use flotilla_sql_syntax::ast::{Name, ObjectKind, QualifiedName};
-use flotilla_sql_syntax::roles::{Class as Word, Grant, RoleName, Targets};
 
 use flotilla_sql_types::acl::Item;
 use flotilla_sql_types::{Error, Result, Value, code, reference};

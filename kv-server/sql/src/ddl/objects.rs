@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use flotilla_sql_store::{Mode, Wait};
+use flotilla_sql_syntax::ast::roles::RoleName;
 use flotilla_sql_syntax::ast::{
     AlterObject, Commented, EnumChange, Name, ObjectChange, ObjectKind, QualifiedName,
 };
-use flotilla_sql_syntax::roles::RoleName;
 use flotilla_sql_types::{Error, Result, Type, code};
 
 use super::names::{self, Found};

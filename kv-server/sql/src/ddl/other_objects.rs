@@ -1,7 +1,7 @@
 //! `DROP` of objects that no statement can create, such as policies and built-in functions. It always fails, or skips them.
 
 use flotilla_sql_syntax::ast::OtherObject;
-use flotilla_sql_syntax::routine::{Parameter, RoutineName, TypeReference};
+use flotilla_sql_syntax::ast::routine::{Parameter, RoutineName, TypeReference};
 use flotilla_sql_types::{Error, Result, code, reference};
 
 use super::names;

@@ -1,8 +1,8 @@
 //! `OWNER TO`, `REASSIGN OWNED`, `DROP OWNED`, and the search for all that refers to a role.
 
 use flotilla_sql_store::{Mode, Wait};
-use flotilla_sql_syntax::roles::RoleName;
-use flotilla_sql_syntax::routine::RoutineName;
+use flotilla_sql_syntax::ast::roles::RoleName;
+use flotilla_sql_syntax::ast::routine::RoutineName;
 use flotilla_sql_types::{Error, Result, Value, code};
 
 use super::dependencies::{self, Item};

@@ -1,7 +1,7 @@
 //! `CREATE`, `ALTER` and `DROP ROLE`, memberships, and the stored settings of roles and databases.
 
 use flotilla_sql_syntax::ast::Name;
-use flotilla_sql_syntax::roles::{Class, Grant, RoleCommand, RoleName, RoleOption, Setting};
+use flotilla_sql_syntax::ast::roles::{Class, Grant, RoleCommand, RoleName, RoleOption, Setting};
 use flotilla_sql_types::calendar::UNIX_EPOCH_US;
 use flotilla_sql_types::{Error, Result, Type, Value, code, from_text, scram};
 

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use flotilla_sql_store::{Mode as LockMode, Wait};
-use flotilla_sql_syntax::ast::{self, StatementKind};
-use flotilla_sql_syntax::routine::{
+use flotilla_sql_syntax::ast::routine::{
     self as syntax, Attribute, Body, CreateRoutine, Mode, RoutineChange, RoutineCommand,
     RoutineName, TriggerChange,
 };
+use flotilla_sql_syntax::ast::{self, StatementKind};
 use flotilla_sql_types::functions::Volatility;
 use flotilla_sql_types::{Error, NO_MODIFIER, Result, Type, code};
 

@@ -1,9 +1,11 @@
 //! Creates, changes and drops triggers.
 
 use flotilla_sql_store::Mode;
+use flotilla_sql_syntax::ast::routine::fires::{
+    BEFORE, DELETE, INSERT, INSTEAD, ROW, TRUNCATE, UPDATE,
+};
+use flotilla_sql_syntax::ast::routine::{CreateTrigger, RoutineName, TriggerChange};
 use flotilla_sql_syntax::ast::{self, ObjectKind, QualifiedName};
-use flotilla_sql_syntax::routine::fires::{BEFORE, DELETE, INSERT, INSTEAD, ROW, TRUNCATE, UPDATE};
-use flotilla_sql_syntax::routine::{CreateTrigger, RoutineName, TriggerChange};
 use flotilla_sql_types::{Error, Result, code, reference};
 
 use super::{expressions, indexes, names, storages};

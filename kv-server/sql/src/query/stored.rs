@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use flotilla_sql_syntax::routine::fires::{BEFORE, ROW};
+use flotilla_sql_syntax::ast::routine::fires::{BEFORE, ROW};
 use flotilla_sql_types::{self as types, Error, Result, Type, Value, code, to_text};
 
 use super::bind::{Binder, Scope};

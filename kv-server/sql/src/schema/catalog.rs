@@ -19,7 +19,7 @@ use flotilla_sql_types::{
 
 use super::extensions;
 pub(crate) use rights::Present;
-pub(crate) use routines::Found as FoundRoutine;
+pub(crate) use routines::FoundRoutine;
 
 use super::keys::TEMPORARY;
 use super::roles::{Actor, Roles};

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use flotilla_sql_syntax::ast::routine::Mode;
 use flotilla_sql_syntax::ast::{OnCommit, ReferentialAction};
-use flotilla_sql_syntax::routine::Mode;
 use flotilla_sql_types::acl::{Item, Privileges};
 use flotilla_sql_types::functions::Volatility;
 use flotilla_sql_types::key::Order;

@@ -2,8 +2,8 @@
 
 use std::sync::{Arc, OnceLock};
 
+use flotilla_sql_syntax::ast::routine::{Mode, fires};
 use flotilla_sql_syntax::plpgsql::{Conflict, Namespace};
-use flotilla_sql_syntax::routine::{Mode, fires};
 use flotilla_sql_types::functions::Volatility;
 use flotilla_sql_types::{Modifier, NO_MODIFIER, Type};
 

@@ -18,8 +18,8 @@ use std::sync::Arc;
 
 use flotilla_sql_store::testing::{Bug, bug};
 use flotilla_sql_store::{Confirmation, Mode, Wait};
+use flotilla_sql_syntax::ast::routine::fires::{BEFORE, DELETE, INSERT, INSTEAD, ROW, UPDATE};
 use flotilla_sql_syntax::ast::{self, Assignment, ExprKind, StatementKind};
-use flotilla_sql_syntax::routine::fires::{BEFORE, DELETE, INSERT, INSTEAD, ROW, UPDATE};
 use flotilla_sql_types::{Error, Result, Value, budget, code};
 
 pub(crate) use edit::insert_rows;

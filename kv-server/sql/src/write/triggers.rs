@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use flotilla_sql_syntax::ast::Truncate;
-use flotilla_sql_syntax::routine::fires::{
+use flotilla_sql_syntax::ast::routine::fires::{
     AFTER, BEFORE, DELETE, INSERT, INSTEAD, ROW, TRUNCATE, UPDATE,
 };
 use flotilla_sql_types::composite::record;

@@ -1,6 +1,6 @@
 //! What the recorded scripts cannot show: refusals of valid SQL, other databases, and definitions with the legacy rules.
 
-use flotilla_sql::store::{Commit, Direction, Span, Store, StoreErrorKind};
+use flotilla_sql_store::{Commit, Direction, Span, Store, StoreErrorKind};
 use futures_lite::future::block_on;
 
 use crate::harness::Member;

@@ -3,7 +3,7 @@
 use std::pin::pin;
 
 use flotilla_sql::Session;
-use flotilla_sql::store::{Pending, StoreErrorKind};
+use flotilla_sql_store::{Pending, StoreErrorKind};
 use futures_lite::future::{block_on, poll_once, yield_now};
 
 use crate::harness::{Member, query};

@@ -3,9 +3,9 @@
 use std::future::ready;
 
 use bytes::Bytes;
-use flotilla_sql::store::{Pending, StoreErrorKind};
-use flotilla_sql::types::{Context, Error, Result, Value};
 use flotilla_sql::{Client, Column, Notice, Session};
+use flotilla_sql_store::{Pending, StoreErrorKind};
+use flotilla_sql_types::{Context, Error, Result, Value};
 
 use crate::harness::Member;
 

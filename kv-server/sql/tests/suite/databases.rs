@@ -2,8 +2,8 @@
 
 use std::pin::pin;
 
-use flotilla_sql::store::{Store, StoreErrorKind};
 use flotilla_sql::{Access, Limits};
+use flotilla_sql_store::{Store, StoreErrorKind};
 use futures_lite::future::{block_on, poll_once};
 
 use crate::harness::{Member, query};

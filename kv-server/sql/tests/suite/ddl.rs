@@ -3,7 +3,7 @@
 use std::pin::pin;
 
 use flotilla_sql::Session;
-use flotilla_sql::store::StoreErrorKind::{LocksLost, OutcomeUnknown};
+use flotilla_sql_store::StoreErrorKind::{LocksLost, OutcomeUnknown};
 use futures_lite::future::{block_on, poll_once};
 
 use crate::harness::{Member, query};

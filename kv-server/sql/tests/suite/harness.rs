@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flotilla_sql::store::Pending;
-use flotilla_sql::store::memory::MemoryStore;
-use flotilla_sql::types::{Context, Error, Result, Value, to_text};
 use flotilla_sql::{Access, Client, Column, Engine, Limits, Notice, Session, SpillFile, Startup};
+use flotilla_sql_store::Pending;
+use flotilla_sql_store::memory::MemoryStore;
+use flotilla_sql_types::{Context, Error, Result, Value, to_text};
 use futures_lite::future::{block_on, poll_once};
 
 pub(crate) struct Member {
@@ -143,7 +143,7 @@ impl Client for Transcript {
                 format!(
                     "{}:{}",
                     c.name,
-                    if c.ty.0 >= flotilla_sql::types::Type::CITEXT.0 {
+                    if c.ty.0 >= flotilla_sql_types::Type::CITEXT.0 {
                         0
                     } else {
                         c.ty.0

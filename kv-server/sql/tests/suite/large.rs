@@ -5,8 +5,8 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-use flotilla_sql::store::memory::MemoryStore;
 use flotilla_sql::{Engine, Limits, Session};
+use flotilla_sql_store::memory::MemoryStore;
 use futures_lite::future::{block_on, poll_once};
 
 use crate::harness::{Member, query};

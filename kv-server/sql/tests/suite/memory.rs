@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use flotilla_sql::Limits;
-use flotilla_sql::types::{Type, from_text};
+use flotilla_sql_types::{Type, from_text};
 use futures_lite::future::block_on;
 
 use crate::harness::Member;

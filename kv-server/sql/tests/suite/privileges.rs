@@ -1,8 +1,8 @@
 //! What the catalog reports about users, their privileges, and other databases.
 
-use flotilla_sql::store::StoreErrorKind;
-use flotilla_sql::store::accounts::Account;
 use flotilla_sql::{Access, Session, Startup};
+use flotilla_sql_store::StoreErrorKind;
+use flotilla_sql_store::accounts::Account;
 use std::sync::Arc;
 
 use crate::harness::Member;

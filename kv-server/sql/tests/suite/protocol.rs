@@ -2,8 +2,8 @@
 
 use std::pin::pin;
 
-use flotilla_sql::types::{Result, Type, Value};
 use flotilla_sql::{Access, Limits, Progress, Session, Status};
+use flotilla_sql_types::{Result, Type, Value};
 use futures_lite::future::{block_on, poll_once};
 
 use crate::harness::{Member, Transcript, query};
@@ -308,7 +308,7 @@ fn repeated_unnamed_statement_follows_the_schema_and_the_clock() {
 
 #[test]
 fn composite_parameters_and_results_have_a_binary_form_that_names_domains() {
-    use flotilla_sql::types::{composite, from_binary, from_text};
+    use flotilla_sql_types::{composite, from_binary, from_text};
     let (member, mut session) = with_table();
     member.run(&mut session, "create domain d as int check (value > 0); create type c as (a d, b d[], v text); create table u (c c primary key)");
     block_on(session.parse("put", "insert into u values ($1)", &[])).unwrap();

@@ -1,7 +1,7 @@
 //! What only PostgreSQL has fails with 0A000. `scripts/query_values.sql` has what both lack.
 
-use flotilla_sql::types::{Type, reference};
 use flotilla_sql::{Access, Startup};
+use flotilla_sql_types::{Type, reference};
 
 use crate::harness::Member;
 

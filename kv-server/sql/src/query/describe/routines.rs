@@ -1,7 +1,7 @@
 //! The definitions of routines and triggers, as `pg_get_functiondef`, `pg_get_triggerdef` and their relatives print them.
 
+use flotilla_sql_syntax::ast::routine::{Mode, fires};
 use flotilla_sql_syntax::ast::{self, Argument, ExprKind, QueryBody, SelectItem, StatementKind};
-use flotilla_sql_syntax::routine::{Mode, fires};
 use flotilla_sql_syntax::{parse, quote_identifier};
 use flotilla_sql_types::{Error, Result, Value, reference};
 

@@ -49,7 +49,7 @@ use input::Input;
 pub(crate) use eval::check_parts;
 pub(crate) use pushdown::decode_filter;
 pub(crate) use sets::provide_rows;
-pub(crate) use user_types::replace as replace_part;
+pub(crate) use user_types::replace_part;
 
 /// The most rows that a cursor returns at once.
 const CURSOR_ROWS_MAX: usize = 256;

@@ -24,7 +24,7 @@ impl TypeOp {
             }
             Self::Replace(path) => {
                 check_parts(&values[1..])?;
-                return replace(&values[0], path, &values[1], &values[2..]);
+                return replace_part(&values[0], path, &values[1], &values[2..]);
             }
             Self::Reshape { outer, .. } => return Ok(self.reshape(*outer, &values[0])),
         }
@@ -66,7 +66,7 @@ impl TypeOp {
     }
 }
 
-pub(crate) fn replace(
+pub(crate) fn replace_part(
     whole: &Value,
     path: &[PathStep],
     new: &Value,
@@ -80,7 +80,7 @@ pub(crate) fn replace(
                 _ => Vec::new(),
             };
             values.resize(shape.len(), Value::Null);
-            values[*at] = replace(&values[*at], rest, new, subscripts)?;
+            values[*at] = replace_part(&values[*at], rest, new, subscripts)?;
             Ok(record(shape.clone(), values))
         }
         [PathStep::Element, ..] => {
@@ -125,7 +125,7 @@ pub(crate) fn replace(
             budget::reserve(2 * length * size_of::<Value>())?;
             let mut values = [&vec![Value::Null; added], old].concat();
             values.resize(length, Value::Null);
-            values[at] = replace(&values[at], &path[count..], new, later)?;
+            values[at] = replace_part(&values[at], &path[count..], new, later)?;
             shape::bounded(values, &lengths, &lower)
         }
     }

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use flotilla_sql_syntax::ast::QualifiedName;
+use flotilla_sql_syntax::ast::routine::{RoutineName, TypeReference};
 use flotilla_sql_syntax::plpgsql::{Summary, summarize};
 use flotilla_sql_syntax::quote_identifier;
-use flotilla_sql_syntax::routine::{RoutineName, TypeReference};
 use flotilla_sql_types::functions::Volatility;
 use flotilla_sql_types::{Error, NO_MODIFIER, Result, code, reference};
 
@@ -15,16 +15,16 @@ use crate::schema::keys::TEMPORARY;
 use crate::schema::routine::{Declared, Routine, TRIGGER, polymorphism};
 use crate::schema::{Column, Named, Table};
 
-pub(crate) type Found<'a> = (&'a Arc<Named>, &'a Arc<Routine>);
+pub(crate) type FoundRoutine<'a> = (&'a Arc<Named>, &'a Arc<Routine>);
 
 impl Catalog {
-    pub(crate) fn routine(&self, oid: u32) -> Option<Found<'_>> {
+    pub(crate) fn routine(&self, oid: u32) -> Option<FoundRoutine<'_>> {
         self.named_by_oid(oid)
             .and_then(|named| Some((named, named.routine()?)))
     }
 
     /// The routines with a name, in the order of the search path. As in PostgreSQL, a temporary one needs its schema.
-    pub(crate) fn routines(&self, schema: Option<&str>, name: &str) -> Vec<Found<'_>> {
+    pub(crate) fn routines(&self, schema: Option<&str>, name: &str) -> Vec<FoundRoutine<'_>> {
         let mut all: Vec<_> = self
             .routines_named(name)
             .filter_map(|oid| self.routine(oid))
@@ -106,7 +106,11 @@ impl Catalog {
     }
 
     /// The routines with a name, without those that one with the same parameters hides.
-    pub(super) fn visible_routines(&self, schema: Option<&str>, name: &str) -> Vec<Found<'_>> {
+    pub(super) fn visible_routines(
+        &self,
+        schema: Option<&str>,
+        name: &str,
+    ) -> Vec<FoundRoutine<'_>> {
         let (mut all, mut seen) = (self.routines(schema, name), BTreeSet::new());
         all.retain(|it| seen.insert(it.1.input_types()));
         all
@@ -188,7 +192,7 @@ impl Catalog {
     }
 
     /// Its text as a `regprocedure`.
-    pub(crate) fn routine_signature(&self, (named, routine): Found<'_>) -> String {
+    pub(crate) fn routine_signature(&self, (named, routine): FoundRoutine<'_>) -> String {
         format!(
             "{}({})",
             self.routine_name(named),

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 
-use flotilla_sql_syntax::routine::Mode;
+use flotilla_sql_syntax::ast::routine::Mode;
 use flotilla_sql_types::functions::{self, Volatility};
 use flotilla_sql_types::reference::{self, FUNCTIONS, Function, OPERATORS, TYPES};
 use flotilla_sql_types::{NO_MODIFIER, Type};

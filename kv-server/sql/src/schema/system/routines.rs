@@ -1,6 +1,6 @@
 //! The rows of routines and triggers in the system tables.
 
-use flotilla_sql_syntax::routine::Mode;
+use flotilla_sql_syntax::ast::routine::Mode;
 use flotilla_sql_types::{Result, Value, reference};
 
 use super::rows::{CLASS, PG_CONSTRAINT, array, comment, depend, depend_on, numbers, tree};

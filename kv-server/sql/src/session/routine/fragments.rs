@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use flotilla_sql_syntax::ast::routine::TypeReference;
 use flotilla_sql_syntax::ast::{self, QueryBody, SelectItem, StatementKind};
 use flotilla_sql_syntax::plpgsql::{self, FragmentId, Instruction, Slot};
-use flotilla_sql_syntax::routine::TypeReference;
 use flotilla_sql_types::functions::Volatility;
 use flotilla_sql_types::{Error, Modifier, NO_MODIFIER, Result, Type, Value, budget, code};
 

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use flotilla_sql_syntax::ast::routine::fires;
 use flotilla_sql_syntax::plpgsql::{Address, Program, Returns, Signature, VariableType};
-use flotilla_sql_syntax::routine::fires;
 use flotilla_sql_types::{Error, NO_MODIFIER, Result, Type, Value, budget, code, shape};
 
 use super::calls;

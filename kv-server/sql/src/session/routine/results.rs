@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use flotilla_sql_syntax::ast::routine::fires;
 use flotilla_sql_syntax::plpgsql::{FragmentId, Query};
-use flotilla_sql_syntax::routine::fires;
 use flotilla_sql_types::cast::{self, Coercion};
 use flotilla_sql_types::{Error, NO_MODIFIER, Result, Shape, Type, Value, code};
 

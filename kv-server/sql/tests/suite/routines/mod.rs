@@ -5,7 +5,7 @@ mod target;
 use std::pin::pin;
 
 use flotilla_sql::Limits;
-use flotilla_sql::types::{Type, Value};
+use flotilla_sql_types::{Type, Value};
 use futures_lite::future::{block_on, poll_once};
 
 use crate::harness::{Member, Transcript, query};

@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
-use flotilla_sql::store::Pending;
-use flotilla_sql::types::{Context, Error, Result, Value, code};
 use flotilla_sql::{Access, Column, Engine, Notice, Session, Startup, Status};
+use flotilla_sql_store::Pending;
+use flotilla_sql_types::{Context, Error, Result, Value, code};
 use raft_log::NodeId;
 use raft_log::vfs::sim::Rng;
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_sql::types::{Result, code};
+use flotilla_sql_types::{Result, code};
 
 use super::client::{Client, Level};
 use super::workloads::{LOST_UPDATE, audit_items};

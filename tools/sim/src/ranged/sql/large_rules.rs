@@ -3,8 +3,8 @@
 use flotilla_keyspace::ranged::RangedKeyspaces as _;
 use flotilla_proto::v1::ConfigureRequest;
 use flotilla_sql::Limits;
-use flotilla_sql::types::Result;
 use flotilla_sql_store::testing::{Bug, LOCK_CAPACITY};
+use flotilla_sql_types::Result;
 use multiraft::ranged::upload;
 
 use super::client::Rows;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use flotilla_sql::types::Result;
+use flotilla_sql_types::Result;
 
 use super::client::{Client, Level};
 use super::ledger::{Ledger, Operation, Outcome};

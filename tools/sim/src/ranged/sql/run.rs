@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
-use flotilla_sql::store::{Direction, Span, Store};
-use flotilla_sql::types::Result;
 use flotilla_sql::{Engine, Limits};
 use flotilla_sql_store::testing::{Bug, with_bug};
+use flotilla_sql_store::{Direction, Span, Store};
+use flotilla_sql_types::Result;
 use raft_log::vfs::sim::Rng;
 
 use super::client::{Client, Common, Member};
@@ -346,7 +346,7 @@ async fn first_keys(store: &dyn Store) -> Vec<Bytes> {
             );
             keys.extend(page.await?.pairs.into_iter().map(|(key, _)| key));
         }
-        Ok::<_, flotilla_sql::store::StoreError>(keys)
+        Ok::<_, flotilla_sql_store::StoreError>(keys)
     };
     read.await.expect("a cluster without faults can be read")
 }

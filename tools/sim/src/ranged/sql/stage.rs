@@ -1,8 +1,8 @@
 //! A cluster with a fixed delay and no random faults, whose sessions a test runs step by step.
 
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
-use flotilla_sql::types::Result;
 use flotilla_sql::{Engine, Limits, Session, Startup};
+use flotilla_sql_types::Result;
 use raft_log::GroupId;
 use raft_log::vfs::sim::Rng;
 

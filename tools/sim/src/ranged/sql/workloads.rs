@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use flotilla_sql::types::{Result, code};
+use flotilla_sql_types::{Result, code};
 
 use super::client::{Client, Level, Rows};
 use super::ledger::Outcome;

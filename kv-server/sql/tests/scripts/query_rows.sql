@@ -55,6 +55,10 @@ select 1 from t where 1 / (id - 1) = 1 having true;
 with recursive a as (select (table b) + 1 n), b as (select * from t), t as (select 1) table a;
 with recursive a as (with b as (select 2) table b), b as (table a) table b;
 with recursive a as (insert into t select id + 10 from b returning id), b as (delete from t where id = 2 returning id) table a;
+create table subscripted (a int[]);
+with recursive w as (insert into subscripted (a[(table n)]) values (1) returning a), n as (select 2) table w;
+with recursive w as (update subscripted set a[(table n)] = 5 returning a), n as (select 3) table w;
+drop table subscripted;
 with recursive r (n) as (select 1 union all select r.n + 1 from r left join t on false where r.n < 2) table r;
 -- only code
 with recursive a as (table b), b as (table a) table a;

@@ -108,6 +108,7 @@ impl<'a> References<'a> {
             StatementKind::Update(s) => (&s.returning, &s.from, &s.filter, &s.assignments),
             StatementKind::Delete(s) => (&s.returning, &s.using, &s.filter, &[]),
             StatementKind::Insert(s) => {
+                self.subscripts(&s.columns);
                 s.source.iter().for_each(|query| self.query(query, None));
                 match s.on_conflict.as_ref().map(|clause| &clause.action) {
                     Some(ConflictAction::Update {
@@ -121,12 +122,20 @@ impl<'a> References<'a> {
         };
         self.lists(items, from, None);
         for assignment in assignments {
+            self.subscripts(assignment.targets());
             match assignment {
                 Assignment::Value { value, .. } => self.expr(value),
                 Assignment::Subquery { query, .. } => self.subquery(query),
             }
         }
         filter.iter().for_each(|expr| self.expr(expr));
+    }
+
+    fn subscripts(&mut self, targets: &'a [ast::Target]) {
+        let selectors = targets.iter().flat_map(|target| &target.path);
+        for subscript in selectors.filter_map(ast::Selector::subscript) {
+            self.expr(subscript);
+        }
     }
 
     fn query(&mut self, query: &'a ast::Query, obstacle: Obstacle) {

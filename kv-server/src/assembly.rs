@@ -72,7 +72,7 @@ impl Server {
     ) -> Result<Option<Self>, StartError> {
         let metrics = Arc::new(Metrics::new());
         let failed = Arc::clone(&on_failure);
-        let failed = Box::new(move |error: &str| failed(error));
+        let failed = Box::new(move |error: &str| failed(multiraft::Fatal::Other(error.to_owned())));
         let node = Node::start(&setup.node, failed, observers(&metrics))?;
         Self::around((node, metrics), setup, listen, is_told, on_failure)
     }

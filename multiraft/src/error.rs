@@ -1,4 +1,4 @@
-//! Why the host gives no answer of the state machine.
+//! The errors of the host, and the failures that stop a member.
 
 use std::error::Error;
 use std::fmt;
@@ -8,9 +8,34 @@ use raft_log::NodeId;
 use raft_node::core::ChangeError;
 
 /// What a member that was removed tells its operator, in etcd's words and with what to do.
-pub const REMOVED_ADVICE: &str = "the member has been permanently removed from the cluster; to bring it back, empty its data \
+const REMOVED_ADVICE: &str = "the member has been permanently removed from the cluster; to bring it back, empty its data \
     directory and start it again with --join; or empty it, add the member again, and start it with --initial-cluster-state existing; \
     after its own `consul leave`, just start it again";
+
+/// Why a running member cannot continue.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Fatal {
+    /// It was removed from its cluster.
+    Removed,
+    /// Its peers know it with another data directory.
+    WrongDirectory {
+        /// A peer's reason.
+        refusal: String,
+        /// The message for the operator.
+        text: String,
+    },
+    /// Any other cause.
+    Other(String),
+}
+
+impl fmt::Display for Fatal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Removed => REMOVED_ADVICE,
+            Self::WrongDirectory { text, .. } | Self::Other(text) => text,
+        })
+    }
+}
 
 /// Why a proposal or a read did not get an answer of the state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]

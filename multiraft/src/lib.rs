@@ -58,7 +58,7 @@ pub mod transport;
 mod waker;
 mod writer;
 
-pub use error::{HostError, REMOVED_ADVICE};
+pub use error::{Fatal, HostError};
 pub use handle::HostHandle;
 pub use host::{HostCore, HostOptions, Outbox, Turn};
 pub use inbox::InboxLimits;

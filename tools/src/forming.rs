@@ -8,14 +8,12 @@ use std::path::Path;
 
 use kv_server::node::forming::{self, Departure, Directory, Formed, Plan, former};
 use kv_server::node::{Identity, NodeConfig};
-use multiraft::REMOVED_ADVICE;
 use multiraft::tls::Listener;
 use raft_log::vfs::RealFs;
 use tracing::info;
 
 use crate::config::ServerConfig;
-use crate::failure::Failure;
-use crate::failure::failure_of;
+use crate::failure::{Cause, Failure, failure_of};
 use crate::join::{self, Admission};
 
 /// The way of one run into its cluster and out of it.
@@ -107,9 +105,8 @@ impl Membership {
         data_dir: &Path,
         outcome: Result<(), Failure>,
     ) -> Result<(), Failure> {
-        // A text that continues names another failure, during the stop.
         let is_removed =
-            (outcome.as_ref()).is_err_and(|failure| failure.text().ends_with(REMOVED_ADVICE));
+            (outcome.as_ref()).is_err_and(|failure| failure.cause() == Some(Cause::Removed));
         if outcome.is_err() && !is_removed {
             return outcome;
         }

@@ -173,7 +173,7 @@ fn start_and_serve(
     let peer_listeners = files.bind(&config.listen_peer, "--listen-peer-urls")?;
     let (failed, mut failure) = mpsc::channel(4);
     // Nobody is left to tell when the process ends anyway; the first failure is told.
-    let on_failure = move |error: &str| drop(failed.try_send(error.to_owned()));
+    let on_failure = move |error| drop(failed.try_send(error));
     let unusable = |error: String| Failure::failed(SETTING_UP_TLS, error);
     // Before the data directory is touched, as far as that goes.
     let peer_tls = config.tls.open_calls().map_err(unusable)?;

@@ -241,8 +241,8 @@ impl Bound {
         };
         let (failing, handle) = (failing.clone(), node.handle.clone());
         // A member that cannot follow the others must not decide either.
-        let on_failure = move |cause: &str| {
-            failing.report(cause);
+        let on_failure = move |cause: multiraft::Fatal| {
+            failing.report(&cause.to_string());
             handle.stop();
         };
         node.connect(vec![listener], on_failure)?;

@@ -4,7 +4,7 @@ use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use multiraft::REMOVED_ADVICE;
+use multiraft::Fatal;
 use raft_log::vfs::{is_out_of_files, is_out_of_space};
 use raft_log::{ErrorKind, LogError, NodeId};
 use raft_node::core::ConfigError;
@@ -202,7 +202,7 @@ impl fmt::Display for NodeError {
                  of this data directory",
                 member.0
             ),
-            Self::Removed { dir } => write!(f, "{}: {REMOVED_ADVICE}", dir.display()),
+            Self::Removed { dir } => write!(f, "{}: {}", dir.display(), Fatal::Removed),
             Self::NotAlone { dir } => write!(
                 f,
                 "{} belongs to a member of a multi-node cluster and cannot run without its peers: start it as a server, or remove the \

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use multiraft::Fatal;
 use multiraft::tls::Listener;
 
 use super::error::StartError;
@@ -12,7 +13,7 @@ use crate::node::{NodeConfig, WantedKeyspace};
 use crate::server::{BrowserRules, Metrics, PageOptions, ServerOptions};
 
 /// Called when the server cannot continue. The first call names the cause.
-pub type OnFailure = Arc<dyn Fn(&str) + Send + Sync>;
+pub type OnFailure = Arc<dyn Fn(Fatal) + Send + Sync>;
 
 /// Supplies the listeners. The server calls it once it has locked the data directory, because certificates may be stored there.
 pub type Listen<'a> = Box<dyn FnOnce(&Metrics) -> Result<Listeners, StartError> + 'a>;

@@ -44,7 +44,8 @@ pub(super) fn serve(
     is_told: &mut dyn FnMut() -> bool,
     on_failure: OnFailure,
 ) -> Result<Option<Served>, StartError> {
-    let on_failure = move |error: &str| on_failure(error);
+    let links_failed = Arc::clone(&on_failure);
+    let on_failure = move |error: &str| on_failure(multiraft::Fatal::Other(error.to_owned()));
     let of_datacenters = std::mem::take(&mut listeners.datacenters);
     let consul = setup.consul.take().map(|consul| (consul, of_datacenters));
     if let Some((consul, _)) = &consul {
@@ -56,7 +57,9 @@ pub(super) fn serve(
     let configured = configured(&setup, &listeners, consul.as_ref());
     let view = node.front().view.protected_by(configured);
     let exposure = exposure(view.clone(), &listeners, consul.as_ref());
-    node.connect_protected(listeners.peers, configured, on_failure.clone())?;
+    node.connect_protected(listeners.peers, configured, move |error| {
+        links_failed(error)
+    })?;
     let Some(has_leader) = node.wait_until_serving_unless(is_told)? else {
         return Ok(None);
     };

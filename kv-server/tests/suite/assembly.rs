@@ -75,16 +75,17 @@ fn follow(address: SocketAddr) -> impl Iterator<Item = String> {
     BufReader::new(stream).lines().map(Result::unwrap)
 }
 
-fn failed(error: &str) {
-    panic!("{error}");
-}
-
 fn start(
     setup: ServerSetup,
     listen: impl FnOnce(&Metrics) -> Result<Listeners, StartError>,
     is_told: &mut dyn FnMut() -> bool,
 ) -> Result<Option<Server>, StartError> {
-    Server::start(setup, Box::new(listen), is_told, Arc::new(failed))
+    Server::start(
+        setup,
+        Box::new(listen),
+        is_told,
+        Arc::new(|error| panic!("{error}")),
+    )
 }
 
 #[test]
@@ -125,7 +126,8 @@ fn stopped_server_frees_its_metrics_and_its_monitor() {
     let mut setup = setup(dir.path(), "one=http://127.0.0.1:1");
     setup.keyspaces.clear();
     let metrics = Arc::new(Metrics::new());
-    let node = Node::start(&setup.node, Box::new(failed), observers(&metrics)).unwrap();
+    let failed = Box::new(|error: &str| panic!("{error}"));
+    let node = Node::start(&setup.node, failed, observers(&metrics)).unwrap();
     let weak_metrics = Arc::downgrade(&metrics);
     let weak_monitor = Arc::downgrade(node.monitor());
     let parts = (node, metrics);
@@ -134,7 +136,7 @@ fn stopped_server_frees_its_metrics_and_its_monitor() {
         setup,
         Box::new(listeners),
         &mut || false,
-        Arc::new(failed),
+        Arc::new(|error| panic!("{error}")),
     );
     let server = server.unwrap().expect("nobody told it to end");
     assert!(health(address).contains(r#""health":"true""#));

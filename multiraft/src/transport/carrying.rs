@@ -168,7 +168,7 @@ fn start_among(
         tls: None,
     };
     let outbox = links.outbox();
-    let failed = Box::new(|error: &str| panic!("{error}"));
+    let failed = Box::new(|error| panic!("{error}"));
     let transport = Transport::start(vec![listener.into()], links, setup, failed).unwrap();
     (outbox, transport)
 }

@@ -19,6 +19,7 @@ use super::pb::snapshot_frame::Body;
 use super::receiving::{begin_answers, receive};
 use super::sending::{Call, greeted};
 use super::{Shared, TLS_HELLO_TIMEOUT, hello_timeout, pb};
+use crate::Fatal;
 
 /// Brings a snapshot that waits here and the call of its receiver together; and tells of one that waits at the other member.
 #[derive(Default)]
@@ -59,7 +60,7 @@ impl Meeting {
 }
 
 /// Comes for snapshots that wait at a member, for as long as it is one.
-pub(super) async fn keep(shared: Arc<Shared>, from: NodeId, peer: Arc<Peer>) -> Option<String> {
+pub(super) async fn keep(shared: Arc<Shared>, from: NodeId, peer: Arc<Peer>) -> Option<Fatal> {
     let mut moved = peer.urls.subscribe();
     loop {
         tokio::select! {

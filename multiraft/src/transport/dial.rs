@@ -22,7 +22,7 @@ use super::{
     CONNECTION_WINDOW_BYTES, FRAME_BYTES_MAX, KEEPALIVE, KEEPALIVE_TIMEOUT, STREAM_WINDOW_BYTES,
     Shared, hello_timeout, pb,
 };
-use crate::REMOVED_ADVICE;
+use crate::Fatal;
 use crate::sockets::Resolver;
 use crate::tls::{self, ClientTls};
 use crate::urls::host_of;
@@ -66,7 +66,7 @@ pub(super) async fn keep(
     to: NodeId,
     peer: Arc<Peer>,
     seed: u64,
-) -> Option<String> {
+) -> Option<Fatal> {
     let mut pauses = Pauses::new(seed);
     let mut strange = Strangeness::default();
     let mut was_linked = false;
@@ -162,7 +162,7 @@ pub(super) async fn keep(
                     url,
                     "a peer reports that this member was removed"
                 );
-                return Some(REMOVED_ADVICE.to_owned());
+                return Some(Fatal::Removed);
             }
         }
         tokio::select! {

@@ -76,11 +76,11 @@ use crate::sockets::prepare;
 use crate::tls::{self, ClientTls, Listener};
 use crate::{HostHandle, Outbox};
 
+use crate::Fatal;
 use joining::Admit;
 use relay::Routes;
 use stats::{Counters, Strangers};
 
-pub use crate::error::REMOVED_ADVICE;
 pub use access::{Network, PeerAccess, Secret};
 pub use directory::{ClusterView, Directory, ListedMember, ask_members};
 pub use hello::{Me, Refusal};
@@ -347,7 +347,7 @@ impl Transport {
         listeners: Vec<Listener>,
         links: Links,
         setup: TransportSetup,
-        on_failure: Box<dyn FnOnce(&str) + Send>,
+        on_failure: Box<dyn FnOnce(Fatal) + Send>,
     ) -> io::Result<Self> {
         for listener in &listeners {
             prepare(&listener.socket)?;
@@ -393,8 +393,8 @@ impl Transport {
                 });
                 relay::stop(&for_thread);
                 if let Some(error) = failed {
-                    tracing::error!(error, "the transport stopped");
-                    on_failure(&error);
+                    tracing::error!(error = error.to_string(), "the transport stopped");
+                    on_failure(error);
                 }
                 // Streams that are open end with the runtime.
             })?;
@@ -474,11 +474,11 @@ impl TransportWatcher {
 }
 
 /// Runs all tasks; returns only when one of them cannot go on.
-async fn run(shared: Arc<Shared>, listeners: Vec<Listener>, seed: u64) -> String {
+async fn run(shared: Arc<Shared>, listeners: Vec<Listener>, seed: u64) -> Fatal {
     let mut tasks = JoinSet::new();
     for listener in listeners {
         let shared = Arc::clone(&shared);
-        tasks.spawn(async move { Some(serve::listen(listener, shared).await) });
+        tasks.spawn(async move { Some(Fatal::Other(serve::listen(listener, shared).await)) });
     }
     let mut rounds = relay::rounds();
     loop {
@@ -509,7 +509,9 @@ async fn run(shared: Arc<Shared>, listeners: Vec<Listener>, seed: u64) -> String
             // Its member is gone.
             Ok(None) => {}
             Ok(Some(error)) => return error,
-            Err(error) => return format!("a task of the transport panicked: {error}"),
+            Err(error) => {
+                return Fatal::Other(format!("a task of the transport panicked: {error}"));
+            }
         }
     }
 }

@@ -26,6 +26,7 @@ use super::serve::admit;
 use super::stream::Address;
 use super::trips::Echo;
 use super::{QueueLimits, Shared, pb};
+use crate::Fatal;
 use crate::TICK_MS;
 use crate::liveness::LivenessConfig;
 use crate::routes::Router;
@@ -114,7 +115,7 @@ fn apply(shared: &Shared, router: &Router) {
 }
 
 /// Sends the queue of a member's detour, for as long as it is a member.
-pub(super) async fn keep(shared: Arc<Shared>, to: NodeId, peer: Arc<Peer>) -> Option<String> {
+pub(super) async fn keep(shared: Arc<Shared>, to: NodeId, peer: Arc<Peer>) -> Option<Fatal> {
     let (queue, mut moved) = (&peer.detour.queue, peer.urls.subscribe());
     loop {
         let (items, beat) = tokio::select! {

@@ -22,6 +22,7 @@ use super::dial::{connect_member, describe};
 use super::outbox::Peer;
 use super::pb::snapshot_frame::Body;
 use super::{Shared, hello_timeout, pb, relay};
+use crate::Fatal;
 use crate::SnapshotTransfer;
 use crate::shards::{is_shard, paced_bytes};
 
@@ -36,14 +37,15 @@ const WINDOW_BYTES: u64 = 1 << 20;
 const LOOK: Duration = Duration::from_secs(1);
 
 /// Carries what is to go to a member, for as long as it is one. Returns a reason when that cannot be.
-pub(super) async fn keep(shared: Arc<Shared>, peer: Arc<Peer>) -> Option<String> {
+pub(super) async fn keep(shared: Arc<Shared>, peer: Arc<Peer>) -> Option<Fatal> {
     let carried = peer
         .carried
         .lock()
         .unwrap_or_else(std::sync::PoisonError::into_inner)
         .take();
     let Some(mut carried) = carried else {
-        return Some("the links are already in use by another transport".to_owned());
+        let text = "the links are already in use by another transport";
+        return Some(Fatal::Other(text.to_owned()));
     };
     let mut moved = peer.urls.subscribe();
     let (own_lane, mut running) = (Arc::new(Semaphore::new(1)), JoinSet::new());
@@ -55,7 +57,7 @@ pub(super) async fn keep(shared: Arc<Shared>, peer: Arc<Peer>) -> Option<String>
                 Some(ended) = running.join_next() => {
                     match ended {
                         Ok(is_quick) => was_quick = is_quick,
-                        Err(error) => return Some(format!("the task that sends a snapshot failed: {error}")),
+                        Err(error) => return Some(Fatal::Other(format!("the task that sends a snapshot failed: {error}"))),
                     }
                     continue;
                 }

@@ -480,7 +480,7 @@ mod tests {
             tls: None,
         };
         let links = Links::new(&members, QueueLimits::default());
-        let failed = Box::new(|error: &str| panic!("{error}"));
+        let failed = Box::new(|error| panic!("{error}"));
         let transport = Transport::start(vec![listener.into()], links, setup, failed).unwrap();
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()

@@ -11,12 +11,12 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
+use multiraft::Fatal;
 use multiraft::forward::ForwardMessage;
 use multiraft::liveness::Beat;
 use multiraft::transport::{
     ClusterView, Directory, Inbound, Links, ListedMember, Me, Members, PeerAccess, PeerStatus,
-    QueueLimits, REMOVED_ADVICE, SNAPSHOT_BYTES_PER_SECOND, StoreGate, Transport, TransportSetup,
-    ask_members,
+    QueueLimits, SNAPSHOT_BYTES_PER_SECOND, StoreGate, Transport, TransportSetup, ask_members,
 };
 use raft_log::{GroupId, Index, NodeId, StoreId};
 use raft_node::core::Message;
@@ -69,7 +69,7 @@ impl Directory for List {
 struct Member {
     links: Links,
     transport: Transport,
-    failed: Receiver<String>,
+    failed: Receiver<Fatal>,
 }
 
 fn bind() -> (TcpListener, SocketAddr) {
@@ -104,7 +104,7 @@ fn start(me: NodeId, listener: TcpListener, members: &Members) -> Member {
         tls: None,
     };
     let (sender, failed) = channel();
-    let on_failure = Box::new(move |error: &str| sender.send(error.to_owned()).unwrap());
+    let on_failure = Box::new(move |error| sender.send(error).unwrap());
     let transport =
         Transport::start(vec![listener.into()], links.clone(), setup, on_failure).unwrap();
     Member {
@@ -171,13 +171,12 @@ fn member_that_was_removed_hears_of_it_whenever_it_comes() {
         removed: BTreeSet::from([B]),
         ..Members::default()
     });
-    let removed = REMOVED_ADVICE;
-    assert_eq!(b.failed.recv_timeout(PATIENCE).unwrap(), removed);
+    assert_eq!(b.failed.recv_timeout(PATIENCE).unwrap(), Fatal::Removed);
     assert_eq!(a.transport.status(), []);
 
     let (at_b, _) = bind();
     let b = start(B, at_b, &at(A, a_addr));
-    assert_eq!(b.failed.recv_timeout(PATIENCE).unwrap(), removed);
+    assert_eq!(b.failed.recv_timeout(PATIENCE).unwrap(), Fatal::Removed);
     assert!(a.failed.try_recv().is_err(), "who stays goes on");
 }
 

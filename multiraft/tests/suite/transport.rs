@@ -93,7 +93,7 @@ fn start(me: Me, listener: TcpListener, other: (NodeId, SocketAddr), disks: &Arc
         tls: None,
     };
     let outbox = links.outbox();
-    let failed = Box::new(|error: &str| panic!("{error}"));
+    let failed = Box::new(|error| panic!("{error}"));
     let transport = Transport::start(vec![listener.into()], links, setup, failed).unwrap();
     Member {
         outbox,

@@ -79,7 +79,7 @@ fn start_member(cluster: &Cluster, boot: u64, level: u32) -> Transport {
     };
     let listener = TcpListener::bind(("127.0.0.1", cluster.setups[2].peer_port)).unwrap();
     let links = Links::new(&members, QueueLimits::default());
-    let failed = Box::new(|error: &str| panic!("{error}"));
+    let failed = Box::new(|error| panic!("{error}"));
     Transport::start(vec![listener.into()], links, setup, failed).unwrap()
 }
 

@@ -87,7 +87,7 @@ fn start(
             ..Listeners::default()
         })
     };
-    let failed = |error: &str| panic!("{error}");
+    let failed = |error| panic!("{error}");
     let started = Server::start(server, Box::new(listeners), &mut || false, Arc::new(failed));
     started.unwrap().expect("nobody told it to end")
 }

@@ -42,6 +42,8 @@ pub enum Cause {
     Denied,
     /// No ranged keyspace has the name.
     NoKeyspace,
+    /// This member was removed from its cluster.
+    Removed,
 }
 
 impl Failure {
@@ -153,6 +155,7 @@ pub fn chain(error: &dyn Error) -> String {
 pub fn failure_of(error: NodeError) -> Failure {
     match error {
         NodeError::Config(_) | NodeError::Initial(_) => Failure::Usage(error.to_string()),
+        NodeError::Removed { .. } => Failure::Because(Cause::Removed, error.to_string()),
         _ if error.is_damage() => Failure::Damaged(error.to_string()),
         _ => Failure::Failed(error.to_string()),
     }

@@ -156,7 +156,9 @@ impl Client {
         };
 
         let (failed, mut failure) = mpsc::channel(1);
-        let on_failure = Box::new(move |error: &str| drop(failed.try_send(error.to_owned())));
+        let on_failure = Box::new(move |error: &str| {
+            drop(failed.try_send(multiraft::Fatal::Other(error.to_owned())))
+        });
         let mut told = None;
         let mut should_stop = || {
             told = signals.look(&mut failure);

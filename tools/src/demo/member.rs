@@ -5,9 +5,9 @@
 use std::io::{BufRead, Write};
 use std::net::TcpListener;
 use std::process::exit;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{self, Receiver, Sender, SyncSender};
+use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::Duration;
 
@@ -17,6 +17,7 @@ use kv_server::node::{DATA_GROUP, KeyspaceKind, Node, WantedKeyspace};
 use kv_server::pb::command::{Command as Entry, command::Op};
 use kv_server::pb::etcdserverpb::PutRequest;
 use kv_server::server::{Metrics, PageOptions};
+use multiraft::Fatal;
 use multiraft::tap::Tap;
 use prost::Message;
 use raft_log::GroupId;
@@ -26,7 +27,7 @@ use rand::{RngExt, SeedableRng};
 
 use super::home::Home;
 use super::protocol::{Order, Told};
-use super::watcher::{REFUSED, Watcher};
+use super::watcher::Watcher;
 use crate::config::{self, ServerConfig};
 use crate::failure::{Failure, failure_of};
 use crate::listen::SocketFiles;
@@ -125,16 +126,28 @@ pub(crate) fn run(flags: &ArgMatches) -> Result<(), Failure> {
     };
     setup.node.disk = Some(Arc::new(disk));
     setup.node.network = Some(Arc::new(tap.clone()));
-    let failed = |error: &str| {
-        tracing::error!(error, "this member cannot continue");
-        // The demo shows the refusal first, and then stops the member itself.
-        if !error.contains(REFUSED) {
-            exit(1);
+    let refused = Arc::new(OnceLock::new());
+    let for_watcher = Arc::clone(&refused);
+    let failed = move |error: Fatal| {
+        tracing::error!(error = error.to_string(), "this member cannot continue");
+        match error {
+            // The demo shows the refusal first, and then stops the member itself.
+            Fatal::WrongDirectory { refusal, .. } => drop(refused.set(refusal)),
+            Fatal::Removed | Fatal::Other(_) => exit(1),
         }
     };
-    let node = Node::start(&setup.node, Box::new(failed), observers);
+    let for_node = failed.clone();
+    let for_node = Box::new(move |error: &str| for_node(Fatal::Other(error.to_owned())));
+    let node = Node::start(&setup.node, for_node, observers);
     let node = node.map_err(failure_of)?;
-    let watcher = Watcher::new(&node, &config.name, tap, teller.clone(), sync_us);
+    let watcher = Watcher::new(
+        &node,
+        &config.name,
+        tap,
+        teller.clone(),
+        sync_us,
+        for_watcher,
+    );
     thread::spawn(move || watcher.watch());
 
     let listeners = |_: &Metrics| {

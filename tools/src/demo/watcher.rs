@@ -1,13 +1,12 @@
 //! Looks at one member from inside, twenty times a second, and tells what is new.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::Duration;
 
 use kv_server::api::Cluster as _;
-use kv_server::node::health::Monitor;
 use kv_server::node::{DATA_GROUP, Keyspace, Node, NodeView};
 use multiraft::tap::{Lead, Tap};
 use multiraft::{GroupStatus, HostHandle, TICK_MS};
@@ -20,8 +19,6 @@ use crate::words::entry_text;
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// Entries at the end of the log that are told.
 const TAIL: u64 = 16;
-/// What others say to a member that has lost its disk.
-pub(super) const REFUSED: &str = "remove the member and add it again";
 const TAIL_BYTES: usize = 1 << 20;
 
 /// See the module.
@@ -31,7 +28,8 @@ pub(super) struct Watcher {
     log: Log,
     view: NodeView,
     keyspace: Keyspace,
-    monitor: Arc<Monitor>,
+    /// Why the other members refuse this one, which has lost its disk.
+    refusal: Arc<OnceLock<String>>,
     tap: Tap,
     teller: Teller,
     sync_us: Arc<AtomicU64>,
@@ -45,6 +43,7 @@ impl Watcher {
         tap: Tap,
         teller: Teller,
         sync_us: Arc<AtomicU64>,
+        refusal: Arc<OnceLock<String>>,
     ) -> Self {
         Self {
             me: me.to_owned(),
@@ -52,7 +51,7 @@ impl Watcher {
             log: node.log.clone(),
             view: node.view(),
             keyspace: node.keyspace.clone(),
-            monitor: Arc::clone(node.monitor()),
+            refusal,
             tap,
             teller,
             sync_us,
@@ -118,12 +117,7 @@ impl Watcher {
     }
 
     fn status(&self, group: &GroupStatus) -> Status {
-        let health = self.monitor.health();
-        let mut troubles = health
-            .members
-            .iter()
-            .filter_map(|member| member.trouble.as_ref());
-        let refusal = troubles.find(|trouble| trouble.contains(REFUSED));
+        let refusal = self.refusal.get();
         // Before that are ids, which nobody here has seen.
         let refusal = refusal.map(|text| text.rsplit(": ").next().unwrap_or(text).to_owned());
         let stats = self.log.stats();

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use multiraft::Fatal;
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 use tracing::info;
 
-use crate::failure::Failure;
+use crate::failure::{Cause, Failure};
 
 /// SIGTERM and SIGINT, caught from its creation on; SIGHUP too, where it reloads.
 pub(crate) struct Signals {
@@ -46,7 +47,7 @@ impl Signals {
     /// What [`Signals::wait`] would return, if it would at once.
     pub(crate) fn look(
         &mut self,
-        failure: &mut mpsc::Receiver<String>,
+        failure: &mut mpsc::Receiver<Fatal>,
     ) -> Option<Result<(), Failure>> {
         let (term, int) = (&mut self.term, &mut self.int);
         self.runtime.block_on(async {
@@ -55,7 +56,7 @@ impl Signals {
                 _ = term.recv() => Some(Ok(())),
                 _ = int.recv() => Some(Ok(())),
                 Some(error) = failure.recv() => {
-                    Some(Err(Failure::failed("the server cannot continue", error)))
+                    Some(Err(cannot_continue(&error)))
                 }
                 // Signals are seen by a runtime that rests.
                 () = tokio::time::sleep(Duration::from_millis(1)) => None,
@@ -66,7 +67,7 @@ impl Signals {
     /// Blocks until a signal asks for a stop, or the node fails.
     pub(super) fn wait(
         self,
-        failure: &mut mpsc::Receiver<String>,
+        failure: &mut mpsc::Receiver<Fatal>,
         reload: impl Fn(),
     ) -> Result<(), Failure> {
         self.wait_for_signal(failure, reload).map(drop)
@@ -75,7 +76,7 @@ impl Signals {
     /// As [`Self::wait`], and returns the name of the signal.
     pub(crate) fn wait_for_signal(
         self,
-        failure: &mut mpsc::Receiver<String>,
+        failure: &mut mpsc::Receiver<Fatal>,
         reload: impl Fn(),
     ) -> Result<&'static str, Failure> {
         let Self {
@@ -91,7 +92,7 @@ impl Signals {
                     _ = int.recv() => return Ok("SIGINT"),
                     _ = hung_up(&mut hup) => reload(),
                     Some(error) = failure.recv() => {
-                        return Err(Failure::failed("the server cannot continue", error));
+                        return Err(cannot_continue(&error));
                     }
                 }
             }
@@ -103,6 +104,11 @@ impl Signals {
         );
         Ok(name)
     }
+}
+
+fn cannot_continue(error: &Fatal) -> Failure {
+    Failure::failed("the server cannot continue", error)
+        .because((*error == Fatal::Removed).then_some(Cause::Removed))
 }
 
 async fn hung_up(signal: &mut Option<Signal>) {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_keyspace::auth::protection::{Configured, Protections};
+use multiraft::Fatal;
 use multiraft::forward::ForwardLimits;
 use multiraft::store_members::is_store;
 use multiraft::tls::Listener;
@@ -30,7 +31,7 @@ impl Node {
     pub fn connect(
         &mut self,
         listeners: Vec<Listener>,
-        on_failure: impl Fn(&str) + Clone + Send + 'static,
+        on_failure: impl Fn(Fatal) + Clone + Send + 'static,
     ) -> Result<(), NodeError> {
         self.connect_protected(listeners, Configured::default(), on_failure)
     }
@@ -40,7 +41,7 @@ impl Node {
         &mut self,
         listeners: Vec<Listener>,
         configured: Configured,
-        on_failure: impl Fn(&str) + Clone + Send + 'static,
+        on_failure: impl Fn(Fatal) + Clone + Send + 'static,
     ) -> Result<(), NodeError> {
         superseded::check(&self.peers)?;
         let is_protected = self.is_protected(configured);

@@ -18,8 +18,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use multiraft::forward::CallReply;
 use multiraft::store_members::is_store;
-use multiraft::transport::{Links, Members, REMOVED_ADVICE, TransportWatcher};
-use multiraft::{HostError, HostHandle};
+use multiraft::transport::{Links, Members, TransportWatcher};
+use multiraft::{Fatal, HostError, HostHandle};
 use prost::Message;
 use raft_log::{Index, NodeId};
 use raft_node::core::{Change, ChangeError, ChangeStep};
@@ -114,7 +114,7 @@ impl MembershipReconciler {
     pub(super) fn start(
         parts: Parts,
         (events, received): (Sender<Event>, Receiver<Event>),
-        on_failure: Box<dyn FnOnce(&str) + Send>,
+        on_failure: Box<dyn FnOnce(Fatal) + Send>,
     ) -> io::Result<Self> {
         let for_thread = events.clone();
         let thread = std::thread::Builder::new()
@@ -122,7 +122,7 @@ impl MembershipReconciler {
             .spawn(move || {
                 let mut work = Work::new(parts, for_thread);
                 if let Err(reason) = work.run(&received) {
-                    on_failure(&reason);
+                    on_failure(reason);
                 }
             })?;
         Ok(Self { events, thread })
@@ -207,7 +207,7 @@ impl Work {
         }
     }
 
-    fn run(&mut self, received: &Receiver<Event>) -> Result<(), String> {
+    fn run(&mut self, received: &Receiver<Event>) -> Result<(), Fatal> {
         loop {
             self.follow()?;
             self.answer_removals();
@@ -223,7 +223,7 @@ impl Work {
                 Ok(Event::Settle(level, reply)) => self.settle(level, reply),
                 Ok(Event::Done(outcome)) => self.done(outcome)?,
                 Ok(Event::Stranger(id)) => self.check_stranger(id)?,
-                Ok(Event::Failed(reason)) => return Err(reason),
+                Ok(Event::Failed(reason)) => return Err(Fatal::Other(reason)),
                 Ok(Event::Stop) | Err(RecvTimeoutError::Disconnected) => return Ok(()),
             }
         }
@@ -274,7 +274,7 @@ impl Work {
     }
 
     /// Fails once the other members refuse this one permanently.
-    fn check_refused(&self) -> Result<(), String> {
+    fn check_refused(&self) -> Result<(), Fatal> {
         let status = self.parts.handle.status(DATA_GROUP).unwrap_or_default();
         let Parts { me, peers, .. } = &self.parts;
         let mut links = self.parts.watcher.status();
@@ -283,14 +283,13 @@ impl Work {
         if self.parts.is_first_run && peers.creation().is_none() {
             let rows = &self.roster.table.rows;
             links.retain(|link| rows.get(&link.id).is_none_or(|row| row.store == 0));
-            refused::check_disk(*me, &links)
-                .map_err(|reason| superseded::record(peers, &reason))?;
+            refused::check_disk(*me, &links, |text| superseded::record(peers, text))?;
         }
         outcome
     }
 
     /// Fails if the caller proves that this cluster id has another history. A sole voter has decided every addition, so it cannot lag.
-    fn check_stranger(&self, id: NodeId) -> Result<(), String> {
+    fn check_stranger(&self, id: NodeId) -> Result<(), Fatal> {
         let Parts { me, peers, .. } = &self.parts;
         let status = self.parts.handle.status(DATA_GROUP).unwrap_or_default();
         let roster = Roster::of(&self.parts.store, peers);
@@ -306,7 +305,7 @@ impl Work {
             "member {:x} has this cluster's id and expects this member, which has never added it",
             id.0
         );
-        Err(superseded::record(peers, &reason))
+        Err(Fatal::Other(superseded::record(peers, &reason)))
     }
 
     fn leads(&self) -> bool {
@@ -322,14 +321,14 @@ impl Work {
     }
 
     /// Makes the disk and the links follow applied state, in this order: nobody is linked to whom a restart would not know.
-    fn follow(&mut self) -> Result<(), String> {
+    fn follow(&mut self) -> Result<(), Fatal> {
         let now = now();
         // Last moments and farewells begin once no group needs the member, since the answer to its removal comes only then.
         if self.stop_last.is_some_and(|at| at > now) && self.is_counted_on(self.parts.me) {
             self.stop_at = Some(now + LAST_MOMENTS);
         }
         if self.stop_at.is_some_and(|at| at <= now) {
-            return Err(REMOVED_ADVICE.to_owned());
+            return Err(Fatal::Removed);
         }
         let roster = Roster::of(&self.parts.store, &self.parts.peers);
         if roster != self.roster {
@@ -500,7 +499,7 @@ impl Work {
         self.parts.handle.change(DATA_GROUP, change, reply);
     }
 
-    fn done(&mut self, outcome: Result<(), HostError>) -> Result<(), String> {
+    fn done(&mut self, outcome: Result<(), HostError>) -> Result<(), Fatal> {
         // The change may be applied already.
         self.follow()?;
         let request = match self.proposed.take() {

@@ -1,5 +1,6 @@
 //! Detects that the other members refuse this one permanently, so that it exits instead of pretending to serve.
 
+use multiraft::Fatal;
 use multiraft::transport::{PeerStatus, Refusal};
 use raft_log::NodeId;
 
@@ -35,22 +36,35 @@ fn failure(me: NodeId, reason: &str) -> String {
 
 /// Fails if so many voters refuse this member permanently that the rest are no majority. A single peer is not enough, because its own data
 /// directory may be the wrong one.
-pub(super) fn check(me: NodeId, voters: &[NodeId], links: &[PeerStatus]) -> Result<(), String> {
+pub(super) fn check(me: NodeId, voters: &[NodeId], links: &[PeerStatus]) -> Result<(), Fatal> {
     let of_voters = links.iter().filter(|link| voters.contains(&link.id));
     let reasons: Vec<_> = of_voters.filter_map(|link| permanent(me, link)).collect();
     match reasons.first() {
-        Some((_, reason)) if voters.len() - reasons.len() <= voters.len() / 2 => {
-            Err(failure(me, reason))
+        Some(&(kind, reason)) if voters.len() - reasons.len() <= voters.len() / 2 => {
+            let (refusal, text) = (reason.to_owned(), failure(me, reason));
+            Err(match kind {
+                Permanent::Directory => Fatal::WrongDirectory { refusal, text },
+                Permanent::Version => Fatal::Other(text),
+            })
         }
         _ => Ok(()),
     }
 }
 
-/// Fails if any of these peers has known this member with another data directory.
-pub(super) fn check_disk(me: NodeId, links: &[PeerStatus]) -> Result<(), String> {
+/// Fails if any of these peers has known this member with another data directory. `record` stores that, and completes the message.
+pub(super) fn check_disk(
+    me: NodeId,
+    links: &[PeerStatus],
+    record: impl FnOnce(&str) -> String,
+) -> Result<(), Fatal> {
     let mut reasons = links.iter().filter_map(|link| permanent(me, link));
     let reason = reasons.find(|(kind, _)| *kind == Permanent::Directory);
-    reason.map_or(Ok(()), |(_, reason)| Err(failure(me, reason)))
+    reason.map_or(Ok(()), |(_, reason)| {
+        Err(Fatal::WrongDirectory {
+            refusal: reason.to_owned(),
+            text: record(&failure(me, reason)),
+        })
+    })
 }
 
 #[cfg(test)]

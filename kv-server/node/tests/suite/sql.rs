@@ -50,7 +50,7 @@ impl Members {
             #[cfg(feature = "net")]
             if count > 1 {
                 nodes[n]
-                    .connect(vec![socket.into()], failed)
+                    .connect(vec![socket.into()], |error| panic!("{error}"))
                     .expect("the node connects");
             }
             #[cfg(not(feature = "net"))]

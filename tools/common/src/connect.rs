@@ -28,7 +28,7 @@ use crate::user::{Caller, Token, User, UserArgs, log_in};
 const HEAD_START: Duration = Duration::from_secs(1);
 
 /// The explanation for an address that answers, but not with etcd's API.
-pub const OTHER_SERVICE: &str = "this address does not serve clients of etcd's API (it may be a peer URL or Consul's port); specify a client URL";
+const OTHER_SERVICE: &str = "this address does not serve clients of etcd's API (it may be a peer URL or Consul's port); specify a client URL";
 
 /// The connection flags. They take the argument ids `endpoints`, `cacert`, `cert`, `key`, `user` and `password`.
 #[derive(Args, Clone, Debug)]
@@ -234,8 +234,13 @@ impl Connector {
 
 /// The transport passes on only the text of rustls's error.
 fn unreached(error: String, is_other_service: bool) -> Failure {
-    let is_wrong = is_other_service || error.contains("invalid peer certificate");
-    Failure::Failed(error).because(is_wrong.then_some(Cause::WrongEndpoint))
+    let cause = match is_other_service {
+        true => Some(Cause::OtherService),
+        false => error
+            .contains("invalid peer certificate")
+            .then_some(Cause::WrongCertificate),
+    };
+    Failure::Failed(error).because(cause)
 }
 
 /// A port that does not speak gRPC, such as Consul's, shows up as a framing error.

@@ -32,8 +32,10 @@ pub enum Failure {
 /// The causes of a failure that a command treats specially.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
-    /// An endpoint serves something else, or has a certificate that the client refuses.
-    WrongEndpoint,
+    /// An endpoint serves something else.
+    OtherService,
+    /// An endpoint has a certificate that the client refuses.
+    WrongCertificate,
     /// The server refused the user's name or password.
     WrongLogin,
     /// The login did not complete.

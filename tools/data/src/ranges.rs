@@ -18,6 +18,7 @@ use crate::failure::{Failure, print, warn};
 use crate::text::escaped;
 pub(crate) use admin::{databases, keyspace_of_database};
 use ask::ServerArgs;
+pub(crate) use ask::needs_login;
 pub(crate) use backup::summarize_backup;
 
 /// Flags of `flotilla ranges`.

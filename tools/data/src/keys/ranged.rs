@@ -46,7 +46,7 @@ pub(super) fn client(
 pub(super) fn failed(error: Error) -> Failure {
     let advice = match error.kind() {
         ErrorKind::History => "; keep more history with `flotilla ranges set --history`",
-        _ if error.to_string().ends_with("user name is empty") => "; log in with --user",
+        _ if crate::ranges::needs_login(&error) => "; log in with --user",
         _ => "",
     };
     Failure::Failed(format!("{error}{advice}"))

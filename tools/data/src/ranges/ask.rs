@@ -9,6 +9,7 @@ use flotilla_cli_common::connect::{ConnectArgs, Connection, runtime};
 use flotilla_cli_common::failure::Cause;
 use flotilla_cli_common::{http, members};
 use flotilla_client::{Client, Error, ErrorKind, Options};
+use kv_server::ApiError;
 use kv_server::pb_ranged as pb;
 use multiraft::tls::ClientTls;
 use serde_json::Value;
@@ -58,6 +59,15 @@ pub(super) fn refused(error: Error) -> Failure {
 
 fn cause_of(error: &Error) -> Option<Cause> {
     (error.kind() == ErrorKind::NoKeyspace).then_some(Cause::NoKeyspace)
+}
+
+fn status_of(error: &Error) -> Option<&tonic::Status> {
+    std::error::Error::source(error)?.downcast_ref()
+}
+
+/// Whether the server refused a request because it names no user.
+pub(crate) fn needs_login(error: &Error) -> bool {
+    status_of(error).is_some_and(|status| ApiError::of(status) == ApiError::UserEmpty)
 }
 
 impl ServerArgs {
@@ -130,12 +140,14 @@ impl ServerArgs {
         let session = self.session.get();
         let endpoint = session.map_or("", |session| session.connection.url.as_str());
         let text = error.to_string();
+        let is_response = status_of(&error)
+            .is_some_and(|status| status.metadata().contains_key("flotilla-reason"));
         Failure::Failed(match error.kind() {
             ErrorKind::OutcomeUnknown => format!("{endpoint}: {text}"),
-            ErrorKind::Unavailable if !text.starts_with("flotilla: ") => {
+            ErrorKind::Unavailable if !is_response => {
                 format!("{endpoint}: {text}; nothing was done")
             }
-            _ if text.ends_with("user name is empty") => format!("{text}; log in with --user"),
+            _ if needs_login(&error) => format!("{text}; log in with --user"),
             _ => text,
         })
         .because(cause_of(&error))

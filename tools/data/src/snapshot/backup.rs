@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::Args;
 use flotilla_backup::{FileIndex, is_archive_file};
-use flotilla_cli_common::connect::{ConnectArgs, Connector, OTHER_SERVICE, explain, runtime};
+use flotilla_cli_common::connect::{ConnectArgs, Connector, explain, runtime};
 use kv_server::api::STORAGE_VERSION;
 use kv_server::mvcc::{BackupInfo, BackupReader};
 use kv_server::node::{RestoreOptions, restore_backup, restore_from};
@@ -22,7 +22,7 @@ use tonic::Streaming;
 
 use super::{all, etcd};
 use crate::failure::failure_of;
-use crate::failure::{Failure, print};
+use crate::failure::{Cause, Failure, print};
 use crate::new_member::{NewMemberArgs, ServerSettings};
 use crate::output::Output;
 use flotilla_cli_common::table::columns;
@@ -175,7 +175,7 @@ impl Incoming {
     fn begin(connector: &Connector, to: File, is_keyspace_only: bool) -> Result<Self, Failure> {
         let runtime = runtime()?;
         let connection = runtime.block_on(connector.connect());
-        let connection = connection.map_err(|failure| failure.map(with_advice))?;
+        let connection = connection.map_err(with_advice)?;
         let mut client = MaintenanceClient::new(connection.owner());
         let url = connection.url;
         let mut request = tonic::Request::new(SnapshotRequest {});
@@ -243,10 +243,11 @@ impl Read for Incoming {
 }
 
 /// Adds the way to back up a Consul datacenter to an error that may come from Consul's port.
-fn with_advice(error: String) -> String {
-    match error.ends_with(OTHER_SERVICE) {
-        true => format!("{error}, or save a Consul datacenter with `GET /v1/snapshot`"),
-        false => error,
+fn with_advice(failure: Failure) -> Failure {
+    match failure.cause() {
+        Some(Cause::OtherService) => failure
+            .map(|text| format!("{text}, or save a Consul datacenter with `GET /v1/snapshot`")),
+        _ => failure,
     }
 }
 

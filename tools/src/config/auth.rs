@@ -5,6 +5,7 @@ use std::time::Duration;
 use kv_server::auth::{COST_MAX, COST_MIN};
 use kv_server::http::duration;
 
+use super::error::BadOption;
 use super::reader::Reader;
 
 /// What tokens are, as `--auth-token` says; files are read when the server starts.
@@ -62,12 +63,12 @@ fn parse(text: &str) -> Result<AuthToken, String> {
 }
 
 impl Reader<'_> {
-    pub(super) fn auth_token(&self) -> Result<AuthToken, String> {
+    pub(super) fn auth_token(&self) -> Result<AuthToken, BadOption> {
         let text = &self.settings.get("auth-token").value;
         parse(text).map_err(|expected| self.wrong("auth-token", &expected))
     }
 
-    pub(super) fn bcrypt_cost(&self) -> Result<u32, String> {
+    pub(super) fn bcrypt_cost(&self) -> Result<u32, BadOption> {
         let cost = self.number("bcrypt-cost", COST_MIN.into(), COST_MAX.into())?;
         Ok(u32::try_from(cost).expect("it is within its bounds"))
     }

@@ -7,6 +7,7 @@ use kv_server::mvcc::check_name_of;
 use kv_server::node::KeyspaceKind;
 
 use super::KeyspaceConfig;
+use super::error::BadOption;
 use super::layers::Setting;
 use super::reader::{Reader, items};
 
@@ -26,11 +27,11 @@ pub(crate) struct ConsulConfig {
 
 impl Reader<'_> {
     /// `keyspaces` are those of etcd's clients, whose names no datacenter can have.
-    pub(super) fn consul(&self, keyspaces: &[KeyspaceConfig]) -> Result<ConsulConfig, String> {
+    pub(super) fn consul(&self, keyspaces: &[KeyspaceConfig]) -> Result<ConsulConfig, BadOption> {
         let datacenters = self.datacenters(keyspaces)?;
         for option in ["consul-dns", "consul-config"] {
             if datacenters.is_empty() && !self.settings.get(option).value.is_empty() {
-                return Err(self.wrong(
+                return Err(self.conflict(
                     option,
                     "--consul to be set too, such as --consul http://127.0.0.1:8500",
                 ));
@@ -50,18 +51,19 @@ impl Reader<'_> {
         })
     }
 
-    fn datacenters(&self, keyspaces: &[KeyspaceConfig]) -> Result<Vec<KeyspaceConfig>, String> {
+    fn datacenters(&self, keyspaces: &[KeyspaceConfig]) -> Result<Vec<KeyspaceConfig>, BadOption> {
         let option = "consul";
         let Setting { value, origin } = self.settings.get(option);
         let mut datacenters: Vec<KeyspaceConfig> = Vec::new();
         for given in items(value) {
             let (name, url) = given.split_once('=').unwrap_or((DATACENTER, given));
             check_name_of(KeyspaceKind::Consul, name)
-                .map_err(|error| format!("--{option} ({origin}): {error}"))?;
+                .map_err(|error| BadOption::value(option, origin, error))?;
             if keyspaces.iter().any(|one| one.name == name) {
-                return Err(format!(
-                    "--{option} ({origin}): --keyspace also uses the name \"{name}\"; a keyspace and a datacenter cannot share a name"
-                ));
+                let problem = format!(
+                    "--keyspace also uses the name \"{name}\"; a keyspace and a datacenter cannot share a name"
+                );
+                return Err(BadOption::value(option, origin, problem).in_conflict());
             }
             let urls = self.checked_urls(option, std::iter::once(url))?;
             let listen = self.addresses_of(option, &urls)?;

@@ -7,6 +7,7 @@
 mod auth;
 mod consul;
 mod dashes;
+mod error;
 mod file;
 mod forms;
 mod found;
@@ -35,6 +36,7 @@ use crate::logging::{LogFormat, LogOutput};
 pub(crate) use auth::AuthToken;
 pub(crate) use consul::ConsulConfig;
 pub(crate) use dashes::with_two_dashes;
+pub(crate) use error::BadOption;
 use layers::{Origin, Setting};
 pub(crate) use layers::{Settings, add_flags, gather};
 use options::{Support, options};
@@ -171,11 +173,22 @@ pub(crate) struct KeyspaceConfig {
 impl ServerConfig {
     /// Validates all settings. The error has a line for each bad option, with its origin and what was expected.
     pub(crate) fn new(settings: &Settings) -> Result<Self, String> {
-        Self::validate(settings).map_err(|first| with_other_errors(first, settings))
+        Self::new_with(settings, BadOption::to_string)
+    }
+
+    /// As [`Self::new`], and lets `describe` write the line of each bad option.
+    pub(crate) fn new_with(
+        settings: &Settings,
+        describe: impl Fn(&BadOption) -> String,
+    ) -> Result<Self, String> {
+        Self::validate(settings).map_err(|first| {
+            let errors = with_other_errors(first, settings);
+            Vec::from_iter(errors.iter().map(describe)).join("\n")
+        })
     }
 
     /// Stops at the first bad option.
-    fn validate(settings: &Settings) -> Result<Self, String> {
+    fn validate(settings: &Settings) -> Result<Self, Vec<BadOption>> {
         refuse_missing_features(settings)?;
         let read = Reader { settings };
         read.idle_options()?;
@@ -196,7 +209,9 @@ impl ServerConfig {
         let heartbeat_ms = read.number("heartbeat-interval", 10, 10_000)?;
         let election_ms = read.number("election-timeout", 50, 50_000)?;
         if election_ms < 5 * heartbeat_ms {
-            return Err(read.wrong("election-timeout", "at least 5 times --heartbeat-interval"));
+            return Err(read
+                .conflict("election-timeout", "at least 5 times --heartbeat-interval")
+                .into());
         }
         let members: Vec<_> = peer_urls
             .iter()
@@ -275,46 +290,37 @@ impl ServerConfig {
 }
 
 /// Appends the errors that follow the first one. It finds them by resetting each bad option to its default and validating again.
-fn with_other_errors(first: String, settings: &Settings) -> String {
-    let (mut all, mut last, mut settings) = (first.clone(), first, settings.clone());
+fn with_other_errors(mut last: Vec<BadOption>, settings: &Settings) -> Vec<BadOption> {
+    let (mut all, mut settings) = (Vec::new(), settings.clone());
     // Each round resets at least one option.
-    for _ in options() {
-        let mut has_changed = false;
-        for line in last.lines() {
-            let name = line
-                .strip_prefix("--")
-                .and_then(|line| line.split_once(" ("));
-            has_changed |= name.is_some_and(|(name, _)| settings.reset(name));
+    loop {
+        let (is_first, mut has_changed) = (all.is_empty(), false);
+        for error in last {
+            if let BadOption::Value { name, .. } = &error {
+                has_changed |= settings.reset(name);
+            }
+            // An error that involves a second option may be a result of a reset.
+            if is_first || error.is_independent() {
+                all.push(error);
+            }
         }
-        if !has_changed {
-            break;
+        match has_changed.then(|| ServerConfig::validate(&settings)) {
+            Some(Err(errors)) => last = errors,
+            _ => return all,
         }
-        let Err(error) = ServerConfig::validate(&settings) else {
-            break;
-        };
-        // An error that names a second option may be a result of the reset.
-        if error.starts_with("--") && !error.contains(" --") {
-            all = format!("{all}\n{error}");
-        }
-        last = error;
     }
-    all
 }
 
-/// The error has a line for each option that asks for a feature that does not exist.
-fn refuse_missing_features(settings: &Settings) -> Result<(), String> {
+/// Fails with each option that asks for a feature that does not exist.
+fn refuse_missing_features(settings: &Settings) -> Result<(), Vec<BadOption>> {
     let refusals = options().filter_map(|opt| {
         let Setting { value, origin } = settings.get(opt.name);
-        Some(format!(
-            "--{} ({origin}): {}",
-            opt.name,
-            opt.refusal(value)?
-        ))
+        Some(BadOption::value(opt.name, origin, opt.refusal(value)?))
     });
-    let refusals: Vec<String> = refusals.collect();
+    let refusals: Vec<_> = refusals.collect();
     match refusals.is_empty() {
         true => Ok(()),
-        false => Err(refusals.join("\n")),
+        false => Err(refusals),
     }
 }
 

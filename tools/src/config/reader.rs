@@ -12,6 +12,7 @@ use kv_server::urls::is_url;
 use multiraft::sockets::file_of;
 use tracing::Level;
 
+use super::error::BadOption;
 use super::forms::as_bool;
 use super::layers::{Setting, Settings};
 use super::options::{Support, options};
@@ -66,19 +67,28 @@ pub(super) struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    pub(super) fn wrong(&self, name: &str, expected: &str) -> String {
+    pub(super) fn wrong(&self, name: &str, expected: &str) -> BadOption {
         let Setting { value, origin } = self.settings.get(name);
-        format!("--{name} ({origin}): expected {expected}, found {value:?}")
+        BadOption::value(
+            name,
+            origin,
+            format!("expected {expected}, found {value:?}"),
+        )
     }
 
-    pub(super) fn nonempty(&self, name: &str) -> Result<String, String> {
+    /// As [`Self::wrong`], for a value that does not fit a second option.
+    pub(super) fn conflict(&self, name: &str, expected: &str) -> BadOption {
+        self.wrong(name, expected).in_conflict()
+    }
+
+    pub(super) fn nonempty(&self, name: &str) -> Result<String, BadOption> {
         match self.settings.get(name).value.as_str() {
             "" => Err(self.wrong(name, "a non-empty value")),
             value => Ok(value.to_owned()),
         }
     }
 
-    pub(super) fn number(&self, name: &str, min: u64, max: u64) -> Result<u64, String> {
+    pub(super) fn number(&self, name: &str, min: u64, max: u64) -> Result<u64, BadOption> {
         let number = self.settings.get(name).value.parse::<u64>().ok();
         number
             .filter(|number| (min..=max).contains(number))
@@ -86,7 +96,7 @@ impl Reader<'_> {
     }
 
     /// The default shrinks if the process may use little memory.
-    pub(super) fn cache_bytes(&self) -> Result<u64, String> {
+    pub(super) fn cache_bytes(&self) -> Result<u64, BadOption> {
         const BYTES_MIN: u64 = 4 << 20;
         let bytes = self.number("cache-bytes", BYTES_MIN, 1 << 40)?;
         Ok(
@@ -102,7 +112,7 @@ impl Reader<'_> {
         )
     }
 
-    pub(super) fn size(&self, name: &str, min: u64, max: u64) -> Result<usize, String> {
+    pub(super) fn size(&self, name: &str, min: u64, max: u64) -> Result<usize, BadOption> {
         let number = self.number(name, min, max)?;
         usize::try_from(number)
             .map_err(|_| self.wrong(name, "a size that this machine can address"))
@@ -114,7 +124,7 @@ impl Reader<'_> {
         given.map(str::to_owned).collect()
     }
 
-    pub(super) fn cors(&self) -> Result<Vec<String>, String> {
+    pub(super) fn cors(&self) -> Result<Vec<String>, BadOption> {
         let origins = self.list("cors");
         let is_origin = |one: &String| {
             let host = ["http://", "https://"]
@@ -131,13 +141,13 @@ impl Reader<'_> {
         }
     }
 
-    pub(super) fn flag(&self, name: &str) -> Result<bool, String> {
+    pub(super) fn flag(&self, name: &str) -> Result<bool, BadOption> {
         let flag = self.settings.get(name).value.parse();
         flag.map_err(|_| self.wrong(name, "true or false"))
     }
 
     /// Options that change nothing have values all the same that they may not have.
-    pub(super) fn idle_options(&self) -> Result<(), String> {
+    pub(super) fn idle_options(&self) -> Result<(), BadOption> {
         for opt in options() {
             if let Support::Idle(form, _) = opt.support
                 && !form.allows(&self.settings.get(opt.name).value)
@@ -149,7 +159,7 @@ impl Reader<'_> {
     }
 
     /// etcd's levels above error are one here.
-    pub(super) fn level(&self, name: &str) -> Result<Level, String> {
+    pub(super) fn level(&self, name: &str) -> Result<Level, BadOption> {
         match self.settings.get(name).value.as_str() {
             "dpanic" | "panic" | "fatal" => Ok(Level::ERROR),
             level => level
@@ -158,7 +168,7 @@ impl Reader<'_> {
         }
     }
 
-    pub(super) fn log_output(&self) -> Result<LogOutput, String> {
+    pub(super) fn log_output(&self) -> Result<LogOutput, BadOption> {
         let option = "log-outputs";
         match self.settings.get(option).value.as_str() {
             // A unit's standard error goes to the journal.
@@ -171,7 +181,7 @@ impl Reader<'_> {
         }
     }
 
-    pub(super) fn log_format(&self, name: &str) -> Result<LogFormat, String> {
+    pub(super) fn log_format(&self, name: &str) -> Result<LogFormat, BadOption> {
         match self.settings.get(name).value.as_str() {
             "text" | "console" => Ok(LogFormat::Text),
             "json" => Ok(LogFormat::Json),
@@ -181,7 +191,7 @@ impl Reader<'_> {
     }
 
     /// URLs, separated by commas, with a host and a port, or with the file of a Unix socket.
-    pub(super) fn urls(&self, name: &str) -> Result<Vec<String>, String> {
+    pub(super) fn urls(&self, name: &str) -> Result<Vec<String>, BadOption> {
         let urls = items(&self.settings.get(name).value);
         self.checked_urls(name, urls)
     }
@@ -190,7 +200,7 @@ impl Reader<'_> {
         &self,
         name: &str,
         given: impl Iterator<Item = &'b str>,
-    ) -> Result<Vec<String>, String> {
+    ) -> Result<Vec<String>, BadOption> {
         let urls: Vec<_> = given.map(str::to_owned).collect();
         if urls.is_empty() || !urls.iter().all(|url| is_url(url)) {
             let expected =
@@ -201,7 +211,7 @@ impl Reader<'_> {
     }
 
     /// URLs to listen on: the host is an address, or `localhost`.
-    pub(super) fn addresses(&self, name: &str) -> Result<Vec<ListenAddress>, String> {
+    pub(super) fn addresses(&self, name: &str) -> Result<Vec<ListenAddress>, BadOption> {
         self.addresses_of(name, &self.urls(name)?)
     }
 
@@ -209,7 +219,7 @@ impl Reader<'_> {
         &self,
         name: &str,
         urls: &[String],
-    ) -> Result<Vec<ListenAddress>, String> {
+    ) -> Result<Vec<ListenAddress>, BadOption> {
         let address = |url: &String| {
             let is_protected = is_https(url);
             if let Some(path) = file_of(url) {
@@ -234,12 +244,12 @@ impl Reader<'_> {
     }
 
     /// Where health and metrics are served.
-    pub(super) fn metrics_urls(&self) -> Result<Vec<String>, String> {
+    pub(super) fn metrics_urls(&self) -> Result<Vec<String>, BadOption> {
         self.further_urls("listen-metrics-urls")
     }
 
     /// Where only SQL is served.
-    pub(super) fn sql_urls(&self) -> Result<Vec<String>, String> {
+    pub(super) fn sql_urls(&self) -> Result<Vec<String>, BadOption> {
         let urls = self.further_urls("listen-sql-urls")?;
         Ok(if self.flag("no-sql")? {
             Vec::new()
@@ -249,12 +259,12 @@ impl Reader<'_> {
     }
 
     /// Where HTTP is served apart from gRPC.
-    pub(super) fn http_urls(&self) -> Result<Vec<String>, String> {
+    pub(super) fn http_urls(&self) -> Result<Vec<String>, BadOption> {
         self.further_urls("listen-client-http-urls")
     }
 
     /// URLs that need not be given; https with what protects the client address.
-    fn further_urls(&self, option: &str) -> Result<Vec<String>, String> {
+    fn further_urls(&self, option: &str) -> Result<Vec<String>, BadOption> {
         if self.settings.get(option).value.is_empty() {
             return Ok(Vec::new());
         }
@@ -263,13 +273,13 @@ impl Reader<'_> {
         let is_protected = is_set("cert-file") || self.flag("auto-tls")?;
         if !is_protected && urls.iter().any(|url| is_https(url)) {
             let expected = "http URLs (https requires --cert-file and --key-file, or --auto-tls)";
-            return Err(self.wrong(option, expected));
+            return Err(self.conflict(option, expected));
         }
         Ok(urls)
     }
 
     /// Keyspaces, as NAME=URL; a name that comes more than once has several URLs.
-    pub(super) fn keyspaces(&self) -> Result<Vec<KeyspaceConfig>, String> {
+    pub(super) fn keyspaces(&self) -> Result<Vec<KeyspaceConfig>, BadOption> {
         let option = "keyspace";
         let Setting { value, origin } = self.settings.get(option);
         let mut keyspaces: Vec<KeyspaceConfig> = Vec::new();
@@ -277,7 +287,7 @@ impl Reader<'_> {
             let (name, url) = given
                 .split_once('=')
                 .ok_or_else(|| self.wrong(option, "NAME=URL, such as a=http://127.0.0.1:2381"))?;
-            check_keyspace_name(name).map_err(|error| format!("--{option} ({origin}): {error}"))?;
+            check_keyspace_name(name).map_err(|error| BadOption::value(option, origin, error))?;
             let urls = self.checked_urls(option, std::iter::once(url))?;
             let listen = self.addresses_of(option, &urls)?;
             match keyspaces.iter_mut().find(|known| known.name == name) {
@@ -303,20 +313,20 @@ impl Reader<'_> {
         &self,
         name: &str,
         peer_urls: &[String],
-    ) -> Result<InitialCluster, String> {
+    ) -> Result<InitialCluster, BadOption> {
         let option = "initial-cluster";
         let Setting { value, origin } = self.settings.get(option);
         if value.is_empty() {
             return Ok(InitialCluster::of_one(name, peer_urls));
         }
         let cluster = InitialCluster::parse(value)
-            .map_err(|error| format!("--{option} ({origin}): {error}"))?;
+            .map_err(|error| BadOption::value(option, origin, error))?;
         self.checked_urls(option, cluster.urls().map(String::as_str))?;
         Ok(cluster)
     }
 
     /// As etcd reads the two options: a plain number is hours in the periodic mode.
-    pub(super) fn auto_compaction(&self) -> Result<AutoCompaction, String> {
+    pub(super) fn auto_compaction(&self) -> Result<AutoCompaction, BadOption> {
         let (mode, option) = ("auto-compaction-mode", "auto-compaction-retention");
         let retention = self.settings.get(option).value.as_str();
         let number = retention.parse::<u32>().ok();
@@ -350,14 +360,14 @@ impl Reader<'_> {
     }
 
     /// As in etcd a negative one is none.
-    pub(super) fn quota(&self) -> Result<u64, String> {
+    pub(super) fn quota(&self) -> Result<u64, BadOption> {
         let option = "quota-backend-bytes";
         let bytes = self.settings.get(option).value.parse::<i64>();
         let bytes = bytes.map_err(|_| self.wrong(option, "a number of bytes, 0 for no quota"))?;
         Ok(u64::try_from(bytes).unwrap_or(0))
     }
 
-    pub(super) fn zone(&self) -> Result<Option<String>, String> {
+    pub(super) fn zone(&self) -> Result<Option<String>, BadOption> {
         let zone = &self.settings.get("zone").value;
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
         if zone.len() > 63 || !zone.chars().all(is_allowed) {
@@ -366,7 +376,7 @@ impl Reader<'_> {
         Ok(Some(zone.clone()).filter(|zone| !zone.is_empty()))
     }
 
-    pub(super) fn check_interval(&self) -> Result<Option<Duration>, String> {
+    pub(super) fn check_interval(&self) -> Result<Option<Duration>, BadOption> {
         let option = "corrupt-check-time";
         let interval = duration::parse(&self.settings.get(option).value)
             .ok_or_else(|| self.wrong(option, "a duration such as 10m"))?;
@@ -374,13 +384,13 @@ impl Reader<'_> {
     }
 
     /// Under either of its names in etcd, 3.5's and 3.6's.
-    pub(super) fn initial_check(&self) -> Result<bool, String> {
+    pub(super) fn initial_check(&self) -> Result<bool, BadOption> {
         let gate = self.gate(INITIAL_CHECK)?;
         Ok(self.flag("experimental-initial-corrupt-check")? || gate)
     }
 
     /// Whether one of etcd's feature gates is opened. One that asks for what there is not is refused.
-    fn gate(&self, wanted: &str) -> Result<bool, String> {
+    fn gate(&self, wanted: &str) -> Result<bool, BadOption> {
         let option = "feature-gates";
         let mut is_open = false;
         let given = self.settings.get(option).value.as_str();
@@ -415,7 +425,7 @@ impl Reader<'_> {
     }
 
     /// A zero stands for what gRPC has by itself, as in etcd: an interval and a timeout count together only.
-    pub(super) fn connections(&self) -> Result<ConnectionOptions, String> {
+    pub(super) fn connections(&self) -> Result<ConnectionOptions, BadOption> {
         let usual = ConnectionOptions::default();
         let streams_max = self.number("max-concurrent-streams", 0, u64::from(u32::MAX))?;
         let min_time = self.duration("grpc-keepalive-min-time")?;
@@ -441,12 +451,12 @@ impl Reader<'_> {
         })
     }
 
-    pub(super) fn duration(&self, option: &str) -> Result<Duration, String> {
+    pub(super) fn duration(&self, option: &str) -> Result<Duration, BadOption> {
         duration::parse(&self.settings.get(option).value)
             .ok_or_else(|| self.wrong(option, "a duration such as 10s"))
     }
 
-    pub(super) fn progress_interval(&self) -> Result<Duration, String> {
+    pub(super) fn progress_interval(&self) -> Result<Duration, BadOption> {
         let option = "watch-progress-notify-interval";
         let interval = self.duration(option)?;
         Ok(if interval.is_zero() {
@@ -456,7 +466,7 @@ impl Reader<'_> {
         })
     }
 
-    pub(super) fn show_page(&self) -> Result<ShowPage, String> {
+    pub(super) fn show_page(&self) -> Result<ShowPage, BadOption> {
         let option = "ui";
         match self.settings.get(option).value.as_str() {
             "auto" => Ok(ShowPage::OnLoopback),
@@ -467,7 +477,7 @@ impl Reader<'_> {
     }
 
     /// The URLs of `--join`, each with a scheme.
-    pub(super) fn join(&self) -> Result<Vec<String>, String> {
+    pub(super) fn join(&self) -> Result<Vec<String>, BadOption> {
         let given = items(&self.settings.get("join").value);
         let urls: Vec<String> = given.map(with_scheme).collect();
         match urls.iter().all(|url| is_url(url)) {
@@ -476,7 +486,7 @@ impl Reader<'_> {
         }
     }
 
-    pub(super) fn initial_state(&self) -> Result<InitialState, String> {
+    pub(super) fn initial_state(&self) -> Result<InitialState, BadOption> {
         let option = "initial-cluster-state";
         match self.settings.get(option).value.as_str() {
             "new" => Ok(InitialState::New),

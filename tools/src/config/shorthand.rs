@@ -7,6 +7,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use tempfile::TempDir;
 
+use super::error::BadOption;
 use super::layers::{Origin, Settings};
 use super::reader::{Reader, items};
 
@@ -42,7 +43,7 @@ pub(super) fn expand(settings: &mut Settings, choose: ChoosePort<'_>) -> Result<
     }
     if is_dev && read.initial_cluster("", &[])?.len() > 1 {
         let expected = "a single member, because --dev deletes its data when it stops";
-        return Err(read.wrong("initial-cluster", expected));
+        return Err(read.wrong("initial-cluster", expected).into());
     }
     let cause = [
         ("ports", client_port.is_some()),
@@ -139,7 +140,7 @@ pub(crate) fn temporary_directory(settings: &mut Settings) -> Result<Option<Temp
     }
     if read.settings.get("data-dir").origin != Origin::Default {
         let expected = "no directory, because --dev uses a temporary one (omit --dev to keep data)";
-        return Err(read.wrong("data-dir", expected));
+        return Err(read.wrong("data-dir", expected).into());
     }
     let dir = tempfile::Builder::new().prefix("flotilla-dev-").tempdir();
     let dir = dir.map_err(|error| format!("--dev: cannot create a directory: {error}"))?;
@@ -150,7 +151,7 @@ pub(crate) fn temporary_directory(settings: &mut Settings) -> Result<Option<Temp
 }
 
 impl Reader<'_> {
-    fn address(&self) -> Result<Option<IpAddr>, String> {
+    fn address(&self) -> Result<Option<IpAddr>, BadOption> {
         let text = self.settings.get("address").value.as_str();
         match text.parse::<IpAddr>() {
             Ok(ip) if !ip.is_unspecified() => Ok(Some(ip)),
@@ -163,7 +164,7 @@ impl Reader<'_> {
     }
 
     /// The client port and the peer port, as far as they are given.
-    fn ports(&self) -> Result<(Option<u16>, Option<u16>), String> {
+    fn ports(&self) -> Result<(Option<u16>, Option<u16>), BadOption> {
         let ports = items(&self.settings.get("ports").value);
         let ports: Vec<Option<u16>> = ports.map(|port| port.parse().ok()).collect();
         match ports[..] {

@@ -9,6 +9,7 @@ use multiraft::tls::{
     Version, self_signed,
 };
 
+use super::error::BadOption;
 use super::reader::Reader;
 
 const YEAR: Duration = Duration::from_secs(365 * 24 * 3_600);
@@ -131,7 +132,7 @@ pub(super) struct Urls<'a> {
 }
 
 impl Reader<'_> {
-    pub(super) fn tls(&self, urls: &Urls<'_>) -> Result<TlsConfig, String> {
+    pub(super) fn tls(&self, urls: &Urls<'_>) -> Result<TlsConfig, BadOption> {
         let protocol = self.protocol()?;
         let client = self.protection(&CLIENT, &[], urls.listen_client, &protocol)?;
         let common_names = self.list("peer-cert-allowed-cn");
@@ -143,10 +144,10 @@ impl Reader<'_> {
             if !listen.iter().any(|url| is_https(url)) {
                 self.refuse_unused(side, option)?;
             } else if *protection == Protection::None {
-                return Err(format!(
+                return Err(BadOption::Combination(format!(
                     "--{option}: an https URL needs --{} and --{}, or --{}",
                     side.cert, side.key, side.auto
-                ));
+                )));
             }
         }
         let calls_https = urls.members.iter().any(|url| is_https(url));
@@ -160,7 +161,7 @@ impl Reader<'_> {
     }
 
     /// Refuses the TLS options of a side without an `https` listener, unless they serve its calls to other servers.
-    fn refuse_unused(&self, side: &Side, listen: &str) -> Result<(), String> {
+    fn refuse_unused(&self, side: &Side, listen: &str) -> Result<(), BadOption> {
         // `--no-sql` may turn off the only such listener.
         if side.dir != PEER.dir && self.list("listen-sql-urls").iter().any(|url| is_https(url)) {
             return Ok(());
@@ -176,9 +177,9 @@ impl Reader<'_> {
             (side.ca, only_listens && is_set(side.ca)),
         ];
         match unused.iter().find(|(_, is_unused)| *is_unused) {
-            Some((option, _)) => Err(format!(
+            Some((option, _)) => Err(BadOption::Combination(format!(
                 "--{option}: no listener would obey it; use https in --{listen}, or remove the option"
-            )),
+            ))),
             None => Ok(()),
         }
     }
@@ -189,15 +190,15 @@ impl Reader<'_> {
         common_names: &[String],
         listen: &[String],
         protocol: &Protocol,
-    ) -> Result<Protection, String> {
+    ) -> Result<Protection, BadOption> {
         let client_ca = self.path(side.ca);
         if self.flag(side.auth)? && client_ca.is_none() {
-            return Err(self.wrong(side.auth, &format!("--{} to be set too", side.ca)));
+            return Err(self.conflict(side.auth, &format!("--{} to be set too", side.ca)));
         }
         let rules = [side.crl, side.host_names];
         let rules = rules.iter().any(|option| self.path(option).is_some());
         if (rules || !common_names.is_empty()) && client_ca.is_none() {
-            return Err(format!(
+            return Err(BadOption::Combination(format!(
                 "certificate restrictions (--{}, --{}{}) need --{}",
                 side.crl,
                 side.host_names,
@@ -207,14 +208,14 @@ impl Reader<'_> {
                     ""
                 },
                 side.ca
-            ));
+            )));
         }
         let Some(identity) = self.key_pair(side.cert, side.key)? else {
             if !self.flag(side.auto)? {
                 return Ok(Protection::None);
             }
             if client_ca.is_some() {
-                return Err(self.wrong(
+                return Err(self.conflict(
                     side.auto,
                     &format!("--{} instead, because a trusted CA is set", side.cert),
                 ));
@@ -249,7 +250,7 @@ impl Reader<'_> {
         peer: &Protection,
         protocol: Protocol,
         calls_https: bool,
-    ) -> Result<Option<ClientTlsOptions>, String> {
+    ) -> Result<Option<ClientTlsOptions>, BadOption> {
         let ca = self.path(PEER.ca);
         let own = self.key_pair("peer-client-cert-file", "peer-client-key-file")?;
         let skip_verification = ca.is_none() && self.flag(PEER.auto)?;
@@ -274,7 +275,7 @@ impl Reader<'_> {
     }
 
     /// How a joining server calls the client URLs of a cluster. It assumes that the members are configured as it is.
-    pub(super) fn join_tls(&self) -> Result<Option<ClientTlsOptions>, String> {
+    pub(super) fn join_tls(&self) -> Result<Option<ClientTlsOptions>, BadOption> {
         if !self.join()?.iter().any(|url| is_https(url)) {
             return Ok(None);
         }
@@ -290,12 +291,12 @@ impl Reader<'_> {
         }))
     }
 
-    fn key_pair(&self, cert: &str, key: &str) -> Result<Option<KeyPairFiles>, String> {
+    fn key_pair(&self, cert: &str, key: &str) -> Result<Option<KeyPairFiles>, BadOption> {
         match (self.path(cert), self.path(key)) {
             (Some(cert), Some(key)) => Ok(Some(KeyPairFiles { cert, key })),
             (None, None) => Ok(None),
-            (Some(_), None) => Err(self.wrong(cert, &format!("--{key} to be set too"))),
-            (None, Some(_)) => Err(self.wrong(key, &format!("--{cert} to be set too"))),
+            (Some(_), None) => Err(self.conflict(cert, &format!("--{key} to be set too"))),
+            (None, Some(_)) => Err(self.conflict(key, &format!("--{cert} to be set too"))),
         }
     }
 
@@ -304,7 +305,7 @@ impl Reader<'_> {
         (!value.is_empty()).then(|| PathBuf::from(value))
     }
 
-    fn protocol(&self) -> Result<Protocol, String> {
+    fn protocol(&self) -> Result<Protocol, BadOption> {
         let version = |option: &str| match self.settings.get(option).value.as_str() {
             "" => Ok(None),
             "TLS1.2" => Ok(Some(Version::V12)),
@@ -313,7 +314,7 @@ impl Reader<'_> {
         };
         let (min, max) = (version("tls-min-version")?, version("tls-max-version")?);
         if max.is_some_and(|max| min.is_some_and(|min| min > max)) {
-            return Err(self.wrong(
+            return Err(self.conflict(
                 "tls-max-version",
                 "a version no lower than --tls-min-version",
             ));

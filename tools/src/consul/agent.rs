@@ -15,7 +15,7 @@ use super::cluster;
 use super::flags::{self, Order};
 use super::protection::{self, Interface};
 use super::settings::host_name;
-use crate::config::{ServerConfig, Settings, gather, server_command};
+use crate::config::{BadOption, ServerConfig, Settings, gather, server_command};
 use crate::failure::Failure;
 use crate::server::{self, Hangup};
 
@@ -105,11 +105,8 @@ pub(super) fn prepare(
     let variable =
         |name: &str| std::env::var_os(name).filter(|_| name == "FLOTILLA_HOST_WHITELIST");
     let settings = gather(&flags, variable).map_err(Failure::Usage)?;
-    let config = ServerConfig::new(&settings);
-    let mut config = config.map_err(|error| {
-        let lines: Vec<String> = error.lines().map(|line| with_key(line, files)).collect();
-        Failure::Usage(lines.join("\n"))
-    })?;
+    let config = ServerConfig::new_with(&settings, |error| with_key(error, files));
+    let mut config = config.map_err(Failure::Usage)?;
     config.tls.member_name = protection::member_name(files);
     protection::check(&config, &settings, files, true).map_err(Failure::Usage)?;
     let plan = cluster::plan(files, &config.peer_urls, is_dev).map_err(Failure::Usage)?;
@@ -219,18 +216,21 @@ fn choose_address(files: &mut Checked) {
 }
 
 /// Names the key and its place in an error about an option that was derived from it.
-fn with_key(error: &str, files: &Checked) -> String {
-    let derived = [
-        ("--name (flag)", "node_name"),
-        ("--consul (flag)", "datacenter"),
-        ("--log-level (flag)", "log_level"),
-        ("--initial-advertise-peer-urls (flag)", "advertise_addr"),
-    ];
-    let renamed = derived.iter().find_map(|(option, name)| {
-        let (rest, setting) = (error.strip_prefix(option)?, files.setting(name)?);
-        Some(format!("{}: {name}{rest}", setting.place()))
-    });
-    renamed.unwrap_or_else(|| error.to_owned())
+fn with_key(error: &BadOption, files: &Checked) -> String {
+    let BadOption::Value { name, problem, .. } = error else {
+        return error.to_string();
+    };
+    let key = match name.as_str() {
+        "name" => "node_name",
+        "consul" => "datacenter",
+        "log-level" => "log_level",
+        "initial-advertise-peer-urls" => "advertise_addr",
+        _ => return error.to_string(),
+    };
+    match files.setting(key) {
+        Some(setting) => format!("{}: {key}: {problem}", setting.place()),
+        None => error.to_string(),
+    }
 }
 
 /// Refuses what there is not here, with the way to do it.

@@ -260,11 +260,34 @@ fn fill_beside(vfs: &SharedVfs, dir: &Path, fill: Fill<'_>) -> Result<(), NodeEr
     }
     vfs.create_dir_all(&temporary)
         .map_err(|error| NodeError::io("cannot create", &temporary, error))?;
-    fill(&temporary)?;
-    sync_dir(vfs, &temporary)?;
-    vfs.rename(&temporary, dir)
-        .map_err(|error| NodeError::io("cannot rename the restored directory to", dir, error))?;
+    // Only one of two concurrent restores creates this file, and only that one may remove the directory's content.
+    let claim = temporary.join("LOCK");
+    if let Err(error) = vfs.open(&claim, OpenMode::CreateNew) {
+        let _ = vfs.remove_dir(&temporary);
+        return Err(NodeError::io("cannot create", &claim, error));
+    }
+    let renamed = fill(&temporary).and_then(|()| {
+        sync_dir(vfs, &temporary)?;
+        vfs.rename(&temporary, dir)
+            .map_err(|error| NodeError::io("cannot rename the restored directory to", dir, error))
+    });
+    if renamed.is_err() {
+        // If this fails too, the next restore names the directory.
+        let _ = remove_tree(vfs, &temporary);
+    }
+    renamed?;
     sync_dir(vfs, &parent)
+}
+
+/// Removes a directory with its content, `LOCK` last.
+fn remove_tree(vfs: &SharedVfs, dir: &Path) -> io::Result<()> {
+    let (locks, others): (Vec<_>, Vec<_>) =
+        vfs.list(dir)?.into_iter().partition(|name| name == "LOCK");
+    for name in others.iter().chain(&locks) {
+        let path = dir.join(name);
+        vfs.remove(&path).or_else(|_| remove_tree(vfs, &path))?;
+    }
+    vfs.remove_dir(dir)
 }
 
 fn fill_in_place(vfs: &SharedVfs, dir: &Path, fill: Fill<'_>) -> Result<(), NodeError> {
@@ -391,13 +414,9 @@ mod tests {
         true
     }
 
-    #[test]
-    fn restore_in_place_with_any_failed_write_or_sync_is_complete_or_reported_and_refused() {
-        let backup = backup();
-        let open =
-            || -> io::Result<Box<dyn Read + Send>> { Ok(Box::new(Cursor::new(backup.clone()))) };
+    fn options() -> RestoreOptions {
         let config = NodeConfig::new("data");
-        let options = RestoreOptions {
+        RestoreOptions {
             data_dir: config.data_dir,
             name: config.name,
             initial: config.initial,
@@ -406,7 +425,40 @@ mod tests {
             check_hash: true,
             bump_revision: 0,
             mark_compacted: false,
-        };
+        }
+    }
+
+    #[test]
+    fn restore_to_a_new_directory_with_any_failed_write_leaves_nothing_and_can_be_run_again() {
+        let (backup, options) = (backup(), options());
+        let open =
+            || -> io::Result<Box<dyn Read + Send>> { Ok(Box::new(Cursor::new(backup.clone()))) };
+        let mut failures = 0;
+        for pass in 0.. {
+            let fs = SimFs::new(pass);
+            let vfs = fs.shared();
+            fs.fail_nth(Fault::Write, pass);
+            if restore_backup(&vfs, &open, &options).is_err() {
+                failures += 1;
+                for dir in ["data", "./data.restoring"] {
+                    let left = vfs.list(Path::new(dir));
+                    assert!(left.is_err(), "{pass}: {dir} has {left:?}");
+                }
+                restore_backup(&vfs, &open, &options).unwrap();
+            }
+            if fs.planned(Fault::Write) > 0 {
+                break;
+            }
+            assert!(is_restored(&vfs, &options.data_dir), "{pass}");
+        }
+        assert!(failures > 0);
+    }
+
+    #[test]
+    fn restore_in_place_with_any_failed_write_or_sync_is_complete_or_reported_and_refused() {
+        let (backup, options) = (backup(), options());
+        let open =
+            || -> io::Result<Box<dyn Read + Send>> { Ok(Box::new(Cursor::new(backup.clone()))) };
         for fault in [Fault::Write, Fault::Sync, Fault::SyncDir] {
             let mut failures = 0;
             for pass in 0.. {

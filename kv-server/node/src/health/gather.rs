@@ -273,7 +273,7 @@ impl Known {
         let (size, tally) = (view.data_size(), parts.store.tally());
         let alarms = view.alarms().into_iter().map(|alarm| {
             let of = (alarm.member_id != 0).then_some(NodeId(alarm.member_id));
-            (alarm.alarm().as_str_name().to_owned(), of)
+            (alarm.alarm(), of)
         });
         KeyspaceSample {
             name: name.to_owned(),

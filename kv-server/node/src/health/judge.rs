@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime};
 use raft_log::NodeId;
 use raft_log::sort::ColdSort;
 
-use super::measures::{Look, Measured, NO_SPACE};
+use super::measures::{Look, Measured};
 use super::report::ToldAlert;
 use super::rules::{RULES, Rule, Scope, Severity, rule};
 use super::sample::{Moment, Sample};
@@ -116,6 +116,7 @@ struct Case {
     begun: Moment,
     detail: String,
     command: &'static str,
+    lacks_space: bool,
     was: Option<Severity>,
 }
 
@@ -206,7 +207,7 @@ impl Judge {
                 ),
                 &spare,
             );
-            alert.command = case.command;
+            (alert.command, alert.lacks_space) = (case.command, case.lacks_space);
             if let Some(over) = over {
                 let ago = spell(now.up - over);
                 alert.what.push_str(&format!(", until {ago} ago"));
@@ -293,6 +294,7 @@ fn follow(
             begun: now,
             detail: String::new(),
             command: rule.command,
+            lacks_space: one.lacks_space,
             was: None,
         });
         if holds {
@@ -336,6 +338,7 @@ fn alert(
         effect: fill(rule.effect, &blanks),
         advice: fill(rule.advice, &blanks),
         command: rule.command,
+        lacks_space: false,
     }
 }
 
@@ -393,7 +396,7 @@ fn of_others(sample: &Sample, now: Moment, spare: &str, known: &[Alert]) -> Vec<
 pub(super) fn stops_writes(alert: &Alert) -> bool {
     match alert.name {
         "majority-lost" | "no-leader" => true,
-        "alarm" => alert.subject.starts_with(NO_SPACE),
+        "alarm" => alert.lacks_space,
         _ => false,
     }
 }

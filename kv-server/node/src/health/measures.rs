@@ -39,6 +39,8 @@ pub(super) struct Measured {
     pub(super) detail: String,
     /// Replaces the command of the rule.
     pub(super) command: Option<&'static str>,
+    /// It is the alarm NOSPACE.
+    pub(super) lacks_space: bool,
 }
 
 impl Measured {
@@ -48,6 +50,7 @@ impl Measured {
             value,
             detail: detail.into(),
             command: None,
+            lacks_space: false,
         }
     }
 
@@ -257,21 +260,26 @@ pub(super) fn unused(look: &Look<'_>) -> Vec<Measured> {
         .collect()
 }
 
-/// The name of the alarm because of which nothing that grows is taken.
-pub(super) const NO_SPACE: &str = "NOSPACE";
-
 pub(super) fn alarms(look: &Look<'_>) -> Vec<Measured> {
     let keyspaces = look.sample.keyspaces.iter();
     let alarms = keyspaces.flat_map(|one| one.alarms.iter().map(move |alarm| (one, alarm)));
     alarms
         .map(|(keyspace, (alarm, of))| {
             let of = of.map_or("the cluster".to_owned(), |id| look.sample.name(id));
-            let subject = format!("{alarm} of {of} in the keyspace {}", keyspace.name);
-            let effect = match alarm.as_str() {
-                NO_SPACE => "writes that add data are refused; reads continue",
-                _ => "damaged data is not served",
+            let subject = format!(
+                "{} of {of} in the keyspace {}",
+                alarm.as_str_name(),
+                keyspace.name
+            );
+            let lacks_space = *alarm == flotilla_proto::etcdserverpb::AlarmType::Nospace;
+            let effect = match lacks_space {
+                true => "writes that add data are refused; reads continue",
+                false => "damaged data is not served",
             };
-            Measured::is(subject, true, effect)
+            Measured {
+                lacks_space,
+                ..Measured::is(subject, true, effect)
+            }
         })
         .collect()
 }

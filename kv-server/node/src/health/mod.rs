@@ -125,6 +125,8 @@ pub struct Alert {
     pub advice: String,
     /// A command that shows more; empty where there is none.
     pub command: &'static str,
+    /// It is the alarm NOSPACE.
+    lacks_space: bool,
 }
 
 impl Alert {
@@ -143,6 +145,7 @@ impl Alert {
             effect: "the directory is larger than it needs to be, unless the program reads the past or resumes watches".to_owned(),
             advice: "open the database with `Options::history(Keep::None)` or `Keep::Bytes`, and call `Db::shrink`".to_owned(),
             command: "",
+            lacks_space: false,
         }
     }
 }

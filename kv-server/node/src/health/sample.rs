@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use flotilla_keyspace::durations::Spread;
+use flotilla_proto::etcdserverpb::AlarmType;
 use raft_log::{GroupId, NodeId};
 
 use super::backups::BackupSample;
@@ -129,7 +130,7 @@ pub struct KeyspaceSample {
     /// How often a leader was seen to begin.
     pub leader_changes: u64,
     /// Alarms by name, and of whom; nobody where it is the cluster's.
-    pub alarms: Vec<(String, Option<NodeId>)>,
+    pub alarms: Vec<(AlarmType, Option<NodeId>)>,
     /// Bytes that count for the quota.
     pub bytes: u64,
     /// Those of them that are in use.

@@ -82,6 +82,9 @@ fn backup_beside_a_writer_restores_one_moment_and_a_damaged_one_nothing() {
                 .1
                 .contains("restore under another name")
         );
+        flotilla("ranges create empty --history 900 --endpoint", url).with(0, "empty");
+        let (code, told) = run("restore", "empty");
+        assert!(code == 1 && told.contains("different settings"), "{told}");
         let whole = fs::read(&file).unwrap();
         assert_eq!(run("backup", "missing").0, 1);
         assert!(fs::read(&file).unwrap() == whole);

@@ -17,9 +17,9 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use criterion::{BatchSize, Criterion};
-use kv_server::engine::lsm::{LsmEngine, LsmOptions};
-use kv_server::engine::memory::MemoryEngine;
-use kv_server::engine::{Change, Engine, EngineBatch, Mark};
+use flotilla_engine::lsm::{LsmEngine, LsmOptions};
+use flotilla_engine::memory::MemoryEngine;
+use flotilla_engine::{Change, Engine, EngineBatch, Mark};
 use raft_log::vfs::sim::Rng;
 use raft_log::{GroupId, Index};
 

@@ -25,9 +25,9 @@ use self::start::serve;
 use crate::consul::Datacenters;
 use crate::exposure::{Exposure, Role};
 use crate::health::{Expected, Live};
-use crate::node::health::Monitor;
-use crate::node::{Node, NodeError, Observers};
-use crate::server::{Metrics, ServerHandle};
+use flotilla_etcd::server::{Metrics, ServerHandle};
+use flotilla_node::health::Monitor;
+use flotilla_node::{Node, NodeError, Observers};
 
 /// Lets the metrics of a server see how long the disk of its node takes.
 #[must_use]

@@ -17,9 +17,9 @@ use tonic::server::{Grpc, ServerStreamingService};
 use tonic::{Request, Response, Status};
 use tonic_prost::ProstCodec;
 
-use crate::api::{AllKeyspaces, EtcdApi};
-use crate::node::backup::{Backups, CallError};
-use crate::server::on_behalf_of;
+use flotilla_etcd::api::{AllKeyspaces, EtcdApi};
+use flotilla_etcd::server::on_behalf_of;
+use flotilla_node::backup::{Backups, CallError};
 
 /// The gRPC path.
 pub const PATH: &str = "/flotilla.cli.Backup/Call";

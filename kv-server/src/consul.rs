@@ -18,14 +18,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-pub use flotilla_consul::configuration::{self, Configuration};
-pub use flotilla_consul::{Agent, Limits, Ports, Scripts, log_layer};
-pub use flotilla_consul::{client, serve_unformed};
 pub use setup::ConsulSetup;
 pub use setup::complete;
 
 use flotilla_consul::configuration::Checked;
-use flotilla_consul::{Consul, Process, Warnings, dns};
+use flotilla_consul::{Agent, Consul, Process, Warnings, dns};
 use flotilla_http::{Endpoint, Endpoints};
 use flotilla_keyspace::ScanPool;
 use multiraft::tls::Listener;
@@ -39,12 +36,12 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tracing::{error, info, warn};
 
-use crate::api::EtcdApi;
-use crate::auth::Caller;
 use crate::exposure::{Exposure, Role};
-use crate::node::{Front, KeyspaceKind, Node, NodeView, WantedKeyspace};
-use crate::server::ServerOptions;
 use crate::services::Services;
+use flotilla_etcd::api::EtcdApi;
+use flotilla_etcd::auth::Caller;
+use flotilla_etcd::server::ServerOptions;
+use flotilla_node::{Front, KeyspaceKind, Node, NodeView, WantedKeyspace};
 use node_name::{Fronts, Unclaimed, claim_name};
 use setup::{is_protected, node_id, own_datacenter};
 

@@ -9,8 +9,8 @@ use multiraft::sockets::local_addr;
 use multiraft::tls::{Listener, ServerTls};
 use tracing::warn;
 
-use crate::mvcc::Store;
-use crate::node::NodeView;
+use flotilla_keyspace::mvcc::Store;
+use flotilla_node::NodeView;
 
 /// What a listener serves.
 #[derive(Clone)]

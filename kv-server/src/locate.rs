@@ -8,11 +8,11 @@ use std::sync::Arc;
 
 use tonic::{Request, Response, Status};
 
-use crate::ApiError;
-use crate::api::EtcdApi;
-use crate::mvcc::Store;
-use crate::node::KeyspaceKind;
-use crate::server::{UnaryMethod, access_of};
+use flotilla_etcd::ApiError;
+use flotilla_etcd::api::EtcdApi;
+use flotilla_etcd::server::{UnaryMethod, access_of};
+use flotilla_keyspace::mvcc::Store;
+use flotilla_node::KeyspaceKind;
 
 /// The gRPC path.
 pub const PATH: &str = "/flotilla.cli.Keyspaces/Locate";

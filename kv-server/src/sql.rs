@@ -13,11 +13,11 @@ use flotilla_sql::{Engine, Limits};
 use flotilla_sql_store::Pending;
 use tokio::time::timeout;
 
-use crate::api::ScanPool;
-use crate::auth::{AuthState, Authenticator};
-use crate::node::{Front, Ranges};
-use crate::server::Metrics;
 use crate::sql_page::{self, Api};
+use flotilla_etcd::api::ScanPool;
+use flotilla_etcd::auth::{AuthState, Authenticator};
+use flotilla_etcd::server::Metrics;
+use flotilla_node::{Front, Ranges};
 
 /// How long a login waits for the read barrier, beyond two election timeouts.
 const BARRIER_WAIT: Duration = Duration::from_secs(5);

@@ -25,9 +25,9 @@ use tokio::time::{Instant, timeout_at};
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
 
-use crate::ApiError;
-use crate::api::EtcdApi;
-use crate::server::access_of;
+use flotilla_etcd::ApiError;
+use flotilla_etcd::api::EtcdApi;
+use flotilla_etcd::server::access_of;
 
 pub(crate) type Api = Arc<EtcdApi>;
 

@@ -9,9 +9,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use flotilla::{Batch, Db, ErrorKind};
+use flotilla_etcd::pb::etcdserverpb::{self as pb, kv_client::KvClient};
 use flotilla_tests::cluster::Client;
 use flotilla_tests::process::{PATIENCE, Server, Setup, SmallDisk};
-use kv_server::pb::etcdserverpb::{self as pb, kv_client::KvClient};
 
 use crate::consul::{served, until};
 use crate::ranged::fleet::Ended;

@@ -10,14 +10,14 @@ use std::net::{Shutdown, TcpStream};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use flotilla_etcd::pb::etcdserverpb as pb;
+use flotilla_ranges::pb as ranged;
 use flotilla_tests::frames::{
     ACK, DATA, END_HEADERS, END_STREAM, HEADERS, PING, RST_STREAM, SETTINGS, frame, message,
     read_frame,
 };
 use flotilla_tests::http::{receive, send};
 use flotilla_tests::process::{PATIENCE, Server, Setup};
-use kv_server::pb::etcdserverpb as pb;
-use kv_server::pb_ranged as ranged;
 use prost::Message;
 use serde_json::Value;
 

@@ -10,10 +10,10 @@ use std::net::TcpListener;
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
+use flotilla_etcd::pb::etcdserverpb as pb;
 use flotilla_tests::cluster::Client;
 use flotilla_tests::pki::Authority;
 use flotilla_tests::process::{PATIENCE, READY, Server, Setup, free_port};
-use kv_server::pb::etcdserverpb as pb;
 use multiraft::transport::{PeerAccess, ask_members};
 use pb::auth_client::AuthClient;
 use rustix::process::{Pid, Signal, kill_process};

@@ -10,9 +10,9 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 
+use flotilla_etcd::pb::etcdserverpb as pb;
 use flotilla_tests::cluster::Client;
 use flotilla_tests::process::{PATIENCE, Server, Setup, free_port};
-use kv_server::pb::etcdserverpb as pb;
 use pb::auth_client::AuthClient;
 use pb::kv_client::KvClient;
 use tempfile::TempDir;

@@ -9,10 +9,10 @@ use std::fs;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use flotilla_etcd::pb::etcdserverpb as pb;
 use flotilla_tests::cluster::{Client, Cluster};
 use flotilla_tests::http;
 use flotilla_tests::process::{PATIENCE, READY, Server, Setup, free_port};
-use kv_server::pb::etcdserverpb as pb;
 use pb::auth_client::AuthClient;
 use pb::kv_client::KvClient;
 use tonic::{Code, Status};

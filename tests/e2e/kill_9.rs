@@ -14,8 +14,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use flotilla_effort::{number, pick, seed};
+use flotilla_etcd::pb::etcdserverpb as pb;
 use flotilla_tests::process::{Setup, block_on};
-use kv_server::pb::etcdserverpb as pb;
 use pb::kv_client::KvClient;
 use pb::lease_client::LeaseClient;
 use pb::request_op::Request;

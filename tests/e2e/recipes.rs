@@ -8,15 +8,15 @@ use std::future::Future;
 use std::pin::pin;
 use std::task::Poll;
 
-use flotilla_tests::process::{Server, Setup, block_on};
-use kv_server::pb::etcdserverpb as pb;
-use kv_server::pb::mvccpb::KeyValue;
-use kv_server::pb::v3electionpb::election_client::ElectionClient;
-use kv_server::pb::v3electionpb::{
+use flotilla_etcd::pb::etcdserverpb as pb;
+use flotilla_etcd::pb::mvccpb::KeyValue;
+use flotilla_etcd::pb::v3electionpb::election_client::ElectionClient;
+use flotilla_etcd::pb::v3electionpb::{
     CampaignRequest, LeaderKey, LeaderRequest, ProclaimRequest, ResignRequest,
 };
-use kv_server::pb::v3lockpb::lock_client::LockClient;
-use kv_server::pb::v3lockpb::{LockRequest, UnlockRequest};
+use flotilla_etcd::pb::v3lockpb::lock_client::LockClient;
+use flotilla_etcd::pb::v3lockpb::{LockRequest, UnlockRequest};
+use flotilla_tests::process::{Server, Setup, block_on};
 use pb::kv_client::KvClient;
 use pb::lease_client::LeaseClient;
 use tempfile::TempDir;

@@ -33,11 +33,11 @@ use std::process::{Command, Output};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use flotilla_effort::{pick, skip};
+use flotilla_etcd::pb::etcdserverpb as pb;
 use flotilla_tests::cluster::Client;
 use flotilla_tests::file_calls::{self, Library, STRUCK};
 use flotilla_tests::process::{PATIENCE, READY, Server, Setup, SmallDisk, free_port};
 use flotilla_tests::symbols::Symbols;
-use kv_server::pb::etcdserverpb as pb;
 use pb::auth_client::AuthClient;
 use pb::kv_client::KvClient;
 use pb::lease_client::LeaseClient;
@@ -105,7 +105,7 @@ fn range(client: &Client, revision: i64) -> Result<pb::RangeResponse, Status> {
 fn has_all(client: &Client, release: &str, list: &str) -> i64 {
     let expected = String::from_utf8(unzip(release, list)).unwrap();
     let found = range(client, 0).unwrap();
-    let line = |kv: &kv_server::pb::mvccpb::KeyValue| {
+    let line = |kv: &flotilla_etcd::pb::mvccpb::KeyValue| {
         let (key, length) = (
             BASE64_STANDARD.encode(&kv.key),
             kv.value.len().div_ceil(3) * 4,

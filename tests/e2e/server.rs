@@ -15,10 +15,10 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use flotilla_effort::skip;
+use flotilla_etcd::pb::etcdserverpb as pb;
 use flotilla_tests::file_calls::{self, Library};
 use flotilla_tests::process::{PATIENCE, Server, Setup, SmallDisk, block_on, free_port};
 use flotilla_tests::symbols::Symbols;
-use kv_server::pb::etcdserverpb as pb;
 use pb::kv_client::KvClient;
 use tempfile::TempDir;
 use tonic::transport::Channel;

@@ -10,12 +10,12 @@ use std::path::Path;
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
+use flotilla_etcd::pb::authpb;
+use flotilla_etcd::pb::etcdserverpb as pb;
 use flotilla_tests::cluster::Cluster;
 use flotilla_tests::http;
 use flotilla_tests::pki::Authority;
 use flotilla_tests::process::{PATIENCE, Server, Setup, block_on, free_port};
-use kv_server::pb::authpb;
-use kv_server::pb::etcdserverpb as pb;
 use multiraft::tls::{ClientTls, ClientTlsOptions, KeyPairFiles, connect, open};
 use pb::auth_client::AuthClient;
 use pb::kv_client::KvClient;

@@ -13,9 +13,9 @@
 use std::future::Future;
 use std::time::Duration;
 
+use flotilla_etcd::pb::etcdserverpb as pb;
+use flotilla_etcd::pb::mvccpb::{Event, KeyValue, event::EventType};
 use flotilla_tests::process::{PATIENCE, Server, Setup, block_on};
-use kv_server::pb::etcdserverpb as pb;
-use kv_server::pb::mvccpb::{Event, KeyValue, event::EventType};
 use pb::cluster_client::ClusterClient;
 use pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use pb::kv_client::KvClient;

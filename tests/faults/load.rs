@@ -6,8 +6,8 @@ use std::sync::{Arc, Condvar, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use flotilla_etcd::pb::etcdserverpb as pb;
 use flotilla_tests::cluster::Client;
-use kv_server::pb::etcdserverpb as pb;
 use pb::kv_client::KvClient;
 use pb::maintenance_client::MaintenanceClient;
 use tokio::task::JoinSet;

@@ -4,8 +4,8 @@ pub(crate) mod role;
 pub(crate) mod user;
 
 use clap::{Args, Subcommand};
-use kv_server::ApiError;
-use kv_server::pb::etcdserverpb as pb;
+use flotilla_etcd::ApiError;
+use flotilla_etcd::pb::etcdserverpb as pb;
 use pb::auth_client::AuthClient;
 use serde_json::json;
 use tonic::Status;

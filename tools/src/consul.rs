@@ -13,7 +13,7 @@ use std::ffi::OsString;
 use std::path::Path;
 
 use clap::{ArgMatches, Command};
-use kv_server::consul::Agent;
+use flotilla_consul::Agent;
 use serde_json::json;
 
 use crate::failure::{Failure, print};

@@ -6,8 +6,8 @@
 use std::net::TcpListener;
 use std::path::Path;
 
-use kv_server::node::forming::{self, Departure, Directory, Formed, Plan, former};
-use kv_server::node::{Identity, NodeConfig};
+use flotilla_node::forming::{self, Departure, Directory, Formed, Plan, former};
+use flotilla_node::{Identity, NodeConfig};
 use multiraft::tls::Listener;
 use raft_log::vfs::RealFs;
 use tracing::info;

@@ -8,11 +8,11 @@ use std::net::TcpListener;
 use std::time::Duration;
 
 use bytes::Bytes;
+use flotilla_http::{BrowserRules, Content, Endpoint, Received, Server, Service};
 use flotilla_page::File;
 use http::header::{ALLOW, CONTENT_TYPE};
 use http::{HeaderValue, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
-use kv_server::http::{BrowserRules, Content, Endpoint, Received, Server, Service};
 use serde::de::DeserializeOwned;
 
 /// How long answers may take after the page has ended.

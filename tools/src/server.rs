@@ -12,14 +12,14 @@ use std::sync::Arc;
 
 use clap::ArgMatches;
 use flotilla_cli_data::allocator::purge_in_background;
-use kv_server::api::VERSION;
+use flotilla_consul::configuration::Checked;
+use flotilla_etcd::api::VERSION;
+use flotilla_etcd::auth::{Jwt, JwtOptions, Tokens};
+use flotilla_etcd::server::{BrowserRules, Metrics, PageOptions, ServerOptions};
+use flotilla_etcd::urls::host_of;
+use flotilla_node::forming::Plan;
+use flotilla_node::{ChangeRules, NodeConfig, UpkeepConfig, WantedKeyspace};
 use kv_server::assembly::{FrontSetup, Listeners, Server, ServerSetup, StartError};
-use kv_server::auth::{Jwt, JwtOptions, Tokens};
-use kv_server::consul::configuration::Checked;
-use kv_server::node::forming::Plan;
-use kv_server::node::{ChangeRules, NodeConfig, UpkeepConfig, WantedKeyspace};
-use kv_server::server::{BrowserRules, Metrics, PageOptions, ServerOptions};
-use kv_server::urls::host_of;
 use multiraft::sockets::FILES_MIN;
 use multiraft::tls::{ClientTls, Listener};
 use rustix::process::{Resource, getrlimit};
@@ -187,7 +187,7 @@ fn start_and_serve(
             let datacenters = config.consul.datacenters.iter();
             let places = Vec::from_iter(datacenters.flat_map(|one| one.listen.clone()));
             let listeners = protect(sockets, &places, &open(&config.tls.client)?);
-            let served = kv_server::consul::serve_unformed(listeners, browser_rules(config));
+            let served = flotilla_consul::serve_unformed(listeners, browser_rules(config));
             unformed =
                 Some(served.map_err(|error| Failure::failed("serving Consul's API", error))?);
         }

@@ -16,8 +16,8 @@ use clap::Args;
 use flotilla_cli_common::connect::{ConnectArgs, Connector, runtime};
 use flotilla_cli_common::endpoints::{nobody_answers, with_scheme};
 use flotilla_cli_common::members::name_of;
-use kv_server::node::health::Overall;
-use kv_server::pb::etcdserverpb as pb;
+use flotilla_etcd::pb::etcdserverpb as pb;
+use flotilla_node::health::Overall;
 use tokio::task::JoinSet;
 
 use crate::failure::{Failure, print, print_verbatim};

@@ -1,6 +1,6 @@
 //! What is in a log, in words for pages.
 
-use kv_server::pb::command::{Command, command::Op};
+use flotilla_etcd::pb::command::{Command, command::Op};
 use prost::Message;
 use raft_log::{Entry, EntryKind};
 

@@ -368,7 +368,7 @@ impl FromStr for Slo {
 
 /// Parses a duration such as `500ms`, `10s` or `1h30m`.
 pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
-    kv_server::http::duration::parse(text)
+    flotilla_http::duration::parse(text)
         .ok_or_else(|| format!("expected a duration such as 500ms, 10s or 1h30m, found {text:?}"))
 }
 

@@ -7,11 +7,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use flotilla_etcd::codec::HEAD_BYTES;
+use flotilla_etcd::server::Gathered;
 use h2::client::SendRequest;
 use h2::{RecvStream, SendStream};
 use http::{HeaderMap, HeaderValue, Request};
-use kv_server::codec::HEAD_BYTES;
-use kv_server::server::Gathered;
 use multiraft::tls::{self, ClientTls};
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};

@@ -13,10 +13,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use kv_server::pb::etcdserverpb::{
+use flotilla_etcd::pb::etcdserverpb::{
     PutResponse, RangeRequest, RequestOp, TxnRequest, TxnResponse, request_op, response_op,
 };
-use kv_server::pb::mvccpb::KeyValue;
+use flotilla_etcd::pb::mvccpb::KeyValue;
 use prost::Message;
 use serde::Serialize;
 use tokio::task::JoinSet;

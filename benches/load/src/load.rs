@@ -10,8 +10,8 @@ use std::sync::{Arc, Barrier, Mutex, OnceLock, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use kv_server::pb::etcdserverpb::CompactionRequest;
-use kv_server::pb::etcdserverpb::kv_client::KvClient;
+use flotilla_etcd::pb::etcdserverpb::CompactionRequest;
+use flotilla_etcd::pb::etcdserverpb::kv_client::KvClient;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;

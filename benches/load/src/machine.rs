@@ -7,8 +7,8 @@ use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use kv_server::pb::etcdserverpb::StatusRequest;
-use kv_server::pb::etcdserverpb::maintenance_client::MaintenanceClient;
+use flotilla_etcd::pb::etcdserverpb::StatusRequest;
+use flotilla_etcd::pb::etcdserverpb::maintenance_client::MaintenanceClient;
 use serde::Serialize;
 
 use super::collect::quantile_ms;

@@ -1,6 +1,6 @@
 //! Finds where a page of a scan ends while its pieces arrive. Keys are passed over and nothing is kept, as with the answer to a Range.
 
-use kv_server::codec::HEAD_BYTES;
+use flotilla_etcd::codec::HEAD_BYTES;
 
 use super::wire::varint;
 
@@ -76,7 +76,7 @@ impl Page {
 
 #[cfg(test)]
 mod tests {
-    use kv_server::pb_ranged as pb;
+    use flotilla_ranges::pb;
 
     use super::*;
     use crate::client::framed;

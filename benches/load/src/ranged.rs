@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kv_server::codec::HEAD_BYTES;
-use kv_server::pb_ranged::{self as pb, operation::Op};
+use flotilla_etcd::codec::HEAD_BYTES;
+use flotilla_ranges::pb::{self, operation::Op};
 use prost::Message;
 use tonic::Status;
 

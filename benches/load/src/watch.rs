@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use kv_server::pb::etcdserverpb::{WatchCreateRequest, WatchRequest, watch_request};
+use flotilla_etcd::pb::etcdserverpb::{WatchCreateRequest, WatchRequest, watch_request};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tonic::Status;

@@ -1,7 +1,7 @@
 //! As much of gRPC's frames and protobuf's fields as it takes to count events without decoding them.
 
 use bytes::{Buf, Bytes, BytesMut};
-use kv_server::codec::HEAD_BYTES;
+use flotilla_etcd::codec::HEAD_BYTES;
 
 /// Cuts a stream's data into messages.
 #[derive(Default)]
@@ -94,8 +94,8 @@ pub(super) fn varint(from: &mut &[u8]) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use kv_server::pb::etcdserverpb::WatchResponse;
-    use kv_server::pb::mvccpb::{Event, KeyValue};
+    use flotilla_etcd::pb::etcdserverpb::WatchResponse;
+    use flotilla_etcd::pb::mvccpb::{Event, KeyValue};
     use prost::Message;
 
     use super::*;

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
-use kv_server::pb::etcdserverpb::{
+use flotilla_etcd::pb::etcdserverpb::{
     Compare, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest, PutRequest,
     RangeRequest, RequestOp, TxnRequest, compare, request_op,
 };
@@ -310,7 +310,7 @@ fn revoke(id: i64) -> Op {
 
 #[cfg(test)]
 mod tests {
-    use kv_server::codec::HEAD_BYTES;
+    use flotilla_etcd::codec::HEAD_BYTES;
     use prost::Message;
 
     use super::*;

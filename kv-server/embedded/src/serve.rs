@@ -4,10 +4,10 @@ use std::fmt;
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
 use std::sync::Arc;
 
+use flotilla_etcd::server::ServerHandle;
 use flotilla_node::NodeError;
 use flotilla_node::testing::{Bug, is_on};
 use kv_server::assembly::{FrontSetup, StartError, serve_front};
-use kv_server::server::ServerHandle;
 use raft_log::log::EagerSyncs;
 
 use crate::ranged::ranges;

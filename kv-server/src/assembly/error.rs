@@ -4,7 +4,7 @@ use std::error::Error;
 use std::fmt;
 use std::io;
 
-use crate::node::NodeError;
+use flotilla_node::NodeError;
 
 /// The step of a start that opens the listeners of clients.
 pub(super) const UNSERVED: &str = "starting the server threads";

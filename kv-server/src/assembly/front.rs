@@ -11,17 +11,17 @@ use tonic::service::Routes;
 
 use super::error::{StartError, UNSERVED};
 use super::setup::FrontSetup;
-use crate::api::{AllKeyspaces, ApiOptions, EtcdApi, ScanPool};
-use crate::auth::{Authenticator, Tokens};
 use crate::backup::WholeCluster;
 use crate::health::{AllMetrics, Live};
-use crate::node::backup::Backups;
-use crate::node::{Front, Ranges};
-use crate::pb::etcdserverpb::watch_server::WatchServer;
-use crate::server::{
+use flotilla_etcd::api::{AllKeyspaces, ApiOptions, EtcdApi, ScanPool};
+use flotilla_etcd::auth::{Authenticator, Tokens};
+use flotilla_etcd::pb::etcdserverpb::watch_server::WatchServer;
+use flotilla_etcd::server::{
     Metrics, ServerHandle, ServerOptions, ServerParts, UnaryMethod, WatchOptions, WatchService,
     access_of, serve,
 };
+use flotilla_node::backup::Backups;
+use flotilla_node::{Front, Ranges};
 
 /// Threads for reads of ranges.
 const SCAN_THREADS: usize = 2;

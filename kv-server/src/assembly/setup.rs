@@ -7,10 +7,10 @@ use multiraft::Fatal;
 use multiraft::tls::Listener;
 
 use super::error::StartError;
-use crate::auth::{COST_DEFAULT, TTL_DEFAULT, Tokens};
 use crate::consul::ConsulSetup;
-use crate::node::{NodeConfig, WantedKeyspace};
-use crate::server::{BrowserRules, Metrics, PageOptions, ServerOptions};
+use flotilla_etcd::auth::{COST_DEFAULT, TTL_DEFAULT, Tokens};
+use flotilla_etcd::server::{BrowserRules, Metrics, PageOptions, ServerOptions};
+use flotilla_node::{NodeConfig, WantedKeyspace};
 
 /// Called when the server cannot continue. The first call names the cause.
 pub type OnFailure = Arc<dyn Fn(Fatal) + Send + Sync>;

@@ -19,8 +19,8 @@ use crate::consul::{Beside, Datacenters, Entrance, Listening};
 use crate::exposure::{Exposure, Role, verifies};
 use crate::health::{self, Expected, Live};
 use crate::locate::{self, LocateResponse};
-use crate::node::{Front, KeyspaceKind, Node, NodeView, Serve, WantedKeyspace, cluster_of};
-use crate::server::{self, Doors, Metrics, ServerHandle, ShowPage};
+use flotilla_etcd::server::{self, Doors, Metrics, ServerHandle, ShowPage};
+use flotilla_node::{Front, KeyspaceKind, Node, NodeView, Serve, WantedKeyspace, cluster_of};
 
 /// How long a start waits until its URLs are known to all members.
 const PUBLISH_WAIT: Duration = Duration::from_secs(5);

@@ -10,7 +10,7 @@ use flotilla_proto::command::command::Op;
 use raft_log::{GroupId, NodeId};
 use tracing::warn;
 
-use crate::node::{NameTaken, claim};
+use flotilla_node::{NameTaken, claim};
 
 /// Datacenters by name, each with its group.
 pub(super) type Fronts = BTreeMap<String, (GroupId, LocalKeyspace)>;

@@ -11,7 +11,7 @@ use multiraft::tls::Listener;
 use raft_log::NodeId;
 use tracing::warn;
 
-use crate::node::WantedKeyspace;
+use flotilla_node::WantedKeyspace;
 
 /// What Consul's clients are served.
 pub struct ConsulSetup {

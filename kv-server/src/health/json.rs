@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use serde_json::{Map, Value, json};
 
-use crate::node::health::{Alert, Event, Health, Keyspace, Member, Performance, RULES};
+use flotilla_node::health::{Alert, Event, Health, Keyspace, Member, Performance, RULES};
 
 pub(super) type Fields = Map<String, Value>;
 

@@ -17,8 +17,8 @@ use super::json::{self, Fields};
 use super::plots::Plots;
 use super::watchdog::Watchdog;
 use crate::exposure::Exposure;
-use crate::node::health::{Health, Monitor, RULES};
-use crate::server::{HealthSource, Lines};
+use flotilla_etcd::server::{HealthSource, Lines};
+use flotilla_node::health::{Health, Monitor, RULES};
 
 /// More than so many at a time are refused.
 const FOLLOWERS_MAX: usize = 256;

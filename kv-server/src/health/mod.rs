@@ -11,9 +11,9 @@ mod watchdog;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use crate::node::Node;
-use crate::node::health::{CallFigures, Figures};
-use crate::server::Metrics;
+use flotilla_etcd::server::Metrics;
+use flotilla_node::Node;
+use flotilla_node::health::{CallFigures, Figures};
 
 pub(crate) use live::Live;
 use watchdog::{Response, Watchdog};

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use serde_json::{Value, json};
 
 use super::json::{seconds, short};
-use crate::node::health::{Health, Role};
+use flotilla_node::health::{Health, Role};
 
 const SECONDS: usize = 900;
 const MINUTES: usize = 1_440;

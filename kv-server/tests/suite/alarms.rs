@@ -3,11 +3,11 @@
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-use kv_server::api::{ApiOptions, EtcdApi, ScanPool};
-use kv_server::node::{Front, KeyspaceKind, Node, NodeConfig, Observers, WantedKeyspace};
-use kv_server::pb::command::{Command, SetAlarm, command::Op};
-use kv_server::pb::etcdserverpb::alarm_request::AlarmAction;
-use kv_server::pb::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
+use flotilla_etcd::api::{ApiOptions, EtcdApi, ScanPool};
+use flotilla_etcd::pb::command::{Command, SetAlarm, command::Op};
+use flotilla_etcd::pb::etcdserverpb::alarm_request::AlarmAction;
+use flotilla_etcd::pb::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
+use flotilla_node::{Front, KeyspaceKind, Node, NodeConfig, Observers, WantedKeyspace};
 use prost::Message;
 
 const PATIENCE: Duration = Duration::from_secs(60);

@@ -10,11 +10,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kv_server::assembly::{FrontSetup, Listeners, Server, ServerSetup, StartError, observers};
-use kv_server::node::{
+use flotilla_etcd::server::Metrics;
+use flotilla_node::{
     ChangeRules, InitialCluster, InitialState, Node, NodeConfig, UpkeepConfig, WantedKeyspace,
 };
-use kv_server::server::Metrics;
+use kv_server::assembly::{FrontSetup, Listeners, Server, ServerSetup, StartError, observers};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 

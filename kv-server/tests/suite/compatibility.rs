@@ -8,8 +8,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use kv_server::pb::DESCRIPTORS;
-use kv_server::server::JSON_ROUTES;
+use flotilla_etcd::pb::DESCRIPTORS;
+use flotilla_etcd::server::JSON_ROUTES;
 use prost_reflect::{DescriptorPool, Kind, MessageDescriptor};
 
 const PAGE: &str = include_str!("../../../docs/reference/etcd.md");

@@ -6,17 +6,17 @@
 
 use std::sync::Arc;
 
-use kv_server::api::Replica;
-use kv_server::engine::memory::MemoryEngine;
-use kv_server::lease::{LeaseCalls, Lessor, decode_answer, encode_call};
-use kv_server::mvcc::{
+use flotilla_engine::memory::MemoryEngine;
+use flotilla_etcd::api::Replica;
+use flotilla_etcd::pb::command::{Command, LeaseGrant, command::Op};
+use flotilla_etcd::pb::etcdserverpb::PutRequest;
+use flotilla_etcd::pb::peer::lease_call;
+use flotilla_keyspace::lease::{LeaseCalls, Lessor, decode_answer, encode_call};
+use flotilla_keyspace::mvcc::{
     self, CommandOutput, CommandResult, EventSink, KvOptions, KvStateMachine, RevisionEvents,
     Sinks, Store,
 };
-use kv_server::node::GroupReplica;
-use kv_server::pb::command::{Command, LeaseGrant, command::Op};
-use kv_server::pb::etcdserverpb::PutRequest;
-use kv_server::pb::peer::lease_call;
+use flotilla_node::GroupReplica;
 use multiraft::forward::{ForwardLimits, Forwarding, Outcomes};
 use multiraft::testing::{Cluster, Packet, capture, open_group};
 use multiraft::{HostError, HostOptions};
@@ -55,7 +55,7 @@ fn start(cluster: &mut Cluster<KvStateMachine>, id: NodeId) -> Node {
     };
     let engine = Arc::new(MemoryEngine::new());
     let (mut machine, store) = KvStateMachine::open(
-        kv_server::pb::command::KeyspaceKind::Etcd,
+        flotilla_etcd::pb::command::KeyspaceKind::Etcd,
         engine,
         KvOptions::default(),
         sinks,
@@ -155,7 +155,7 @@ fn put_at_any_member_is_answered_there_and_applied_once_everywhere() {
 fn error_of_the_state_machine_reaches_the_client_of_a_follower() {
     let (mut world, leader) = World::new();
     let output = world.propose((leader + 1) % 3, put("a", 9), 1);
-    assert_eq!(output, Err(kv_server::Error::LeaseNotFound));
+    assert_eq!(output, Err(flotilla_keyspace::Error::LeaseNotFound));
 }
 
 #[test]

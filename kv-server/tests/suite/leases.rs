@@ -12,13 +12,15 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use kv_server::engine::memory::MemoryEngine;
-use kv_server::lease::{Lessor, Renewal};
-use kv_server::mvcc::{
+use flotilla_engine::memory::MemoryEngine;
+use flotilla_etcd::pb::command::{
+    Command, LeaseCheckpoint, LeaseGrant, command::Op, lease_checkpoint,
+};
+use flotilla_etcd::pb::etcdserverpb::{PutRequest, RangeRequest};
+use flotilla_keyspace::lease::{Lessor, Renewal};
+use flotilla_keyspace::mvcc::{
     CommandOutput, EventKind, EventSink, KvOptions, KvStateMachine, RevisionEvents, Sinks, Store,
 };
-use kv_server::pb::command::{Command, LeaseCheckpoint, LeaseGrant, command::Op, lease_checkpoint};
-use kv_server::pb::etcdserverpb::{PutRequest, RangeRequest};
 use multiraft::{HostCore, HostError, HostHandle, HostOptions};
 use prost::Message;
 use raft_log::vfs::SimFs;
@@ -82,7 +84,7 @@ impl Node {
             leases: lessor.clone(),
         };
         let (machine, store) = KvStateMachine::open(
-            kv_server::pb::command::KeyspaceKind::Etcd,
+            flotilla_etcd::pb::command::KeyspaceKind::Etcd,
             Arc::new(engine.clone()),
             KvOptions::default(),
             sinks,
@@ -352,7 +354,7 @@ fn lessor_counts_only_once_an_entry_of_the_own_term_is_applied() {
     };
     let engine = Arc::new(MemoryEngine::new());
     let (mut machine, _) = KvStateMachine::open(
-        kv_server::pb::command::KeyspaceKind::Etcd,
+        flotilla_etcd::pb::command::KeyspaceKind::Etcd,
         engine,
         KvOptions::default(),
         sinks,

@@ -14,8 +14,8 @@ use std::fmt::Write;
 use std::path::Path;
 
 use bytes::Bytes;
-use kv_server::mvcc::{call, stamp};
-use kv_server::pb::{DESCRIPTORS, command, peer};
+use flotilla_etcd::pb::{DESCRIPTORS, command, peer};
+use flotilla_keyspace::mvcc::{call, stamp};
 use multiraft::forward::Origin;
 use prost::Message;
 use prost_reflect::{

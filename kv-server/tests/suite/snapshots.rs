@@ -8,20 +8,20 @@
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use kv_server::engine::Engine;
-use kv_server::engine::memory::MemoryEngine;
-use kv_server::lease::Lessor;
-use kv_server::mvcc::{
-    CommandOutput, CommandResult, EventSink, KvOptions, KvStateMachine, LeaseInfo, RevisionEvents,
-    Sinks, Store, stamp,
-};
-use kv_server::pb::command::{
+use flotilla_engine::Engine;
+use flotilla_engine::memory::MemoryEngine;
+use flotilla_etcd::pb::command::{
     Command, LeaseCheckpoint, LeaseGrant, PublishMember, SetAlarm, command::Op, lease_checkpoint,
 };
-use kv_server::pb::etcdserverpb::alarm_request::AlarmAction;
-use kv_server::pb::etcdserverpb::{
+use flotilla_etcd::pb::etcdserverpb::alarm_request::AlarmAction;
+use flotilla_etcd::pb::etcdserverpb::{
     AlarmRequest, AlarmType, CompactionRequest, DeleteRangeRequest, LeaseRevokeRequest, PutRequest,
     RangeRequest,
+};
+use flotilla_keyspace::lease::Lessor;
+use flotilla_keyspace::mvcc::{
+    CommandOutput, CommandResult, EventSink, KvOptions, KvStateMachine, LeaseInfo, RevisionEvents,
+    Sinks, Store, stamp,
 };
 use multiraft::forward::{Origin, Outcomes};
 use multiraft::{
@@ -95,7 +95,7 @@ fn start(fs: &SimFs, engine: &MemoryEngine) -> Result<Parts, String> {
         leases: lessor.clone(),
     };
     let (mut machine, store) = KvStateMachine::open(
-        kv_server::pb::command::KeyspaceKind::Etcd,
+        flotilla_etcd::pb::command::KeyspaceKind::Etcd,
         Arc::new(engine.clone()),
         options(),
         sinks,

@@ -3,8 +3,8 @@
 use std::io::Write;
 use std::net::TcpStream;
 
-use kv_server::pb::etcdserverpb::RangeRequest;
-use kv_server::pb::etcdserverpb::kv_client::KvClient;
+use flotilla_etcd::pb::etcdserverpb::RangeRequest;
+use flotilla_etcd::pb::etcdserverpb::kv_client::KvClient;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use super::run;

@@ -2,9 +2,9 @@
 
 use std::net::TcpStream;
 
+use flotilla_etcd::pb::etcdserverpb::kv_client::KvClient;
 use flotilla_tests::cluster::Client;
 use flotilla_tests::process::{PATIENCE, Server, Setup, block_on};
-use kv_server::pb::etcdserverpb::kv_client::KvClient;
 
 use super::{World, put_request};
 use crate::binary;

@@ -14,8 +14,8 @@ mod unread;
 
 use std::fs;
 
+use flotilla_etcd::pb::etcdserverpb as pb;
 use flotilla_tests::process::{PATIENCE, Server, Setup, block_on};
-use kv_server::pb::etcdserverpb as pb;
 use pb::kv_client::KvClient;
 use tempfile::TempDir;
 use tokio::time::timeout;

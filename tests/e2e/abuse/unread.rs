@@ -3,8 +3,8 @@
 use std::io::Write;
 use std::time::{Duration, Instant};
 
+use flotilla_etcd::pb::etcdserverpb as pb;
 use flotilla_tests::process::PATIENCE;
-use kv_server::pb::etcdserverpb as pb;
 use pb::kv_client::KvClient;
 use pb::watch_client::WatchClient;
 use pb::watch_request::RequestUnion;

@@ -4,9 +4,9 @@ use std::fs;
 use std::path::Path;
 use std::time::Instant;
 
+use flotilla_etcd::pb::etcdserverpb as pb;
 use flotilla_tests::cluster::{Client, Cluster};
 use flotilla_tests::process::{PATIENCE, READY};
-use kv_server::pb::etcdserverpb as pb;
 use pb::kv_client::KvClient;
 use pb::maintenance_client::MaintenanceClient;
 use tokio::task::JoinSet;

@@ -11,9 +11,9 @@ mod crossing;
 mod listeners;
 mod tools;
 
+use flotilla_etcd::pb::authpb::{Permission, permission::Type};
+use flotilla_etcd::pb::etcdserverpb as pb;
 use flotilla_tests::cluster::Client;
-use kv_server::pb::authpb::{Permission, permission::Type};
-use kv_server::pb::etcdserverpb as pb;
 use pb::auth_client::AuthClient;
 use pb::kv_client::KvClient;
 use tonic::{Code, Request, Status};

@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 
-use kv_server::pb::etcdserverpb as pb;
-use kv_server::pb::mvccpb::KeyValue;
+use flotilla_etcd::pb::etcdserverpb as pb;
+use flotilla_etcd::pb::mvccpb::KeyValue;
 use pb::kv_server::{Kv, KvServer};
 use tokio_stream::Stream;
 use tokio_stream::wrappers::TcpListenerStream;

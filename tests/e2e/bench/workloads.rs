@@ -142,13 +142,13 @@ fn compactions_go_on_beside_the_load() {
         assert_eq!(report["rounds"][0]["errors"], serde_json::json!({}));
         let client =
             flotilla_tests::cluster::Client::new(server.url(), flotilla_tests::process::PATIENCE);
-        let request = kv_server::pb::etcdserverpb::RangeRequest {
+        let request = flotilla_etcd::pb::etcdserverpb::RangeRequest {
             key: "bench/".into(),
             revision: 1,
             ..Default::default()
         };
         let old = client.run(async |channel| {
-            let mut kv = kv_server::pb::etcdserverpb::kv_client::KvClient::new(channel);
+            let mut kv = flotilla_etcd::pb::etcdserverpb::kv_client::KvClient::new(channel);
             kv.range(request).await
         });
         let refused = old.unwrap_err();

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::fs;
 
+use flotilla_etcd::pb::etcdserverpb as pb;
 use flotilla_tests::cluster::{Client, Cluster};
 use flotilla_tests::process::{READY, Setup};
-use kv_server::pb::etcdserverpb as pb;
 use pb::watch_client::WatchClient;
 use pb::watch_request::RequestUnion;
 

@@ -3,9 +3,9 @@
 use std::fs;
 use std::time::Duration;
 
+use flotilla_etcd::pb::etcdserverpb::Member;
 use flotilla_tests::cluster::{Client, Cluster, Load};
 use flotilla_tests::process::READY;
-use kv_server::pb::etcdserverpb::Member;
 use tonic::{Code, Status};
 
 use super::status::status;

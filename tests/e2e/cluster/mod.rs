@@ -32,9 +32,9 @@ mod upkeep;
 use std::time::Duration;
 
 use flotilla_effort::pick;
+use flotilla_etcd::pb::etcdserverpb::PutRequest;
+use flotilla_etcd::pb::etcdserverpb::kv_client::KvClient;
 use flotilla_tests::cluster::{Cluster, Load};
-use kv_server::pb::etcdserverpb::PutRequest;
-use kv_server::pb::etcdserverpb::kv_client::KvClient;
 use tokio::task::JoinSet;
 
 use crate::binary;

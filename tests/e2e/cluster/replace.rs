@@ -72,7 +72,7 @@ fn members_replaced_one_after_the_other_while_leaders_die_lose_nothing() {
                 Err(status) => {
                     assert_eq!(status.code(), Code::Unavailable, "{status}");
                     let members = client.members().unwrap();
-                    let is_new = |one: &&kv_server::pb::etcdserverpb::Member| {
+                    let is_new = |one: &&flotilla_etcd::pb::etcdserverpb::Member| {
                         one.peer_ur_ls == [url.clone()]
                     };
                     match members.iter().find(is_new).cloned() {

@@ -8,11 +8,11 @@ use std::path::Path;
 use std::thread;
 
 use flotilla_effort::skip;
+use flotilla_etcd::pb::etcdserverpb::kv_client::KvClient;
+use flotilla_etcd::pb::etcdserverpb::{CompactionRequest, DeleteRangeRequest};
+use flotilla_node::Level;
 use flotilla_tests::cluster::{Client, Cluster, Load};
 use flotilla_tests::process::{PATIENCE, READY, Setup, free_port};
-use kv_server::node::Level;
-use kv_server::pb::etcdserverpb::kv_client::KvClient;
-use kv_server::pb::etcdserverpb::{CompactionRequest, DeleteRangeRequest};
 
 use super::{CLIENTS, QUICK, outrun_the_log, settle};
 use crate::binary;
@@ -58,7 +58,7 @@ fn release_refuses_a_directory_that_this_version_has_opened() {
         let mut refusing = setup.spawn();
         refusing.wait_for_line(&format!(
             "format version {}, but this version of flotilla reads up to",
-            kv_server::node::FORMAT_VERSION
+            flotilla_node::FORMAT_VERSION
         ));
         assert!(!refusing.wait_exit().success(), "{refusing}");
         setup.program[0] = binary().to_owned();

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::net::TcpListener;
 use std::sync::Arc;
 
+use flotilla_node::Level;
 use flotilla_tests::cluster::Cluster;
-use kv_server::node::Level;
 use multiraft::forward::ForwardMessage;
 use multiraft::liveness::Beat;
 use multiraft::transport::{

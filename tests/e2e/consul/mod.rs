@@ -22,9 +22,9 @@ use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use flotilla_node::Level;
 use flotilla_tests::http::{self, send};
 use flotilla_tests::process::{PATIENCE, Server, Setup, free_port};
-use kv_server::node::Level;
 use serde_json::Value;
 use tempfile::TempDir;
 

@@ -16,8 +16,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use kv_server::pb::authpb;
-use kv_server::pb::etcdserverpb as pb;
+use flotilla_etcd::pb::authpb;
+use flotilla_etcd::pb::etcdserverpb as pb;
 use pb::request_op::Request;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};

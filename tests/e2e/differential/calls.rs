@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use flotilla_etcd::pb::etcdserverpb as pb;
+use flotilla_etcd::pb::v3electionpb as election;
+use flotilla_etcd::pb::v3lockpb as lock;
 use flotilla_tests::process::{PATIENCE, Server};
-use kv_server::pb::etcdserverpb as pb;
-use kv_server::pb::v3electionpb as election;
-use kv_server::pb::v3lockpb as lock;
 use multiraft::tls::{ClientTls, connect};
 use pb::response_op::Response;
 use pb::watch_request::RequestUnion;

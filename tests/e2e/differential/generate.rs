@@ -2,7 +2,7 @@
 //! bounds and encodings stumble; every option, in and out of its range.
 
 use bytes::Bytes;
-use kv_server::pb::etcdserverpb as pb;
+use flotilla_etcd::pb::etcdserverpb as pb;
 use pb::compare::TargetUnion;
 use pb::request_op::Request;
 use rand::rngs::SmallRng;

@@ -5,9 +5,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use flotilla_etcd::pb::etcdserverpb as pb;
+use flotilla_etcd::pb::{authpb, mvccpb};
 use flotilla_tests::process::{PATIENCE, Server, Setup, block_on};
-use kv_server::pb::etcdserverpb as pb;
-use kv_server::pb::{authpb, mvccpb};
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use tokio_stream::StreamExt;

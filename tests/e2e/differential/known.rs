@@ -16,7 +16,7 @@ use std::process::Command;
 use std::sync::LazyLock;
 
 use bytes::Bytes;
-use kv_server::pb::etcdserverpb as pb;
+use flotilla_etcd::pb::etcdserverpb as pb;
 use pb::request_op::Request;
 use pb::response_op::Response;
 use tonic::Code;

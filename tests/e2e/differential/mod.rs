@@ -24,9 +24,9 @@ use std::path::Path;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use flotilla_effort::{number, seed, skip};
+use flotilla_etcd::pb::etcdserverpb as pb;
 use flotilla_tests::pki::Authority;
 use flotilla_tests::process::{Setup, block_on};
-use kv_server::pb::etcdserverpb as pb;
 use multiraft::tls::{ClientTls, ClientTlsOptions};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};

@@ -7,11 +7,11 @@ use std::net::TcpStream;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use flotilla_etcd::pb::etcdserverpb as pb;
 use flotilla_tests::frames::{
     self, ACK, DATA, END_HEADERS, END_STREAM, GOAWAY, HEADERS, PING, RST_STREAM, SETTINGS, frame,
 };
 use flotilla_tests::process::{Server, Setup};
-use kv_server::pb::etcdserverpb as pb;
 use prost::Message;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;

@@ -5,9 +5,9 @@ use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use kv_server::pb::etcdserverpb as pb;
-use kv_server::pb::v3electionpb as election;
-use kv_server::pb::v3lockpb as lock;
+use flotilla_etcd::pb::etcdserverpb as pb;
+use flotilla_etcd::pb::v3electionpb as election;
+use flotilla_etcd::pb::v3lockpb as lock;
 use rand::RngExt;
 use rand::rngs::SmallRng;
 use tokio::task::yield_now;

@@ -3,8 +3,8 @@
 //! Each group of equals is put in the order of its keys. Where a limit cuts a group, which of them are left is as open, so
 //! of those only what they were sorted by is compared.
 
-use kv_server::pb::etcdserverpb as pb;
-use kv_server::pb::mvccpb::KeyValue;
+use flotilla_etcd::pb::etcdserverpb as pb;
+use flotilla_etcd::pb::mvccpb::KeyValue;
 use pb::range_request::SortTarget;
 use pb::request_op::Request;
 use pb::response_op::Response;

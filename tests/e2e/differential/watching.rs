@@ -7,9 +7,9 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
+use flotilla_etcd::pb::etcdserverpb as pb;
+use flotilla_etcd::pb::mvccpb::{Event, event::EventType};
 use flotilla_tests::process::PATIENCE;
-use kv_server::pb::etcdserverpb as pb;
-use kv_server::pb::mvccpb::{Event, event::EventType};
 use pb::watch_client::WatchClient;
 use pb::watch_request::RequestUnion;
 use tokio::sync::mpsc;

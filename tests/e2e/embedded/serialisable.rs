@@ -11,10 +11,10 @@ use std::thread;
 use std::time::Instant;
 
 use flotilla::{Db, ErrorKind, Txn, prefix};
+use flotilla_etcd::pb::etcdserverpb::RangeRequest;
+use flotilla_etcd::pb::etcdserverpb::kv_client::KvClient;
 use flotilla_tests::cluster::Client;
 use flotilla_tests::process::PATIENCE;
-use kv_server::pb::etcdserverpb::RangeRequest;
-use kv_server::pb::etcdserverpb::kv_client::KvClient;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 

@@ -4,10 +4,10 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::process::Command;
 
+use flotilla_etcd::pb::etcdserverpb as pb;
 use flotilla_tests::http;
 use flotilla_tests::pki::Authority;
 use flotilla_tests::process::{PATIENCE, Setup, block_on, free_port};
-use kv_server::pb::etcdserverpb as pb;
 use multiraft::tls::{ClientTls, ClientTlsOptions, connect_url};
 use pb::kv_client::KvClient;
 use tonic::{Code, Status};

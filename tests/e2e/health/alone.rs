@@ -4,12 +4,12 @@ use std::fs;
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 
+use flotilla_etcd::pb::etcdserverpb as pb;
+use flotilla_node::health::{Overall, Severity};
 use flotilla_tests::cluster::Client;
 use flotilla_tests::pki::Authority;
 use flotilla_tests::process::{Setup, SmallDisk};
 use kv_server::assembly::StartError;
-use kv_server::node::health::{Overall, Severity};
-use kv_server::pb::etcdserverpb as pb;
 use multiraft::tls::{NameRules, Protocol, ServerTls, ServerTlsOptions};
 use pb::kv_client::KvClient;
 use pb::maintenance_client::MaintenanceClient;

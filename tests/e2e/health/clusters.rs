@@ -4,13 +4,13 @@ use std::fs;
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 
+use flotilla_node::health::{Judge, Moment, Overall, Sample};
+use flotilla_ranges::pb::admin_client::AdminClient;
+use flotilla_ranges::pb::ranged_client::RangedClient;
+use flotilla_ranges::pb::restore_request::Step;
+use flotilla_ranges::pb::{ConfigureRequest, CreateRequest, RestoreKeys};
 use flotilla_tests::cluster::{Cluster, Fault};
 use flotilla_tests::process::SmallDisk;
-use kv_server::node::health::{Judge, Moment, Overall, Sample};
-use kv_server::pb_ranged::admin_client::AdminClient;
-use kv_server::pb_ranged::ranged_client::RangedClient;
-use kv_server::pb_ranged::restore_request::Step;
-use kv_server::pb_ranged::{ConfigureRequest, CreateRequest, RestoreKeys};
 
 use super::live::member_is_told_of_everywhere;
 use super::{Watched, client, cluster, has_leader, is_well, put_many};

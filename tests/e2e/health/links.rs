@@ -1,7 +1,7 @@
 //! A link that is cut while all members run. `.ci/long partitions` has the other kinds of request and of fault.
 
+use flotilla_node::health::Overall;
 use flotilla_tests::cluster::Fault;
-use kv_server::node::health::Overall;
 
 use super::{Watched, cluster};
 use crate::ranged::fleet::flotilla;

@@ -1,8 +1,8 @@
 //! The rules about restored clusters, quotas, corrupt replicas and zones.
 
+use flotilla_node::health::{Judge, Moment, Sample};
 use flotilla_tests::cluster::Cluster;
 use flotilla_tests::http::metrics;
-use kv_server::node::health::{Judge, Moment, Sample};
 
 use super::{QUICK, STEP, VERSION, Watched, cluster};
 use crate::maintenance::corrupt::change;

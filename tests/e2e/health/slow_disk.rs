@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use flotilla_effort::skip;
+use flotilla_etcd::pb::etcdserverpb::DefragmentRequest;
+use flotilla_etcd::pb::etcdserverpb::maintenance_client::MaintenanceClient;
 use flotilla_tests::file_calls::{Library, SLOW_SYNCS};
 use flotilla_tests::process::Setup;
-use kv_server::pb::etcdserverpb::DefragmentRequest;
-use kv_server::pb::etcdserverpb::maintenance_client::MaintenanceClient;
 
 use super::{Watched, client, put_many, start};
 use crate::binary;

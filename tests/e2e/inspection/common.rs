@@ -6,9 +6,9 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use flotilla_etcd::pb::etcdserverpb as pb;
 pub(crate) use flotilla_tests::process::block_on;
 use flotilla_tests::process::{Server, Setup};
-use kv_server::pb::etcdserverpb as pb;
 use pb::kv_client::KvClient;
 use tempfile::TempDir;
 use tonic::transport::{Channel, Endpoint};

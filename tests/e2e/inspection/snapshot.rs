@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::sync::Arc;
 
+use flotilla_node::Identity;
 use flotilla_tests::process::Setup;
-use kv_server::node::Identity;
 use raft_log::snapshot::{SnapshotMeta, SnapshotStore};
 use raft_log::vfs::{RealFs, SharedVfs};
 use raft_log::{GroupId, Log, LogOptions};

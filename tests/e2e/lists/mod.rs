@@ -8,8 +8,8 @@
 mod memory;
 mod stream;
 
+use flotilla_etcd::pb::etcdserverpb as pb;
 use flotilla_tests::process::{Server, Setup, block_on};
-use kv_server::pb::etcdserverpb as pb;
 use pb::kv_client::KvClient;
 use pb::request_op::Request as Op;
 use tonic::transport::Channel;

@@ -4,9 +4,9 @@ use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::path::Path;
 use std::process::{Command, Output};
 
+use flotilla_etcd::pb::etcdserverpb as pb;
 use flotilla_tests::cluster::Cluster;
 use flotilla_tests::process::Setup;
-use kv_server::pb::etcdserverpb as pb;
 use pb::maintenance_client::MaintenanceClient;
 use serde_json::Value;
 use tempfile::TempDir;

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::path::Path;
 
+use flotilla_engine::lsm::{LsmEngine, LsmOptions};
+use flotilla_engine::{Change, Engine, EngineBatch};
+use flotilla_etcd::pb::etcdserverpb as pb;
 use flotilla_tests::cluster::{Client, Cluster};
 use flotilla_tests::process::READY;
-use kv_server::engine::lsm::{LsmEngine, LsmOptions};
-use kv_server::engine::{Change, Engine, EngineBatch};
-use kv_server::pb::etcdserverpb as pb;
 use pb::alarm_request::AlarmAction;
 use tonic::Code;
 

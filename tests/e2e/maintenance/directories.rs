@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use flotilla::{Db, ErrorKind};
-use kv_server::node::{InitialCluster, RestoreOptions, restore_backup};
+use flotilla_node::{InitialCluster, RestoreOptions, restore_backup};
 use raft_log::vfs::{RealFs, SharedVfs};
 
 use super::{setup, stop};

@@ -17,9 +17,9 @@ mod space;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use flotilla_etcd::pb::etcdserverpb as pb;
 use flotilla_tests::cluster::Client;
 use flotilla_tests::process::{PATIENCE, Server, Setup};
-use kv_server::pb::etcdserverpb as pb;
 use pb::kv_client::KvClient;
 use pb::maintenance_client::MaintenanceClient;
 use tempfile::TempDir;

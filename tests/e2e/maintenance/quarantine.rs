@@ -3,9 +3,9 @@
 use std::net::UdpSocket;
 
 use flotilla::{Db, ErrorKind};
+use flotilla_etcd::pb::etcdserverpb as pb;
 use flotilla_tests::cluster::Client;
 use flotilla_tests::process::PATIENCE;
-use kv_server::pb::etcdserverpb as pb;
 use pb::alarm_request::AlarmAction::{self, Activate, Deactivate};
 
 use super::keyspaces::Mixed;

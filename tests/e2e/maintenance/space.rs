@@ -1,6 +1,6 @@
 //! History that is compacted by itself, and a quota that fills up and empties.
 
-use kv_server::pb::etcdserverpb as pb;
+use flotilla_etcd::pb::etcdserverpb as pb;
 use pb::alarm_request::AlarmAction;
 use pb::kv_client::KvClient;
 use pb::maintenance_client::MaintenanceClient;
@@ -90,9 +90,9 @@ fn server_obeys_the_retention_of_its_directory_unless_a_flag_sets_one() {
 
 #[test]
 fn server_without_a_setting_bounds_its_history_also_that_of_earlier_runs() {
-    use kv_server::node::{DATA_GROUP, Node, NodeConfig, Observers};
-    use kv_server::pb::command::{Command, command::Op};
-    use kv_server::upkeep::AutoCompaction;
+    use flotilla_etcd::pb::command::{Command, command::Op};
+    use flotilla_keyspace::upkeep::AutoCompaction;
+    use flotilla_node::{DATA_GROUP, Node, NodeConfig, Observers};
     use prost::Message;
     const VALUE_BYTES: usize = 64 << 10;
     const KEPT_MAX: i64 = 16;
@@ -128,7 +128,10 @@ fn server_without_a_setting_bounds_its_history_also_that_of_earlier_runs() {
             wait("compaction", || kept().to_string(), || kept() <= KEPT_MAX);
         }
         assert!(kept() > KEPT_MAX / 2, "{}", kept());
-        assert_eq!(store.saved_retention(), kv_server::mvcc::Retention::All);
+        assert_eq!(
+            store.saved_retention(),
+            flotilla_keyspace::mvcc::Retention::All
+        );
         node.stop().unwrap();
     }
 }

@@ -1,9 +1,9 @@
 //! One member: what it knows of a request after `kill -9`, the same by JSON, and what it refuses.
 
 use bytes::Bytes;
+use flotilla_ranges::pb;
 use flotilla_tests::cluster::Client;
 use flotilla_tests::process::{PATIENCE, Setup};
-use kv_server::pb_ranged as pb;
 use pb::operation::Op;
 use tonic::Code;
 

@@ -3,8 +3,8 @@
 use std::process::Command;
 use std::{fs, thread};
 
+use flotilla_ranges::pb;
 use flotilla_tests::cluster::Cluster;
-use kv_server::pb_ranged as pb;
 
 use super::fleet::flotilla;
 use super::{KEYSPACE, asked, create, execute, found, get, number, put};

@@ -2,9 +2,9 @@
 
 use std::process::Command;
 
+use flotilla_ranges::pb;
 use flotilla_tests::cluster::Client;
 use flotilla_tests::process::{PATIENCE, Setup};
-use kv_server::pb_ranged as pb;
 use serde_json::Value;
 
 use super::{KEYSPACE, create};

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use flotilla_client::{Bytes, Client, Error, ErrorKind, Options, Result, Txn, pb};
+use flotilla_etcd::pb::etcdserverpb::{self as etcd, auth_client::AuthClient};
 use flotilla_tests::process::{PATIENCE, Server, Setup, free_port};
-use kv_server::pb::etcdserverpb::{self as etcd, auth_client::AuthClient};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tempfile::TempDir;

@@ -1,9 +1,9 @@
 //! A member under the CORRUPT alarm, as clients of ranged keyspaces see it.
 
+use flotilla_etcd::pb::etcdserverpb::alarm_request::AlarmAction;
+use flotilla_etcd::pb::etcdserverpb::maintenance_client::MaintenanceClient;
+use flotilla_etcd::pb::etcdserverpb::{AlarmRequest, AlarmType};
 use flotilla_tests::process::PATIENCE;
-use kv_server::pb::etcdserverpb::alarm_request::AlarmAction;
-use kv_server::pb::etcdserverpb::maintenance_client::MaintenanceClient;
-use kv_server::pb::etcdserverpb::{AlarmRequest, AlarmType};
 
 use super::fleet::Fleet;
 use super::{asked, create_bank, execute, get};

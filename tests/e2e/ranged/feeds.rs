@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use flotilla::{Db, Spread};
 use flotilla_client::{Client, ErrorKind, Options, Watch, pb};
+use flotilla_etcd::pb::authpb::{Permission, permission::Type};
+use flotilla_etcd::pb::etcdserverpb::{self as etcd, auth_client::AuthClient};
+use flotilla_ranges::pb::ranged_client::RangedClient;
 use flotilla_tests::process::{PATIENCE, block_on};
-use kv_server::pb::authpb::{Permission, permission::Type};
-use kv_server::pb::etcdserverpb::{self as etcd, auth_client::AuthClient};
-use kv_server::pb_ranged::ranged_client::RangedClient;
 use pb::operation::Op;
 use serde_json::json;
 

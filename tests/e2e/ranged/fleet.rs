@@ -4,8 +4,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use flotilla_client::{Client, Options};
+use flotilla_ranges::pb;
 use flotilla_tests::cluster::Cluster;
-use kv_server::pb_ranged as pb;
 use pb::ranged_client::RangedClient;
 
 use super::splits::until;

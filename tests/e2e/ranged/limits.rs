@@ -3,9 +3,9 @@
 use std::fs;
 
 use bytes::Bytes;
+use flotilla_ranges::pb;
 use flotilla_tests::cluster::Client;
 use flotilla_tests::process::{PATIENCE, Server, Setup, SmallDisk};
-use kv_server::pb_ranged as pb;
 use pb::operation::Op;
 use tonic::Status;
 

@@ -32,9 +32,9 @@ mod traits;
 mod transfers;
 mod zones;
 
+use flotilla_ranges::pb;
 use flotilla_tests::cluster::Client;
 use flotilla_tests::process::PATIENCE;
-use kv_server::pb_ranged as pb;
 use pb::operation::Op;
 use pb::ranged_client::RangedClient;
 use pb::result::Is as Told;

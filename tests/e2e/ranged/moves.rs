@@ -2,7 +2,7 @@
 
 use std::thread;
 
-use kv_server::pb_ranged as pb;
+use flotilla_ranges::pb;
 
 use super::fleet::{Ended, Fleet, flotilla};
 

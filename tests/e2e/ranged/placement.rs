@@ -3,10 +3,10 @@
 use std::ops::Bound::Unbounded;
 use std::time::Instant;
 
+use flotilla_engine::Engine;
+use flotilla_engine::lsm::{LsmEngine, LsmOptions};
+use flotilla_ranges::pb;
 use flotilla_tests::process::{PATIENCE, READY};
-use kv_server::engine::Engine;
-use kv_server::engine::lsm::{LsmEngine, LsmOptions};
-use kv_server::pb_ranged as pb;
 
 use super::fleet::{Fleet, flotilla};
 use super::{asked, execute, get, reason};

@@ -1,8 +1,8 @@
 //! Restores that are interrupted, what a restored keyspace says about its past, and the other calls of the administration service.
 
+use flotilla_node::Level;
+use flotilla_ranges::pb;
 use flotilla_tests::cluster::{Client, Cluster};
-use kv_server::node::Level;
-use kv_server::pb_ranged as pb;
 use pb::admin_client::AdminClient;
 use pb::restore_request::Step;
 use prost::Message;

@@ -4,9 +4,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use flotilla_ranges::pb;
 use flotilla_tests::cluster::{Client, Cluster};
 use flotilla_tests::process::PATIENCE;
-use kv_server::pb_ranged as pb;
 use pb::change_request::Change;
 use pb::operation::Op;
 use pb::ranged_client::RangedClient;

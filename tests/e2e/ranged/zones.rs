@@ -1,7 +1,7 @@
 //! Replicas follow the zones of their members.
 
+use flotilla_ranges::pb;
 use flotilla_tests::cluster::Cluster;
-use kv_server::pb_ranged as pb;
 
 use super::fleet::{Fleet, QUICK};
 use crate::binary;

@@ -2,12 +2,12 @@
 
 use std::process::Command;
 
+use flotilla_etcd::pb::authpb::{Permission, permission::Type};
+use flotilla_etcd::pb::etcdserverpb as pb;
 use flotilla_postgres::ScramClient;
 use flotilla_tests::cluster;
 use flotilla_tests::pki::Authority;
 use flotilla_tests::process::{PATIENCE, READY, Server, block_on, free_port};
-use kv_server::pb::authpb::{Permission, permission::Type};
-use kv_server::pb::etcdserverpb as pb;
 use multiraft::tls::{ClientTls, ClientTlsOptions};
 use pb::auth_client::AuthClient;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

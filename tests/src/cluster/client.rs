@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kv_server::pb::etcdserverpb as pb;
+use flotilla_etcd::pb::etcdserverpb as pb;
 use pb::cluster_client::ClusterClient;
 use pb::kv_client::KvClient;
 use pb::lease_client::LeaseClient;

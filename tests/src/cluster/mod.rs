@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use kv_server::pb::etcdserverpb::Member;
+use flotilla_etcd::pb::etcdserverpb::Member;
 use tempfile::TempDir;
 
 pub use client::Client;
@@ -276,7 +276,7 @@ impl Cluster {
             let Some(seen) = seen.collect::<Option<Vec<_>>>() else {
                 return false;
             };
-            let id = |status: &kv_server::pb::etcdserverpb::StatusResponse| {
+            let id = |status: &flotilla_etcd::pb::etcdserverpb::StatusResponse| {
                 status.header.as_ref().map_or(0, |header| header.member_id)
             };
             found = seen.iter().position(|status| status.leader == id(status));

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use kv_server::pb::etcdserverpb as pb;
+use flotilla_etcd::pb::etcdserverpb as pb;
 
 use super::Client;
 use super::client::text;

@@ -7,9 +7,9 @@ use std::error::Error as _;
 use std::time::Duration;
 
 use clap::Args;
-use kv_server::ApiError;
-use kv_server::pb::etcdserverpb::StatusRequest;
-use kv_server::pb::etcdserverpb::maintenance_client::MaintenanceClient;
+use flotilla_etcd::ApiError;
+use flotilla_etcd::pb::etcdserverpb::StatusRequest;
+use flotilla_etcd::pb::etcdserverpb::maintenance_client::MaintenanceClient;
 use multiraft::sockets::file_of;
 use multiraft::tls::{self, ClientTls};
 use tokio::runtime::Runtime;

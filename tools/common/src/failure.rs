@@ -8,9 +8,9 @@ use std::io::{ErrorKind, Write};
 use std::path::Path;
 use std::process::ExitCode;
 
-use kv_server::words::plain;
+use flotilla_node::words::plain;
 
-use kv_server::node::NodeError;
+use flotilla_node::NodeError;
 
 use crate::text::harmless;
 

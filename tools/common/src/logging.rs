@@ -93,7 +93,7 @@ pub fn init(level: tracing::Level, format: LogFormat, output: LogOutput) {
     };
     tracing_subscriber::registry()
         .with(lines.with_filter(filter))
-        .with(kv_server::consul::log_layer())
+        .with(flotilla_consul::log_layer())
         .init();
     match outputs {
         Ok(outputs) => panic::set_hook(Box::new(move |panic| {

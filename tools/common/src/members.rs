@@ -1,7 +1,7 @@
 //! Members as users name them: by hexadecimal id or by name.
 
-use kv_server::pb::etcdserverpb::cluster_client::ClusterClient;
-use kv_server::pb::etcdserverpb::{Member, MemberListRequest};
+use flotilla_etcd::pb::etcdserverpb::cluster_client::ClusterClient;
+use flotilla_etcd::pb::etcdserverpb::{Member, MemberListRequest};
 
 use crate::Boxed;
 use crate::connect::Connection;

@@ -6,10 +6,10 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use clap::Args;
-use kv_server::ApiError;
-use kv_server::api::Proofs;
-use kv_server::pb::etcdserverpb::AuthenticateRequest;
-use kv_server::pb::etcdserverpb::auth_client::AuthClient;
+use flotilla_etcd::ApiError;
+use flotilla_etcd::api::Proofs;
+use flotilla_etcd::pb::etcdserverpb::AuthenticateRequest;
+use flotilla_etcd::pb::etcdserverpb::auth_client::AuthClient;
 use tonic::metadata::{Ascii, BinaryMetadataValue, MetadataValue};
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;

@@ -4,7 +4,7 @@ use std::ffi::c_long;
 use std::time::Duration;
 use std::{env, fs, io, thread};
 
-use kv_server::node::is_memory_exhausted;
+use flotilla_node::is_memory_exhausted;
 use mimalloc::sys::{
     mi_option_arena_purge_immediate_size, mi_option_arena_purge_mult, mi_option_purge_delay,
 };

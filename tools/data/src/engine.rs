@@ -7,8 +7,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use clap::{Args, Subcommand};
-use kv_server::engine::lsm::inspect::{self, Finding, Report, RunStats};
-use kv_server::engine::{Mark, Trouble};
+use flotilla_engine::lsm::inspect::{self, Finding, Report, RunStats};
+use flotilla_engine::{Mark, Trouble};
 use raft_log::vfs::{RealFs, SharedVfs};
 use serde_json::json;
 

@@ -4,8 +4,8 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use kv_server::node::{InitialCluster, RestoreOptions};
-use kv_server::urls::is_url;
+use flotilla_etcd::urls::is_url;
+use flotilla_node::{InitialCluster, RestoreOptions};
 
 use crate::failure::Failure;
 

@@ -11,7 +11,7 @@ mod quoted;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use kv_server::pb_ranged as pb;
+use flotilla_ranges::pb;
 use pb::change_request::Change;
 
 use crate::failure::{Failure, print, warn};

@@ -1,7 +1,7 @@
 //! `flotilla recover`: which of the members that are left has the newest entries, and making it a cluster of its own.
 //!
 //! Without `--force-new-cluster` it only looks: it takes no lock and writes nothing. What a recovery does, and in which
-//! order, is in `kv_server::node`.
+//! order, is in `flotilla_node`.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use clap::Args;
-use kv_server::node::{
+use flotilla_node::{
     DATA_GROUP, Identity, NodeError, RecoverOptions, Recovery, pending_recovery, recover,
 };
 use raft_log::log::inspect::DiskRecord;
@@ -101,7 +101,7 @@ fn to_text(dir: &Path, recovery: &Recovery) -> String {
 }
 
 fn to_json(dir: &Path, recovery: &Recovery) -> Value {
-    let group = |group: &kv_server::node::RecoveredGroup| {
+    let group = |group: &flotilla_node::RecoveredGroup| {
         json!({
             "group": group.group.0,
             "last_index": group.last.0,

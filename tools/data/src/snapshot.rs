@@ -14,7 +14,7 @@ use std::io;
 use std::sync::Arc;
 
 use clap::{Args, Subcommand};
-use kv_server::node::Identity;
+use flotilla_node::Identity;
 use raft_log::snapshot::{Catalog, ChunkInfo, SnapshotDetails, SnapshotError, SnapshotFile};
 use raft_log::vfs::{RealFs, SharedVfs};
 use raft_log::{GroupId, SnapshotRef, StoreId};

@@ -4,8 +4,8 @@ use std::ffi::OsString;
 
 use bytes::Bytes;
 use clap::{Args, Subcommand};
-use kv_server::pb::authpb::{Permission, permission::Type};
-use kv_server::pb::etcdserverpb as pb;
+use flotilla_etcd::pb::authpb::{Permission, permission::Type};
+use flotilla_etcd::pb::etcdserverpb as pb;
 use serde_json::{Value, json};
 use tonic::Status;
 

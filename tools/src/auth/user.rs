@@ -1,8 +1,8 @@
 //! `flotilla user`.
 
 use clap::{Args, Subcommand};
-use kv_server::pb::authpb::UserAddOptions;
-use kv_server::pb::etcdserverpb as pb;
+use flotilla_etcd::pb::authpb::UserAddOptions;
+use flotilla_etcd::pb::etcdserverpb as pb;
 use serde_json::json;
 use tonic::Status;
 

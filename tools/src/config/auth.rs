@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use kv_server::auth::{COST_MAX, COST_MIN};
-use kv_server::http::duration;
+use flotilla_etcd::auth::{COST_MAX, COST_MIN};
+use flotilla_http::duration;
 
 use super::error::BadOption;
 use super::reader::Reader;

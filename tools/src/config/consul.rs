@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use kv_server::mvcc::check_name_of;
-use kv_server::node::KeyspaceKind;
+use flotilla_keyspace::mvcc::check_name_of;
+use flotilla_node::KeyspaceKind;
 
 use super::KeyspaceConfig;
 use super::error::BadOption;

@@ -1,6 +1,6 @@
 //! What the value of an option looks like that is read and changes nothing: a mistake in it is told all the same.
 
-use kv_server::http::duration;
+use flotilla_http::duration;
 
 /// The values that such an option may have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

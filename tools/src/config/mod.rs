@@ -25,9 +25,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{ArgMatches, Command};
-use kv_server::node::{InitialCluster, InitialState};
-use kv_server::server::{ConnectionOptions, PageSetting, ShowPage};
-use kv_server::upkeep::AutoCompaction;
+use flotilla_etcd::server::{ConnectionOptions, PageSetting, ShowPage};
+use flotilla_keyspace::upkeep::AutoCompaction;
+use flotilla_node::{InitialCluster, InitialState};
 use multiraft::tls::ClientTlsOptions;
 use tracing::Level;
 

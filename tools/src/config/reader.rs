@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use flotilla_cli_common::endpoints::with_scheme;
-use kv_server::http::duration;
-use kv_server::mvcc::{KEYSPACES_MAX, check_keyspace_name};
-use kv_server::node::{InitialCluster, InitialState};
-use kv_server::server::{ConnectionOptions, ShowPage};
-use kv_server::upkeep::AutoCompaction;
-use kv_server::urls::is_url;
+use flotilla_etcd::server::{ConnectionOptions, ShowPage};
+use flotilla_etcd::urls::is_url;
+use flotilla_http::duration;
+use flotilla_keyspace::mvcc::{KEYSPACES_MAX, check_keyspace_name};
+use flotilla_keyspace::upkeep::AutoCompaction;
+use flotilla_node::{InitialCluster, InitialState};
 use multiraft::sockets::file_of;
 use tracing::Level;
 
@@ -102,7 +102,7 @@ impl Reader<'_> {
         Ok(
             match (
                 &self.settings.get("cache-bytes").origin,
-                kv_server::node::memory_limit(),
+                flotilla_node::memory_limit(),
             ) {
                 (super::layers::Origin::Default, Some(limit)) => {
                     (limit / 6).clamp(BYTES_MIN, bytes)

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use kv_server::urls::host_of;
+use flotilla_etcd::urls::host_of;
 use multiraft::tls::{
     ClientTls, ClientTlsOptions, KeyPairFiles, NameRules, Protocol, ServerTls, ServerTlsOptions,
     Version, self_signed,

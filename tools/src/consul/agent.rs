@@ -5,9 +5,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use clap::ArgMatches;
-use kv_server::consul::Configuration;
-use kv_server::consul::configuration::{Checked, address_to_advertise};
-use kv_server::node::forming::Plan;
+use flotilla_consul::configuration::Configuration;
+use flotilla_consul::configuration::{Checked, address_to_advertise};
+use flotilla_node::forming::Plan;
 use tempfile::TempDir;
 
 use super::client::Client;

@@ -3,9 +3,9 @@
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::path::Path;
 
-use kv_server::consul::client::{ClientAgent, Setup, Tls, recursors, server_url};
-use kv_server::consul::configuration::{Checked, address_to_advertise};
-use kv_server::node::Identity;
+use flotilla_consul::client::{ClientAgent, Setup, Tls, recursors, server_url};
+use flotilla_consul::configuration::{Checked, address_to_advertise};
+use flotilla_node::Identity;
 use multiraft::tls::{ClientTls, ClientTlsOptions, KeyPairFiles};
 use raft_log::vfs::RealFs;
 use tokio::sync::mpsc;

@@ -2,9 +2,9 @@
 
 use std::net::{IpAddr, Ipv6Addr};
 
-use kv_server::consul::Configuration;
-use kv_server::consul::configuration::Checked;
-use kv_server::node::forming::Plan;
+use flotilla_consul::configuration::Checked;
+use flotilla_consul::configuration::Configuration;
+use flotilla_node::forming::Plan;
 
 /// Consul's files often name this port. Flotilla has no gossip, so it counts as no port.
 const GOSSIP_PORT: u16 = 8301;

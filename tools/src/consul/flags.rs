@@ -6,7 +6,7 @@ use std::ffi::OsString;
 
 use clap::builder::BoolishValueParser;
 use clap::{Arg, ArgAction, ArgMatches, Command};
-use kv_server::consul::configuration::Source;
+use flotilla_consul::configuration::Source;
 use serde_json::{Value, json};
 
 /// The value of a flag.

@@ -9,8 +9,8 @@ use std::net::IpAddr;
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 
-use kv_server::consul::configuration::{Checked, Setting};
-use kv_server::urls::host_of;
+use flotilla_consul::configuration::{Checked, Setting};
+use flotilla_etcd::urls::host_of;
 use multiraft::tls::ShownCertificate;
 
 use crate::config::{ServerConfig, Settings};

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use kv_server::consul::configuration::{Checked, Source};
-use kv_server::consul::{Agent, Configuration, ConsulSetup, Limits, Ports, Scripts};
-use kv_server::node::WantedKeyspace;
+use flotilla_consul::configuration::{Checked, Source};
+use flotilla_consul::{Agent, Limits, Ports, Scripts, configuration::Configuration};
+use flotilla_node::WantedKeyspace;
+use kv_server::consul::ConsulSetup;
 use rustix::system::uname;
 
 use super::protection;

@@ -1,7 +1,7 @@
 //! `flotilla consul validate`: checks configuration files as the agent does at its start. Like Consul's, it exits with 1 for a mistake.
 
 use clap::ArgMatches;
-use kv_server::consul::configuration::{Checked, Source};
+use flotilla_consul::configuration::{Checked, Source};
 
 use super::agent;
 use crate::failure::{Failure, print, warn};

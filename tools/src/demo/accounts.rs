@@ -1,6 +1,6 @@
 //! The accounts of the demo's bank and the ranges that hold them, as one read found them. `bank` makes the calls.
 
-use kv_server::pb_ranged as pb;
+use flotilla_ranges::pb;
 
 /// In the order of keys.
 pub(super) const NAMES: [&str; 8] = ["anna", "ben", "cleo", "dan", "eva", "finn", "gus", "hana"];

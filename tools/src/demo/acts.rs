@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use kv_server::ApiError;
-use kv_server::pb::etcdserverpb::{MemberAddRequest, MemberListRequest, MemberRemoveRequest};
+use flotilla_etcd::ApiError;
+use flotilla_etcd::pb::etcdserverpb::{MemberAddRequest, MemberListRequest, MemberRemoveRequest};
 use serde::Deserialize;
 use tokio::time::sleep;
 

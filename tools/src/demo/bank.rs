@@ -6,7 +6,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use kv_server::pb_ranged as pb;
+use flotilla_ranges::pb;
 use pb::change_request::Change;
 use pb::check::Is;
 use pb::operation::Op;

@@ -7,7 +7,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use kv_server::pb::command::{Command as Entry, command::Op};
+use flotilla_etcd::pb::command::{Command as Entry, command::Op};
 use prost::Message;
 use raft_log::log::inspect::{self, BatchInfo, DiskRecord};
 use raft_log::vfs::RealFs;

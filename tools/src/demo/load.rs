@@ -9,8 +9,8 @@ use std::rc::Rc;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use kv_server::pb::etcdserverpb::kv_client::KvClient;
-use kv_server::pb::etcdserverpb::{
+use flotilla_etcd::pb::etcdserverpb::kv_client::KvClient;
+use flotilla_etcd::pb::etcdserverpb::{
     PutRequest, RangeRequest, RequestOp, TxnRequest, TxnResponse, request_op, response_op,
 };
 use tokio::task::spawn_local;

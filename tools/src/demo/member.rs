@@ -12,11 +12,11 @@ use std::thread;
 use std::time::Duration;
 
 use clap::{ArgMatches, Command};
+use flotilla_etcd::pb::command::{Command as Entry, command::Op};
+use flotilla_etcd::pb::etcdserverpb::PutRequest;
+use flotilla_etcd::server::{Metrics, PageOptions};
+use flotilla_node::{DATA_GROUP, KeyspaceKind, Node, WantedKeyspace};
 use kv_server::assembly::{Listeners, Server, observers};
-use kv_server::node::{DATA_GROUP, KeyspaceKind, Node, WantedKeyspace};
-use kv_server::pb::command::{Command as Entry, command::Op};
-use kv_server::pb::etcdserverpb::PutRequest;
-use kv_server::server::{Metrics, PageOptions};
 use multiraft::Fatal;
 use multiraft::tap::Tap;
 use prost::Message;
@@ -224,7 +224,7 @@ fn obey(server: &Server, orders: &Receiver<Order>, teller: &Teller) {
                 },
             ),
             Order::HandOver { keyspace, to } => {
-                let members = kv_server::api::Cluster::members(&node.view());
+                let members = flotilla_etcd::api::Cluster::members(&node.view());
                 let to = members.into_iter().find(|member| member.name == to);
                 if let (Some(group), Some(to)) = (group_of(node, &keyspace), to) {
                     node.handle.transfer(group, raft_log::NodeId(to.id));

@@ -4,7 +4,7 @@ use std::rc::Rc;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use kv_server::pb::etcdserverpb::cluster_client::ClusterClient;
+use flotilla_etcd::pb::etcdserverpb::cluster_client::ClusterClient;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};

@@ -6,8 +6,8 @@ use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::Duration;
 
-use kv_server::api::Cluster as _;
-use kv_server::node::{DATA_GROUP, Keyspace, Node, NodeView};
+use flotilla_etcd::api::Cluster as _;
+use flotilla_node::{DATA_GROUP, Keyspace, Node, NodeView};
 use multiraft::tap::{Lead, Tap};
 use multiraft::{GroupStatus, HostHandle, TICK_MS};
 use raft_log::{Entry, GroupId, Index, Log, NodeId};
@@ -24,7 +24,7 @@ const TAIL_BYTES: usize = 1 << 20;
 /// See the module.
 pub(super) struct Watcher {
     me: String,
-    handle: HostHandle<kv_server::mvcc::KvStateMachine>,
+    handle: HostHandle<flotilla_keyspace::mvcc::KvStateMachine>,
     log: Log,
     view: NodeView,
     keyspace: Keyspace,

@@ -1,8 +1,8 @@
 //! The requests to etcd's cluster service that `flotilla member` and `flotilla server --join` share. Each is sent once.
 
 use flotilla_cli_common::connect::Connection;
-use kv_server::ApiError;
-use kv_server::pb::etcdserverpb as pb;
+use flotilla_etcd::ApiError;
+use flotilla_etcd::pb::etcdserverpb as pb;
 use multiraft::store_members::{STORE_URL, is_store};
 use pb::cluster_client::ClusterClient;
 use raft_log::NodeId;

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::thread;
 
 use bytes::Bytes;
+use flotilla_http::{Received, Service};
 use flotilla_sim::world::Plan;
 use flotilla_sim::world::run::film;
 use http::{Method, Request, StatusCode};
-use kv_server::http::{Received, Service};
 use tokio::sync::{Mutex, Semaphore, oneshot};
 
 use super::{Wanted, reel};

@@ -2,7 +2,7 @@
 
 use flotilla_cli_common::connect::{Connector, explain};
 use flotilla_cli_common::http::page;
-use kv_server::pb::etcdserverpb as pb;
+use flotilla_etcd::pb::etcdserverpb as pb;
 use multiraft::tls;
 use pb::cluster_client::ClusterClient;
 use pb::maintenance_client::MaintenanceClient;

@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use kv_server::node::health::{Overall, rule};
+use flotilla_node::health::{Overall, rule};
 use serde_json::{Value, json};
 
 use super::ask::{Alert, Answer, Health};

@@ -19,7 +19,7 @@ pub(super) enum At {
 
 /// A duration as the server's flags take it, which may start with days.
 pub(super) fn duration(text: &str) -> Result<Duration, String> {
-    let parse = kv_server::http::duration::parse;
+    let parse = flotilla_http::duration::parse;
     let parsed = match text.split_once('d') {
         None => parse(text),
         Some((days, rest)) => {

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flotilla_cli_common::connect::{Connection, Connector};
-use kv_server::ApiError;
-use kv_server::pb::etcdserverpb as pb;
-use kv_server::pb::mvccpb::KeyValue;
-use kv_server::pb::mvccpb::event::EventType;
+use flotilla_etcd::ApiError;
+use flotilla_etcd::pb::etcdserverpb as pb;
+use flotilla_etcd::pb::mvccpb::KeyValue;
+use flotilla_etcd::pb::mvccpb::event::EventType;
 use pb::kv_client::KvClient;
 use pb::lease_client::LeaseClient;
 use pb::watch_client::WatchClient;

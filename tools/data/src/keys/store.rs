@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use clap::ValueEnum;
-use kv_server::mvcc::KEY_BYTES_MAX;
+use flotilla_keyspace::mvcc::KEY_BYTES_MAX;
 
 use super::record::Record;
 use crate::failure::Failure;

@@ -3,7 +3,7 @@
 use std::fmt::Write;
 
 use clap::Args;
-use kv_server::node::Identity;
+use flotilla_node::Identity;
 use raft_log::GroupId;
 use raft_log::log::inspect::{GroupCheckpoint, SegmentInfo, Tail};
 use raft_log::vfs::RealFs;

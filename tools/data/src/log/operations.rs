@@ -1,8 +1,8 @@
 //! Entries of datacenters, for people: names, and nothing that a token protects.
 
-use kv_server::pb::command::consul::key_operation::Verb as KeyVerb;
-use kv_server::pb::command::consul::restore_operation::Step;
-use kv_server::pb::command::consul::{Operation, Operations, Verb, operation::Op};
+use flotilla_etcd::pb::command::consul::key_operation::Verb as KeyVerb;
+use flotilla_etcd::pb::command::consul::restore_operation::Step;
+use flotilla_etcd::pb::command::consul::{Operation, Operations, Verb, operation::Op};
 
 use super::show::shown;
 

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::Args;
-use kv_server::node::salvage::{Salvage, Salvaged};
+use flotilla_node::salvage::{Salvage, Salvaged};
 use raft_log::vfs::{RealFs, SharedVfs};
 use serde_json::json;
 

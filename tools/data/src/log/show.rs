@@ -6,8 +6,10 @@ use std::io::{BufWriter, ErrorKind, Write};
 use std::time::Duration;
 
 use clap::Args;
-use kv_server::pb::command::{AuthCommand, KeyspaceKind, auth_command::Op as AuthOp, command::Op};
-use kv_server::pb::etcdserverpb::alarm_request::AlarmAction;
+use flotilla_etcd::pb::command::{
+    AuthCommand, KeyspaceKind, auth_command::Op as AuthOp, command::Op,
+};
+use flotilla_etcd::pb::etcdserverpb::alarm_request::AlarmAction;
 use raft_log::log::inspect::{BatchInfo, DiskRecord, SegmentInfo};
 use raft_log::{Entry, EntryKind, GroupId, HardState, Incarnation, Record};
 use serde_json::{Value, json};
@@ -334,7 +336,7 @@ fn payload(entry: &Entry) -> String {
     if entry.payload.is_empty() {
         return "empty (a leader's first)".to_owned();
     }
-    let described = kv_server::mvcc::describe_entry(&entry.payload, shown, describe_op);
+    let described = flotilla_keyspace::mvcc::describe_entry(&entry.payload, shown, describe_op);
     let bytes = entry.payload.len();
     described.unwrap_or_else(|| format!("{bytes} bytes that are no command of this version"))
 }
@@ -465,8 +467,8 @@ pub(super) fn shown(bytes: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use kv_server::pb::command::Command;
-    use kv_server::pb::etcdserverpb::PutRequest;
+    use flotilla_etcd::pb::command::Command;
+    use flotilla_etcd::pb::etcdserverpb::PutRequest;
     use prost::Message;
     use raft_log::{Index, Term};
 
@@ -498,8 +500,8 @@ mod tests {
 
     #[test]
     fn describe_entry_of_a_range_knows_each_family() {
+        use flotilla_keyspace::mvcc::range;
         use flotilla_proto::range::command::{BulkOp, Step};
-        use kv_server::mvcc::range;
         use multiraft::ranged::{Change, Command, Span, Timestamp};
         let (term, at) = (Term(2), Timestamp(5));
         let (key, value) = ("k".into(), None);

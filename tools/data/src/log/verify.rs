@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use kv_server::node::{Identity, IdentityError, known_members};
+use flotilla_node::{Identity, IdentityError, known_members};
 use raft_log::log::check::{self, Check, Finding, SegmentCheck, Severity, Verdict};
 use raft_log::log::inspect::{self, GroupCheckpoint};
 use raft_log::vfs::{RealFs, SharedVfs};

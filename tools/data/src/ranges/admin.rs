@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use flotilla_cli_common::connect::Connection;
 use flotilla_cli_common::failure::Cause;
 use flotilla_client::Client;
-use kv_server::pb_ranged as pb;
+use flotilla_ranges::pb;
 use pb::admin_client::AdminClient;
 use pb::restore_request::Step;
 use serde_json::{Value, json};

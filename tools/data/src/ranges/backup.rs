@@ -11,7 +11,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use flotilla_client::Client;
-use kv_server::pb_ranged as pb;
+use flotilla_ranges::pb;
 use pb::operation::Op;
 use pb::restore_request::Step;
 use prost::Message;
@@ -337,7 +337,7 @@ fn target(name: &str, saved: Option<String>) -> Result<(String, Option<String>),
         let text = "the name of a database must have 1 to 63 bytes, and no \"/\"";
         return Err(Failure::Usage(text.to_owned()));
     }
-    let keyspace = kv_server::node::restored_name::of_database(database);
+    let keyspace = flotilla_node::restored_name::of_database(database);
     Ok((keyspace, Some(database.to_owned())))
 }
 

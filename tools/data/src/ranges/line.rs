@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use kv_server::pb_ranged as pb;
+use flotilla_ranges::pb;
 use pb::check::Is;
 use pb::operation::Op;
 use pb::result::Is as Told;

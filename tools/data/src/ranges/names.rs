@@ -1,7 +1,7 @@
 //! The names of members, for the arguments and the text output of `flotilla ranges`. The ranged API has only ids.
 
 use flotilla_cli_common::members::{parse_id, resolve};
-use kv_server::pb::etcdserverpb::Member;
+use flotilla_etcd::pb::etcdserverpb::Member;
 
 use crate::failure::Failure;
 use crate::text::one_line;

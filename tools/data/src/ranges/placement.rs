@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use flotilla_client::{Client, ErrorKind};
-use kv_server::pb_ranged as pb;
+use flotilla_ranges::pb;
 use pb::change_request::Change;
 use serde_json::json;
 use tokio::time::{Instant, sleep};

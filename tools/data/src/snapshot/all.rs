@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use flotilla_backup::{ArchiveFile, News, is_archive_file, label, restore_directory};
 use flotilla_cli_common::text::shell_word;
-use kv_server::mvcc::BackupInfo;
-use kv_server::node::RestoreOptions;
+use flotilla_keyspace::mvcc::BackupInfo;
+use flotilla_node::RestoreOptions;
 
 use crate::archive_errors::failure;
 use crate::failure::{Failure, print, warn};

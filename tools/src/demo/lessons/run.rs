@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use kv_server::pb::etcdserverpb::{PutRequest, RangeRequest};
+use flotilla_etcd::pb::etcdserverpb::{PutRequest, RangeRequest};
 use multiraft::tap::{Event, Says};
 use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};

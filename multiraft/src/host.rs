@@ -315,13 +315,13 @@ impl<S: StateMachine> HostCore<S> {
 
     /// True once [`HostHandle::stop`] was called.
     #[must_use]
-    pub fn is_stopping(&self) -> bool {
+    pub(crate) fn is_stopping(&self) -> bool {
         self.inbox.is_stopping()
     }
 
     /// True when everything that was proposed has been answered.
     #[must_use]
-    pub fn is_drained(&self) -> bool {
+    pub(crate) fn is_drained(&self) -> bool {
         let forwarder = self.forwarder.as_ref();
         self.proposals.is_empty()
             && self.reads.is_empty()

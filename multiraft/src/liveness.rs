@@ -243,7 +243,7 @@ impl Liveness {
 
     /// When a store was last heard; none for one that never was.
     #[must_use]
-    pub fn heard_at(&self, id: NodeId) -> Option<u64> {
+    pub(crate) fn heard_at(&self, id: NodeId) -> Option<u64> {
         self.peers.get(&id)?.heard_at
     }
 

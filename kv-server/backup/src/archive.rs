@@ -242,7 +242,7 @@ impl Archive {
 
     /// The directory or the URL.
     #[must_use]
-    pub fn location(&self) -> String {
+    pub(crate) fn location(&self) -> String {
         self.storage.location()
     }
 

@@ -77,7 +77,7 @@ impl<T: Message> Encoder for SizedEncoder<T> {
 ///
 /// # Errors
 /// `ResourceExhausted` when the message is longer than gRPC can say.
-pub fn frame<T: Message>(message: &T) -> Result<Bytes, Status> {
+pub(crate) fn frame<T: Message>(message: &T) -> Result<Bytes, Status> {
     let length = message.encoded_len();
     let mut frame = BytesMut::with_capacity(HEAD_BYTES + length);
     frame.put_u8(0);

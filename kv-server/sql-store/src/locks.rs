@@ -254,7 +254,7 @@ impl<O: Ord + Copy> Table<O> {
     }
 
     /// Releases the transaction's locks with this mark or a greater one. Mark 0 releases all of them.
-    pub fn release_since(&mut self, owner: O, mark: u32) {
+    pub(crate) fn release_since(&mut self, owner: O, mark: u32) {
         let Some(mut grants) = self.grants.get_mut(&owner).map(std::mem::take) else {
             return;
         };

@@ -250,7 +250,7 @@ pub fn members(text: &str) -> Result<Option<Vec<(String, &str)>>> {
 }
 
 /// Returns the text of each element of an array, or `None` for other JSON.
-pub fn elements(text: &str) -> Result<Option<Vec<&str>>> {
+pub(crate) fn elements(text: &str) -> Result<Option<Vec<&str>>> {
     let mut scanner = Scanner::new(text);
     if scanner.peek() != Some(b'[') {
         return Ok(None);

@@ -97,7 +97,7 @@ impl Jsonb {
     }
 
     /// Creates an object. Of equal keys, the last one counts.
-    pub fn object(mut pairs: Vec<(Arc<str>, Self)>) -> Self {
+    pub(crate) fn object(mut pairs: Vec<(Arc<str>, Self)>) -> Self {
         pairs.sort_by(|a, b| compare_keys(&a.0, &b.0));
         pairs.dedup_by(|later, kept| {
             let is_duplicate = later.0 == kept.0;
@@ -121,7 +121,7 @@ impl Jsonb {
     }
 
     /// Returns the result of `jsonb_typeof`.
-    pub fn type_name(&self) -> &'static str {
+    pub(crate) fn type_name(&self) -> &'static str {
         ["null", "string", "number", "boolean", "array", "object"][usize::from(self.rank())]
     }
 
@@ -143,7 +143,7 @@ impl Jsonb {
     }
 
     /// Fails with 54001 above [`json::DEPTH_MAX`]. A function that nests values must call it.
-    pub fn checked(self) -> Result<Self> {
+    pub(crate) fn checked(self) -> Result<Self> {
         if self.depth() > json::DEPTH_MAX {
             Err(json::too_deep())
         } else {

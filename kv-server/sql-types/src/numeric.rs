@@ -284,12 +284,12 @@ impl Numeric {
     }
 
     /// Returns whether this is NaN.
-    pub fn is_nan(&self) -> bool {
+    pub(crate) fn is_nan(&self) -> bool {
         matches!(self.0, Repr::Special(0))
     }
 
     /// Returns whether this is one of the infinities.
-    pub fn is_infinite(&self) -> bool {
+    pub(crate) fn is_infinite(&self) -> bool {
         matches!(self.0, Repr::Special(1 | -1))
     }
 
@@ -309,7 +309,7 @@ impl Numeric {
     }
 
     /// Returns whether this is finite and has no fraction.
-    pub fn is_integer(&self) -> bool {
+    pub(crate) fn is_integer(&self) -> bool {
         self.is_finite() && self.trim_scale().scale() == 0
     }
 

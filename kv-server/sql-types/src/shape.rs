@@ -164,7 +164,7 @@ pub(crate) fn count(lengths: &[usize]) -> Option<usize> {
 }
 
 /// Builds an array whose subscripts start at 1. The product of `lengths` must be the number of elements.
-pub fn shaped(elements: Vec<Value>, lengths: &[usize]) -> Value {
+pub(crate) fn shaped(elements: Vec<Value>, lengths: &[usize]) -> Value {
     build(elements, lengths, &[])
 }
 

@@ -108,7 +108,7 @@ impl TimeZone {
     }
 
     /// Finds the zone of `AT TIME ZONE`: an abbreviation, a name or a POSIX zone. Fails with 22023.
-    pub fn lookup(text: &str) -> Result<Self> {
+    pub(crate) fn lookup(text: &str) -> Result<Self> {
         thread_local! {
             /// A statement asks for the same zone in each row.
             static LAST: RefCell<Option<(String, TimeZone)>> = const { RefCell::new(None) };

@@ -150,7 +150,7 @@ impl Router {
     }
 
     /// Records that the connection to a peer broke.
-    pub fn disconnected(&mut self, from: NodeId) {
+    pub(crate) fn disconnected(&mut self, from: NodeId) {
         if let Some(peer) = self.peers.get_mut(&from) {
             peer.monitor.penalize();
         }

@@ -322,7 +322,7 @@ impl Core {
 
     /// True until the newest change is applied here, and left.
     #[must_use]
-    pub fn change_in_progress(&self) -> bool {
+    pub(crate) fn change_in_progress(&self) -> bool {
         let (index, newest) = self.memberships.newest();
         *index > self.applied || newest.is_joint()
     }

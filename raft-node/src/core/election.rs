@@ -31,7 +31,7 @@ impl Core {
 
     /// Ends the wait for a leader now, if none is known and no campaign is under way. It asks first, so it disturbs no leader, and may be
     /// repeated until the other members are there.
-    pub fn hasten_election(&mut self, out: &mut Effects) {
+    pub(crate) fn hasten_election(&mut self, out: &mut Effects) {
         let waits = matches!(self.role, RoleState::Follower | RoleState::PreCandidate(_));
         let is_free = self.may_campaign() && !self.is_restoring() && !self.is_promised();
         if waits && is_free && self.leader.is_none() {

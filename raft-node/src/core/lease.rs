@@ -145,7 +145,7 @@ impl Core {
 
     /// True while reads wait for another reading of the clock: an [`super::Input::Tick`], also of no ticks.
     #[must_use]
-    pub fn waits_for_clock(&self) -> bool {
+    pub(crate) fn waits_for_clock(&self) -> bool {
         matches!(&self.role, RoleState::Leader(leader) if !leader.lease.reads.is_empty())
     }
 

@@ -461,7 +461,7 @@ impl Core {
 
     /// The members that elected this one, itself included, ascending; empty where it does not lead.
     #[must_use]
-    pub fn elected_by(&self) -> Vec<NodeId> {
+    pub(crate) fn elected_by(&self) -> Vec<NodeId> {
         match &self.role {
             RoleState::Leader(leader) => leader.elected_by.clone(),
             _ => Vec::new(),
@@ -471,7 +471,7 @@ impl Core {
     /// What the leader knows each member's log to hold, itself included, ascending by member; empty where this member does
     /// not lead.
     #[must_use]
-    pub fn matched(&self) -> Vec<(NodeId, Index)> {
+    pub(crate) fn matched(&self) -> Vec<(NodeId, Index)> {
         match &self.role {
             RoleState::Leader(leader) => {
                 let progress = leader.progress.iter();
@@ -509,7 +509,7 @@ impl Core {
 
     /// Ticks until something happens by itself; none when nothing will.
     #[must_use]
-    pub fn next_deadline(&self) -> Option<u64> {
+    pub(crate) fn next_deadline(&self) -> Option<u64> {
         if self.sleep.asleep {
             return None;
         }

@@ -41,7 +41,7 @@ impl Core {
     }
 
     /// Names the members that the group does not wait for before it sleeps. A change wakes it, unless it follows a leader that is present.
-    pub fn sleep_without(&mut self, absent: Vec<NodeId>) {
+    pub(crate) fn sleep_without(&mut self, absent: Vec<NodeId>) {
         if self.sleep.absent != absent {
             let is_elsewhere = |leader| leader != self.config.id && !absent.contains(&leader);
             let follows = self.leader.is_some_and(is_elsewhere);

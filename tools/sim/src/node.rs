@@ -185,7 +185,7 @@ impl Node {
 
     /// The number of the oldest segment of the log on the disk; zero when there is none.
     #[must_use]
-    pub fn first_segment(&self) -> u64 {
+    pub(crate) fn first_segment(&self) -> u64 {
         let names = self.fs.list(LOG_DIR.as_ref()).unwrap_or_default();
         let mut segments = names
             .iter()
@@ -240,7 +240,7 @@ impl Node {
     ///
     /// # Errors
     /// A failure of the log.
-    pub fn drive(&mut self) -> Result<bool, Stopped> {
+    pub(crate) fn drive(&mut self) -> Result<bool, Stopped> {
         Ok(self.up().log.drive()?)
     }
 

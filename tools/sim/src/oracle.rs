@@ -134,7 +134,7 @@ pub struct Oracle {
 impl Oracle {
     /// One that knows a keyspace of Consul's kind.
     #[must_use]
-    pub fn of_consul() -> Self {
+    pub(crate) fn of_consul() -> Self {
         Self {
             reference: Some(Reference::default()),
             ..Self::default()
@@ -143,13 +143,13 @@ impl Oracle {
 
     /// Nodes, services, checks and sessions, where the keyspace has some.
     #[must_use]
-    pub fn catalog(&self) -> Option<Arc<Catalog>> {
+    pub(crate) fn catalog(&self) -> Option<Arc<Catalog>> {
         self.reference.as_ref().map(Reference::catalog)
     }
 
     /// Locks that were taken, and those that were lost with their session, where there are some.
     #[must_use]
-    pub fn locks(&self) -> Option<(u64, u64)> {
+    pub(crate) fn locks(&self) -> Option<(u64, u64)> {
         self.reference.as_ref().map(Reference::locks)
     }
 
@@ -164,7 +164,7 @@ impl Oracle {
 
     /// The leases that an entry granted beside what it is for, as one that creates a session; each with its seconds.
     #[must_use]
-    pub fn granted(&self, index: u64) -> Vec<(i64, i64)> {
+    pub(crate) fn granted(&self, index: u64) -> Vec<(i64, i64)> {
         let reference = self.reference.as_ref();
         reference.map_or_else(Vec::new, |reference| reference.granted(index).to_vec())
     }
@@ -258,7 +258,7 @@ impl Oracle {
     ///
     /// # Panics
     /// When that of another one had another hash at this index.
-    pub fn cut(&mut self, node: NodeId, index: Index, hash: u64) {
+    pub(crate) fn cut(&mut self, node: NodeId, index: Index, hash: u64) {
         self.cuts += 1;
         self.snapshot(node, index, hash);
     }
@@ -311,7 +311,7 @@ impl Oracle {
     ///
     /// # Panics
     /// When they differ from what is canonical.
-    pub fn applying(&mut self, node: NodeId, entries: &[Entry]) {
+    pub(crate) fn applying(&mut self, node: NodeId, entries: &[Entry]) {
         for entry in entries {
             if entry.index <= self.last() {
                 let known = &self.entries[entry.index.0 as usize - 1];
@@ -384,7 +384,7 @@ impl Oracle {
     ///
     /// # Panics
     /// When the answer is not the model's, or a refused command took effect, or it is answered twice.
-    pub fn answered(&mut self, (tag, answer): Answer) {
+    pub(crate) fn answered(&mut self, (tag, answer): Answer) {
         let request = self.requests.get_mut(&tag).expect("somebody sent it");
         assert!(!request.answered, "command {tag} is answered twice");
         request.answered = true;

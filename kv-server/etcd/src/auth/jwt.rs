@@ -109,7 +109,7 @@ impl Jwt {
     }
 
     /// A token for a user whose password was right.
-    pub fn sign(&self, user: &str, revision: u64) -> Result<String, ApiError> {
+    pub(crate) fn sign(&self, user: &str, revision: u64) -> Result<String, ApiError> {
         let Some(key) = &self.signing else {
             // As etcd, which has no code for it.
             let text = "auth: token signing attempted with verify-only key".to_owned();

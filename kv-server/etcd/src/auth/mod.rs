@@ -94,7 +94,7 @@ impl Authenticator {
 
     /// The tokens.
     #[must_use]
-    pub fn tokens(&self) -> &Tokens {
+    pub(crate) fn tokens(&self) -> &Tokens {
         &self.tokens
     }
 
@@ -148,7 +148,7 @@ impl Authenticator {
 
     /// Waits until this member has applied what made a token, for at most about `patience`: then
     /// `Self::identify_now` knows all that is to be known of it.
-    pub async fn catch_up(
+    pub(crate) async fn catch_up(
         &self,
         caller: &Caller,
         state: &AuthState,

@@ -169,7 +169,7 @@ impl Feed {
 
     /// The number of watchers.
     #[must_use]
-    pub fn watchers(&self) -> usize {
+    pub(crate) fn watchers(&self) -> usize {
         self.ids.len()
     }
 
@@ -202,7 +202,12 @@ impl Feed {
     }
 
     /// A request of a user; who may watch what is the driver's to judge.
-    pub fn request_of(&mut self, user: Option<Arc<str>>, request: WatchRequest, store: StoreState) {
+    pub(crate) fn request_of(
+        &mut self,
+        user: Option<Arc<str>>,
+        request: WatchRequest,
+        store: StoreState,
+    ) {
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => self.create(user, create, store),
             Some(RequestUnion::CancelRequest(cancel)) => {
@@ -346,7 +351,7 @@ impl Feed {
     }
 
     /// Answers a request for a watcher that is not created.
-    pub fn refuse(&mut self, cancel_reason: String) {
+    pub(crate) fn refuse(&mut self, cancel_reason: String) {
         self.control.push_back(WatchResponse {
             watch_id: NO_WATCH,
             created: true,

@@ -11,14 +11,18 @@ use raft_log::Index;
 use super::state::{TokenNews, Touched};
 use super::{AuthState, Identity};
 use crate::Error;
-use flotilla_proto::authpb::{Permission, UserAddOptions, permission::Type};
-use flotilla_proto::command::{AssignToken, auth_command::Op};
+use flotilla_proto::command::auth_command::Op;
 use flotilla_proto::etcdserverpb as pb;
+#[cfg(test)]
+use flotilla_proto::{
+    authpb::{Permission, UserAddOptions, permission::Type},
+    command::AssignToken,
+};
 
 /// Of nothing in particular.
-pub const HASHED: &str = "aGFzaA==";
+pub(crate) const HASHED: &str = "aGFzaA==";
 
-pub fn user_add(name: &str) -> Op {
+pub(crate) fn user_add(name: &str) -> Op {
     Op::UserAdd(pb::AuthUserAddRequest {
         name: name.to_owned(),
         hashed_password: HASHED.to_owned(),
@@ -26,7 +30,8 @@ pub fn user_add(name: &str) -> Op {
     })
 }
 
-pub fn user_without_password(name: &str) -> Op {
+#[cfg(test)]
+pub(crate) fn user_without_password(name: &str) -> Op {
     Op::UserAdd(pb::AuthUserAddRequest {
         name: name.to_owned(),
         options: Some(UserAddOptions { no_password: true }),
@@ -34,12 +39,14 @@ pub fn user_without_password(name: &str) -> Op {
     })
 }
 
-pub fn user_delete(name: &str) -> Op {
+#[cfg(test)]
+pub(crate) fn user_delete(name: &str) -> Op {
     let name = name.to_owned();
     Op::UserDelete(pb::AuthUserDeleteRequest { name })
 }
 
-pub fn change_password(name: &str) -> Op {
+#[cfg(test)]
+pub(crate) fn change_password(name: &str) -> Op {
     Op::UserChangePassword(pb::AuthUserChangePasswordRequest {
         name: name.to_owned(),
         hashed_password: HASHED.to_owned(),
@@ -47,27 +54,31 @@ pub fn change_password(name: &str) -> Op {
     })
 }
 
-pub fn role_add(name: &str) -> Op {
+#[cfg(test)]
+pub(crate) fn role_add(name: &str) -> Op {
     let name = name.to_owned();
     Op::RoleAdd(pb::AuthRoleAddRequest { name })
 }
 
-pub fn role_delete(name: &str) -> Op {
+#[cfg(test)]
+pub(crate) fn role_delete(name: &str) -> Op {
     let role = name.to_owned();
     Op::RoleDelete(pb::AuthRoleDeleteRequest { role })
 }
 
-pub fn grant_role(user: &str, role: &str) -> Op {
+pub(crate) fn grant_role(user: &str, role: &str) -> Op {
     let (user, role) = (user.to_owned(), role.to_owned());
     Op::UserGrantRole(pb::AuthUserGrantRoleRequest { user, role })
 }
 
-pub fn revoke_role(name: &str, role: &str) -> Op {
+#[cfg(test)]
+pub(crate) fn revoke_role(name: &str, role: &str) -> Op {
     let (name, role) = (name.to_owned(), role.to_owned());
     Op::UserRevokeRole(pb::AuthUserRevokeRoleRequest { name, role })
 }
 
-pub fn grant(role: &str, kind: Type, key: &str, end: &str) -> Op {
+#[cfg(test)]
+pub(crate) fn grant(role: &str, kind: Type, key: &str, end: &str) -> Op {
     let perm = Permission {
         perm_type: kind.into(),
         key: Bytes::copy_from_slice(key.as_bytes()),
@@ -91,11 +102,13 @@ pub fn enable() -> Op {
     Op::Enable(pb::AuthEnableRequest {})
 }
 
-pub fn disable() -> Op {
+#[cfg(test)]
+pub(crate) fn disable() -> Op {
     Op::Disable(pb::AuthDisableRequest {})
 }
 
-pub fn assign(user: &str, revision: u64) -> Op {
+#[cfg(test)]
+pub(crate) fn assign(user: &str, revision: u64) -> Op {
     Op::AssignToken(AssignToken {
         user: user.to_owned(),
         prefix: "abc".to_owned(),

@@ -53,7 +53,7 @@ impl Subject {
     /// Its name in the stored indexes. For a subject of many topics, such as a tree, their common prefix. A change is published under
     /// the same name, but with the name of a node or service in lower case.
     #[must_use]
-    pub fn topic(&self) -> Bytes {
+    pub(crate) fn topic(&self) -> Bytes {
         match self {
             Self::Key(key) | Self::Tree(key) => topic(KEY, key),
             Self::Nodes => topic(NODES, b""),

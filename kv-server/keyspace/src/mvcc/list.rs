@@ -37,7 +37,7 @@ impl fmt::Debug for Scan {
 impl Scan {
     /// The answer, if it is short and all that it needs is in memory: the caller need not wait for the engine.
     #[must_use]
-    pub fn at_once(&self) -> Option<RangeResponse> {
+    pub(crate) fn at_once(&self) -> Option<RangeResponse> {
         let revision = self.opened.meta.revision;
         self.opened.view().range_at_once(&self.request, revision)
     }
@@ -45,7 +45,7 @@ impl Scan {
     /// Two halves, if it is a list that is so long that two threads had better read it. The answer to the list has the keys of both, and
     /// the sum of their counts.
     #[must_use]
-    pub fn halves(&self) -> Option<[Self; 2]> {
+    pub(crate) fn halves(&self) -> Option<[Self; 2]> {
         if self.request.limit > 0 {
             return None;
         }
@@ -137,7 +137,7 @@ impl Store {
     ///
     /// # Errors
     /// A compacted or future revision; an internal error when the engine fails.
-    pub fn range_part(
+    pub(crate) fn range_part(
         &self,
         request: &RangeRequest,
         keys_max: usize,
@@ -164,7 +164,7 @@ impl Store {
     ///
     /// # Errors
     /// As for [`Store::range`]; `Internal` for a transaction that writes or nests.
-    pub fn read_txn(&self, request: &TxnRequest) -> Result<TxnResponse, Error> {
+    pub(crate) fn read_txn(&self, request: &TxnRequest) -> Result<TxnResponse, Error> {
         let answer = || -> Result<TxnResponse, Fail> {
             let opened = match has_range(request) {
                 true => self.open_counted()?,

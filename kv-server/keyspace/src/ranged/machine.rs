@@ -134,12 +134,12 @@ impl RangeMachine {
     }
 
     /// As of a linear keyspace.
-    pub fn install_in_steps_of(&mut self, bytes: usize) {
+    pub(crate) fn install_in_steps_of(&mut self, bytes: usize) {
         self.install_step_bytes = bytes;
     }
 
     /// As of a linear keyspace.
-    pub fn read_keys_with(&mut self, readers: Arc<KeyReaders>) {
+    pub(crate) fn read_keys_with(&mut self, readers: Arc<KeyReaders>) {
         self.readers = readers;
     }
 

@@ -183,34 +183,34 @@ impl LinearMachine {
     }
 
     /// Names who hears what became of forwarded commands.
-    pub fn report_forwarded(&mut self, outcomes: Arc<Outcomes<CommandOutput>>) {
+    pub(crate) fn report_forwarded(&mut self, outcomes: Arc<Outcomes<CommandOutput>>) {
         self.outcomes = Some(outcomes);
     }
 
     /// Names who remembers tokens; nobody does unless this is called.
-    pub fn tell_tokens(&mut self, tokens: Arc<dyn TokenSink>) {
+    pub(crate) fn tell_tokens(&mut self, tokens: Arc<dyn TokenSink>) {
         self.audience.tokens = Some(tokens);
     }
 
     /// Names who gets a cut of the state when an entry asks for one; nobody does unless this is called.
-    pub fn check_state(&mut self, checks: Arc<dyn CheckSink>) {
+    pub(crate) fn check_state(&mut self, checks: Arc<dyn CheckSink>) {
         self.checks = Some(checks);
     }
 
     /// Names who reads keys of several entries at a time while that waits for the disk; unless this is called, they are read one
     /// by one.
-    pub fn read_keys_with(&mut self, readers: Arc<KeyReaders>) {
+    pub(crate) fn read_keys_with(&mut self, readers: Arc<KeyReaders>) {
         self.readers = readers;
     }
 
     /// Lets a step of an install write about so many bytes; 1 MiB unless this is called.
-    pub fn install_in_steps_of(&mut self, bytes: usize) {
+    pub(crate) fn install_in_steps_of(&mut self, bytes: usize) {
         self.install_step_bytes = bytes;
     }
 
     /// Names who gives space back after a snapshot was installed, inline if nobody is named; and who makes counts of keys, of
     /// which there are none if nobody is.
-    pub fn run_tasks_on(&mut self, tasks: Arc<dyn Tasks>) {
+    pub(crate) fn run_tasks_on(&mut self, tasks: Arc<dyn Tasks>) {
         self.audience.store.count_on(Arc::clone(&tasks));
         self.tasks = tasks;
     }

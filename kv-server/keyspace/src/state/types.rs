@@ -177,7 +177,7 @@ pub struct MemberTable {
 impl MemberTable {
     /// True when one of the URLs is that of another member than `id`.
     #[must_use]
-    pub fn is_taken(&self, urls: &[String], id: NodeId) -> bool {
+    pub(crate) fn is_taken(&self, urls: &[String], id: NodeId) -> bool {
         let others = self.rows.iter().filter(|(other, _)| **other != id);
         let mut taken = others.flat_map(|(_, row)| &row.peer_urls);
         taken.any(|url| urls.contains(url))

@@ -287,7 +287,7 @@ impl Keyspace {
 
     /// Proposals and reads.
     #[must_use]
-    pub fn replica(&self, handle: &HostHandle<KvStateMachine>) -> GroupReplica {
+    pub(crate) fn replica(&self, handle: &HostHandle<KvStateMachine>) -> GroupReplica {
         GroupReplica {
             handle: handle.clone(),
             group: self.group,

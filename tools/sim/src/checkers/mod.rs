@@ -62,7 +62,7 @@ impl Voters {
 
     /// True when these members are a majority of each list.
     #[must_use]
-    pub fn majority(&self, members: &BTreeSet<u64>) -> bool {
+    pub(crate) fn majority(&self, members: &BTreeSet<u64>) -> bool {
         [&self.incoming, &self.outgoing].into_iter().all(|voters| {
             let there = voters.intersection(members).count();
             voters.is_empty() || there > voters.len() / 2

@@ -21,7 +21,7 @@ use super::super::model::Model;
 use super::super::workload;
 
 /// Registers.
-pub const KEYS: u64 = 6;
+pub(crate) const KEYS: u64 = 6;
 /// Where their names begin.
 const PREFIX: &[u8] = b"r/";
 

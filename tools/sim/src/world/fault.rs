@@ -294,7 +294,7 @@ pub enum DiskError {
 impl DiskError {
     /// As the simulated disk calls it.
     #[must_use]
-    pub fn on_disk(self) -> DiskFault {
+    pub(crate) fn on_disk(self) -> DiskFault {
         match self {
             Self::Read => DiskFault::Read,
             Self::Write => DiskFault::Write,

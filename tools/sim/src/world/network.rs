@@ -43,7 +43,7 @@ impl Network {
     }
 
     /// A partition begins.
-    pub fn cut(&mut self, links: &[(usize, usize)]) {
+    pub(crate) fn cut(&mut self, links: &[(usize, usize)]) {
         for link in links {
             *self.cut.entry(*link).or_default() += 1;
         }
@@ -59,7 +59,7 @@ impl Network {
     }
 
     /// Everything is well again.
-    pub fn heal(&mut self) {
+    pub(crate) fn heal(&mut self) {
         self.net = Net::default();
         self.late.clear();
         self.cut.clear();
@@ -73,7 +73,7 @@ impl Network {
 
     /// The directions that carry nothing.
     #[must_use]
-    pub fn cuts(&self) -> Vec<(usize, usize)> {
+    pub(crate) fn cuts(&self) -> Vec<(usize, usize)> {
         let cut = self.cut.iter().filter(|(_, count)| **count > 0);
         cut.map(|(link, _)| *link).collect()
     }

@@ -58,7 +58,7 @@ impl Watcher {
 
     /// True while it takes nothing.
     #[must_use]
-    pub fn is_slow(&self) -> bool {
+    pub(crate) fn is_slow(&self) -> bool {
         self.slow
     }
 

@@ -67,7 +67,7 @@ impl EtcdApi {
     }
 
     /// Which of the two, and the revision of users and roles.
-    pub async fn auth_status(
+    pub(crate) async fn auth_status(
         &self,
         _request: pb::AuthStatusRequest,
     ) -> Result<pb::AuthStatusResponse, ApiError> {
@@ -80,7 +80,7 @@ impl EtcdApi {
     }
 
     /// The roles of a user. Everybody may look at themselves.
-    pub async fn user_get(
+    pub(crate) async fn user_get(
         &self,
         request: pb::AuthUserGetRequest,
     ) -> Result<pb::AuthUserGetResponse, ApiError> {
@@ -98,7 +98,7 @@ impl EtcdApi {
     }
 
     /// The permissions of a role. Everybody may look at the roles that they hold.
-    pub async fn role_get(
+    pub(crate) async fn role_get(
         &self,
         request: pb::AuthRoleGetRequest,
     ) -> Result<pb::AuthRoleGetResponse, ApiError> {
@@ -260,7 +260,7 @@ impl EtcdApi {
     }
 
     /// Every call needs a user from now on.
-    pub async fn auth_enable(
+    pub(crate) async fn auth_enable(
         &self,
         _request: pb::AuthEnableRequest,
     ) -> Result<pb::AuthEnableResponse, ApiError> {
@@ -270,7 +270,7 @@ impl EtcdApi {
     }
 
     /// No call does any more.
-    pub async fn auth_disable(
+    pub(crate) async fn auth_disable(
         &self,
         _request: pb::AuthDisableRequest,
     ) -> Result<pb::AuthDisableResponse, ApiError> {
@@ -280,7 +280,7 @@ impl EtcdApi {
     }
 
     /// A token for a name and a password.
-    pub async fn authenticate(
+    pub(crate) async fn authenticate(
         &self,
         request: pb::AuthenticateRequest,
     ) -> Result<pb::AuthenticateResponse, ApiError> {
@@ -293,7 +293,7 @@ impl EtcdApi {
     }
 
     /// A new user.
-    pub async fn user_add(
+    pub(crate) async fn user_add(
         &self,
         request: pb::AuthUserAddRequest,
     ) -> Result<pb::AuthUserAddResponse, ApiError> {
@@ -302,7 +302,7 @@ impl EtcdApi {
     }
 
     /// All users.
-    pub async fn user_list(
+    pub(crate) async fn user_list(
         &self,
         _request: pb::AuthUserListRequest,
     ) -> Result<pb::AuthUserListResponse, ApiError> {
@@ -314,7 +314,7 @@ impl EtcdApi {
     }
 
     /// A user is none any more.
-    pub async fn user_delete(
+    pub(crate) async fn user_delete(
         &self,
         request: pb::AuthUserDeleteRequest,
     ) -> Result<pb::AuthUserDeleteResponse, ApiError> {
@@ -323,7 +323,7 @@ impl EtcdApi {
     }
 
     /// Another password; tokens of the user count no more.
-    pub async fn user_change_password(
+    pub(crate) async fn user_change_password(
         &self,
         request: pb::AuthUserChangePasswordRequest,
     ) -> Result<pb::AuthUserChangePasswordResponse, ApiError> {
@@ -332,7 +332,7 @@ impl EtcdApi {
     }
 
     /// A user gets a role.
-    pub async fn user_grant_role(
+    pub(crate) async fn user_grant_role(
         &self,
         request: pb::AuthUserGrantRoleRequest,
     ) -> Result<pb::AuthUserGrantRoleResponse, ApiError> {
@@ -341,7 +341,7 @@ impl EtcdApi {
     }
 
     /// A user loses a role.
-    pub async fn user_revoke_role(
+    pub(crate) async fn user_revoke_role(
         &self,
         request: pb::AuthUserRevokeRoleRequest,
     ) -> Result<pb::AuthUserRevokeRoleResponse, ApiError> {
@@ -350,7 +350,7 @@ impl EtcdApi {
     }
 
     /// A new role.
-    pub async fn role_add(
+    pub(crate) async fn role_add(
         &self,
         request: pb::AuthRoleAddRequest,
     ) -> Result<pb::AuthRoleAddResponse, ApiError> {
@@ -359,7 +359,7 @@ impl EtcdApi {
     }
 
     /// All roles.
-    pub async fn role_list(
+    pub(crate) async fn role_list(
         &self,
         _request: pb::AuthRoleListRequest,
     ) -> Result<pb::AuthRoleListResponse, ApiError> {
@@ -371,7 +371,7 @@ impl EtcdApi {
     }
 
     /// A role is none any more, of nobody.
-    pub async fn role_delete(
+    pub(crate) async fn role_delete(
         &self,
         request: pb::AuthRoleDeleteRequest,
     ) -> Result<pb::AuthRoleDeleteResponse, ApiError> {
@@ -380,7 +380,7 @@ impl EtcdApi {
     }
 
     /// A role gets a permission, or another kind of one that it has.
-    pub async fn role_grant_permission(
+    pub(crate) async fn role_grant_permission(
         &self,
         request: pb::AuthRoleGrantPermissionRequest,
     ) -> Result<pb::AuthRoleGrantPermissionResponse, ApiError> {
@@ -391,7 +391,7 @@ impl EtcdApi {
     }
 
     /// A role loses a permission.
-    pub async fn role_revoke_permission(
+    pub(crate) async fn role_revoke_permission(
         &self,
         request: pb::AuthRoleRevokePermissionRequest,
     ) -> Result<pb::AuthRoleRevokePermissionResponse, ApiError> {

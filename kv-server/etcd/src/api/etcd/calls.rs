@@ -152,7 +152,7 @@ impl EtcdApi {
     }
 
     /// All leases.
-    pub async fn lease_leases(
+    pub(crate) async fn lease_leases(
         &self,
         _request: pb::LeaseLeasesRequest,
     ) -> Result<pb::LeaseLeasesResponse, ApiError> {
@@ -181,7 +181,7 @@ impl EtcdApi {
     }
 
     /// A new member, a learner or one that votes as soon as it holds the log.
-    pub async fn member_add(
+    pub(crate) async fn member_add(
         &self,
         request: pb::MemberAddRequest,
     ) -> Result<pb::MemberAddResponse, ApiError> {
@@ -191,7 +191,7 @@ impl EtcdApi {
     }
 
     /// A member leaves, for ever.
-    pub async fn member_remove(
+    pub(crate) async fn member_remove(
         &self,
         request: pb::MemberRemoveRequest,
     ) -> Result<pb::MemberRemoveResponse, ApiError> {
@@ -203,7 +203,7 @@ impl EtcdApi {
     }
 
     /// Other peer URLs of a member.
-    pub async fn member_update(
+    pub(crate) async fn member_update(
         &self,
         request: pb::MemberUpdateRequest,
     ) -> Result<pb::MemberUpdateResponse, ApiError> {
@@ -212,7 +212,7 @@ impl EtcdApi {
     }
 
     /// A learner becomes a voter.
-    pub async fn member_promote(
+    pub(crate) async fn member_promote(
         &self,
         request: pb::MemberPromoteRequest,
     ) -> Result<pb::MemberPromoteResponse, ApiError> {
@@ -299,7 +299,7 @@ impl EtcdApi {
     }
 
     /// A hash of all keys with their history, as of a revision.
-    pub async fn hash_kv(
+    pub(crate) async fn hash_kv(
         &self,
         request: pb::HashKvRequest,
     ) -> Result<pb::HashKvResponse, ApiError> {
@@ -323,7 +323,7 @@ impl EtcdApi {
     }
 
     /// This version cannot become an older one, and says so.
-    pub async fn downgrade(
+    pub(crate) async fn downgrade(
         &self,
         request: pb::DowngradeRequest,
     ) -> Result<pb::DowngradeResponse, ApiError> {
@@ -333,7 +333,7 @@ impl EtcdApi {
     }
 
     /// Hands leadership over to a voter; answered once that one leads.
-    pub async fn move_leader(
+    pub(crate) async fn move_leader(
         &self,
         request: pb::MoveLeaderRequest,
     ) -> Result<pb::MoveLeaderResponse, ApiError> {
@@ -397,7 +397,7 @@ impl EtcdApi {
 
     /// True when this member has joined as a store.
     #[must_use]
-    pub fn is_store(&self) -> bool {
+    pub(crate) fn is_store(&self) -> bool {
         multiraft::store_members::is_store(self.keyspace().status().node)
     }
 
@@ -409,7 +409,7 @@ impl EtcdApi {
 
     /// True when a leader is known: calls that carry `hasleader` are refused otherwise.
     #[must_use]
-    pub fn has_leader(&self) -> bool {
+    pub(crate) fn has_leader(&self) -> bool {
         self.admission.has_leader()
     }
 
@@ -471,7 +471,7 @@ impl EtcdApi {
 
     /// The limit on the operations in one list of a transaction.
     #[must_use]
-    pub fn txn_ops_max(&self) -> usize {
+    pub(crate) fn txn_ops_max(&self) -> usize {
         self.options.max_txn_ops
     }
 
@@ -518,7 +518,7 @@ impl EtcdApi {
 
     /// Further numbers of `/metrics`.
     #[must_use]
-    pub fn details(&self) -> Details {
+    pub(crate) fn details(&self) -> Details {
         Details {
             member: self.options.member_id,
             room_bytes: self.cluster.room_bytes(),

@@ -178,12 +178,6 @@ impl RangeCache {
         self.lock().bytes
     }
 
-    /// Always zero: the engine's cache serves single keys.
-    #[must_use]
-    pub fn key_bytes(&self) -> usize {
-        0
-    }
-
     pub(crate) fn insert(&self, slot: &Arc<Slot>, content: Content) {
         let mut queue = self.lock();
         let mut held = slot.lock();

@@ -17,8 +17,9 @@ use flotilla_keyspace::ranged::{RangedError, RangedKeyspaces};
 use flotilla_keyspace::replay::without_token;
 use flotilla_proto::backup::record::Is;
 use flotilla_proto::backup::{
-    Entries, Entry, Holds, Keyspace, Kind, PeerCall, Position, Record, Tail, TailRequest, peer_call,
+    Entries, Entry, Holds, Keyspace, Kind, Position, Record, Tail, TailRequest,
 };
+use flotilla_proto::peer::{RangeCall, range_call::BackupOp};
 
 /// Bytes of the entries in one record, unless a single one has more.
 const RECORD_BYTES: usize = 1 << 20;
@@ -66,10 +67,16 @@ impl Backups {
     /// Asks all members to keep their logs, because the client may continue at any of them. The next request repeats a lost call.
     fn hold(&self, tails: &[(&Tail, &Keyspace)]) {
         let (groups, indexes) = tails.iter().map(|(tail, one)| (one.id, tail.hold)).unzip();
-        let op = peer_call::Op::Holds(Holds { groups, indexes });
+        let op = BackupOp::Holds(Holds { groups, indexes });
         self.ranges
             .answer_backup(DATA_GROUP, op.clone(), Box::new(drop));
-        let call = bytes::Bytes::from(PeerCall { op: Some(op) }.encode_to_vec());
+        let call = bytes::Bytes::from(
+            RangeCall {
+                backup_op: Some(op),
+                ..RangeCall::default()
+            }
+            .encode_to_vec(),
+        );
         let members = Roster::of(&self.registry, &self.peers).members;
         for member in members.iter().filter(|one| one.id != self.context.member) {
             self.handle

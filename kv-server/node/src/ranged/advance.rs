@@ -9,19 +9,17 @@ use multiraft::{HostError, reply};
 use prost::Message;
 
 use super::{MAP_GROUP, Ranges};
-
-/// A call to the leader of the range directory.
-#[derive(Clone, Copy, PartialEq, Message)]
-pub(super) struct AdvanceCall {
-    #[prost(uint64, tag = "62")]
-    pub(super) past: u64,
-}
+use flotilla_proto::peer::RangeCall;
 
 impl Ranges {
     /// Makes all later timestamps of the cluster greater than this one.
     pub(crate) async fn advance_past(&self, past: Timestamp) -> Result<(), HostError> {
         let (call, (sender, response)) = (
-            AdvanceCall { past: past.0 }.encode_to_vec(),
+            RangeCall {
+                advance: past.0,
+                ..RangeCall::default()
+            }
+            .encode_to_vec(),
             reply::channel(),
         );
         self.shared.handle.call_leader(

@@ -19,12 +19,12 @@ use prost::Message;
 use raft_log::{NodeId, Term};
 
 use super::chore::Chore;
-use super::oracle_calls::CallOptions;
 use super::routing::{self, PATIENCE};
 use super::seam::Timing;
 use super::session_calls::Receivers;
 use super::{Shared, map};
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
+use flotilla_proto::peer::{CallOptions, RangeCall, range_call::LockOp};
 use flotilla_sql_store::service::{
     Action, Client, Completion, Delivery, EpochRow, Request, RowChange, Server, TICKS_PER_ELECTION,
 };
@@ -35,41 +35,19 @@ pub(super) use super::lock_session::{Fence, LockSession};
 /// The directory's row `v/MEMBER` has an epoch of the member, and the buckets of its advisory locks in that epoch.
 pub(super) const BUCKETS: &[u8] = b"v/";
 
-/// A call between members. No field has the number of one of the calls in `peer.proto`.
-#[derive(Clone, PartialEq, prost::Oneof)]
-pub(crate) enum LockOp {
-    /// An encoded [`Request`], for the oracle.
-    #[prost(bytes = "bytes", tag = "33")]
-    Request(Bytes),
-    /// The oracle has a message for the member.
-    #[prost(bool, tag = "34")]
-    Prompt(bool),
-    /// The key of a SQL client's cancel request.
-    #[prost(fixed64, tag = "35")]
-    Cancel(u64),
-    /// A request for the member's SQL engines.
-    #[prost(bytes = "bytes", tag = "37")]
-    Sessions(Bytes),
-    /// Asks the oracle for whom a connection waits.
-    #[prost(bytes = "bytes", tag = "38")]
-    Blockers(Bytes),
-}
-
-#[derive(Clone, PartialEq, Message)]
+/// Another member's call to the lock service.
+#[derive(PartialEq)]
 pub(super) struct LockCall {
-    #[prost(oneof = "LockOp", tags = "33, 34, 35, 37, 38")]
-    pub(super) op: Option<LockOp>,
+    pub(super) op: LockOp,
     /// The extents of the locks in a request.
-    #[prost(bytes = "bytes", tag = "39")]
     pub(super) extents: Bytes,
-    #[prost(message, optional, tag = "36")]
     pub(super) options: Option<CallOptions>,
 }
 
 pub(super) fn encode(op: LockOp) -> Bytes {
-    LockCall {
-        op: Some(op),
-        ..LockCall::default()
+    RangeCall {
+        lock_op: Some(op),
+        ..RangeCall::default()
     }
     .encode_to_vec()
     .into()
@@ -271,15 +249,14 @@ impl Shared {
     /// Responds to another member, or to this one by way of the host.
     pub(super) fn answer_lock_call(self: &Arc<Self>, call: LockCall, reply: CallReply) {
         match call.op {
-            Some(LockOp::Request(request)) => {
+            LockOp::Request(request) => {
                 let options = call.options.unwrap_or_default();
                 return self.serve_member(request, call.extents, options, reply);
             }
-            Some(LockOp::Sessions(request)) => return self.answer_sessions(request, reply),
-            Some(LockOp::Blockers(waiter)) => return reply(self.answer_blockers(&waiter)),
-            Some(LockOp::Prompt(_)) => self.change_locks(|state| state.client.prompt()),
-            Some(LockOp::Cancel(key)) => self.locks.receivers.cancel(key),
-            None => return reply(None),
+            LockOp::Sessions(request) => return self.answer_sessions(request, reply),
+            LockOp::Blockers(waiter) => return reply(self.answer_blockers(&waiter)),
+            LockOp::Prompt(_) => self.change_locks(|state| state.client.prompt()),
+            LockOp::Cancel(key) => self.locks.receivers.cancel(key),
         }
         reply(Some(Bytes::new()));
     }

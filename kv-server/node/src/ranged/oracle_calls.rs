@@ -15,9 +15,9 @@ use raft_log::{NodeId, Term};
 
 use super::Shared;
 use super::lock_session::outcome;
-use super::locks::{Effect, LockCall, LockOp, State};
-use super::timestamps::Mark;
+use super::locks::{Effect, State};
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
+use flotilla_proto::peer::{CallOptions, Mark, RangeCall, range_call::LockOp};
 use flotilla_sql_store::service::{Client, Delivery, Request, Response, Server};
 use flotilla_sql_store::testing::{Bug, bug};
 
@@ -30,18 +30,6 @@ const FLIGHTS_MAX: usize = 256;
 const IN_PLACE_BYTES: usize = 16 << 10;
 /// The first byte of a response that is an [`Answer`].
 const ANSWER: u8 = 0xff;
-
-/// How the oracle may confirm a request.
-#[derive(Clone, Copy, PartialEq, Message)]
-pub(super) struct CallOptions {
-    /// The member's voting term in the directory's group, read after it made the request.
-    #[prost(uint64, optional, tag = "1")]
-    term: Option<u64>,
-    #[prost(bool, tag = "2")]
-    waives_round: bool,
-    #[prost(bool, tag = "3")]
-    follows: bool,
-}
 
 #[derive(Clone, PartialEq, Message)]
 struct Answer {
@@ -157,14 +145,15 @@ impl Shared {
             Vec::new(),
         );
         request.encode(&mut encoded);
-        let call = LockCall {
-            op: Some(LockOp::Request(encoded.into())),
-            extents: request.encode_extents().into(),
-            options: Some(CallOptions {
+        let call = RangeCall {
+            lock_op: Some(LockOp::Request(encoded.into())),
+            lock_extents: request.encode_extents().into(),
+            lock_options: Some(CallOptions {
                 term,
                 waives_round: !needs_round,
                 follows,
             }),
+            ..RangeCall::default()
         };
         self.handle
             .call_leader(MAP_GROUP, call.encode_to_vec().into(), Box::new(answered));

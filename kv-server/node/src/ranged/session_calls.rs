@@ -7,8 +7,9 @@ use multiraft::forward::CallReply;
 use raft_log::NodeId;
 
 use super::Shared;
-use super::locks::{LockOp, encode};
+use super::locks::encode;
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
+use flotilla_proto::peer::range_call::LockOp;
 use flotilla_sql_store::{ConnectionId, Responder};
 
 type CancelReceiver = Box<dyn Fn(u64) + Send + Sync>;

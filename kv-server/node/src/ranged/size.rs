@@ -13,7 +13,7 @@ use raft_log::{GroupId, Index, NodeId};
 use super::Shared;
 use flotilla_engine::lsm::BulkRead;
 use flotilla_keyspace::ranged::{RangeStore, RangeView};
-use flotilla_proto::peer::{MeasureAnswer, MeasureCall};
+use flotilla_proto::peer::{MeasureAnswer, RangeCall};
 
 /// The wait for the size of a range. The host gives up a call to another member at about the same time.
 pub(super) const MEASURE_WAIT: Duration = Duration::from_secs(8);
@@ -82,12 +82,14 @@ impl Shared {
         if holder == self.me {
             return self.measure(group, count).await;
         }
-        let call = MeasureCall {
-            range: group.0,
-            bytes_max: count.bytes_max(),
-            estimate: count == Count::UpperBound,
-        };
-        let mut called = self.call_store(holder, call.encode_to_vec().into());
+        let call = RangeCall {
+            measured_range: group.0,
+            measured_bytes_max: count.bytes_max(),
+            is_estimate: count == Count::UpperBound,
+            ..RangeCall::default()
+        }
+        .encode_to_vec();
+        let mut called = self.call_store(holder, call.into());
         let answer = self.answer_within(wait, &mut called).await??;
         MeasureAnswer::decode(answer).ok()?.bytes
     }
@@ -131,14 +133,10 @@ impl Shared {
     }
 
     /// Responds to another member's [`Shared::size_of`].
-    pub(super) fn answer_measure(self: &Arc<Self>, call: MeasureCall, reply: CallReply) {
+    pub(super) fn answer_measure(self: &Arc<Self>, range: GroupId, count: Count, reply: CallReply) {
         let ranges = Arc::clone(self);
         self.runtime.spawn(Box::pin(async move {
-            let count = match call.estimate {
-                true => Count::UpperBound,
-                false => Count::UpTo(call.bytes_max),
-            };
-            let bytes = ranges.measure(GroupId(call.range), count).await;
+            let bytes = ranges.measure(range, count).await;
             reply(Some(MeasureAnswer { bytes }.encode_to_vec().into()));
         }));
     }

@@ -13,7 +13,7 @@ use super::oracle::MapPlace;
 use super::routing::wire;
 use flotilla_keyspace::mvcc::KvStateMachine;
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
-use flotilla_proto::peer::range_call::Op;
+use flotilla_proto::peer::{Mark, RangeCall, range_call::Op};
 
 /// The timestamps of this store.
 #[derive(Clone)]
@@ -27,26 +27,14 @@ pub(super) struct Draws {
     pub(super) heard: Arc<Mutex<Option<Mark>>>,
 }
 
-/// A [position](Oracle::position) of the oracle. It travels with timestamps, so that the leader of a range can skip the round of a read.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Message)]
-pub(super) struct Mark {
-    #[prost(uint64, tag = "1")]
-    term: u64,
-    #[prost(uint64, tag = "2")]
-    draws: u64,
-    #[prost(fixed64, tag = "3")]
-    next: u64,
-}
-
-/// A field that any call may have.
-#[derive(Clone, PartialEq, Message)]
-struct MarkedCall {
-    #[prost(message, optional, tag = "44")]
-    mark: Option<Mark>,
-}
-
 /// A longer call is not copied to add the mark.
 const MARKED_BYTES_MAX: usize = 256 << 10;
+
+fn newer(one: Option<Mark>, other: Option<Mark>) -> Option<Mark> {
+    std::cmp::max_by_key(one, other, |mark| {
+        mark.map(|mark| (mark.term, mark.draws, mark.next))
+    })
+}
 
 impl Draws {
     pub(super) fn new(handle: &HostHandle<KvStateMachine>) -> Self {
@@ -88,22 +76,23 @@ impl Draws {
         let own = self.oracle.get().and_then(|oracle| oracle.position());
         let own =
             own.map(|(OracleMark(Term(term), draws), Timestamp(next))| Mark { term, draws, next });
-        own.max(*self.heard())
+        newer(own, *self.heard())
     }
 
     pub(super) fn hear(&self, mark: Option<Mark>) {
         let mut heard = self.heard();
-        *heard = mark.max(*heard);
+        *heard = newer(mark, *heard);
     }
 
     pub(super) fn with_mark(&self, call: Bytes) -> Bytes {
         if call.len() > MARKED_BYTES_MAX {
             return call;
         }
-        let mark = self.mark();
-        [&call[..], &MarkedCall { mark }.encode_to_vec()]
-            .concat()
-            .into()
+        let marked = RangeCall {
+            mark: self.mark(),
+            ..RangeCall::default()
+        };
+        [&call[..], &marked.encode_to_vec()].concat().into()
     }
 
     /// A timestamp above which a range's leader may start to accept writes. It changes the oracle's mark, which costs every range a round.

@@ -320,23 +320,6 @@ pub struct Span {
     #[prost(uint64, tag = "4")]
     pub last_ms: u64,
 }
-/// A call of one member to another, from the level BACKUPS on. Its fields have the numbers of no field of the other calls.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PeerCall {
-    #[prost(oneof = "peer_call::Op", tags = "60, 61")]
-    pub op: ::core::option::Option<peer_call::Op>,
-}
-/// Nested message and enum types in `PeerCall`.
-pub mod peer_call {
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
-    pub enum Op {
-        /// The leader defers proposals, or resumes them. It responds with the `Position` of its last entry.
-        #[prost(bool, tag = "60")]
-        Pause(bool),
-        #[prost(message, tag = "61")]
-        Holds(super::Holds),
-    }
-}
 /// The member keeps the logs of these groups after these indexes, for a minute.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Holds {

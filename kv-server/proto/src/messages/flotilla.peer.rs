@@ -120,17 +120,68 @@ pub struct HandOverCall {
     #[prost(uint64, tag = "32")]
     pub to: u64,
 }
-/// Asked of the leader of a range. May be done twice. No field has the number of one of the other calls.
+/// Every call about ranges. May be done twice. No field has the number of one of the other calls.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RangeCall {
     /// Of a member that does not hold the range, and so asks by way of the map's group.
     #[prost(uint64, tag = "29")]
     pub range: u64,
+    /// Asks a member for the size of its replica of this range. The response is a `MeasureAnswer`.
+    #[prost(uint64, tag = "30")]
+    pub measured_range: u64,
+    /// The member stops counting above this size.
+    #[prost(uint64, tag = "31")]
+    pub measured_bytes_max: u64,
+    /// An upper bound is enough, so the member may add the bytes written since its last count.
+    #[prost(bool, tag = "54")]
+    pub is_estimate: bool,
+    #[prost(message, optional, tag = "36")]
+    pub lock_options: ::core::option::Option<CallOptions>,
+    /// The extents of the locks in `request`.
+    #[prost(bytes = "bytes", tag = "39")]
+    pub lock_extents: ::prost::bytes::Bytes,
+    /// An encoded request for several reads of SQL. `f57ce735` recognises it only beside `page`.
+    #[prost(bytes = "bytes", optional, tag = "43")]
+    pub batch: ::core::option::Option<::prost::bytes::Bytes>,
+    /// The newest position of the timestamp oracle that the sender knows. Any call may have it.
+    #[prost(message, optional, tag = "44")]
+    pub mark: ::core::option::Option<Mark>,
+    /// Asks the leader of a range for a page of its changes.
+    #[prost(message, optional, tag = "50")]
+    pub changes: ::core::option::Option<ChangesRead>,
+    /// Asks the leader of the range directory to move the oracle past this timestamp.
+    #[prost(uint64, tag = "62")]
+    pub advance: u64,
+    #[prost(uint64, tag = "110")]
+    pub upload_id: u64,
+    /// The coordinator for a piece, and the number of keys for an adoption.
+    #[prost(uint64, tag = "111")]
+    pub upload_number: u64,
+    /// Limits `report` to the keyspace of this creation.
+    #[prost(uint64, tag = "133")]
+    pub creation: u64,
+    /// Asked of the leader of a range.
     #[prost(oneof = "range_call::Op", tags = "21, 22, 23, 24, 25, 26, 27, 28")]
     pub op: ::core::option::Option<range_call::Op>,
+    /// The calls of SQL's lock service and sessions.
+    #[prost(oneof = "range_call::LockOp", tags = "33, 34, 35, 37, 38")]
+    pub lock_op: ::core::option::Option<range_call::LockOp>,
+    /// Asked of the leader of a range. The response is a `RangeAnswer`.
+    #[prost(oneof = "range_call::DatabaseOp", tags = "40, 41, 42")]
+    pub database_op: ::core::option::Option<range_call::DatabaseOp>,
+    /// Asks one member about its replica of a range. The response is a `CheckAnswer`.
+    #[prost(oneof = "range_call::CheckOp", tags = "51, 52, 53")]
+    pub check_op: ::core::option::Option<range_call::CheckOp>,
+    #[prost(oneof = "range_call::BackupOp", tags = "60, 61")]
+    pub backup_op: ::core::option::Option<range_call::BackupOp>,
+    #[prost(oneof = "range_call::UploadOp", tags = "112, 113, 114, 115")]
+    pub upload_op: ::core::option::Option<range_call::UploadOp>,
+    #[prost(oneof = "range_call::PlacementOp", tags = "130, 131, 132")]
+    pub placement_op: ::core::option::Option<range_call::PlacementOp>,
 }
 /// Nested message and enum types in `RangeCall`.
 pub mod range_call {
+    /// Asked of the leader of a range.
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Op {
         /// So many timestamps, of the leader of the map.
@@ -154,37 +205,38 @@ pub mod range_call {
         #[prost(uint64, tag = "28")]
         Report(u64),
     }
-}
-/// Asks a member for the size of its replica of a range. No field has the number of one of the other calls.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct MeasureCall {
-    #[prost(uint64, tag = "30")]
-    pub range: u64,
-    /// The member stops counting above this size.
-    #[prost(uint64, tag = "31")]
-    pub bytes_max: u64,
-    /// An upper bound is enough, so the member may add the bytes written since its last count.
-    #[prost(bool, tag = "54")]
-    pub estimate: bool,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct MeasureAnswer {
-    /// Of the keys and their current values. Absent if the member cannot tell.
-    #[prost(uint64, optional, tag = "1")]
-    pub bytes: ::core::option::Option<u64>,
-}
-/// Asks one member about its replica of a range, from the level PARITY on. No field of `op` has the number of one of the other calls.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct CheckCall {
-    #[prost(uint64, tag = "29")]
-    pub range: u64,
-    #[prost(oneof = "check_call::Op", tags = "51, 52, 53")]
-    pub op: ::core::option::Option<check_call::Op>,
-}
-/// Nested message and enum types in `CheckCall`.
-pub mod check_call {
+    /// The calls of SQL's lock service and sessions.
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum LockOp {
+        /// An encoded request, for the oracle.
+        #[prost(bytes, tag = "33")]
+        Request(::prost::bytes::Bytes),
+        /// The oracle has a message for the member.
+        #[prost(bool, tag = "34")]
+        Prompt(bool),
+        /// The key of a SQL client's cancel request.
+        #[prost(fixed64, tag = "35")]
+        Cancel(u64),
+        /// A request for the member's SQL engines.
+        #[prost(bytes, tag = "37")]
+        Sessions(::prost::bytes::Bytes),
+        /// Asks the oracle for whom a connection waits.
+        #[prost(bytes, tag = "38")]
+        Blockers(::prost::bytes::Bytes),
+    }
+    /// Asked of the leader of a range. The response is a `RangeAnswer`.
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum DatabaseOp {
+        #[prost(message, tag = "40")]
+        Page(super::PageRead),
+        #[prost(message, tag = "41")]
+        Hold(super::LongHold),
+        #[prost(message, tag = "42")]
+        Erase(super::EraseCall),
+    }
+    /// Asks one member about its replica of a range. The response is a `CheckAnswer`.
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
-    pub enum Op {
+    pub enum CheckOp {
         /// Its hash as of the entry with `flotilla.range.Command.compare` at this index.
         #[prost(uint64, tag = "51")]
         Hash(u64),
@@ -195,6 +247,126 @@ pub mod check_call {
         #[prost(bool, tag = "53")]
         Compare(bool),
     }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum BackupOp {
+        /// The leader defers proposals, or resumes them. It responds with the `flotilla.backup.Position` of its last entry.
+        #[prost(bool, tag = "60")]
+        Pause(bool),
+        #[prost(message, tag = "61")]
+        Holds(super::super::backup::Holds),
+    }
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum UploadOp {
+        #[prost(bytes, tag = "112")]
+        Piece(::prost::bytes::Bytes),
+        /// Asks for the uploaded keys of a range that holds this interval.
+        #[prost(message, tag = "113")]
+        Count(super::super::range::Span),
+        #[prost(message, tag = "114")]
+        Adopt(super::RangePart),
+        /// Asks a member whether it still coordinates the upload.
+        #[prost(bool, tag = "115")]
+        IsActive(bool),
+    }
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum PlacementOp {
+        /// To the leader of the directory.
+        #[prost(message, tag = "130")]
+        StoreReport(super::StoreReport),
+        /// To the store that leads the ranges.
+        #[prost(message, tag = "131")]
+        Transfer(super::Transfers),
+        /// To the leader of a merge's source.
+        #[prost(message, tag = "132")]
+        Source(super::SourceCall),
+    }
+}
+/// A position of the oracle. It travels with timestamps, so that the leader of a range can skip the round of a read.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Mark {
+    #[prost(uint64, tag = "1")]
+    pub term: u64,
+    #[prost(uint64, tag = "2")]
+    pub draws: u64,
+    #[prost(fixed64, tag = "3")]
+    pub next: u64,
+}
+/// How the oracle may confirm a request.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CallOptions {
+    /// The member's voting term in the directory's group, read after it made the request.
+    #[prost(uint64, optional, tag = "1")]
+    pub term: ::core::option::Option<u64>,
+    #[prost(bool, tag = "2")]
+    pub waives_round: bool,
+    #[prost(bool, tag = "3")]
+    pub follows: bool,
+}
+/// The changes on a store since its last accepted report in this term of the directory.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StoreReport {
+    #[prost(uint64, tag = "1")]
+    pub store: u64,
+    #[prost(uint64, tag = "2")]
+    pub term: u64,
+    #[prost(message, optional, tag = "3")]
+    pub disk: ::core::option::Option<DiskReport>,
+    #[prost(message, repeated, tag = "4")]
+    pub ranges: ::prost::alloc::vec::Vec<RangeReport>,
+    /// A random number for each run of the reporter, and a counter within it. The leader ignores a report that arrives late.
+    #[prost(fixed64, tag = "5")]
+    pub run: u64,
+    #[prost(uint64, tag = "6")]
+    pub sequence: u64,
+}
+/// Both figures are rounded down to a power of two, so that they change rarely.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DiskReport {
+    #[prost(uint64, optional, tag = "1")]
+    pub free_bytes: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "2")]
+    pub sync_ms: ::core::option::Option<u64>,
+}
+/// A range that the store leads.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RangeReport {
+    #[prost(uint64, tag = "1")]
+    pub range: u64,
+    #[prost(uint64, tag = "2")]
+    pub term: u64,
+    /// Its keys and current values. Absent until this leader has measured them.
+    #[prost(uint64, optional, tag = "3")]
+    pub bytes: ::core::option::Option<u64>,
+    /// Requests per second. Absent in a leader's first report.
+    #[prost(uint64, optional, tag = "4")]
+    pub load: ::core::option::Option<u64>,
+}
+/// Each range, and at the same position its next leader.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Transfers {
+    #[prost(uint64, repeated, tag = "1")]
+    pub ranges: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint64, repeated, tag = "2")]
+    pub targets: ::prost::alloc::vec::Vec<u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SourceCall {
+    #[prost(message, optional, tag = "1")]
+    pub source: ::core::option::Option<super::range::Bounds>,
+    /// The source first seals itself for the merge into this range, unless it is 0.
+    #[prost(uint64, tag = "2")]
+    pub merge: u64,
+    /// Asks for the page from this key on. Without it the response has a summary, which is exact up to `bytes_max`.
+    #[prost(bytes = "bytes", optional, tag = "3")]
+    pub from: ::core::option::Option<::prost::bytes::Bytes>,
+    #[prost(uint64, tag = "4")]
+    pub bytes_max: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MeasureAnswer {
+    /// Of the keys and their current values. Absent if the member cannot tell.
+    #[prost(uint64, optional, tag = "1")]
+    pub bytes: ::core::option::Option<u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CheckAnswer {
@@ -216,27 +388,6 @@ pub struct EraseCall {
     pub end: ::prost::bytes::Bytes,
     #[prost(uint64, tag = "3")]
     pub floor: u64,
-}
-/// Asks the leader of a range, from the level SQL on. The response is a `RangeAnswer`. No field of `op` has the number of one of the other calls.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct DatabaseCall {
-    /// As in `RangeCall`.
-    #[prost(uint64, tag = "29")]
-    pub range: u64,
-    #[prost(oneof = "database_call::Op", tags = "40, 41, 42")]
-    pub op: ::core::option::Option<database_call::Op>,
-}
-/// Nested message and enum types in `DatabaseCall`.
-pub mod database_call {
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
-    pub enum Op {
-        #[prost(message, tag = "40")]
-        Page(super::PageRead),
-        #[prost(message, tag = "41")]
-        Hold(super::LongHold),
-        #[prost(message, tag = "42")]
-        Erase(super::EraseCall),
-    }
 }
 /// Reads one page of an interval within the range, as of just before a timestamp. The result's `next` is the bound of the unread keys.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -267,15 +418,6 @@ pub struct LongHold {
     /// A reader ends the hold after this many pauses.
     #[prost(uint32, tag = "4")]
     pub pauses: u32,
-}
-/// Asks the leader of a range for a page of its changes, from the level FEEDS on. `read` has the number of no field of the other calls.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ChangesCall {
-    #[prost(message, optional, tag = "50")]
-    pub read: ::core::option::Option<ChangesRead>,
-    /// As in `RangeCall`.
-    #[prost(uint64, tag = "29")]
-    pub range: u64,
 }
 /// The changes of an interval within the range, ordered by timestamp and then by key.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

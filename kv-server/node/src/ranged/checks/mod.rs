@@ -27,8 +27,8 @@ use super::map::{self, Map};
 use super::routing::client::pause_after;
 use flotilla_keyspace::series::{Series, SeriesSource, Value};
 use flotilla_keyspace::upkeep::{StateChecks, Verdict};
-use flotilla_proto::peer::check_call::Op;
-use flotilla_proto::peer::{CheckAnswer, CheckCall, SendState};
+use flotilla_proto::peer::range_call::CheckOp as Op;
+use flotilla_proto::peer::{CheckAnswer, RangeCall, SendState};
 pub(super) use state::Checks;
 
 /// In units of `Timing::note_every`, so ten minutes: the wait for the hashes, and the longest time between two checks of a range whose
@@ -244,11 +244,13 @@ impl Checks {
         range: GroupId,
         op: Op,
     ) -> Option<CheckAnswer> {
-        let call = CheckCall {
-            op: Some(op),
+        let call = RangeCall {
+            check_op: Some(op),
             range: range.0,
-        };
-        let mut called = self.shared.call_store(to, call.encode_to_vec().into());
+            ..RangeCall::default()
+        }
+        .encode_to_vec();
+        let mut called = self.shared.call_store(to, call.into());
         CheckAnswer::decode(self.shared.answer_within(CALL_WAIT, &mut called).await??).ok()
     }
 

@@ -19,7 +19,7 @@ use crate::ranged::Shared;
 use crate::ranged::map::Map;
 use flotilla_keyspace::upkeep::{Rebuild, RebuildAct, RebuildLook};
 use flotilla_proto::peer::SendState;
-use flotilla_proto::peer::check_call::Op;
+use flotilla_proto::peer::range_call::CheckOp as Op;
 
 const PAUSE: Duration = Duration::from_millis(200);
 

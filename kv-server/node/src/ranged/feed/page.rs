@@ -17,7 +17,7 @@ use super::recent::RecentWrites;
 use crate::ranged::history;
 use flotilla_keyspace::testing::{Bug, is_on};
 use flotilla_proto::peer::range_answer::Kind;
-use flotilla_proto::peer::{ChangesAnswer, ChangesCall, ChangesRead};
+use flotilla_proto::peer::{ChangesAnswer, ChangesRead, RangeCall};
 
 /// Keeps a range's index of recent writes alive. A new index gets a task that renews it.
 fn keep_index(feeds: &Feeds, recent: &Arc<RecentWrites>, term: Term) {
@@ -43,8 +43,11 @@ impl Feeds {
         if self.shared.led(range).is_some() {
             return self.serve_changes(range, read).await.unwrap_or_default();
         }
-        let read = Some(read);
-        let call = ChangesCall { read, range: 0 }.encode_to_vec();
+        let call = RangeCall {
+            changes: Some(read),
+            ..RangeCall::default()
+        }
+        .encode_to_vec();
         let heard = self.shared.call_encoded(range, call.into()).await;
         let page = heard.and_then(|heard| ChangesAnswer::decode(heard.encoded).ok());
         page.unwrap_or_default()

@@ -17,8 +17,8 @@ use raft_log::{GroupId, Index, Term};
 
 use crate::ranged::{MAP_GROUP, Ranges};
 use flotilla_keyspace::mvcc::KvStateMachine;
-use flotilla_proto::backup::peer_call::Op;
-use flotilla_proto::backup::{PeerCall, Position};
+use flotilla_proto::backup::Position;
+use flotilla_proto::peer::{RangeCall, range_call::BackupOp as Op};
 
 /// The wait for a leader's last entry to commit.
 const COMMIT_WAIT: Duration = Duration::from_secs(5);
@@ -126,8 +126,14 @@ impl Ranges {
 
     /// A leader's last entry is always of its own term.
     async fn pause(&self, groups: &[GroupId], pause: bool) -> Result<Vec<Position>, CutError> {
-        let op = Some(Op::Pause(pause));
-        let call = Bytes::from(PeerCall { op }.encode_to_vec());
+        let backup_op = Some(Op::Pause(pause));
+        let call = Bytes::from(
+            RangeCall {
+                backup_op,
+                ..RangeCall::default()
+            }
+            .encode_to_vec(),
+        );
         let responses = self
             .ask_all(groups, |host, group, reply| {
                 host.call_leader(group, call.clone(), reply)

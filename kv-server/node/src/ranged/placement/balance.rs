@@ -13,7 +13,7 @@ use tracing::info;
 use super::census::Census;
 use super::leaders::Leaders;
 use super::merge_orders::Merges;
-use super::messages::{PlacementOp, Transfers};
+use super::messages;
 use super::replicas::Replicas;
 use super::state::{Placement, lock};
 use super::{LEADER_WINDOW, Places, WINDOW, reporting, zones};
@@ -22,6 +22,7 @@ use crate::ranged::keyspaces::quota;
 use crate::ranged::map::Cursor;
 use crate::ranged::{checks, history};
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
+use flotilla_proto::peer::{Transfers, range_call::PlacementOp};
 use flotilla_proto::range::Move;
 
 /// While replicas move, looks come so many times as often.
@@ -186,11 +187,10 @@ impl Balance {
         for (from, transfers) in leaders.transfers {
             info!(%from, ranges = transfers.len(), "transferring leaderships to balance their number and load");
             let (groups, targets) = transfers.iter().map(|(group, to)| (group.0, to.0)).unzip();
-            let call = PlacementOp::Transfer(Transfers {
+            let call = messages::call(PlacementOp::Transfer(Transfers {
                 ranges: groups,
                 targets,
-            })
-            .into_call();
+            }));
             // The next round repeats the transfers that fail.
             ranges
                 .handle

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use raft_log::{GroupId, NodeId};
 
-use super::messages::{DiskReport, RangeReport, StoreReport};
 use crate::ranged::map::{Map, Touched, future_holders};
+use flotilla_proto::peer::{DiskReport, RangeReport, StoreReport};
 
 /// A disk is slow if its syncs take at least this long, and this many times as long as is usual on the other stores.
 pub(super) const SLOW_SYNC_MS: u64 = 64;
@@ -70,7 +70,10 @@ impl Census {
         if store.last.0 == report.run && store.last.1 > report.sequence {
             return;
         }
-        (store.disk, store.last) = (Some(report.disk), (report.run, report.sequence));
+        (store.disk, store.last) = (
+            Some(report.disk.unwrap_or_default()),
+            (report.run, report.sequence),
+        );
         for new in &report.ranges {
             let Some(mut known) = self.remove(GroupId(new.range)) else {
                 continue;
@@ -173,11 +176,12 @@ impl Reported {
             })
         });
         report.ranges.truncate(REPORTED_MAX);
-        (!report.ranges.is_empty() || self.disk != Some(report.disk)).then_some(report)
+        (!report.ranges.is_empty() || self.disk != Some(report.disk.unwrap_or_default()))
+            .then_some(report)
     }
 
     pub(super) fn accepted(&mut self, report: &StoreReport) {
-        self.disk = Some(report.disk);
+        self.disk = Some(report.disk.unwrap_or_default());
         self.ranges
             .extend(report.ranges.iter().map(|range| (range.range, *range)));
     }

@@ -20,12 +20,13 @@ use prost::Message;
 use raft_log::GroupId;
 use tracing::{error, info};
 
-use super::messages::{PlacementAnswer, PlacementOp, SourceCall};
+use super::messages::{self, PlacementAnswer};
 use super::state::{Placement, lock};
 use crate::ranged::Held;
 use crate::ranged::map::Merge;
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
 use flotilla_keyspace::ranged::merge::MergeBug;
+use flotilla_proto::peer::{SourceCall, range_call::PlacementOp};
 use flotilla_proto::range::command::Step;
 use flotilla_proto::range::{Bounds, Summary};
 
@@ -237,7 +238,7 @@ impl Placement {
     ) -> Option<Summary> {
         let calls = sources.iter().map(|source| {
             self.call_source(SourceCall {
-                source: source.clone(),
+                source: Some(source.clone()),
                 merge,
                 from: None,
                 bytes_max,
@@ -255,7 +256,7 @@ impl Placement {
         let place = &leader.ground().place;
         let read = |from| {
             self.call_source(SourceCall {
-                source: source.clone(),
+                source: Some(source.clone()),
                 merge: place.group.0,
                 from: Some(from),
                 bytes_max: 0,
@@ -275,8 +276,8 @@ impl Placement {
 
     async fn call_source(&self, call: SourceCall) -> Option<PlacementAnswer> {
         let (range, call) = (
-            GroupId(call.source.range),
-            PlacementOp::Source(Box::new(call)).into_call(),
+            GroupId(call.source.as_ref()?.range),
+            messages::call(PlacementOp::Source(call)),
         );
         PlacementAnswer::decode(
             Box::pin(self.shared.call_encoded(range, call))
@@ -304,7 +305,7 @@ impl Placement {
             place
                 .merge(Step::Seal(Bounds {
                     range: call.merge,
-                    ..call.source
+                    ..call.source?
                 }))
                 .await;
         }

@@ -12,7 +12,7 @@ use raft_log::{GroupId, Index, NodeId};
 use tracing::warn;
 
 use super::census::{Census, Reported, SLOW_SYNC_MS};
-use super::messages::{DiskReport, PlacementAnswer, PlacementOp, RangeReport, StoreReport};
+use super::messages::{self, PlacementAnswer};
 use super::shuffled;
 use super::state::{Placement, lock};
 use crate::ranged::Held;
@@ -20,6 +20,7 @@ use crate::ranged::routing::wire;
 use crate::ranged::size::Count;
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
 use flotilla_proto::peer::range_answer::Kind;
+use flotilla_proto::peer::{DiskReport, RangeReport, StoreReport, range_call::PlacementOp};
 
 /// The measuring task rests so many times as long as it has worked, once that is this long.
 const REST_FACTOR: u32 = 4;
@@ -138,7 +139,7 @@ impl Reporter {
         let plain = StoreReport {
             store: ranges.me.0,
             term: ranges.handle.term(MAP_GROUP)?.0,
-            disk: placement.disk_report(),
+            disk: Some(placement.disk_report()),
             ranges: Vec::new(),
             run: self.run,
             sequence: self.sequence,
@@ -148,10 +149,13 @@ impl Reporter {
             ..plain.clone()
         };
         // A store that may be slow keeps asking how it compares.
-        let may_be_slow = plain.disk.sync_ms >= Some(SLOW_SYNC_MS);
+        let may_be_slow = plain.disk.and_then(|disk| disk.sync_ms) >= Some(SLOW_SYNC_MS);
         let report = self.reported.news(whole).or(may_be_slow.then_some(plain))?;
         let heard = ranges
-            .call_encoded(MAP_GROUP, PlacementOp::Report(report.clone()).into_call())
+            .call_encoded(
+                MAP_GROUP,
+                messages::call(PlacementOp::StoreReport(report.clone())),
+            )
             .await?;
         let answer = PlacementAnswer::decode(heard.encoded)
             .ok()
@@ -324,7 +328,7 @@ impl Placement {
         let placement = Arc::clone(self);
         self.shared.runtime.spawn(Box::pin(async move {
             let answer = match op {
-                PlacementOp::Report(report) => placement.receive_report(report).await,
+                PlacementOp::StoreReport(report) => placement.receive_report(report).await,
                 PlacementOp::Transfer(call) => {
                     let pairs = call.ranges.iter().zip(&call.targets);
                     placement
@@ -336,11 +340,14 @@ impl Placement {
                         .await;
                     Some(PlacementAnswer::default())
                 }
-                PlacementOp::Source(call) => match placement.shared.led(GroupId(call.source.range))
+                PlacementOp::Source(call) => match call
+                    .source
+                    .as_ref()
+                    .and_then(|source| placement.shared.led(GroupId(source.range)))
                 {
                     Some(leader) => Some(
                         placement
-                            .serve_source(&leader, *call)
+                            .serve_source(&leader, call)
                             .await
                             .unwrap_or_default(),
                     ),

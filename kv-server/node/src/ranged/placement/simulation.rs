@@ -11,11 +11,11 @@ use raft_log::{GroupId, NodeId};
 
 use super::census::{Census, Reported};
 use super::leaders::Leaders;
-use super::messages::{RangeReport, StoreReport};
 use super::replicas::Replicas;
 use super::{LEADER_WINDOW, Places, WINDOW};
 use crate::ranged::map::{Cursor, Map, Touched, first_replicas, future_holders};
 use crate::ranged::seam::Store;
+use flotilla_proto::peer::{RangeReport, StoreReport};
 use flotilla_proto::range::Range;
 
 const DEAD_AFTER: Duration = Duration::from_secs(300);

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use super::leaders::Leaders;
-use super::messages::{DiskReport, RangeReport, StoreReport};
 use super::replicas::{Replicas, UNITS_MAX};
 use super::*;
 use crate::ranged::map::{Cursor, Touched, first_replicas};
+use flotilla_proto::peer::{DiskReport, RangeReport, StoreReport};
 use flotilla_proto::range::Move;
 
 const DEAD_AFTER: Duration = Duration::from_secs(300);
@@ -454,7 +454,7 @@ fn full_disk_gets_no_replica_and_a_slow_one_only_as_a_last_resort() {
         for (store, disk) in (1..).zip([good, good, good, fourth, fifth]) {
             census.receive(&StoreReport {
                 store,
-                disk,
+                disk: Some(disk),
                 ..StoreReport::default()
             });
         }

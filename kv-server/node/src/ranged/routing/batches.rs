@@ -12,8 +12,8 @@ use super::wire;
 use crate::ranged::{Held, Ranges, Shared, history};
 use flotilla_engine::EngineError;
 use flotilla_keyspace::ranged::{RangeView, version_hash};
-use flotilla_proto::peer::PageRead;
 use flotilla_proto::peer::range_answer::Kind;
+use flotilla_proto::peer::{PageRead, RangeCall, range_call::DatabaseOp};
 use flotilla_sql_store::batch::{Position, Rows, Spans, Target, bound_after};
 use flotilla_sql_store::{Direction, Filter};
 
@@ -309,6 +309,16 @@ pub(in crate::ranged) struct Request {
 }
 
 impl Request {
+    /// `f57ce735` recognises a batch only beside a page. This version ignores the page, so the next release need not send it.
+    fn to_call(&self, for_older_member: Option<PageRead>) -> Bytes {
+        let call = RangeCall {
+            database_op: for_older_member.map(DatabaseOp::Page),
+            batch: Some(self.encode_to_vec().into()),
+            ..RangeCall::default()
+        };
+        call.encode_to_vec().into()
+    }
+
     /// None for a request that no version sends.
     fn parse(&self) -> Option<(Piece, Spans)> {
         let mut spans = Spans::new(match self.is_backward {
@@ -384,18 +394,6 @@ impl Response {
     }
 }
 
-/// A `DatabaseCall` with a further field.
-#[derive(Clone, PartialEq, Message)]
-pub(in crate::ranged) struct BatchCall {
-    #[prost(uint64, tag = "29")]
-    range: u64,
-    /// `f57ce735` recognises a batch only with this field. This version ignores it, so the next release need not send it.
-    #[prost(message, optional, tag = "40")]
-    for_older_member: Option<PageRead>,
-    #[prost(message, optional, tag = "43")]
-    request: Option<Request>,
-}
-
 /// A `RangeAnswer` with a further field.
 #[derive(Clone, PartialEq, Message)]
 struct BatchAnswer {
@@ -422,19 +420,14 @@ impl Shared {
             keys_max: 1,
             ..PageRead::default()
         });
-        let call = BatchCall {
-            range: 0,
-            for_older_member: first,
-            request: Some(request),
-        };
-        let heard = self.call_encoded(range, call.encode_to_vec().into()).await;
+        let heard = self.call_encoded(range, request.to_call(first)).await;
         let heard = heard.ok_or(Told::Nothing)?;
         if heard.kind != Kind::Yes {
             return Err(wire::to_told(heard));
         }
         let answer = BatchAnswer::decode(heard.encoded).map_err(|_| Told::Nothing)?;
-        match answer.response.zip(call.request) {
-            Some((response, request)) if response.fits(&request) => Ok(Some(response)),
+        match answer.response {
+            Some(response) if response.fits(&request) => Ok(Some(response)),
             Some(_) => Err(Told::Nothing),
             None => Ok(None),
         }
@@ -494,8 +487,6 @@ impl Ranges {
 
 #[cfg(test)]
 mod tests {
-    use flotilla_proto::peer::{DatabaseCall, database_call::Op};
-
     use super::*;
 
     #[test]
@@ -504,13 +495,8 @@ mod tests {
             keys_max: 1,
             ..PageRead::default()
         };
-        let call = BatchCall {
-            range: 7,
-            for_older_member: Some(page.clone()),
-            request: Some(Request::default()),
-        };
-        let seen = DatabaseCall::decode(&call.encode_to_vec()[..]).unwrap();
-        assert_eq!((seen.range, seen.op), (7, Some(Op::Page(page))));
+        let call = Request::default().to_call(Some(page));
+        assert_eq!(call, b"\xc2\x02\x02\x20\x01\xda\x02\x02\x12\x00"[..]);
         let answer = wire::plain(Kind::Yes).encode_to_vec();
         assert_eq!(BatchAnswer::decode(&answer[..]).unwrap().response, None);
     }

@@ -10,17 +10,18 @@ use raft_log::GroupId;
 
 use super::wire;
 use crate::ranged::{Ranges, Shared, history};
-use flotilla_proto::peer::database_call::Op;
 use flotilla_proto::peer::range_answer::Kind;
-use flotilla_proto::peer::{self as pb, DatabaseCall, RangeAnswer};
+use flotilla_proto::peer::range_call::DatabaseOp as Op;
+use flotilla_proto::peer::{self as pb, RangeAnswer, RangeCall};
 
 impl Shared {
     async fn call_database(self: &Arc<Self>, range: GroupId, op: Op) -> Option<wire::Heard> {
-        let call = DatabaseCall {
-            op: Some(op),
-            range: 0,
-        };
-        self.call_encoded(range, call.encode_to_vec().into()).await
+        let call = RangeCall {
+            database_op: Some(op),
+            ..RangeCall::default()
+        }
+        .encode_to_vec();
+        self.call_encoded(range, call.into()).await
     }
 
     pub(super) fn page_filter(&self, filter: &[u8]) -> Option<PageFilter> {

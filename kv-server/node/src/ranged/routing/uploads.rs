@@ -15,36 +15,19 @@ use super::wire::{self, Heard};
 use crate::ranged::uploads::state::Stock;
 use crate::ranged::{Held, Shared, history};
 use flotilla_keyspace::ranged::{Piece, encode_bulk, upload_op};
-use flotilla_proto::peer::RangePart;
 use flotilla_proto::peer::range_answer::Kind;
+use flotilla_proto::peer::{RangeCall, range_call::UploadOp as Op};
 use flotilla_proto::range as pb;
 
 /// A range with so many committed uploads delays new ones, because each read has to merge them all.
 const UNFOLDED_MAX: usize = 8;
 
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, PartialEq)]
 pub(in crate::ranged) struct UploadCall {
-    #[prost(uint64, tag = "110")]
     id: u64,
     /// The coordinator for a piece, and the number of keys for an adoption.
-    #[prost(uint64, tag = "111")]
     number: u64,
-    #[prost(oneof = "Op", tags = "112, 113, 114, 115")]
-    pub(super) op: Option<Op>,
-}
-
-#[derive(Clone, PartialEq, prost::Oneof)]
-pub(in crate::ranged) enum Op {
-    #[prost(bytes = "bytes", tag = "112")]
-    Piece(Bytes),
-    /// Asks for the [`Stock`] of a range that holds this interval.
-    #[prost(message, tag = "113")]
-    Count(pb::Span),
-    #[prost(message, tag = "114")]
-    Adopt(RangePart),
-    /// Asks a member whether it still coordinates the upload.
-    #[prost(bool, tag = "115")]
-    IsActive(bool),
+    op: Op,
 }
 
 impl UploadCall {
@@ -52,8 +35,18 @@ impl UploadCall {
         Self {
             id: id.0,
             number,
-            op: Some(op),
+            op,
         }
+    }
+
+    pub(in crate::ranged) fn encode(self) -> Bytes {
+        let call = RangeCall {
+            upload_id: self.id,
+            upload_number: self.number,
+            upload_op: Some(self.op),
+            ..RangeCall::default()
+        };
+        call.encode_to_vec().into()
     }
 }
 
@@ -70,7 +63,7 @@ impl Shared {
     ) -> Option<Heard> {
         match self.led(range) {
             Some(leader) => wire::hear(self.serve_upload(&leader, call).await?),
-            None => self.call_encoded(range, call.encode_to_vec().into()).await,
+            None => self.call_encoded(range, call.encode()).await,
         }
     }
 
@@ -96,7 +89,7 @@ impl Shared {
         let (id, place) = (Timestamp(call.id), &leader.ground().place);
         history::begin(self);
         let term = leader.serving_term().await?;
-        Some(match call.op? {
+        Some(match call.op {
             Op::Piece(piece) => {
                 let (piece, uploads) = (Piece::decode(piece).ok()?, place.store.uploads());
                 if !self.piece_fits(place.group, &piece) {
@@ -160,7 +153,7 @@ impl Shared {
         call: UploadCall,
         reply: CallReply,
     ) {
-        if let Some(Op::IsActive(_)) = call.op {
+        if let Op::IsActive(_) = call.op {
             let is_active = self.uploading.state().active.contains(&Timestamp(call.id));
             return reply(Some(plain(if is_active { Kind::Yes } else { Kind::No })));
         }

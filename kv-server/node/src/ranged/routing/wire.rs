@@ -17,16 +17,21 @@ use flotilla_proto::peer::{
 };
 
 pub(in crate::ranged) fn call(op: Op) -> Bytes {
-    let (op, range) = (Some(op), 0);
-    RangeCall { op, range }.encode_to_vec().into()
+    RangeCall {
+        op: Some(op),
+        ..RangeCall::default()
+    }
+    .encode_to_vec()
+    .into()
 }
 
 /// For a call by way of the map's group.
 pub(super) fn call_about(range: GroupId, call: &[u8]) -> Bytes {
-    let (op, range) = (None, range.0);
-    [call, &RangeCall { op, range }.encode_to_vec()]
-        .concat()
-        .into()
+    let about = RangeCall {
+        range: range.0,
+        ..RangeCall::default()
+    };
+    [call, &about.encode_to_vec()].concat().into()
 }
 
 pub(super) fn read(at: Timestamp, operations: &[Operation]) -> Op {

@@ -19,8 +19,9 @@ use raft_log::GroupId;
 use super::state::Stock;
 use crate::ranged::routing::Fence;
 use crate::ranged::routing::client::{Client, pause_after};
-use crate::ranged::routing::uploads::{Op, UploadCall};
+use crate::ranged::routing::uploads::UploadCall;
 use crate::ranged::{MAP_GROUP, Ranges, Shared};
+use flotilla_proto::peer::range_call::UploadOp as Op;
 
 /// A piece ends with the write that reaches this size. A point read of an upload reads a whole piece.
 const PIECE_BYTES: usize = 128 << 10;

@@ -15,13 +15,13 @@ use flotilla_keyspace::series::{Series, Value};
 use flotilla_proto::peer::range_answer::Kind;
 use flotilla_proto::range::command::BulkOp;
 use multiraft::ranged::{Fate, Ground as _, Timestamp, together};
-use prost::Message as _;
 use raft_log::{GroupId, NodeId};
 
 use super::state::Owner;
-use crate::ranged::routing::uploads::{Op, UploadCall};
+use crate::ranged::routing::uploads::UploadCall;
 use crate::ranged::routing::wire;
 use crate::ranged::{Held, Shared};
+use flotilla_proto::peer::range_call::UploadOp as Op;
 
 /// The entries of one round.
 const ENTRIES_MAX: usize = 3;
@@ -260,8 +260,8 @@ impl Shared {
         if self.runtime.since(known.asked) >= patience / POLLS {
             known.asked = now;
             drop(state);
-            let call = UploadCall::new(id, 0, Op::IsActive(true)).encode_to_vec();
-            let (ranges, response) = (Arc::clone(self), self.call_store(owner, call.into()));
+            let call = UploadCall::new(id, 0, Op::IsActive(true)).encode();
+            let (ranges, response) = (Arc::clone(self), self.call_store(owner, call));
             self.runtime.spawn(Box::pin(async move {
                 if let Some(heard) = response
                     .await

@@ -205,7 +205,7 @@ impl Store {
 
     /// The retention that backups carry.
     #[must_use]
-    pub(crate) fn saved_retention(&self) -> Retention {
+    pub fn saved_retention(&self) -> Retention {
         (self.saved_retention.get().copied()).unwrap_or(Retention::All)
     }
 

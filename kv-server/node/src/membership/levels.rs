@@ -31,7 +31,7 @@ pub struct Level(pub u32);
 
 impl Level {
     /// That of release `f57ce735`, the oldest version that can share a cluster with this one.
-    pub(crate) const FLOOR: Self = Self(16);
+    pub const FLOOR: Self = Self(16);
     /// The member proves its key to its peers, and knows the layouts of maps and keyspaces with a fixed number of replicas.
     pub const SAFE_DEFAULTS: Self = Self(17);
     /// That of this version.

@@ -30,13 +30,13 @@ use raft_node::core::{DropReason, Membership, Message, PersistId, Role};
 use raft_node::driver::{Event, Group, GroupError};
 use tracing::info;
 
+use crate::GroupStatus;
 use crate::forward::ForwardMessage;
 use crate::handle::{Directory, HostHandle, Newcomers};
 use crate::inbox::{Inbox, InboxLimits, Request};
 use crate::liveness::Beat;
 use crate::silence::Silences;
 use crate::snapshots::{HOLD_TICKS, Keeper};
-use crate::status::GroupStatus;
 use crate::transfer::SnapshotTransfer;
 use crate::{HostError, Promise};
 use backups::{Pauses, Readers};

@@ -23,18 +23,14 @@
     expect(dead_code, reason = "only ranges need some of the code")
 )]
 
-mod error;
 pub mod forward;
-mod gather;
 mod handle;
 mod host;
 mod inbox;
 pub mod liveness;
-mod promise;
 mod proposer;
 #[cfg(feature = "sharding")]
 pub mod ranged;
-pub mod reply;
 mod rests;
 #[cfg(feature = "net")]
 pub mod routes;
@@ -43,10 +39,8 @@ mod shards;
 mod silence;
 mod snapshots;
 mod status;
-pub mod store_members;
 #[cfg(feature = "tap")]
 pub mod tap;
-mod tasks;
 #[cfg(any(feature = "seeded-bugs", feature = "testing"))]
 pub mod testing;
 #[cfg(not(any(feature = "seeded-bugs", feature = "testing")))]
@@ -58,29 +52,22 @@ pub mod transport;
 mod waker;
 mod writer;
 
-pub use error::{Fatal, HostError};
+pub use flotilla_machine::{
+    Cut, GroupStatus, InlineTasks, Reply, SnapshotState, TICK_MS, Task, TaskThread, Tasks, install,
+    reply, restore, store_members,
+};
+pub use flotilla_machine::{Fatal, HostError};
 pub use handle::HostHandle;
 pub use host::{HostCore, HostOptions, Outbox, Turn};
 pub use inbox::InboxLimits;
 #[cfg(feature = "net")]
 pub use multiraft_net::{sockets, text, tls, urls};
 pub use proposer::Proposer;
-pub use snapshots::{
-    Cut, HOLD_TICKS, Pace, SnapshotSetup, SnapshotState, install, restore,
-    snapshots_being_installed,
-};
-pub use status::GroupStatus;
-pub use tasks::{InlineTasks, Task, TaskThread, Tasks};
+pub use snapshots::{HOLD_TICKS, Pace, SnapshotSetup, snapshots_being_installed};
 pub use thread::Host;
 pub use transfer::{SnapshotTransfer, begin_receive};
 
-pub(crate) use promise::Promise;
-
-/// Called exactly once with the outcome; never blocks.
-pub type Reply<T> = Box<dyn FnOnce(Result<T, HostError>) + Send>;
-
-/// Milliseconds of one tick.
-pub const TICK_MS: u64 = 10;
+pub(crate) use flotilla_machine::Promise;
 
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]

@@ -22,12 +22,12 @@ use raft_log::{ErrorKind, GroupId, Log, Ticket};
 use raft_node::StateMachine;
 use raft_node::driver::GroupError;
 
-use crate::gather::Gather;
 use crate::handle::HostHandle;
 use crate::host::{HostCore, Solo, Turn};
 use crate::inbox::Request;
 use crate::waker::Waker;
 use crate::{HostError, Promise, Reply, TICK_MS};
+use flotilla_machine::Gather;
 
 /// Turns that a caller runs at most for one write: two, unless much waits to be applied. The host's thread does the rest.
 const TURNS_MAX: usize = 16;

@@ -5,37 +5,7 @@ use std::sync::{Mutex, PoisonError};
 
 use raft_log::{Index, NodeId, Term};
 
-use crate::{HostError, Promise};
-
-/// What a group looks like from outside, published by the host.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct GroupStatus {
-    /// This member.
-    pub node: NodeId,
-    /// The current term.
-    pub term: Term,
-    /// The leader of that term, if known.
-    pub leader: Option<NodeId>,
-    /// How often a leader was seen to begin since this member started.
-    pub leader_changes: u64,
-    /// The last index in the log.
-    pub last_index: Index,
-    /// The commit index.
-    pub commit: Index,
-    /// The applied index.
-    pub applied: Index,
-    /// The voters.
-    pub voters: Vec<NodeId>,
-    /// The learners.
-    pub learners: Vec<NodeId>,
-    /// The log was begun anew after damage, and this member does not vote before it has caught up. It stays true until no crash can
-    /// bring the guard back.
-    pub guarded: bool,
-    /// This member's state is to be replaced: it applies nothing after this index, and waits for a snapshot from above it.
-    pub wants_state_above: Option<Index>,
-    /// Whom this member hands its leadership over to at this moment.
-    pub transferring: Option<NodeId>,
-}
+use crate::{GroupStatus, HostError, Promise};
 
 /// A group's state as the host thread last published it, and the readers that wait for it to advance.
 ///

@@ -149,6 +149,8 @@ pub mod testing;
 #[cfg(not(feature = "seeded-bugs"))]
 mod testing;
 pub mod vfs;
+#[doc(hidden)]
+pub mod worker;
 
 mod batch;
 mod error;

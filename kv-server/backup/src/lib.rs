@@ -129,7 +129,7 @@ fn ms(time: Duration) -> u64 {
 }
 
 fn sleep(time: Duration) {
-    flotilla_node::wait::block_within(std::future::pending::<()>(), time);
+    flotilla_machine::wait::block_within(std::future::pending::<()>(), time);
 }
 
 fn sha256(bytes: &[u8]) -> bytes::Bytes {

@@ -115,7 +115,7 @@ mod turns;
 mod txn;
 mod watch;
 
-use flotilla_node::wait;
+use flotilla_machine::wait;
 
 pub use batch::Batch;
 pub use bytes::Bytes;

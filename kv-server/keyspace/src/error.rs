@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use multiraft::HostError;
+use flotilla_machine::HostError;
 
 macro_rules! errors {
     ($($(#[$doc:meta])* $name:ident => $text:literal;)*) => {

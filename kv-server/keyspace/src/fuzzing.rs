@@ -5,8 +5,8 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes, BytesMut};
+use flotilla_machine::Membership;
 use raft_log::{Index, Term};
-use raft_node::core::Membership;
 
 use crate::consul::{Item, archive};
 use crate::replay::{NewCluster, Replay};

@@ -40,8 +40,8 @@ pub mod watch;
 
 pub use cluster::{Cluster, DataSize};
 pub use error::Error;
+pub use flotilla_machine::reply;
 pub use local::{BEFORE_AT_ONCE, KeySink, LocalKeyspace, LocalState, Revisions};
-pub use multiraft::reply;
 pub use replica::Replica;
 pub use scan::ScanPool;
 pub use state::groups::{FIRST_RANGE, MAP_GROUP, RANGE_TABLES, is_range};

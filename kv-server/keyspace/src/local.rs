@@ -15,8 +15,8 @@ mod response;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use multiraft::store_members::is_store;
-use multiraft::{GroupStatus, HostError};
+use flotilla_machine::store_members::is_store;
+use flotilla_machine::{GroupStatus, HostError};
 use prost::Message;
 use raft_log::NodeId;
 

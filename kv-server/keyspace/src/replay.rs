@@ -7,10 +7,10 @@ use std::io::{self, Read, Write};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use multiraft::SnapshotState;
+use flotilla_machine::Membership;
+use flotilla_machine::SnapshotState;
+use flotilla_machine::{StateMachine, TickContext};
 use raft_log::{Entry, EntryKind, GroupId, Index, SnapshotRef, Term};
-use raft_node::core::Membership;
-use raft_node::{StateMachine, TickContext};
 
 use crate::consul::{Document, Item, Kind};
 pub use crate::state::backup::copy_restored;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use multiraft::{GroupStatus, Reply};
+use flotilla_machine::{GroupStatus, Reply};
 use raft_log::NodeId;
 
 use crate::mvcc::CommandOutput;
@@ -19,7 +19,7 @@ pub trait Replica: Send + Sync + 'static {
     /// True when that holds now.
     fn read_now(&self) -> bool;
 
-    /// As [`multiraft::HostHandle::preview_barrier`].
+    /// As `preview_barrier` of the host.
     fn preview_barrier(&self, covers_proposals: bool, done: Reply<()>);
 
     /// Lets the leader do what leases and changes of the members need, possibly twice. `reply` is called once.

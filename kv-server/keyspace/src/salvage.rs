@@ -3,7 +3,7 @@
 //! The result is no longer the state that the log describes, so it is only for a member without peers.
 
 use bytes::Bytes;
-use raft_node::Entry;
+use raft_log::Entry;
 
 use crate::consul::{self, KeyVerb};
 use crate::mvcc::read::Read as _;

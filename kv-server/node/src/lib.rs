@@ -63,7 +63,6 @@ pub use membership::forming;
 pub use recovery::salvage;
 pub use support::restored_name;
 pub use support::testing;
-pub use support::wait;
 pub use support::words;
 
 pub use error::NodeError;

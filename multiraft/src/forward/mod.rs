@@ -18,46 +18,25 @@
 mod asks;
 mod lane;
 mod message;
-mod origin;
-mod outcomes;
 
 use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use raft_log::GroupId;
 
 use crate::TICK_MS;
 
 pub(crate) use asks::{AskSend, Asks};
+pub(crate) use flotilla_machine::Outcome;
+pub use flotilla_machine::{CallReply, Calls, OPEN_SEQUENCES_MAX, Origin, Outcomes};
 pub(crate) use lane::{Lane, Outgoing};
 pub use message::{Answer, ForwardMessage, Question};
-pub use origin::{OPEN_SEQUENCES_MAX, Origin};
-pub(crate) use outcomes::Outcome;
-pub use outcomes::Outcomes;
 
 /// Ticks until what was refused is sent again, unless another leader appears before.
 const RETRY_TICKS: u64 = 100 / TICK_MS;
 
 /// Puts an origin into an encoded command.
 pub type Stamp = fn(&Origin, &[u8]) -> Bytes;
-
-/// Answers calls at the leader.
-pub trait Calls: Send + Sync + 'static {
-    /// Does what `payload` says, if this member leads, and gives `reply` the answer, now or later; none when it does
-    /// not lead. Called by the host's thread: it must not block. The same call may come twice.
-    fn call(&self, group: GroupId, payload: Bytes, reply: CallReply);
-}
-
-/// Takes the answer of a call, once.
-pub type CallReply = Box<dyn FnOnce(Option<Bytes>) + Send>;
-
-/// Refuses every call.
-impl Calls for () {
-    fn call(&self, _: GroupId, _: Bytes, reply: CallReply) {
-        reply(None);
-    }
-}
 
 /// Bounds of what one member has under way at leaders, per group.
 #[derive(Clone, Copy, Debug)]

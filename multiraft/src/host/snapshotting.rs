@@ -8,8 +8,9 @@ use raft_node::{ApplyError, StateMachine};
 use tracing::info;
 
 use super::HostCore;
+use crate::SnapshotState;
 use crate::inbox::Request;
-use crate::snapshots::{Keeper, SnapshotSetup, SnapshotState, Taking};
+use crate::snapshots::{Keeper, SnapshotSetup, Taking};
 use crate::store_members::is_store;
 use crate::transfer::{Arrived, TransferNews};
 use crate::{HostError, Promise};

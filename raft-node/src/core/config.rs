@@ -2,8 +2,8 @@
 
 use std::fmt;
 
+use super::Membership;
 use super::incarnation::Incarnation;
-use super::membership::Membership;
 use crate::{GroupId, HardState, Index, NodeId, Term};
 
 /// Settings. A tick is 10 ms wherever real time drives the core.

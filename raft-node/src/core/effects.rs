@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 
-use super::change::{Change, ChangeError};
 use super::message::{Body, Message};
 use super::snapshot::{Snapshot, SnapshotReport, SnapshotVerdict};
+use super::{Change, ChangeError};
 use crate::{Entry, EntryKind, HardState, Index, NodeId, Term};
 
 /// Names a persist batch. Dense; completions come back in order.

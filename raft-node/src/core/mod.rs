@@ -60,7 +60,6 @@ mod incarnation;
 mod invariants;
 mod lease;
 mod log_view;
-mod membership;
 mod message;
 mod progress;
 mod quorum;
@@ -88,11 +87,11 @@ use transfer::Transfer;
 use crate::{EntryKind, GroupId, HardState, Index, NodeId, Term};
 
 use crate::testing::{Bug, bug};
-pub use change::{Change, ChangeError, ChangeStep};
+pub use change::Change;
 pub use config::{Config, ConfigError, Initial, ValidConfig};
 pub use effects::{DropReason, Effects, Fetch, Input, PersistBatch, PersistId};
+pub use flotilla_machine::{ChangeError, ChangeStep, Membership, MembershipError};
 pub use incarnation::Incarnation;
-pub use membership::{Membership, MembershipError};
 pub use message::{Body, Message};
 pub use snapshot::{Snapshot, SnapshotReport, SnapshotVerdict};
 

@@ -1,9 +1,9 @@
 //! Majorities. Pure functions, recomputed by sorting each time: incremental quorum state has lost commits elsewhere.
 
-use super::change::VOTERS_MAX;
-use super::membership::Membership;
+use super::Membership;
 use crate::testing::{Bug, bug};
 use crate::{Index, NodeId};
+use flotilla_machine::VOTERS_MAX;
 
 /// Changes of the membership lead to no more voters than this; a group may have been created with more.
 const VOTERS_ON_STACK: usize = VOTERS_MAX;
@@ -85,7 +85,7 @@ fn majority_index(voters: &[NodeId], acked: &impl Fn(NodeId) -> Index) -> Index 
 
 #[cfg(test)]
 mod tests {
-    use super::super::change::ChangeStep;
+    use super::super::ChangeStep;
     use super::*;
     use proptest::prelude::*;
     use std::collections::{BTreeMap, BTreeSet};

@@ -22,7 +22,6 @@ mod open;
 mod pause;
 mod preview;
 mod reject;
-pub mod repair;
 mod restore;
 mod retention;
 mod solo;
@@ -47,7 +46,8 @@ use preview::Previews;
 use reject::Rejections;
 use restore::Restore;
 
-pub use open::{GroupConfig, OpenError, bootstrap, bootstrap_after, newest_membership};
+pub use flotilla_machine::group::{OpenError, bootstrap, bootstrap_after, newest_membership};
+pub use open::GroupConfig;
 pub use pause::Obstacle;
 
 /// Entries of one apply slice at most, so that ticks and other groups get their turn.

@@ -1,18 +1,14 @@
-//! How a group comes to be, and how it comes back.
+//! Opens a group that the log holds.
 
 use std::collections::VecDeque;
-use std::error::Error;
-use std::fmt;
 
-use raft_log::{Base, GroupInfo, HardState, Incarnation, Log, LogError, Record, WriteBatch};
+use flotilla_machine::group::{OpenError, changes, check_fit, memberships};
+use raft_log::{GroupInfo, Incarnation, Log};
 
 use super::Group;
-use crate::core::{Core, Effects, Initial, Membership, ValidConfig};
+use crate::core::{Core, Effects, Initial, ValidConfig};
 use crate::testing::{Bug, bug};
-use crate::{EntryKind, GroupId, Index, StateMachine, Term};
-
-/// Bytes of entries that a start reads at once to find membership changes, plus one entry.
-const SCAN_BYTES_MAX: usize = 1 << 20;
+use crate::{GroupId, Index, StateMachine, Term};
 
 /// What a group is opened with.
 #[derive(Clone, Debug)]
@@ -22,158 +18,6 @@ pub struct GroupConfig {
     /// Entries that stay in the log below the applied index, so that a member that lags needs no snapshot.
     /// Default 5,000.
     pub catch_up_entries: u64,
-}
-
-/// Why a group cannot be opened.
-#[derive(Debug)]
-#[non_exhaustive]
-pub enum OpenError {
-    /// The log has no such group.
-    NoGroup(GroupId),
-    /// The log failed, or holds damage.
-    Log(LogError),
-    /// The membership in the group's base, or in an entry, cannot be read.
-    Membership(GroupId, Index),
-    /// The state machine has applied entries that the log does not have: the log lost acknowledged data.
-    LogEndsBelowApplied {
-        /// The group.
-        group: GroupId,
-        /// The last index in the log.
-        last: Index,
-        /// The applied index.
-        applied: Index,
-    },
-    /// The log begins above what the state machine has: entries are missing between them.
-    StateBelowBase {
-        /// The group.
-        group: GroupId,
-        /// The log's base.
-        base: Index,
-        /// The applied index.
-        applied: Index,
-    },
-    /// The log and the state machine disagree about the term of the last applied entry.
-    TermMismatch {
-        /// The group.
-        group: GroupId,
-        /// The applied index.
-        applied: Index,
-        /// The term in the log.
-        in_log: Option<Term>,
-        /// The term that the state machine recorded.
-        in_state: Term,
-    },
-}
-
-impl fmt::Display for OpenError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NoGroup(group) => write!(f, "the log has no group {group}"),
-            Self::Log(error) => error.fmt(f),
-            Self::Membership(group, index) => {
-                write!(
-                    f,
-                    "group {group}: the membership at index {index} cannot be decoded"
-                )
-            }
-            Self::LogEndsBelowApplied {
-                group,
-                last,
-                applied,
-            } => write!(
-                f,
-                "group {group}: the log ends at index {last}, but the state machine has applied index {applied}: \
-                 acknowledged entries are missing from the log; restore the log directory from a backup"
-            ),
-            Self::StateBelowBase {
-                group,
-                base,
-                applied,
-            } => write!(
-                f,
-                "group {group}: the log begins after index {base}, but the state machine has only applied index \
-                 {applied}: restore the engine directory from a backup"
-            ),
-            Self::TermMismatch {
-                group,
-                applied,
-                in_log,
-                in_state,
-            } => write!(
-                f,
-                "group {group}: the entry at index {applied} has term {} in the log and term {in_state} in the state \
-                 machine: the log and engine directories do not belong together",
-                in_log.map_or_else(|| "none".to_owned(), |term| term.to_string())
-            ),
-        }
-    }
-}
-
-impl Error for OpenError {
-    fn source(&self) -> Option<&(dyn Error + 'static)> {
-        match self {
-            Self::Log(error) => Some(error),
-            _ => None,
-        }
-    }
-}
-
-impl From<LogError> for OpenError {
-    fn from(error: LogError) -> Self {
-        Self::Log(error)
-    }
-}
-
-/// Creates a group with its first membership, durably. Does nothing when the log has the group already, so that a crash
-/// between this and whatever records that it happened is harmless.
-pub fn bootstrap(
-    log: &Log,
-    group: GroupId,
-    creation: u64,
-    membership: &Membership,
-) -> Result<(), LogError> {
-    bootstrap_after(log, group, creation, membership, (Index::ZERO, Term::ZERO))
-}
-
-/// As [`bootstrap`], for a group that begins with a state: its log begins after an entry that no member has. The state machine must stand at
-/// that entry, durably. A member without the state begins by [`bootstrap`], and gets a snapshot.
-pub fn bootstrap_after(
-    log: &Log,
-    group: GroupId,
-    creation: u64,
-    membership: &Membership,
-    (index, term): (Index, Term),
-) -> Result<(), LogError> {
-    if log.group(group).is_some() {
-        return Ok(());
-    }
-    let mut batch = WriteBatch::new();
-    let membership = membership.encode();
-    let base = Base {
-        index,
-        term,
-        creation,
-        membership,
-    };
-    batch.push(group, Record::Compact(base));
-    if index > Index::ZERO {
-        let (vote, commit) = (None, index);
-        batch.push(group, Record::HardState(HardState { term, vote, commit }));
-    }
-    let ticket = log.submit(batch)?;
-    log.wait(ticket)
-}
-
-/// The newest membership of which a group's log tells: the one in force, whether or not it is committed.
-///
-/// # Errors
-/// The log has no such group, fails, or holds a membership that cannot be read.
-pub fn newest_membership(log: &Log, id: GroupId) -> Result<Membership, OpenError> {
-    let info = log.group(id).ok_or(OpenError::NoGroup(id))?;
-    let base = memberships(id, &info, None)?;
-    let above = changes(log, id, info.base.index.next(), info.last_index)?;
-    let newest = base.into_iter().chain(above).next_back();
-    Ok(newest.expect("the base has a membership").1)
 }
 
 impl<S: StateMachine> Group<S> {
@@ -248,79 +92,6 @@ impl<S: StateMachine> Group<S> {
             snapshots_needed: Vec::new(),
         })
     }
-}
-
-fn check_fit(
-    group: GroupId,
-    log: &Log,
-    info: &GroupInfo,
-    applied: Index,
-    applied_term: Term,
-) -> Result<(), OpenError> {
-    if applied > info.last_index {
-        return Err(OpenError::LogEndsBelowApplied {
-            group,
-            last: info.last_index,
-            applied,
-        });
-    }
-    if applied < info.base.index {
-        return Err(OpenError::StateBelowBase {
-            group,
-            base: info.base.index,
-            applied,
-        });
-    }
-    let in_log = log.term_at(group, applied);
-    if applied > Index::ZERO && in_log != Some(applied_term) {
-        return Err(OpenError::TermMismatch {
-            group,
-            applied,
-            in_log,
-            in_state: applied_term,
-        });
-    }
-    Ok(())
-}
-
-/// The membership of the base, and the newest one that the state machine has applied above it.
-fn memberships(
-    group: GroupId,
-    info: &GroupInfo,
-    applied: Option<(Index, Membership)>,
-) -> Result<VecDeque<(Index, Membership)>, OpenError> {
-    let base = info.base.index;
-    let first = Membership::decode(&info.base.membership)
-        .map_err(|_| OpenError::Membership(group, base))?;
-    let newer = applied.filter(|(index, _)| *index > base);
-    Ok(std::iter::once((base, first)).chain(newer).collect())
-}
-
-/// The memberships of entries that are in the log and not applied: they are in force already.
-fn changes(
-    log: &Log,
-    group: GroupId,
-    mut from: Index,
-    last: Index,
-) -> Result<Vec<(Index, Membership)>, OpenError> {
-    let mut changes = Vec::new();
-    while from <= last {
-        let entries = log.entries(group, from..last.next(), SCAN_BYTES_MAX)?;
-        for entry in entries
-            .iter()
-            .filter(|entry| entry.kind == EntryKind::Config)
-        {
-            let membership = Membership::decode(&entry.payload)
-                .map_err(|_| OpenError::Membership(group, entry.index))?;
-            changes.push((entry.index, membership));
-        }
-        from = entries
-            .last()
-            .expect("the log returns at least one entry of a range that it holds")
-            .index
-            .next();
-    }
-    Ok(changes)
 }
 
 /// Run-length terms of the log, found by bisection because terms never decrease along it.

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use flotilla_backup::{Archive, Plan, Result, Storage, Stored, When, WriteOptions};
 use flotilla_keyspace::mvcc::{CommandResult, Store};
 use flotilla_keyspace::ranged::{RangedKeyspaces, Transaction};
-use flotilla_node::wait::block_on;
+use flotilla_machine::wait::block_on;
 use flotilla_node::{DATA_GROUP, Node, NodeConfig, Observers, RestoreOptions};
 use flotilla_proto::command::{Command, command::Op};
 use flotilla_proto::etcdserverpb::{PutRequest, RangeRequest};

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use flotilla_backup::{Archive, BUMP, Directory, News, Plan, When};
 use flotilla_keyspace::mvcc::group_of;
 use flotilla_keyspace::ranged::RangedKeyspaces;
-use flotilla_node::wait::block_on;
+use flotilla_machine::wait::block_on;
 use flotilla_proto::v1::{ConfigureRequest, CreateRequest};
 
 use crate::fixtures::{Member, Memory, assert_sound, bank_at, keys_of, new_base, options};

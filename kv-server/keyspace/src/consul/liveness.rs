@@ -152,7 +152,7 @@ impl Liveness {
 
     /// Whether committed entries have waited since the last call. Heartbeats may wait behind them, so the leader must not poll.
     #[must_use]
-    pub fn is_delayed(&self, status: &multiraft::GroupStatus) -> bool {
+    pub fn is_delayed(&self, status: &flotilla_machine::GroupStatus) -> bool {
         let waiting_at = (status.applied < status.commit).then_some(status.applied.0);
         std::mem::replace(&mut self.lock().waiting_at, waiting_at) == waiting_at
             && waiting_at.is_some()
@@ -276,7 +276,7 @@ mod tests {
         let liveness = Liveness::default();
         let is_delayed = |(applied, commit)| {
             let (applied, commit) = (raft_log::Index(applied), raft_log::Index(commit));
-            liveness.is_delayed(&multiraft::GroupStatus {
+            liveness.is_delayed(&flotilla_machine::GroupStatus {
                 applied,
                 commit,
                 ..Default::default()

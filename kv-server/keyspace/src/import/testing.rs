@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
+use flotilla_machine::Membership;
 use prost::Message;
 use raft_log::vfs::{OpenMode, SimFs, Vfs};
 use raft_log::{GroupId, NodeId};
-use raft_node::core::Membership;
 
 use super::bolt::{self, BRANCH, BUCKET, CHECKSUM_AT, ELEMENT_BYTES, HEADER_BYTES, LEAF};
 use super::buckets::Lease;

@@ -8,8 +8,8 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use multiraft::Reply;
-use multiraft::forward::{CallReply, Calls};
+use flotilla_machine::Reply;
+use flotilla_machine::{CallReply, Calls};
 use prost::Message;
 use raft_log::{GroupId, Index, NodeId, Term};
 

@@ -4,10 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use multiraft::TICK_MS;
+use flotilla_machine::TICK_MS;
+use flotilla_machine::TickContext;
 use prost::Message;
 use raft_log::{Index, Term};
-use raft_node::TickContext;
 
 use crate::mvcc::LeaseInfo;
 use crate::testing::{Bug, bug};

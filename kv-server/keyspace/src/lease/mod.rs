@@ -57,8 +57,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use flotilla_machine::TickContext;
 use raft_log::Term;
-use raft_node::TickContext;
 
 use crate::consul::liveness::Liveness;
 use crate::mvcc::{Backlog, LeaseInfo, LeaseSink};

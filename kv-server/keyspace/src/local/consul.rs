@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use multiraft::HostError;
+use flotilla_machine::HostError;
 use prost::Message;
 use raft_log::NodeId;
 

@@ -70,7 +70,9 @@ impl LocalKeyspace {
 
     pub(super) fn other_leads(&self) -> Result<bool, Error> {
         let group = self.parts.replica.status();
-        let leader = group.leader.ok_or(multiraft::HostError::NotLeader(None))?;
+        let leader = group
+            .leader
+            .ok_or(flotilla_machine::HostError::NotLeader(None))?;
         Ok(leader != group.node)
     }
 
@@ -332,7 +334,7 @@ impl LocalKeyspace {
         match self.preview(Backlog::is_empty).await {
             Ok(true) => self.keep_alive(id).await,
             // The host repeats the call until a leader responds, which may be this member.
-            Ok(false) | Err(multiraft::HostError::NotLeader(_)) => self
+            Ok(false) | Err(flotilla_machine::HostError::NotLeader(_)) => self
                 .ask_about(lease_call::Op::KeepAlive(id))
                 .await
                 .map(Some),

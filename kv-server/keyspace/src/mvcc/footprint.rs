@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
 
-use raft_node::Entry;
+use raft_log::Entry;
 
 use super::read::{Fail, lease_keys};
 use crate::Error;

@@ -27,11 +27,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use multiraft::forward::Origin;
+use flotilla_machine::Membership;
+use flotilla_machine::Origin;
+use flotilla_machine::{StateMachine, TickContext};
 use prost::Message;
+use raft_log::{Entry, EntryKind};
 use raft_log::{GroupId, Index, NodeId, Term};
-use raft_node::core::Membership;
-use raft_node::{Entry, EntryKind, StateMachine, TickContext};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 

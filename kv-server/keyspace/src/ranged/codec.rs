@@ -4,14 +4,14 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use flotilla_machine::Applied;
+use flotilla_machine::Membership;
 use multiraft::ranged::upload::{Bug, is_on};
 use multiraft::ranged::{
     Attempt, RequestName, RequestRow, RequestState, Span, Standing, Timestamp,
 };
 use prost::Message;
 use raft_log::{GroupId, Index, Term};
-use raft_node::Applied;
-use raft_node::core::Membership;
 
 use super::entry::{split, to_split};
 use super::home::Rows;

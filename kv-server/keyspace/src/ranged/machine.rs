@@ -11,13 +11,14 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use flotilla_machine::Membership;
+use flotilla_machine::{Applied, ApplyError, Pause, StateMachine, TickContext};
 use multiraft::ranged::upload;
 use multiraft::ranged::{
     Keys, RequestName, RequestRow, RequestState, Span, Split, Standing, Timestamp,
 };
 use raft_log::GroupId;
-use raft_node::core::Membership;
-use raft_node::{Applied, ApplyError, Entry, EntryKind, Index, Pause, StateMachine, TickContext};
+use raft_log::{Entry, EntryKind, Index};
 
 use self::dispatch::{Batch, Progress};
 use self::expiry::Expiry;

@@ -56,7 +56,7 @@ pub fn encode(term: Term, step: Step) -> Bytes {
 
 /// Whether a log entry completes a merged range.
 #[must_use]
-pub fn completes(entry: &raft_node::Entry) -> bool {
+pub fn completes(entry: &raft_log::Entry) -> bool {
     let decoded = RangeCommand::decode(&entry.payload);
     matches!(decoded, Ok((term, RangeCommand::Merge(Step::Loaded(_)))) if term == entry.term.0)
 }

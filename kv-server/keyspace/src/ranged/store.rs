@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
 
 use bytes::Bytes;
-use multiraft::HostError;
+use flotilla_machine::HostError;
 use multiraft::ranged::upload::Adoption;
 use multiraft::ranged::{
     Attempt, Full, Record, RequestName, RequestRow, Span, Standing, StateError, Timestamp,

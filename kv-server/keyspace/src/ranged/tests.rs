@@ -11,13 +11,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use multiraft::SnapshotState;
+use flotilla_machine::SnapshotState;
+use flotilla_machine::{StateMachine, TickContext};
 use multiraft::ranged::{
     Attempt, Change, Command, Keys, Record, RequestName, RequestRow, RequestState, Span, Timestamp,
     Version, View as _,
 };
+use raft_log::Entry;
 use raft_log::{EntryKind, GroupId, Index, SnapshotRef, Term};
-use raft_node::{Entry, StateMachine, TickContext};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 

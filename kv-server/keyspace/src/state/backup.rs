@@ -9,15 +9,15 @@
 
 use std::io::{self, Read, Write};
 
+use flotilla_machine::Membership;
 use raft_log::{Index, Term};
-use raft_node::core::Membership;
 
 use super::codec::{LATEST, LEASE, Meta, TableKind, VERSION};
 use super::snapshot::{Content, KvCut, Pairs};
 use super::store::Retention;
 use crate::sha256::Sha256;
 use flotilla_engine::EngineError;
-use multiraft::Cut;
+use flotilla_machine::Cut;
 
 const MAGIC: &[u8; 8] = b"FLOTBAK\x01";
 /// The version of a header with a retention. A backup that keeps all history has version 1, which every release reads.

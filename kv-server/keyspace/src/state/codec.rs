@@ -40,8 +40,8 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use flotilla_machine::Membership;
 use raft_log::{GroupId, Index, NodeId};
-use raft_node::core::Membership;
 
 pub(crate) use super::meta::{ConsulMeta, Meta};
 use super::types::{EventKind, LeaseInfo, RevisionEvents};

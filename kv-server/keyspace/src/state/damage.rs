@@ -1,7 +1,7 @@
 //! The response of all state machines to a damaged table: they retry with correction, and otherwise fail only the work that needs it.
 //! Their background maintenance also waits for a full disk here.
 
-use raft_node::ApplyError;
+use flotilla_machine::ApplyError;
 
 use flotilla_engine::{Engine, EngineError, Trouble};
 

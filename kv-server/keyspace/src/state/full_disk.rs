@@ -72,8 +72,8 @@ fn removes(operation: &Operation) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use flotilla_machine::Origin;
     use flotilla_proto::command::Command;
-    use multiraft::forward::Origin;
     use prost::Message;
     use raft_log::NodeId;
 

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use multiraft::Tasks;
+use flotilla_machine::Tasks;
 use raft_log::SnapshotRef;
 
 use super::canonical::Installer;
@@ -238,7 +238,11 @@ impl Drop for Flag {
 
 /// The engine persists before it drops, so the batch that replaced the state is durable by then: no crash goes back to
 /// a state whose tables are gone. The ranges include all future generations, so an install must write nothing until `done` is set.
-fn drop_tables(engine: Arc<dyn Engine>, keys: Keys, done: Arc<AtomicBool>) -> multiraft::Task {
+fn drop_tables(
+    engine: Arc<dyn Engine>,
+    keys: Keys,
+    done: Arc<AtomicBool>,
+) -> flotilla_machine::Task {
     let done = Flag(done);
     Box::new(move || {
         for (from, to) in other_generations(keys) {

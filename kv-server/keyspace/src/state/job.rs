@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, TryRecvError, channel};
 
-use multiraft::Tasks;
+use flotilla_machine::Tasks;
 
 use super::spill::{Changes, Limits, Spill, interrupted};
 use flotilla_engine::lsm::BulkRead;

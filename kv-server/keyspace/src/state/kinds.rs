@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use flotilla_engine::expiry::Interval;
 use flotilla_engine::{Engine, EngineError, Mark};
+use flotilla_machine::Applied;
 use flotilla_proto::command::{Command, command::Op};
 use prost::Message;
-use raft_node::Applied;
 
 use super::codec::Meta;
 use super::groups::is_range;

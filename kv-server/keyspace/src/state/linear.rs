@@ -7,10 +7,11 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use multiraft::forward::{Origin, Outcomes};
-use multiraft::{InlineTasks, Tasks};
-use raft_node::core::Membership;
-use raft_node::{Applied, ApplyError, Entry, Index, Pause, StateMachine, TickContext};
+use flotilla_machine::Membership;
+use flotilla_machine::{Applied, ApplyError, Pause, StateMachine, TickContext};
+use flotilla_machine::{InlineTasks, Tasks};
+use flotilla_machine::{Origin, Outcomes};
+use raft_log::{Entry, Index};
 
 use self::large::Large;
 use super::batch::Batch;

@@ -4,11 +4,12 @@
 //! each is added by another part of the program. As a whole the bytes are one message, and are read as such.
 
 use bytes::{BufMut, Bytes, BytesMut};
-use multiraft::forward::Origin;
+use flotilla_machine::ApplyError;
+use flotilla_machine::Membership;
+use flotilla_machine::Origin;
 use prost::Message;
+use raft_log::{Entry, EntryKind, Index};
 use raft_log::{NodeId, Term};
-use raft_node::core::Membership;
-use raft_node::{ApplyError, Entry, EntryKind, Index};
 
 use super::flat_txn::{self, FlatTxn, split_field};
 use super::old_roles;

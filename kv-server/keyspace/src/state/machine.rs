@@ -4,11 +4,12 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use multiraft::forward::Outcomes;
-use multiraft::{Cut, SnapshotState, Tasks};
+use flotilla_machine::Membership;
+use flotilla_machine::Outcomes;
+use flotilla_machine::{Applied, ApplyError, Pause, StateMachine, TickContext};
+use flotilla_machine::{Cut, SnapshotState, Tasks};
 use raft_log::SnapshotRef;
-use raft_node::core::Membership;
-use raft_node::{Applied, ApplyError, Entry, Index, Pause, StateMachine, TickContext};
+use raft_log::{Entry, Index};
 
 use super::linear::LinearMachine;
 use super::options::KvOptions;

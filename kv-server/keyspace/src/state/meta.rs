@@ -1,8 +1,8 @@
 //! The record of a group's mark in the engine.
 
 use bytes::{BufMut, Bytes, BytesMut};
+use flotilla_machine::Membership;
 use raft_log::{GroupId, Index, Term};
-use raft_node::core::Membership;
 
 use super::codec::{FORMAT, Fields, put_membership};
 use super::expiry::Expiry;

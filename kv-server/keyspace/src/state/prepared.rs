@@ -2,8 +2,8 @@
 //!
 //! Computing it changes neither the tables in memory nor what anybody can read, so it can be dropped if other entries are committed instead.
 
+use raft_log::Entry;
 use raft_log::GroupId;
-use raft_node::Entry;
 
 use super::codec::Meta;
 use super::log_entry::{Action, Content, Decoded, Proposed};

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use prost::Message;
-use raft_node::{Entry, EntryKind};
+use raft_log::{Entry, EntryKind};
 
 use super::backlog::{Backlog, Effects};
 use super::store::Store;

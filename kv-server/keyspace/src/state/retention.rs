@@ -12,7 +12,7 @@ use std::ops::Bound;
 use std::time::Duration;
 
 use bytes::Bytes;
-use multiraft::TICK_MS;
+use flotilla_machine::TICK_MS;
 use prost::Message;
 
 use super::codec::{PREFIX, REVISION, Superseded};

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-use multiraft::{Task, Tasks};
+use flotilla_machine::{Task, Tasks};
 use raft_log::vfs::sim::SimFs;
 
 use flotilla_engine::lsm::{LsmEngine, LsmOptions};

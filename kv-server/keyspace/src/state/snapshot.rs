@@ -13,7 +13,7 @@ use std::io::{self, Read as _};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use multiraft::Cut;
+use flotilla_machine::Cut;
 
 use super::canonical;
 use super::codec::{

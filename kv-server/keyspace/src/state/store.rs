@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
 use bytes::Bytes;
-use multiraft::Tasks;
+use flotilla_machine::Tasks;
 use raft_log::{GroupId, NodeId};
 
 use super::admission::SpaceLimits;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use flotilla_machine::Applied;
 use raft_log::GroupId;
-use raft_node::Applied;
 
 use super::kinds;
 use flotilla_engine::{Engine, EngineError, Mark};

@@ -5,9 +5,9 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use flotilla_machine::Membership;
+use flotilla_machine::TickContext;
 use raft_log::{Index, NodeId};
-use raft_node::TickContext;
-use raft_node::core::Membership;
 
 use crate::Error;
 use crate::state::backlog::Backlog;

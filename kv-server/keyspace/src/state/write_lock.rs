@@ -10,7 +10,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::Thread;
 
-use multiraft::{HostError, reply};
+use flotilla_machine::{HostError, reply};
 
 use super::draft::Lock;
 

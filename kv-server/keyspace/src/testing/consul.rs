@@ -5,9 +5,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use multiraft::{GroupStatus, HostError, Reply, TICK_MS};
+use flotilla_machine::{GroupStatus, HostError, Reply, TICK_MS};
+use flotilla_machine::{StateMachine, TickContext};
+use raft_log::{Entry, EntryKind};
 use raft_log::{Index, NodeId, Term};
-use raft_node::{Entry, EntryKind, StateMachine, TickContext};
 
 use crate::lease::Lessor;
 use crate::mvcc::{CommandOutput, KvOptions, KvStateMachine, Sinks};

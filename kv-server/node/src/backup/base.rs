@@ -6,9 +6,9 @@ use std::io::{self, BufWriter, Write};
 use bytes::Bytes;
 
 use super::{Backups, CallError, Result, Sink, record, unavailable};
-use crate::support::wait::block_on;
 use flotilla_engine::{EngineError, Trouble};
 use flotilla_keyspace::ranged::RangedError;
+use flotilla_machine::wait::block_on;
 use flotilla_proto::backup::record::Is;
 use flotilla_proto::backup::{Keyspace, Kind, Position};
 

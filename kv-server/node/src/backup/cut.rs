@@ -12,7 +12,7 @@ use crate::membership::roster::Roster;
 use crate::ranged::CutError;
 use crate::startup::config::DATA_GROUP;
 use crate::support::clock::today;
-use crate::support::wait::block_on;
+use flotilla_machine::wait::block_on;
 use flotilla_proto::backup::{Cut, Keyspace, Kind, Member, Position};
 use flotilla_proto::command::KeyspaceKind;
 

@@ -12,9 +12,9 @@ use super::{Backups, CallError, Result, Sink, record, unavailable};
 use crate::membership::roster::Roster;
 use crate::startup::config::DATA_GROUP;
 use crate::support::clock::now;
-use crate::support::wait::block_on;
 use flotilla_keyspace::ranged::{RangedError, RangedKeyspaces};
 use flotilla_keyspace::replay::without_token;
+use flotilla_machine::wait::block_on;
 use flotilla_proto::backup::record::Is;
 use flotilla_proto::backup::{
     Entries, Entry, Holds, Keyspace, Kind, Position, Record, Tail, TailRequest,

@@ -1,7 +1,7 @@
 //! The threads that apply large commands: one for all etcd and Consul keyspaces, and one for all ranges. So a member needs the memory of
 //! one such command of each kind, and no commit of a range waits for a deletion that takes minutes.
 
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use multiraft::{HostHandle, Task, TaskThread, Tasks};
 
@@ -10,7 +10,7 @@ use flotilla_keyspace::mvcc::KvStateMachine;
 /// It starts with the first task. The member's other task thread may spend minutes on one snapshot.
 #[derive(Default)]
 pub(crate) struct LargeCommands {
-    thread: Mutex<Option<TaskThread>>,
+    thread: TaskThread,
     host: Arc<OnceLock<HostHandle<KvStateMachine>>>,
 }
 
@@ -30,14 +30,6 @@ impl Tasks for LargeCommands {
                 host.between_applies(Box::new(|| ()));
             }
         });
-        let mut thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner);
-        match thread.take().map_or_else(TaskThread::start, Ok) {
-            Ok(started) => thread.insert(started).run(task),
-            Err(error) => {
-                tracing::warn!(%error, "cannot start a thread for a large command; the host thread applies it");
-                task();
-                Ok(())
-            }
-        }
+        self.thread.run(task)
     }
 }

@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use flotilla_machine::repair::{covered, newest_membership};
 use raft_log::log::renewal::{Renewal, open_or_renew, renew};
 use raft_log::log::salvage::Covered;
 use raft_log::snapshot::Catalog;
@@ -14,7 +15,6 @@ use raft_log::{Base, GroupId, Log, LogOptions, Record, RecoveryReport, SnapshotR
 use raft_node::Applied;
 use raft_node::core::Membership;
 use raft_node::driver::OpenError;
-use raft_node::driver::repair::{covered, newest_membership};
 use tracing::{debug, error, info, warn};
 
 use crate::error::NodeError;

@@ -350,9 +350,7 @@ impl Start {
         let (config, dir) = (&self.config, &self.config.data_dir);
         let (vfs, peers, mut identity) = (&self.vfs, &self.peers, self.identity.clone());
         let events = Arc::new(Events::open(vfs, dir));
-        let tasks = TaskThread::start()
-            .map_err(|error| NodeError::io("cannot start the task thread for", dir, error))?;
-        let tasks: Arc<dyn Tasks> = Arc::new(tasks);
+        let tasks: Arc<dyn Tasks> = Arc::new(TaskThread::default());
         let context = Arc::new(self.context(&snapshots, &engine, &log, &events, &tasks)?);
         // Later, ranges are opened beside the thread that writes.
         Opening::convert(&context)?;

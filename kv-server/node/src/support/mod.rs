@@ -4,5 +4,4 @@ pub(crate) mod clock;
 pub(crate) mod random;
 pub mod restored_name;
 pub mod testing;
-pub mod wait;
 pub mod words;

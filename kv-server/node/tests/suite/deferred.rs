@@ -52,8 +52,9 @@ fn engine_commit_and_other_files_sync_the_log_first() {
     let dir = tempfile::tempdir().unwrap();
     let node = start(dir.path());
     assert!(syncs(&node, &|| node.engine.persist().unwrap()), "a flush");
-    let write_peers =
-        || flotilla_node::wait::block_on(node.require_level(flotilla_node::Level::NEWEST)).unwrap();
+    let write_peers = || {
+        flotilla_machine::wait::block_on(node.require_level(flotilla_node::Level::NEWEST)).unwrap()
+    };
     assert!(syncs(&node, &write_peers), "PEERS");
     let make_snapshot = || {
         let (reply, made) = capture();

@@ -9,7 +9,7 @@ use std::thread;
 
 use bytes::Bytes;
 use flotilla_keyspace::ranged::{RangedError, RangedKeyspaces, RangedTransactions};
-use flotilla_node::wait::block_on;
+use flotilla_machine::wait::block_on;
 use flotilla_node::{InitialCluster, Node, NodeConfig, Observers};
 use flotilla_proto::txn::traits::{RequestId, Transaction, Transactions};
 use flotilla_proto::v1::CreateRequest;

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use flotilla_keyspace::ranged::{self, RangedError, RangedKeyspaces, RangedTransactions};
-use flotilla_node::wait::block_on;
+use flotilla_machine::wait::block_on;
 use flotilla_node::{Node, NodeConfig, Observers, Ranges};
 use flotilla_proto::txn::traits::{
     PageLimit, RequestId, Span, Transaction, Transactions, TxnError, TxnErrorKind,

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use flotilla_engine::Engine;
 use flotilla_keyspace::key_readers::KeyReaders;
 use flotilla_keyspace::mvcc::{KvOptions, KvStateMachine, Sinks, Survey};
+use flotilla_machine::repair::covered;
 use flotilla_proto::command::KeyspaceKind;
 use multiraft::forward::Outcomes;
 use multiraft::{HOLD_TICKS, HostCore, HostOptions, SnapshotSetup, restore};
@@ -16,7 +17,6 @@ use raft_log::vfs::Vfs;
 use raft_log::{Base, GroupId, IoMode, Log, LogOptions, SnapshotRef, StoreId};
 use raft_node::Applied;
 use raft_node::core::{Config, Membership};
-use raft_node::driver::repair::covered;
 use raft_node::driver::{Group, GroupConfig, bootstrap};
 
 use super::{GROUP, LOG_DIR, Node, SNAP_DIR, Stopped, Up};

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use bytes::Bytes;
-use multiraft::Tasks;
+use flotilla_machine::Tasks;
 use raft_log::Index;
 
 use super::counts::{Builder, Counts, Large, Note, SPLIT_KEYS};

@@ -62,7 +62,8 @@ fn check_batches(seed: u64) {
         ..KvOptions::default()
     };
     let (mut rig, mut plain) = (Rig::with(Arc::default(), options), Rig::new());
-    rig.machine.run_tasks_on(Arc::new(multiraft::InlineTasks));
+    rig.machine
+        .run_tasks_on(Arc::new(flotilla_machine::InlineTasks));
     (rig.machine).read_keys_with(Arc::new(KeyReaders::start("lookups").unwrap()));
     for one in [&mut rig, &mut plain] {
         one.apply(&[grant(7), grant(8)]);

@@ -1,6 +1,6 @@
 //! Counts of ranges: what is summed up is what a look at each key finds, whatever is written meanwhile.
 
-use multiraft::{InlineTasks, Task, Tasks};
+use flotilla_machine::{InlineTasks, Task, Tasks};
 
 use super::*;
 use crate::mvcc::cache::counting::Found;

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use super::*;
 use flotilla_engine::lsm::{LsmEngine, LsmOptions};
 use flotilla_engine::memory::MemoryEngine;
+use flotilla_machine::SnapshotState;
 use flotilla_proto::mvccpb::KeyValue;
-use multiraft::SnapshotState;
 use raft_log::SnapshotRef;
 
 const KEYS: u32 = 60;
@@ -38,7 +38,7 @@ impl Plain {
         };
         let (mut machine, store) =
             KvStateMachine::open(KeyspaceKind::Etcd, engine, options, sinks).unwrap();
-        machine.run_tasks_on(Arc::new(multiraft::InlineTasks));
+        machine.run_tasks_on(Arc::new(flotilla_machine::InlineTasks));
         Self { machine, store }
     }
 

@@ -2,7 +2,7 @@
 
 use std::io::Cursor;
 
-use multiraft::SnapshotState;
+use flotilla_machine::SnapshotState;
 use raft_log::SnapshotRef;
 
 use super::*;

@@ -4,11 +4,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use flotilla_effort::pick;
-use multiraft::SnapshotState;
+use flotilla_machine::Pause;
+use flotilla_machine::SnapshotState;
 use raft_log::SnapshotRef;
 use raft_log::vfs::Vfs;
 use raft_log::vfs::sim::{CrashKind, SimFs};
-use raft_node::Pause;
 
 use super::*;
 use crate::state::rig::{Queue, small_engine};

@@ -3,9 +3,9 @@
 use std::io::{Cursor, Read};
 use std::sync::atomic::AtomicBool;
 
-use multiraft::SnapshotState;
+use flotilla_machine::Membership;
+use flotilla_machine::SnapshotState;
 use raft_log::SnapshotRef;
-use raft_node::core::Membership;
 
 use super::*;
 use crate::mvcc::{

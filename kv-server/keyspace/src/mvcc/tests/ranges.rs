@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-use multiraft::InlineTasks;
+use flotilla_machine::InlineTasks;
 
 use super::*;
 use flotilla_proto::mvccpb::KeyValue;

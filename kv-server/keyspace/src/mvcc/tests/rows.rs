@@ -1,6 +1,6 @@
 //! The stored rows and the canonical ones: each form gives the other back, and both count, hash and read alike.
 
-use multiraft::SnapshotState;
+use flotilla_machine::SnapshotState;
 use raft_log::SnapshotRef;
 
 use super::*;

@@ -2,7 +2,8 @@
 
 use std::mem::take;
 
-use raft_node::{ApplyError, Entry};
+use flotilla_machine::ApplyError;
+use raft_log::Entry;
 
 use super::{Changes, RangeMachine, failed};
 use crate::ranged::command::RangeCommand;

@@ -7,8 +7,9 @@
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, TryRecvError, channel};
 
-use multiraft::{Task, Tasks};
-use raft_node::{ApplyError, Entry};
+use flotilla_machine::ApplyError;
+use flotilla_machine::{Task, Tasks};
+use raft_log::Entry;
 
 use super::{Changes, RangeMachine, failed};
 use crate::ranged::MAP_GROUP;

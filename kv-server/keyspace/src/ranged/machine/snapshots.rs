@@ -4,10 +4,10 @@ use std::io;
 use std::sync::Arc;
 
 use flotilla_engine::{Engine, EngineError, Snapshot};
+use flotilla_machine::ApplyError;
+use flotilla_machine::{Cut, SnapshotState};
 use multiraft::ranged::upload;
-use multiraft::{Cut, SnapshotState};
 use raft_log::{GroupId, SnapshotRef};
-use raft_node::ApplyError;
 
 use super::{Changes, Expiry, RangeMachine, failed, merging};
 use crate::mvcc::read::Read as _;

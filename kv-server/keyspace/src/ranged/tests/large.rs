@@ -1,8 +1,8 @@
 //! Each command of a range that touches many keys, on the real engine with a tiny limit. The reference applies it on the caller's thread.
 
 use flotilla_effort::pick;
+use flotilla_machine::Pause;
 use raft_log::vfs::sim::{CrashKind, SimFs};
-use raft_node::Pause;
 
 use super::*;
 use crate::state::rig::{Queue, small_engine};

@@ -7,9 +7,10 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use multiraft::Tasks;
-use multiraft::forward::Origin;
-use raft_node::{ApplyError, Entry, Pause};
+use flotilla_machine::Origin;
+use flotilla_machine::Tasks;
+use flotilla_machine::{ApplyError, Pause};
+use raft_log::Entry;
 
 use super::{LinearMachine, ROOM_BYTES_MAX, apply_entry};
 use crate::Error;
@@ -59,7 +60,7 @@ impl Large {
     pub(super) fn new() -> Self {
         Self {
             limits: Limits::default(),
-            tasks: Arc::new(multiraft::InlineTasks),
+            tasks: Arc::new(flotilla_machine::InlineTasks),
             command: None,
             compaction: None,
             lease_lag: 0,

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use multiraft::{Cut, SnapshotState};
+use flotilla_machine::ApplyError;
+use flotilla_machine::{Cut, SnapshotState};
 use raft_log::SnapshotRef;
-use raft_node::ApplyError;
 
 use super::LinearMachine;
 use crate::state::codec::DRAFT;

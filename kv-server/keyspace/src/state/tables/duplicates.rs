@@ -11,9 +11,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{BufMut, Bytes};
-use multiraft::forward::{OPEN_SEQUENCES_MAX, Origin};
+use flotilla_machine::Membership;
+use flotilla_machine::{OPEN_SEQUENCES_MAX, Origin};
 use raft_log::{Index, NodeId};
-use raft_node::core::Membership;
 
 use super::table::{Audience, MembersChange, Table};
 use crate::mvcc::read::Read;

@@ -7,9 +7,9 @@
 use std::sync::Arc;
 
 use bytes::BufMut;
+use flotilla_machine::Membership;
 use prost::Message;
 use raft_log::{GroupId, Index, NodeId};
-use raft_node::core::Membership;
 
 use super::table::{Audience, Table};
 use crate::Error;

@@ -9,9 +9,9 @@
 use std::sync::Arc;
 
 use bytes::BufMut;
+use flotilla_machine::Membership;
 use prost::Message;
 use raft_log::{Index, NodeId};
-use raft_node::core::Membership;
 
 use super::table::{Audience, MembersChange, Table};
 use crate::Error;

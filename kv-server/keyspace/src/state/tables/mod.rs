@@ -10,8 +10,8 @@ pub(crate) mod lock;
 pub(crate) mod members;
 pub(crate) mod table;
 
+use flotilla_machine::Membership;
 use raft_log::Index;
-use raft_node::core::Membership;
 
 use super::batch::{Batch, Rows};
 use super::codec::{Keys, Meta};

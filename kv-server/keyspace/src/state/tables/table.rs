@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
+use flotilla_machine::Membership;
 use raft_log::Index;
-use raft_node::core::Membership;
 
 use crate::auth::TokenSink;
 use crate::mvcc::read::Read;

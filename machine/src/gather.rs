@@ -14,7 +14,7 @@ const MISSES_MAX: u32 = 7;
 
 /// Its counts are those of all proposals that callers have queued, and its times count from the host's start.
 #[derive(Default)]
-pub(crate) struct Gather {
+pub struct Gather {
     /// The count at the start of the last sync.
     covered: u64,
     /// The count once each writer of that sync has proposed again.
@@ -27,7 +27,7 @@ pub(crate) struct Gather {
 
 impl Gather {
     /// Records a sync, with the counts before and after it.
-    pub(crate) fn synced(&mut self, before: u64, after: u64, took: Duration) {
+    pub fn synced(&mut self, before: u64, after: u64, took: Duration) {
         let writers = before - std::mem::replace(&mut self.covered, before);
         let waits = self.skips == 0 && took >= SYNC_MIN;
         self.expected = if waits { after + writers } else { 0 };
@@ -35,17 +35,18 @@ impl Gather {
     }
 
     /// The writers of the last sync have their results.
-    pub(crate) fn responded(&mut self, now: Duration) {
+    pub fn responded(&mut self, now: Duration) {
         self.until = now + std::mem::take(&mut self.delay);
     }
 
+    /// Whether writers of the last sync are still missing at this count.
     #[inline]
-    pub(crate) fn expects_more_than(&self, count: u64) -> bool {
+    pub fn expects_more_than(&self, count: u64) -> bool {
         count < self.expected
     }
 
     /// Whether the next commit should start now.
-    pub(crate) fn is_over(&mut self, count: u64, now: Duration) -> bool {
+    pub fn is_over(&mut self, count: u64, now: Duration) -> bool {
         if !self.expects_more_than(count) {
             if self.expected > 0 {
                 self.misses = 0;

@@ -4,8 +4,8 @@ use std::error::Error;
 use std::fmt;
 use std::sync::Arc;
 
+use crate::ChangeError;
 use raft_log::NodeId;
-use raft_node::core::ChangeError;
 
 /// What a member that was removed tells its operator, in etcd's words and with what to do.
 const REMOVED_ADVICE: &str = "the member has been permanently removed from the cluster; to bring it back, empty its data \

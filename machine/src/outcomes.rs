@@ -4,11 +4,11 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use raft_log::{GroupId, NodeId};
 
-use super::Origin;
+use crate::Origin;
 
 /// What happened to forwarded commands, by applying.
 #[derive(Debug)]
-pub(crate) enum Outcome<O> {
+pub enum Outcome<O> {
     /// A command of this run was applied.
     Applied(GroupId, u64, O),
     /// The state jumped: what was sent may be among what it jumped over.
@@ -51,15 +51,18 @@ impl<O> Outcomes<O> {
         self.lock().push(Outcome::Jumped(group));
     }
 
-    pub(crate) fn member(&self) -> NodeId {
+    /// The member whose commands it collects.
+    pub fn member(&self) -> NodeId {
         self.member
     }
 
-    pub(crate) fn boot(&self) -> u64 {
+    /// The run of that member.
+    pub fn boot(&self) -> u64 {
         self.boot
     }
 
-    pub(crate) fn take(&self) -> Vec<Outcome<O>> {
+    /// Takes what has happened since the last call.
+    pub fn take(&self) -> Vec<Outcome<O>> {
         std::mem::take(&mut *self.lock())
     }
 

@@ -5,8 +5,9 @@ use std::fmt;
 
 use bytes::Bytes;
 
-use crate::core::Membership;
-use crate::{Entry, Index, Term};
+use raft_log::{Entry, Index, Term};
+
+use crate::Membership;
 
 /// Where a state machine stands: the last entry that it has applied, and what that implies for Raft.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -82,7 +83,7 @@ pub trait StateMachine: Send + 'static {
     /// Applies contiguous committed entries, the first at `applied().index + 1`, as one atomic step or as several, each
     /// with its applied index. Pushes exactly one output per entry, in order, also for entries without a command (empty
     /// payloads and membership changes), whose output nobody reads.
-    /// `membership` has the membership that a [`crate::EntryKind::Config`] entry among them leads to.
+    /// `membership` has the membership that a [`raft_log::EntryKind::Config`] entry among them leads to.
     fn apply(
         &mut self,
         entries: &[Entry],

@@ -4,7 +4,7 @@ use raft_log::Base;
 use raft_log::log::salvage::Covered;
 
 use crate::Applied;
-use crate::core::Membership;
+use crate::Membership;
 
 /// What a state machine that stands at `applied` covers of a group's log, whose base is `base` as far as it can be read.
 /// `first` is the membership with which the group began.

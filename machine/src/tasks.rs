@@ -3,12 +3,12 @@
 //!
 //! In a server a thread of its own runs them, one at a time; a simulator runs each inline, where it was asked for.
 
+use std::collections::VecDeque;
 use std::fmt;
-use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
-use std::sync::{Mutex, PoisonError};
-use std::thread::JoinHandle;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use raft_log::worker::Worker;
 
 /// Tasks that wait for the thread; more are refused.
 const WAITING_MAX: usize = 64;
@@ -36,8 +36,20 @@ impl Tasks for InlineTasks {
     }
 }
 
-/// Runs tasks one after the other on a thread of its own. Dropped, it finishes those that wait.
-pub struct TaskThread(Mutex<Option<(SyncSender<Task>, JoinHandle<()>)>>);
+/// Runs tasks one after the other on a thread that exists while there are some. Dropped, it finishes those that wait.
+pub struct TaskThread {
+    worker: Worker,
+    waiting: Arc<Mutex<VecDeque<Task>>>,
+}
+
+impl Default for TaskThread {
+    fn default() -> Self {
+        Self {
+            worker: Worker::new("flotilla-tasks"),
+            waiting: Arc::default(),
+        }
+    }
+}
 
 impl fmt::Debug for TaskThread {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -45,59 +57,49 @@ impl fmt::Debug for TaskThread {
     }
 }
 
-impl TaskThread {
-    /// The thread starts with the first task. If the system refuses it then, that task runs on its caller's thread.
-    ///
-    /// # Errors
-    /// None today.
-    pub fn start() -> io::Result<Self> {
-        Ok(Self(Mutex::new(None)))
+fn run_all(waiting: &Mutex<VecDeque<Task>>) {
+    let next = || {
+        waiting
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .pop_front()
+    };
+    while let Some(task) = next() {
+        // What a task captured tells its owner that it did not end well.
+        if catch_unwind(AssertUnwindSafe(task)).is_err() {
+            tracing::error!("a background task panicked");
+        }
     }
-}
-
-fn spawn() -> io::Result<(SyncSender<Task>, JoinHandle<()>)> {
-    let (sender, receiver) = sync_channel::<Task>(WAITING_MAX);
-    let thread = std::thread::Builder::new()
-        .name("flotilla-tasks".to_owned())
-        .spawn(move || {
-            for task in receiver {
-                // What a task captured tells its owner that it did not end well.
-                if catch_unwind(AssertUnwindSafe(task)).is_err() {
-                    tracing::error!("a background task panicked");
-                }
-            }
-        })?;
-    Ok((sender, thread))
 }
 
 impl Tasks for TaskThread {
     fn run(&self, task: Task) -> Result<(), Task> {
-        let mut started = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if started.is_none() {
-            let warn = |error: &io::Error| tracing::warn!(%error, "cannot start the thread for background tasks; writes wait for this one");
-            *started = spawn().inspect_err(warn).ok();
+        let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        if waiting.len() >= WAITING_MAX {
+            return Err(task);
         }
-        let Some((sender, _)) = &*started else {
+        waiting.push_back(task);
+        drop(waiting);
+        let woken = self.worker.wake(|| {
+            let waiting = Arc::clone(&self.waiting);
+            move || {
+                run_all(&waiting);
+                None
+            }
+        });
+        if let Err(error) = woken {
             // A refusal would make the caller offer it again without end.
-            drop(started);
-            return InlineTasks.run(task);
-        };
-        sender.try_send(task).map_err(|refused| match refused {
-            TrySendError::Full(task) | TrySendError::Disconnected(task) => task,
-        })
+            tracing::warn!(%error, "cannot start the thread for background tasks; writes wait for this one");
+            run_all(&self.waiting);
+        }
+        Ok(())
     }
 }
 
 impl Drop for TaskThread {
     fn drop(&mut self) {
-        let started = self.0.get_mut().unwrap_or_else(PoisonError::into_inner);
-        if let Some((sender, thread)) = started.take() {
-            drop(sender);
-            // The last handle may be dropped by a task.
-            if thread.thread().id() != std::thread::current().id() {
-                drop(thread.join());
-            }
-        }
+        self.worker.stop();
+        run_all(&self.waiting);
     }
 }
 
@@ -109,7 +111,7 @@ mod tests {
 
     #[test]
     fn thread_runs_tasks_in_order_also_after_one_that_panics() {
-        let tasks = TaskThread::start().unwrap();
+        let tasks = TaskThread::default();
         let (sender, receiver) = channel();
         for number in 0..3 {
             let sender = sender.clone();
@@ -126,7 +128,7 @@ mod tests {
 
     #[test]
     fn thread_with_too_much_to_do_gives_tasks_back() {
-        let tasks = TaskThread::start().unwrap();
+        let tasks = TaskThread::default();
         let (sender, receiver) = channel::<()>();
         let wait = Box::new(move || assert!(receiver.recv().is_err()));
         assert!(tasks.run(wait).is_ok());

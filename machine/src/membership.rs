@@ -8,7 +8,7 @@ use std::fmt;
 
 use bytes::Bytes;
 
-use crate::NodeId;
+use raft_log::NodeId;
 
 const VERSION: u8 = 1;
 const VERSION_WITH_CONTEXT: u8 = 2;
@@ -77,7 +77,7 @@ impl Membership {
     }
 
     /// True when there is one member.
-    pub(crate) fn is_alone(&self) -> bool {
+    pub fn is_alone(&self) -> bool {
         let first = self.voters.first().or(self.voters_outgoing.first());
         let lists = [&self.voters, &self.voters_outgoing, &self.learners];
         lists.into_iter().flatten().all(|id| Some(id) == first)
@@ -101,7 +101,7 @@ impl Membership {
     }
 
     /// Asserts what every membership in force fulfils.
-    pub(crate) fn assert_valid(&self) {
+    pub fn assert_valid(&self) {
         assert!(!self.voters.is_empty(), "a group needs a voter");
         for list in [&self.voters, &self.voters_outgoing, &self.learners] {
             assert!(
@@ -121,7 +121,7 @@ impl Membership {
     }
 
     /// The durable form, with the context of the change that leads to it.
-    pub(super) fn encode_with(&self, context: &Bytes) -> Bytes {
+    pub fn encode_with(&self, context: &Bytes) -> Bytes {
         let version = if context.is_empty() {
             VERSION
         } else {

@@ -238,3 +238,34 @@ pub fn changes(
     }
     Ok(changes)
 }
+
+/// Writes the entries after `applied` again, and waits for the sync, once twice `bytes` of the log follow them. The log removes only its
+/// oldest segments, so the entries of a stopped group would otherwise keep all that other groups write later. The group must have one member.
+///
+/// Returns false if they are longer than `bytes`, or cannot be read.
+#[must_use]
+pub fn move_entries(log: &Log, group: GroupId, applied: Index, bytes: u64) -> bool {
+    let may_move =
+        log.last_before(group, bytes.saturating_mul(2)) > applied && log.shortage().is_none();
+    let Some(info) = log.group(group).filter(|_| may_move) else {
+        return true;
+    };
+    // One batch must replace them all. If they were too long, the moves of several groups would cause each other.
+    let (first, last) = (applied.next(), info.last_index);
+    let entries = log.entries(
+        group,
+        first..last.next(),
+        usize::try_from(bytes).unwrap_or(usize::MAX),
+    );
+    let Some(entries) =
+        (entries.ok()).filter(|all| all.last().is_some_and(|one| one.index == last))
+    else {
+        return false;
+    };
+    let mut batch = WriteBatch::new();
+    batch.push(group, Record::Truncate(first));
+    batch.push(group, Record::Entries(entries));
+    // The log has the same entries with and without this batch. If it has failed, the next write reports that.
+    let _ = log.write(batch);
+    true
+}

@@ -34,7 +34,7 @@ pub use promise::Promise;
 pub use snapshot::{Cut, SnapshotState, install, restore};
 pub use state_machine::{Applied, ApplyError, Pause, StateMachine, TickContext};
 pub use status::GroupStatus;
-pub use tasks::{InlineTasks, Task, TaskThread, Tasks};
+pub use tasks::{InlineTasks, Task, TaskThread, Tasks, panic_text};
 
 /// Called exactly once with the outcome; never blocks.
 pub type Reply<T> = Box<dyn FnOnce(Result<T, HostError>) + Send>;

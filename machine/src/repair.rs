@@ -41,7 +41,7 @@ fn membership_of(base: &Base, first: &Membership) -> Membership {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Index, NodeId, Term};
+    use raft_log::{Index, NodeId, Term};
 
     #[test]
     fn membership_is_the_one_in_force_where_the_state_stands() {

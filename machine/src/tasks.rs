@@ -57,6 +57,13 @@ impl fmt::Debug for TaskThread {
     }
 }
 
+/// The message of a panic that was caught.
+#[must_use]
+pub fn panic_text(panic: &(dyn std::any::Any + Send)) -> &str {
+    let formatted = panic.downcast_ref::<String>().map(String::as_str);
+    (formatted.or_else(|| panic.downcast_ref().copied())).unwrap_or("unknown")
+}
+
 fn run_all(waiting: &Mutex<VecDeque<Task>>) {
     let next = || {
         waiting

@@ -27,7 +27,7 @@ use crate::host::{HostCore, Solo, Turn};
 use crate::inbox::Request;
 use crate::waker::Waker;
 use crate::{HostError, Promise, Reply, TICK_MS};
-use flotilla_machine::Gather;
+use flotilla_machine::{Gather, panic_text};
 
 /// Turns that a caller runs at most for one write: two, unless much waits to be applied. The host's thread does the rest.
 const TURNS_MAX: usize = 16;
@@ -390,14 +390,7 @@ impl<O> Caller<O> {
 pub(crate) fn caught<T>(run: impl FnOnce() -> Result<T, GroupError>) -> Result<T, String> {
     match catch_unwind(AssertUnwindSafe(run)) {
         Ok(result) => result.map_err(|error| error.to_string()),
-        Err(panic) => {
-            let text = panic
-                .downcast_ref::<String>()
-                .cloned()
-                .or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()))
-                .unwrap_or_else(|| "unknown".to_owned());
-            Err(format!("the host panicked: {text}"))
-        }
+        Err(panic) => Err(format!("the host panicked: {}", panic_text(&*panic))),
     }
 }
 

@@ -413,28 +413,31 @@ pub(crate) fn setup(
 
 fn node_config(config: &ServerConfig, peer_tls: Option<ClientTls>) -> NodeConfig {
     NodeConfig {
-        data_dir: config.data_dir.clone(),
-        name: config.name.clone(),
-        initial: config.initial_cluster.clone(),
+        local: flotilla_node::Config {
+            data_dir: config.data_dir.clone(),
+            name: config.name.clone(),
+            initial: config.initial_cluster.clone(),
+            initial_token: config.cluster_token.clone(),
+            peer_urls: config.peer_urls.clone(),
+            snapshot_entries: config.snapshot_entries,
+            accept_suspect_tail: config.accept_suspect_tail,
+            upkeep: UpkeepConfig {
+                auto_compaction: config.auto_compaction,
+                quota_bytes: config.quota_bytes,
+                check_interval: config.check_interval,
+            },
+            memory: Some(config.cache_bytes),
+            compresses: config.compression,
+            ..flotilla_node::Config::default()
+        },
         initial_state: config.initial_state,
-        initial_token: config.cluster_token.clone(),
-        peer_urls: config.peer_urls.clone(),
         heartbeat_ms: config.heartbeat_ms,
         election_ms: config.election_ms,
-        snapshot_entries: config.snapshot_entries,
         change_rules: ChangeRules {
             strict: config.strict_changes,
             learners_max: config.learners_max,
         },
-        accept_suspect_tail: config.accept_suspect_tail,
-        upkeep: UpkeepConfig {
-            auto_compaction: config.auto_compaction,
-            quota_bytes: config.quota_bytes,
-            check_interval: config.check_interval,
-        },
         peer_tls,
-        memory: Some(config.cache_bytes),
-        compresses: config.compression,
         range_check_interval: config.range_check_interval,
         zone: config.zone.clone(),
         ..NodeConfig::default()

@@ -195,7 +195,7 @@ fn fill_in_process(
     options: &RestoreOptions,
     observer: Observer<'_>,
 ) -> Result<Restored> {
-    let config = NodeConfig {
+    let config = NodeConfig::from(flotilla_node::Config {
         name: options.name.clone(),
         initial: options.initial.clone(),
         initial_token: options.initial_token.clone(),
@@ -203,8 +203,8 @@ fn fill_in_process(
         memory: Some(crate::share_of_memory(12, 144 << 20)),
         alone: true,
         frozen: true,
-        ..NodeConfig::new(&options.data_dir)
-    };
+        ..flotilla_node::Config::new(&options.data_dir)
+    });
     let failure = Arc::new(Mutex::new(None));
     let report = || {
         let failure = Arc::clone(&failure);

@@ -60,6 +60,9 @@ impl Db {
 
     /// Writes all keyspaces as one file. Returns false, and writes nothing, if the default keyspace is the only one.
     pub(crate) fn backup_with_others(&self, to: &mut dyn Write) -> Result<bool> {
+        if self.shared().host.get().is_none() && self.store().keyspaces().is_empty() {
+            return Ok(false);
+        }
         let member = self.shared().with_node(|node| Ok(node.backups()))?;
         if !member.has_other_keyspaces() {
             return Ok(false);

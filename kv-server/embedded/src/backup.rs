@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use flotilla_engine::{EngineError, Trouble};
-use flotilla_keyspace::Cluster as _;
-use flotilla_node::testing::{Bug, is_on};
-use flotilla_node::{DATA_GROUP, NodeConfig, RestoreOptions, restore_backup};
+use flotilla_local::config::{Config, DATA_GROUP};
+use flotilla_local::recovery::restore::{RestoreOptions, restore_backup};
+use flotilla_local::support::testing::{Bug, is_on};
 use raft_log::vfs::{RealFs, SharedVfs};
 
 use crate::{Db, Error, ErrorKind, Result};
@@ -44,10 +44,10 @@ impl Db {
         self.backup_keyspace(to)
     }
 
-    /// A lean build cannot save other keyspaces.
+    /// Only an archive can hold several keyspaces.
     #[cfg(not(feature = "sharding"))]
     fn backup_with_others(&self, _: &mut dyn Write) -> Result<bool> {
-        let text = "a lean build saves one keyspace in a file, and the directory has several; call `backup_keyspace` for each";
+        let text = "the directory has several keyspaces; enable the feature `sharding` to save them in one file, or call `backup_keyspace` for each";
         match self.keyspaces()?.len() {
             1 => Ok(false),
             _ => Err(Error::new(ErrorKind::Invalid, text)),
@@ -89,7 +89,7 @@ impl Db {
             Err(error) => failed("write the backup", &error),
         })?;
         self.shared().check()?;
-        self.keyspace_parts().view.backup_read();
+        (self.shared().data.events).backup_of(self.first().store(), self.keyspace_parts().group);
         Ok(backup.revision())
     }
 
@@ -151,7 +151,7 @@ impl Db {
 }
 
 pub(crate) fn restore_options(data_dir: PathBuf) -> RestoreOptions {
-    let alone = NodeConfig::new(data_dir);
+    let alone = Config::new(data_dir);
     RestoreOptions {
         data_dir: alone.data_dir,
         name: alone.name,

@@ -4,16 +4,14 @@
 //! that state.
 
 use std::ops::ControlFlow;
-use std::sync::Arc;
 
 use flotilla_keyspace::mvcc::{Store, group_of};
-use flotilla_node::KeyspaceKind as Registered;
+use flotilla_proto::command::KeyspaceKind as Registered;
 use flotilla_proto::command::command::Op;
 use flotilla_proto::etcdserverpb::LeaseRevokeRequest;
 use raft_log::sort::ColdSort;
 
 use crate::keyspaces::DEFAULT;
-use crate::shared::Shared;
 use crate::wait::block_on;
 use crate::{Db, Error, ErrorKind, KeyRange, Result};
 
@@ -63,18 +61,13 @@ impl Db {
         self.list_keyspaces(true)
     }
 
-    /// The node, once it holds all its keyspaces.
-    pub(crate) fn with_ranges(&self) -> Result<Arc<Shared>> {
-        let shared = Arc::clone(self.shared());
-        // The thread that keeps keyspaces also begins ranges.
-        shared.with_node(|node| shared.keyspaces().keep(node))?;
-        Ok(shared)
-    }
-
     fn list_keyspaces(&self, includes_dropped: bool) -> Result<Vec<KeyspaceInfo>> {
         let first = self.first();
         first.fresh()?;
-        let shared = self.with_ranges()?;
+        let shared = self.shared();
+        // Only a node has ranged keyspaces, or keyspaces that another member has created.
+        #[cfg(feature = "sharding")]
+        let has_node = shared.host.get().is_some() && self.with_ranges().map(|_| true)?;
         let mut all = Vec::new();
         let mut add = |name: &str, kind| {
             let name = name.to_owned();
@@ -86,7 +79,9 @@ impl Db {
                 Registered::Etcd if includes_dropped => add(name, KeyspaceKind::Etcd),
                 Registered::Etcd => {
                     let group = group_of(known);
-                    if let Some(store) = shared.with_node(|node| Ok(node.store_of(group)))? {
+                    if let Some(store) =
+                        shared.with_backend(|backend| Ok(backend.store_of(group)))?
+                    {
                         block_on(self.read_barrier(group))?;
                         if is_dropped(&store)? {
                             continue;
@@ -99,8 +94,8 @@ impl Db {
             }
         }
         #[cfg(feature = "sharding")]
-        for name in crate::ranged::names(&shared)? {
-            add(&name, KeyspaceKind::Ranged);
+        if has_node {
+            (crate::ranged::names(shared)?.iter()).for_each(|name| add(name, KeyspaceKind::Ranged));
         }
         all.cold_sort();
         Ok(all)

@@ -5,28 +5,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use flotilla_keyspace::consul::{self, KeyOperation, KeyQuery, KeyVerb, Operation, Operations};
 use flotilla_keyspace::mvcc::CommandResult;
-use flotilla_node::{KeyspaceKind, WantedKeyspace};
+use flotilla_node::KeyspaceKind;
 use flotilla_proto::command::command::Op;
 
-use crate::handle::Descriptor;
 use crate::keyspaces::Keyspace;
 use crate::shared::Shared;
 use crate::wait::block_on;
 use crate::{Db, Error, ErrorKind, Result};
-
-/// Whether a value is the descriptor of a map.
-#[must_use]
-pub fn is_descriptor(value: &[u8]) -> bool {
-    Descriptor::parse(value).is_some()
-}
-
-/// Whether the rows of a map still read the same after a write replaces the stored value of `.m/NAME`.
-#[must_use]
-pub fn may_replace_descriptor(stored: &[u8], new: &[u8]) -> bool {
-    let admits =
-        |stored: Descriptor<'_>| Descriptor::parse(new).is_some_and(|new| stored.admits(&new));
-    Descriptor::parse(stored).is_none_or(admits)
-}
 
 /// The keys of a Consul datacenter. Consul's ACLs do not apply.
 pub struct Datacenter {
@@ -49,12 +34,9 @@ impl Db {
             return Err(Error::new(ErrorKind::Missing, text));
         }
         let shared = self.with_ranges()?;
-        let wanted = WantedKeyspace {
-            name: name.to_owned(),
-            client_urls: Vec::new(),
-        };
+
         shared.with_node(|node| {
-            node.want_keyspace(KeyspaceKind::Consul, wanted);
+            node.want_keyspace(KeyspaceKind::Consul, crate::hosted::wanted(name));
             Ok(())
         })?;
         let keyspace = shared.keyspaces().wait(name, || shared.check())?;

@@ -4,13 +4,16 @@ use std::fmt;
 use std::io;
 use std::net::TcpListener;
 use std::path::PathBuf;
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-use flotilla_keyspace::{Cluster as _, Error as Refusal};
+use flotilla_keyspace::Error as Refusal;
+use flotilla_local::membership::roster::Roster;
 use flotilla_node::forming::former;
 use flotilla_node::testing::{Bug, is_on};
-use flotilla_node::{InitialCluster, InitialState, Node, NodeConfig, refusal as refusal_of};
+use flotilla_node::{
+    Config, InitialCluster, InitialState, Node, NodeConfig, refusal as refusal_of,
+};
 use flotilla_proto::command::{UpdateMember, command::Op as CommandOp};
 use flotilla_proto::etcdserverpb as pb;
 use flotilla_proto::peer::{AddMember, MemberAnswer, MemberCall, MemberError, member_call::Op};
@@ -23,7 +26,8 @@ use multiraft::urls::is_url;
 use prost::Message;
 
 use crate::options::Options;
-use crate::shared::Failing;
+use crate::shared::{Backend, Failing, Syncs};
+use crate::start::{observers, while_in_use};
 use crate::{Db, Error, ErrorKind, Result};
 
 /// How long a change waits for members that it needs: one that was just added has to be linked for some seconds before the next change.
@@ -197,13 +201,46 @@ impl PeerOptions {
     }
 }
 
+/// Opens the directory of a member that listens for peers. `finish` makes its handle.
+pub(crate) fn open_member(
+    (config, is_new): (Config, bool),
+    options: &Options,
+    (failing, syncs): (&Failing, &Arc<Syncs>),
+    finish: impl FnOnce(Backend) -> Db,
+) -> Result<Db> {
+    let mut peers = while_in_use(options.wait_for_lock, || options.peers.bind())?;
+    let (name, mut config) = (config.name.clone(), NodeConfig::from(config));
+    peers.settle(&mut config);
+    if !is_new {
+        config.name = name;
+    }
+    let mut node = while_in_use(options.wait_for_lock, || {
+        if is_new {
+            peers.check_no_former_peers(&config)?;
+        }
+        let failing = failing.clone();
+        Ok(Node::start(
+            &config,
+            Box::new(move |cause| failing.report(cause)),
+            observers(syncs),
+        )?)
+    })?;
+    peers.link(&mut node, failing)?;
+    // A member of several waits for others as long as it takes, and says so to those that ask.
+    node.wait_until_serving()?;
+    let db = finish(Backend::Node(Box::new(node)));
+    peers.publish(&db)?;
+    db.expire_overdue_keys();
+    Ok(db)
+}
+
 impl Bound {
     /// Says how the directory is started.
     pub(crate) fn settle(&self, config: &mut NodeConfig) {
         let Some(url) = &self.url else {
-            config.alone = true;
             return;
         };
+        config.alone = false;
         config.peer_tls.clone_from(&self.calls);
         config.peer_urls = vec![url.clone()];
         let Some(member) = &self.join else {
@@ -416,7 +453,7 @@ impl Cluster {
     /// The members, as far as this one knows them.
     #[must_use]
     pub fn members(&self) -> Vec<Member> {
-        let members = self.db.keyspace_parts().view.members();
+        let members = Roster::of(self.db.store(), &self.db.shared().data.peers).describe();
         members.into_iter().map(Member::from).collect()
     }
 
@@ -486,6 +523,7 @@ impl Cluster {
     fn change(&self, op: Op) -> Result<Vec<Member>> {
         self.db.shared().check_writable()?;
         // With one number, so that a change that was made is not made twice.
+        self.db.shared().with_node(|_| Ok(()))?;
         let request = flotilla_node::random_id()?.unsigned_abs();
         let op = Some(op);
         let call: crate::Bytes = MemberCall { request, op }.encode_to_vec().into();

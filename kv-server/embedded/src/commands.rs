@@ -5,15 +5,16 @@ use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use flotilla_keyspace::Cluster;
 use flotilla_keyspace::mvcc::{CommandOutput, CommandResult, SpaceClaim};
 use flotilla_keyspace::txn::{Claim, Guard, WriteLock};
 use flotilla_keyspace::{Error as Refusal, reply};
-use flotilla_node::{GroupReplica, Level, hard_memory_limit};
+use flotilla_local::membership::levels::Level;
+use flotilla_local::support::memory_limit::hard_memory_limit;
+use flotilla_machine::HostError;
 use flotilla_proto::command::command::Op;
-use multiraft::HostError;
 
 use crate::db::{Db, committed};
+use crate::driver::{Driven, Route};
 use crate::gate::{Gate, Pass, Touched};
 use crate::health::timed;
 use crate::options::BATCH_BYTES_MAX;
@@ -132,7 +133,7 @@ impl Db {
                 Err(error) if error.kind() == ErrorKind::Busy && !error.is_locked() && pause() => {}
                 Err(error) if error.kind() == ErrorKind::NoSpace && !waits.is_empty() => {
                     if waits.next() == Some(1) {
-                        let reclaim = || Ok(self.keyspace_parts().view.request_reclaim()?);
+                        let reclaim = || self.request_reclaim();
                         (self.release_log().and_then(|()| reclaim())).map_err(|_| error)?;
                     }
                     let keyspace = self.keyspace_parts();
@@ -153,13 +154,11 @@ impl Db {
         let mut may_retry_for_room = keyspace.makes_room();
         for _ in 0..ROLE_CHANGES_MAX {
             let (payload, _claim) = self.payload(proposal, true)?;
-            let (output, took) = timed(|| keyspace.proposer.propose(keyspace.group, payload));
-            self.shared().puts.observe(took);
+            let (output, took) = timed(|| keyspace.driver().commit(payload));
+            self.shared().data.counters.puts.observe(took);
             let explain = |error| match error {
                 // The host notices freed space only in its next turn.
-                HostError::NoSpace if keyspace.view.check_space(0).is_ok() => {
-                    HostError::Busy.into()
-                }
+                HostError::NoSpace if !keyspace.quota.is_disk_full() => HostError::Busy.into(),
                 error => self.shared().explain(error),
             };
             match output.map_err(explain)? {
@@ -222,8 +221,9 @@ impl Db {
         let refused = || (shared.level_refused.lock()).unwrap_or_else(PoisonError::into_inner);
         let may_ask = || refused().is_none_or(|at| at.elapsed() >= LEVEL_PAUSE);
         if !shared.knows_layouts.load(Relaxed) && may_ask() && shared.check_writable().is_ok() {
-            let settled = shared.with_node(|node| Ok(node.require_level(Level::SAFE_DEFAULTS)));
-            if settled.is_ok_and(|it| block_on(it).is_ok()) {
+            let settled =
+                shared.with_backend(|backend| Ok(backend.require_level(Level::SAFE_DEFAULTS)));
+            if settled.is_ok_and(block_on) {
                 shared.knows_layouts.store(true, Relaxed);
             } else if !self.keyspace_parts().is_alone() {
                 *refused() = Some(Instant::now());
@@ -235,7 +235,7 @@ impl Db {
 
 /// Keeps the order of a keyspace's submitted writes when another member leads, or its transaction makes the state machine refuse some.
 pub(crate) struct SubmitOrder {
-    pub(crate) replica: GroupReplica,
+    route: Arc<Route>,
     lock: Arc<WriteLock>,
     /// Each write that has to pass it holds a reference.
     gate: Arc<Gate>,
@@ -245,9 +245,9 @@ pub(crate) struct SubmitOrder {
 }
 
 impl SubmitOrder {
-    pub(crate) fn new(replica: GroupReplica, lock: Arc<WriteLock>) -> Arc<Self> {
+    pub(crate) fn new(route: Arc<Route>, lock: Arc<WriteLock>) -> Arc<Self> {
         Arc::new(Self {
-            replica,
+            route,
             lock,
             gate: Arc::default(),
             next: AtomicU64::new(1),
@@ -256,8 +256,7 @@ impl SubmitOrder {
     }
 
     fn needs_gate(&self) -> bool {
-        let leader = self.replica.handle.leader(self.replica.group);
-        !leader.is_some_and(|(_, is_own)| is_own) || Arc::strong_count(&self.gate) > 1
+        self.route.current().driver.leads() != Some(true) || Arc::strong_count(&self.gate) > 1
     }
 }
 
@@ -301,10 +300,12 @@ impl Submitted {
             drop((guard, pass, self._claim, self.gated));
             self.sender.send(output);
         };
-        let GroupReplica { handle, group, .. } = &order.replica;
+        let Driven {
+            driver, replica, ..
+        } = order.route.current();
         match stays {
-            true => handle.propose_here(*group, payload, Box::new(reply)),
-            false => handle.propose(*group, payload, Box::new(reply)),
+            true => driver.propose_here(payload, Box::new(reply)),
+            false => replica.propose(payload, Box::new(reply)),
         }
     }
 

@@ -12,7 +12,7 @@ use flotilla_keyspace::Error as Refusal;
 use flotilla_keyspace::mvcc::{CommandResult, Store};
 use flotilla_keyspace::watch::WatchHub;
 use flotilla_keyspace::{LocalKeyspace, reply};
-use flotilla_node::Identity;
+use flotilla_local::files::identity::Identity;
 use flotilla_proto::command::command::Op;
 use flotilla_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use flotilla_proto::etcdserverpb::{CompactionRequest, Compare, ResponseHeader};
@@ -23,13 +23,13 @@ use tempfile::TempDir;
 use crate::batch::Batch;
 use crate::entry::Entry;
 use crate::keys::{KeyRange, Keys};
-use crate::keyspaces::{Keyspace, Keyspaces};
+use crate::keyspaces::{DEFAULT, Keyspace, Keyspaces};
 use crate::options::{Keep, Options};
 use crate::pending::Pending;
 use crate::proposal::{Proposal, Write};
-use crate::shared::{Failing, Shared, Syncs};
+use crate::shared::{Backend, Failing, Shared, Syncs};
 use crate::snapshot::{Entries, Snapshot};
-use crate::start::{retention, start, while_in_use};
+use crate::start::{open_alone, retention, settings, while_in_use};
 use crate::stored::deleted;
 use crate::wait::block_on;
 use crate::{Error, ErrorKind, Result};
@@ -125,11 +125,11 @@ impl Db {
         options: Options,
         temporary: Option<TempDir>,
     ) -> Result<Self> {
-        if options.read_only && options.peers.has_peers() {
+        if options.read_only && options.has_peers() {
             let text = "a read-only database cannot be a member of a cluster: remove `Options::listen` and `Options::join`";
             return Err(Error::new(ErrorKind::Invalid, text));
         }
-        if !options.sync_every.is_zero() && options.peers.has_peers() {
+        if !options.sync_every.is_zero() && options.has_peers() {
             let text = "a member of a cluster must sync each write, because its peers rely on that: remove `Options::sync_every`";
             return Err(Error::new(ErrorKind::Invalid, text));
         }
@@ -155,38 +155,42 @@ impl Db {
         let keyspaces = Keyspaces::default();
         let failing = Failing::new(keyspaces.clone(), options.on_failure.clone());
         let syncs = Arc::<Syncs>::default();
-        let at_most = options.wait_for_lock;
-        let mut peers = while_in_use(at_most, || options.peers.bind())?;
         let name = identity()?.map(|identity| identity.name);
-        let mut node = while_in_use(at_most, || {
-            start(&dir, name.as_ref(), &options, &peers, &failing, &syncs)
-        })?;
-        let is_linked = peers.link(&mut node, &failing)?;
-        // A member of several waits for others as long as it takes, and says so to those that ask.
-        if !node.wait_until_serving()? && !is_linked {
-            if let Some(cause) = node
-                .log
-                .shortage()
-                .filter(|cause| cause.kind() == raft_log::ErrorKind::Full)
-            {
-                let text = format!(
-                    "{cause}; free 1 MiB on the disk of {}, or open it with `Options::read_only`",
-                    dir.display()
-                );
-                return Err(Error::new(ErrorKind::NoSpace, text));
+        #[cfg(feature = "cluster")]
+        let is_new = name.is_none();
+        let config = settings(&dir, name, &options);
+        let finish = |backend: Backend| {
+            let keyspace = keyspaces.add(DEFAULT, backend.default_keyspace());
+            let shared = Arc::new(Shared::new(
+                backend,
+                temporary,
+                &options,
+                failing.clone(),
+                Arc::clone(&syncs),
+            ));
+            Self {
+                shared,
+                keyspace,
+                is_raw: false,
             }
-            let text = format!("{} has no leader", dir.display());
-            return Err(Error::new(ErrorKind::NoLeader, text));
-        }
-        let dir = node.data_dir().to_owned();
-        let shared = Shared::new(node, dir, temporary, &options, failing, syncs);
-        let keyspace = shared.with_node(|node| Ok(keyspaces.begin(node)))?;
-        let db = Self {
-            shared: Arc::new(shared),
-            keyspace,
-            is_raw: false,
         };
-        peers.publish(&db)?;
+        #[cfg(feature = "cluster")]
+        if options.has_peers() {
+            return crate::cluster::open_member(
+                (config, is_new),
+                &options,
+                (&failing, &syncs),
+                finish,
+            );
+        }
+        let db = finish(while_in_use(options.wait_for_lock, || {
+            open_alone(&config, &failing, &syncs)
+        })?);
+        // The library's tests run on both drivers.
+        #[cfg(feature = "hosted-tests")]
+        if std::env::var_os("FLOTILLA_TEST_HOSTED").is_some() {
+            db.shared.with_node(|_| Ok(()))?;
+        }
         db.expire_overdue_keys();
         Ok(db)
     }
@@ -209,12 +213,7 @@ impl Db {
         let keyspaces = self.shared.keyspaces();
         let keyspace = match keyspaces.get(name) {
             Some(keyspace) => keyspace,
-            None => {
-                let may_create = !self.shared.is_read_only;
-                self.shared
-                    .with_node(|node| keyspaces.ask(node, name, may_create))?;
-                keyspaces.wait(name, || self.shared.check())?
-            }
+            None => keyspaces.open(&self.shared, name)?,
         };
         let db = self.with_keyspace(keyspace);
         db.expire_overdue_keys();
@@ -666,12 +665,10 @@ impl Db {
         }
         let (sender, receiver) = mpsc::channel();
         let reply = Box::new(move |done| drop(sender.send(done)));
-        self.keyspace
-            .handle
-            .read_barrier(self.keyspace.group, reply);
+        self.keyspace.replica().read_barrier(reply);
         match receiver.recv() {
             Ok(done) => done.map_err(|error| self.shared.explain(error)),
-            Err(_) => Err(self.shared.explain(multiraft::HostError::Stopped)),
+            Err(_) => Err(self.shared.explain(flotilla_machine::HostError::Stopped)),
         }
     }
 
@@ -679,8 +676,16 @@ impl Db {
     pub(crate) async fn read_barrier(&self, group: GroupId) -> Result<()> {
         let (sender, answer) = reply::channel();
         let reply = Box::new(move |done| sender.send(done));
-        self.keyspace.handle.read_barrier(group, reply);
-        let done = answer.await.unwrap_or(Err(multiraft::HostError::Stopped));
+        match group == self.keyspace.group {
+            true => self.keyspace.replica().read_barrier(reply),
+            false => (self.shared).with_backend(|backend| {
+                backend.read_barrier(group, reply);
+                Ok(())
+            })?,
+        }
+        let done = answer
+            .await
+            .unwrap_or(Err(flotilla_machine::HostError::Stopped));
         done.map_err(|error| self.shared.explain(error))
     }
 

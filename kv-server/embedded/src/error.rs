@@ -5,8 +5,9 @@ use std::fmt;
 
 use flotilla_keyspace::Error as Refusal;
 use flotilla_keyspace::mvcc::COMPACT_ADVICE;
-use flotilla_node::{IdentityError, NodeError};
-use multiraft::HostError;
+use flotilla_local::error::NodeError;
+use flotilla_local::files::identity::IdentityError;
+use flotilla_machine::HostError;
 
 /// The result of all calls of this library.
 pub type Result<T> = std::result::Result<T, Error>;
@@ -253,7 +254,9 @@ impl From<NodeError> for Error {
                 ErrorKind::NoSpace
             }
             error if error.is_damage() => ErrorKind::Damaged,
-            NodeError::Initial(_) | NodeError::Config(_) => ErrorKind::Invalid,
+            NodeError::Initial(_) | NodeError::Config(_) | NodeError::NeedsNode { .. } => {
+                ErrorKind::Invalid
+            }
             NodeError::NoAnswer(_) => ErrorKind::NoLeader,
             _ => ErrorKind::Failed,
         };

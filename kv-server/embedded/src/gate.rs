@@ -113,7 +113,7 @@ mod tests {
             let submit = |n| {
                 if n == 100 {
                     let to = raft_log::NodeId(all[1 - leader].cluster().id());
-                    all[leader].keyspace_parts().submitted.replica.hand_over(to);
+                    all[leader].keyspace_parts().replica().hand_over(to);
                 }
                 // The writes must span the change.
                 std::thread::park_timeout(std::time::Duration::from_micros(200));

@@ -272,3 +272,17 @@ pub(crate) fn commit(
     let demand = totals.demand(&commit);
     Ok(Proposal::of_txn(&TxnOp::Commit(commit), demand))
 }
+
+/// Whether a value is the descriptor of a map.
+#[must_use]
+pub fn is_descriptor(value: &[u8]) -> bool {
+    Descriptor::parse(value).is_some()
+}
+
+/// Whether the rows of a map still read the same after a write replaces the stored value of `.m/NAME`.
+#[must_use]
+pub fn may_replace_descriptor(stored: &[u8], new: &[u8]) -> bool {
+    let admits =
+        |stored: Descriptor<'_>| Descriptor::parse(new).is_some_and(|new| stored.admits(&new));
+    Descriptor::parse(stored).is_none_or(admits)
+}

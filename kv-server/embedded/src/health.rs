@@ -4,10 +4,9 @@
 //! until then: a condition that has to hold for a while, such as a slow disk for ten minutes, counts from the first question on. A member
 //! of several looks once a second, and knows of the others.
 
-use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-pub use flotilla_node::health::{
+pub use flotilla_local::health::{
     Alert, Event, Health, Keyspace, Member, Overall, Performance, Role, Severity,
 };
 
@@ -40,7 +39,7 @@ impl Db {
     /// # Errors
     /// When the database is closed or has failed.
     pub fn health(&self) -> Result<Health> {
-        let monitor = (self.shared()).with_node(|node| Ok(Arc::clone(node.monitor())))?;
+        let monitor = (self.shared()).with_backend(|backend| Ok(backend.monitor()))?;
         let (mut health, store) = ((*monitor.health()).clone(), self.store());
         if store.bytes() > HISTORY_ALERT_BYTES && !matches!(store.retention(), Retention::Bytes(_))
         {
@@ -67,7 +66,8 @@ impl Db {
     /// # Errors
     /// As for [`Db::health`].
     pub fn events(&self, since: SystemTime) -> Result<Vec<Event>> {
-        self.shared().with_node(|node| Ok(node.events(since)))
+        self.shared().check()?;
+        Ok(self.shared().data.events.since(since))
     }
 }
 

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 use flotilla_keyspace::txn::{Claim, Waiter, WriteLock};
-use multiraft::HostError;
+use flotilla_machine::HostError;
 
 use crate::room::sleep;
 use crate::{Error, ErrorKind, Result};

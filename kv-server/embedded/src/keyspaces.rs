@@ -8,25 +8,23 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use flotilla_keyspace::auth::Access;
-use flotilla_keyspace::mvcc::{self, Cause, Demand, KEYSPACES_MAX, KvStateMachine, Store};
+use flotilla_keyspace::mvcc::{self, Cause, Demand, KEYSPACES_MAX, Store};
 use flotilla_keyspace::watch::WatchHub;
-use flotilla_keyspace::{LocalKeyspace, LocalState, ScanPool};
-use flotilla_node::{Front, KeyspaceKind, Node, NodeView, WantedKeyspace};
-use multiraft::{HostHandle, Proposer};
-use raft_log::{GroupId, NodeId};
+use flotilla_keyspace::{LocalKeyspace, LocalState, Replica};
+use flotilla_local::membership::bootstrap::cluster_of;
+use flotilla_local::quota::Quota;
+use flotilla_local::{Local, LocalReplica};
+use flotilla_proto::command::KeyspaceKind;
+use raft_log::GroupId;
 
 use crate::commands::SubmitOrder;
+use crate::driver::{Driven, Driver, Lone, Route};
 use crate::room::Room;
+use crate::shared::{Backend, Shared};
 use crate::{Error, ErrorKind, Result};
 
 /// The name of the database that [`crate::Db::open`] gives.
 pub(crate) const DEFAULT: &str = "default";
-/// How often a thread that waits for a new database looks whether there still is somebody to make it.
-const LOOK: Duration = Duration::from_millis(50);
-/// A minute of such looks.
-const LOOKS_MAX: usize = 1_200;
-/// Reads that wait for a thread.
-const SCANS_QUEUED_MAX: usize = 64;
 /// More than a name and its registration take.
 const NAME_BYTES: usize = 1 << 10;
 
@@ -46,18 +44,11 @@ pub(crate) struct Keyspace {
     pub(crate) id: u64,
     pub(crate) store: Arc<Store>,
     pub(crate) hub: Arc<WatchHub>,
-    /// The same as front ends have it.
-    local: LocalKeyspace,
-    pub(crate) view: NodeView,
-    pub(crate) handle: HostHandle<KvStateMachine>,
-    pub(crate) proposer: Proposer<KvStateMachine>,
+    pub(crate) quota: Arc<Quota>,
+    pub(crate) route: Arc<Route>,
     pub(crate) group: GroupId,
-    read_now: Box<dyn Fn() -> bool + Send + Sync>,
     /// The member that a backup names.
     pub(crate) source: mvcc::BackupSource,
-    /// For who serves it.
-    #[cfg(feature = "serve")]
-    pub(crate) front: Front,
     has_written: AtomicBool,
     pub(crate) room: Room,
     pub(crate) waiting: crate::stuck::Waiting,
@@ -70,46 +61,63 @@ pub(crate) struct Keyspace {
 }
 
 impl Keyspace {
-    pub(crate) fn of(front: Front, proposer: Proposer<KvStateMachine>) -> Self {
-        #[cfg(feature = "serve")]
-        let served = front.clone();
-        let (store, hub) = (front.keyspace.store, front.keyspace.hub);
-        hub.start(store.revision());
-        // Threads start with the first long read that is asked for in this way.
-        let scans =
-            ScanPool::start("flotilla-scan", 1, SCANS_QUEUED_MAX).expect("no thread is started");
-        let state: &LocalState = front.view.as_ref();
-        let local = LocalKeyspace::new(
-            Arc::new(front.replica.clone()),
-            NodeId(front.member),
-            state.clone(),
-            Arc::new(scans),
+    pub(crate) fn new(
+        parts: &flotilla_local::Keyspace,
+        driven: Driven,
+        (cluster, member): (u64, u64),
+    ) -> Self {
+        let (store, hub, route) = (
+            Arc::clone(&parts.store),
+            Arc::clone(&parts.hub),
+            Route::new(driven),
         );
         Self {
             id: OPENED.fetch_add(1, Ordering::Relaxed),
-            submitted: SubmitOrder::new(front.replica.clone(), Arc::clone(store.write_lock())),
+            submitted: SubmitOrder::new(Arc::clone(&route), Arc::clone(store.write_lock())),
             streak: Mutex::default(),
             turns: Default::default(),
             holder: Arc::default(),
             has_expired: AtomicBool::new(false),
             store,
             hub,
-            local,
-            view: front.view,
-            read_now: front.replica.handle.read_now_of(front.keyspace.group),
-            handle: front.replica.handle,
-            proposer,
-            group: front.keyspace.group,
-            source: mvcc::BackupSource {
-                cluster: front.cluster,
-                member: front.member,
-            },
+            quota: Arc::clone(&parts.quota),
+            route,
+            group: parts.group,
+            source: mvcc::BackupSource { cluster, member },
             has_written: AtomicBool::new(false),
             room: Room::default(),
             waiting: Default::default(),
-            #[cfg(feature = "serve")]
-            front: served,
         }
+    }
+
+    /// A keyspace of a lone database.
+    pub(crate) fn lone(local: &Arc<Local>, name: &str, replica: LocalReplica) -> Self {
+        let (parts, dir) = (replica.keyspace().clone(), local.dir());
+        let state = LocalState {
+            store: Arc::clone(&parts.store),
+            members: Arc::clone(&local.default_keyspace().keyspace().store),
+            lessor: Arc::clone(&parts.lessor),
+            events: Arc::clone(&parts.hub),
+        };
+        let driver = Box::new(Lone(Arc::clone(local), replica.clone()));
+        let cluster = match name {
+            DEFAULT => dir.identity.cluster,
+            name => cluster_of(dir.identity.cluster, name),
+        };
+        Self::new(
+            &parts,
+            Driven::new(driver, Arc::new(replica), dir.member, state),
+            (cluster, dir.member.0),
+        )
+    }
+
+    #[inline]
+    pub(crate) fn driver(&self) -> &dyn Driver {
+        &*self.route.current().driver
+    }
+
+    pub(crate) fn replica(&self) -> &dyn Replica {
+        &*self.route.current().replica
     }
 
     /// The program opens the files, so it may do everything, also where clients need users.
@@ -121,19 +129,19 @@ impl Keyspace {
     /// As front ends have it, for a caller who may do everything.
     pub(crate) fn as_root(&self) -> LocalKeyspace {
         match self.root() {
-            Some(root) => self.local.as_user(root),
-            None => self.local.clone(),
+            Some(root) => self.route.current().front_end.as_user(root),
+            None => self.route.current().front_end.clone(),
         }
     }
 
     /// As [`LocalKeyspace::admit`].
     pub(crate) fn admit(&self, demand: Demand) -> Result<bool> {
-        Ok(self.local.admit(demand)?)
+        Ok(self.route.current().front_end.admit(demand)?)
     }
 
     /// Fails while the CORRUPT alarm applies to this member.
     pub(crate) fn check_sound(&self) -> Result<()> {
-        Ok(self.local.check_sound()?)
+        Ok(self.route.current().front_end.check_sound()?)
     }
 
     /// An encoded command as the log has it.
@@ -161,25 +169,24 @@ impl Keyspace {
     }
 
     pub(crate) fn leads(&self) -> bool {
-        matches!(self.handle.leader(self.group), Some((_, true)))
+        self.driver().leads() == Some(true)
     }
 
     /// Whether no other member has a replica, and so none can write.
     pub(crate) fn is_alone(&self) -> bool {
-        let status = self.handle.status(self.group);
-        status.is_some_and(|status| status.voters == [status.node] && status.learners.is_empty())
+        self.driver().is_alone()
     }
 
     /// Proposes to compact the history before `floor`. Calls `done` with any outcome.
     pub(crate) fn compact_history(&self, floor: i64, done: Box<dyn FnOnce() + Send>) {
         let done = move |_| done();
-        self.handle
-            .propose_here(self.group, mvcc::compaction(floor), Box::new(done));
+        self.driver()
+            .propose_here(mvcc::compaction(floor), Box::new(done));
     }
 
     /// True when local state holds all that was acknowledged, whoever acknowledged it.
     pub(crate) fn is_fresh(&self) -> bool {
-        (self.read_now)()
+        self.driver().is_fresh()
     }
 }
 
@@ -190,16 +197,18 @@ pub(crate) fn cannot_create(name: &str) -> Error {
 }
 
 #[derive(Default)]
-struct Known {
+pub(crate) struct Known {
+    pub(crate) open: BTreeMap<String, Arc<Keyspace>>,
     /// The node looks after keyspaces.
-    is_kept: bool,
-    open: BTreeMap<String, Arc<Keyspace>>,
-    failure: Option<String>,
+    #[cfg(feature = "sharding")]
+    pub(crate) is_kept: bool,
+    #[cfg(feature = "sharding")]
+    pub(crate) failure: Option<String>,
 }
 
 /// Those that are open.
 #[derive(Clone, Default)]
-pub(crate) struct Keyspaces(Arc<(Mutex<Known>, Condvar)>);
+pub(crate) struct Keyspaces(pub(crate) Arc<(Mutex<Known>, Condvar)>);
 
 impl fmt::Debug for Keyspaces {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -208,20 +217,19 @@ impl fmt::Debug for Keyspaces {
 }
 
 impl Keyspaces {
-    fn lock(&self) -> MutexGuard<'_, Known> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Known> {
         self.0.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn add(&self, name: &str, keyspace: Keyspace) {
-        self.lock().open.insert(name.to_owned(), Arc::new(keyspace));
+    /// Returns the keyspace that was open already, or else this one.
+    pub(crate) fn add(&self, name: &str, keyspace: Keyspace) -> Arc<Keyspace> {
+        let mut known = self.lock();
+        let open = known.open.entry(name.to_owned()).or_insert_with(|| {
+            keyspace.hub.start(keyspace.store.revision());
+            Arc::new(keyspace)
+        });
         self.0.1.notify_all();
-    }
-
-    /// The default one.
-    pub(crate) fn begin(&self, node: &Node) -> Arc<Keyspace> {
-        self.add(DEFAULT, Keyspace::of(node.front(), node.proposer()));
-        let known = self.lock();
-        Arc::clone(&known.open[DEFAULT])
+        Arc::clone(open)
     }
 
     /// The default one of an open database.
@@ -237,31 +245,10 @@ impl Keyspaces {
         self.lock().open.get(name).cloned()
     }
 
-    /// Lets the node hold all databases of the cluster, which a member of several has to, and open those that are asked for.
-    pub(crate) fn keep(&self, node: &mut Node) -> Result<()> {
-        let mut known = self.lock();
-        if known.is_kept {
-            return Ok(());
-        }
-        let (opened, failed, proposer) = (self.clone(), self.clone(), node.proposer());
-        let serve = move |name: &str, front| {
-            opened.add(name, Keyspace::of(front, proposer.clone()));
-            Ok(())
-        };
-        let fail = move |error: &str| {
-            failed.lock().failure = Some(error.to_owned());
-            failed.0.1.notify_all();
-        };
-        known.is_kept = true;
-        let kept = node.keep_keyspaces(Vec::new(), Box::new(serve), Box::new(fail));
-        Ok(kept.inspect_err(|error| known.failure = Some(error.to_string()))?)
-    }
-
-    /// Asks the node for one that is not open.
-    pub(crate) fn ask(&self, node: &mut Node, name: &str, may_create: bool) -> Result<()> {
+    /// Opens one that is not open, and creates it if necessary.
+    pub(crate) fn open(&self, shared: &Shared, name: &str) -> Result<Arc<Keyspace>> {
         mvcc::check_keyspace_name(name).map_err(|error| Error::new(ErrorKind::Invalid, error))?;
-        let known = self.lock();
-        let default = &known.open[DEFAULT];
+        let default = self.first();
         default.check_sound()?;
         let registered = default.store.keyspaces();
         match registered.get(name) {
@@ -269,39 +256,32 @@ impl Keyspaces {
             Some(found) => mvcc::check_kind(found, KeyspaceKind::Etcd)
                 .map_err(|error| Error::new(ErrorKind::Invalid, error))?,
             // A refused registration is tried again for ever, which no caller is to wait for.
-            None if may_create => drop(default.admit(Demand::adding(NAME_BYTES))?),
+            None if !shared.is_read_only => drop(default.admit(Demand::adding(NAME_BYTES))?),
             None => return Err(cannot_create(name)),
         }
         if registered.len() >= KEYSPACES_MAX && !registered.contains_key(name) {
             let text = format!("the limit of {KEYSPACES_MAX} databases has been reached");
             return Err(Error::new(ErrorKind::Invalid, text));
         }
-        drop(known);
-        self.keep(node)?;
-        let wanted = WantedKeyspace {
-            name: name.to_owned(),
-            client_urls: Vec::new(),
-        };
-        node.want_keyspace(KeyspaceKind::Etcd, wanted);
-        Ok(())
-    }
-
-    /// Waits for one that was asked for. `check` says whether there still is somebody to make it.
-    pub(crate) fn wait(&self, name: &str, check: impl Fn() -> Result<()>) -> Result<Arc<Keyspace>> {
-        let mut known = self.lock();
-        for _ in 0..LOOKS_MAX {
-            if let Some(keyspace) = known.open.get(name) {
-                return Ok(Arc::clone(keyspace));
+        let opened = shared.with_backend(|backend| match backend {
+            Backend::Local(local, _) => {
+                if !default.store.keyspaces().contains_key(name) {
+                    let registered = local.commit(default.group, local.registration(name));
+                    registered.map_err(|error| shared.explain(error))??;
+                }
+                let replica = local.start_keyspace(&default.store.keyspaces()[name])?;
+                Ok(Some(self.add(name, Keyspace::lone(local, name, replica))))
             }
-            if let Some(failure) = &known.failure {
-                return Err(Error::new(ErrorKind::Failed, failure));
-            }
-            check()?;
-            let waited = self.0.1.wait_timeout(known, LOOK);
-            known = waited.unwrap_or_else(PoisonError::into_inner).0;
+            #[cfg(feature = "sharding")]
+            Backend::Node(node) => self.want(node, name).map(|()| None),
+        })?;
+        match opened {
+            Some(keyspace) => Ok(keyspace),
+            #[cfg(feature = "sharding")]
+            None => self.wait(name, || shared.check()),
+            #[cfg(not(feature = "sharding"))]
+            None => unreachable!("only a node opens keyspaces in the background"),
         }
-        let text = format!("the database {name} is not ready yet; try again");
-        Err(Error::new(ErrorKind::Busy, text))
     }
 
     /// Ends all watches, and all waits for a write lock.

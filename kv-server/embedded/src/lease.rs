@@ -99,7 +99,7 @@ impl Db {
         let seconds = seconds.clamp(1, TTL_MAX);
         let ttl = i64::try_from(seconds).expect("checked against the maximum");
         // An id that is in use is as unlikely as a collision of 63 random bits.
-        let id = flotilla_node::random_id()?;
+        let id = flotilla_local::support::random::random_id()?;
         self.run(Op::LeaseGrant(LeaseGrant { id, ttl }))?;
         let db = self.clone();
         Ok(Lease { db, id })

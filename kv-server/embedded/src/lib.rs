@@ -58,25 +58,21 @@
 //! wait for a running transaction.
 //!
 //! The features `postcard` and `json` store your own structs. `sql` adds PostgreSQL's dialect, `serve` a server for etcd's clients, and
-//! `cluster` replication; the default `sharding` ranged keyspaces. In the repository, `docs/manual/library.md` is the manual, and `docs/manual/switch.md` shows the calls of redb,
+//! `cluster` replication; `sharding` ranged keyspaces and backup archives. In the repository, `docs/manual/library.md` is the manual, and `docs/manual/switch.md` shows the calls of redb,
 //! sled and fjall beside these.
-#![cfg_attr(
-    not(feature = "sharding"),
-    expect(dead_code, reason = "only ranges need some of the code")
-)]
+
 #[cfg(feature = "sharding")]
 mod archive;
 mod backup;
 mod batch;
 mod catalog;
+#[cfg(feature = "sharding")]
 mod cli;
 #[cfg(feature = "cluster")]
 mod cluster;
-#[cfg(not(feature = "cluster"))]
-#[path = "alone.rs"]
-mod cluster;
 mod commands;
 mod db;
+mod driver;
 mod entry;
 mod error;
 mod gate;
@@ -84,6 +80,8 @@ mod handle;
 pub mod health;
 mod held;
 mod holder;
+#[cfg(feature = "sharding")]
+mod hosted;
 #[cfg(feature = "json")]
 mod json;
 mod keys;
@@ -120,8 +118,9 @@ use flotilla_machine::wait;
 pub use batch::Batch;
 pub use bytes::Bytes;
 pub use catalog::{KeyspaceInfo, KeyspaceKind};
+#[cfg(feature = "sharding")]
 #[doc(hidden)]
-pub use cli::{Datacenter, is_descriptor, may_replace_descriptor};
+pub use cli::Datacenter;
 #[cfg(feature = "cluster")]
 pub use cluster::{Certificates, Cluster, Member};
 pub use db::Db;
@@ -130,8 +129,10 @@ pub use error::{Error, ErrorKind, Result};
 #[doc(hidden)]
 pub use flotilla_keyspace::txn::descriptor_key_of;
 #[doc(inline)]
-pub use flotilla_node::salvage::Loss;
+pub use flotilla_local::recovery::salvage::Loss;
 pub use flotilla_proto::txn::traits;
+#[doc(hidden)]
+pub use handle::{is_descriptor, may_replace_descriptor};
 #[cfg(feature = "json")]
 pub use json::{Key, Table, TxnTable};
 pub use keys::{KeyRange, Keys, prefix};

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use flotilla_keyspace::mvcc::KEY_BYTES_MAX;
 
+#[cfg(feature = "cluster")]
 use crate::cluster::PeerOptions;
 use crate::{Db, Error, ErrorKind, Result};
 
@@ -54,6 +55,7 @@ pub struct Options {
     pub(crate) quota: u64,
     pub(crate) batch_bytes_max: usize,
     pub(crate) on_failure: Option<OnFailure>,
+    #[cfg(feature = "cluster")]
     pub(crate) peers: PeerOptions,
 }
 
@@ -71,6 +73,7 @@ impl Default for Options {
             quota: 0,
             batch_bytes_max: BATCH_BYTES,
             on_failure: None,
+            #[cfg(feature = "cluster")]
             peers: PeerOptions::default(),
         }
     }
@@ -88,6 +91,13 @@ impl std::fmt::Debug for Options {
 }
 
 impl Options {
+    pub(crate) fn has_peers(&self) -> bool {
+        #[cfg(feature = "cluster")]
+        return self.peers.has_peers();
+        #[cfg(not(feature = "cluster"))]
+        false
+    }
+
     /// Whether a database is created where there is none. Default yes.
     pub fn create(mut self, create: bool) -> Self {
         self.create = create;
@@ -208,7 +218,7 @@ impl Options {
     /// # Errors
     /// [`ErrorKind::Invalid`] together with [`Options::read_only`], `create(false)` or the options of a cluster.
     pub fn open_in_memory(mut self) -> Result<Db> {
-        if self.read_only || !self.create || self.peers.has_peers() {
+        if self.read_only || !self.create || self.has_peers() {
             let text = "a database in memory starts empty and has no peers: remove `Options::read_only`, `create`, `listen` and `join`";
             return Err(Error::new(ErrorKind::Invalid, text));
         }

@@ -8,7 +8,7 @@ use std::task::{Context, Poll};
 
 use flotilla_keyspace::mvcc::{CommandOutput, CommandResult};
 use flotilla_keyspace::reply::Receiver;
-use multiraft::HostError;
+use flotilla_machine::HostError;
 
 use crate::holder::{Queued, Waits};
 use crate::shared::Shared;

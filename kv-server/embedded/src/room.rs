@@ -7,9 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use flotilla_keyspace::Cluster;
 use flotilla_keyspace::mvcc::{Cause, Retention};
-use flotilla_proto::etcdserverpb::{AlarmMember, AlarmType};
 
 use crate::Result;
 use crate::keyspaces::Keyspace;
@@ -50,7 +48,7 @@ enum Stage {
 impl Keyspace {
     /// Whether there is a quota, and history that may be compacted for it.
     pub(crate) fn makes_room(&self) -> bool {
-        self.store.retention() != Retention::All && self.view.quota_bytes() > 0
+        self.store.retention() != Retention::All && self.quota.limit > 0
     }
 
     /// Starts or advances a round if a write of this size calls for it. Does not block.
@@ -65,7 +63,7 @@ impl Keyspace {
     /// # Errors
     /// The error of `check`, which says whether the database is still open.
     pub(crate) fn wait_for_room(&self, bytes: usize, check: &dyn Fn() -> Result<()>) -> Result<()> {
-        let quota = self.view.quota_bytes();
+        let quota = self.quota.limit;
         if !self.makes_room() || bytes as u64 >= quota {
             return Ok(());
         }
@@ -95,32 +93,29 @@ impl Keyspace {
 
     /// Whether this member raised the NOSPACE alarm by itself.
     fn has_quota_alarm(&self) -> bool {
-        let own = AlarmMember {
-            member_id: self.source.member,
-            alarm: AlarmType::Nospace.into(),
-        };
+        let own = flotilla_local::quota::no_space(raft_log::NodeId(self.source.member));
         self.store.alarm(own) == Some(true)
     }
 
     /// The member clears its alarm by itself once a tenth of the quota is free, or there is no quota any more. That needs a leader.
     pub(crate) fn is_alarm_clearing(&self) -> bool {
-        let quota = self.view.quota_bytes();
+        let quota = self.quota.limit;
         self.has_quota_alarm()
-            && (quota == 0 || self.view.data_size().bytes < nearly_full(quota))
-            && self.handle.leader(self.group).is_some()
-            && !self.view.is_disk_full()
+            && (quota == 0 || self.quota.size().bytes < nearly_full(quota))
+            && self.driver().leads().is_some()
+            && !self.quota.is_disk_full()
     }
 
     fn is_blocked(&self, bytes: usize) -> bool {
-        let needed = self.view.data_size().bytes.saturating_add(bytes as u64);
-        needed >= self.view.quota_bytes() || self.has_quota_alarm()
+        let needed = self.quota.size().bytes.saturating_add(bytes as u64);
+        needed >= self.quota.limit || self.has_quota_alarm()
     }
 
     /// Returns whether a round is in progress.
     #[expect(clippy::disallowed_methods, reason = "the clock only paces retries")]
     fn step(&self, bytes: usize) -> bool {
         let mut state = self.progress();
-        let (size, quota) = (self.view.data_size(), self.view.quota_bytes());
+        let (size, quota) = (self.quota.size(), self.quota.limit);
         state.floor = state.floor.min(size.bytes);
         let is_over = match &state.stage {
             Stage::Idle => {
@@ -160,15 +155,15 @@ impl Keyspace {
                 }
                 state.stage = Stage::Reclaiming;
                 // A failure of the engine reaches the caller through the write itself.
-                let size = self.view.data_size();
-                size.bytes == size.in_use || self.view.request_reclaim().is_err()
+                let size = self.quota.size();
+                size.bytes == size.in_use || self.quota.engine().request_reclaim().is_err()
             }
-            Stage::Reclaiming => !self.view.is_reclaiming().unwrap_or(false),
+            Stage::Reclaiming => !self.quota.engine().is_reclaiming().unwrap_or(false),
         };
         if is_over {
             state.stage = Stage::Idle;
             state.rounds += 1;
-            state.floor = self.view.data_size().bytes;
+            state.floor = self.quota.size().bytes;
         }
         // A write that waits takes another step, which may start the next round.
         true

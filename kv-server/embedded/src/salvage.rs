@@ -2,8 +2,9 @@
 
 use std::path::Path;
 
-use flotilla_node::salvage::{Loss, Salvage};
-use flotilla_node::{Identity, NodeError};
+use flotilla_local::error::NodeError;
+use flotilla_local::files::identity::Identity;
+use flotilla_local::recovery::salvage::{Loss, Salvage};
 use raft_log::vfs::RealFs;
 
 use crate::{Db, Error, ErrorKind, Result};
@@ -37,7 +38,11 @@ impl Db {
             NodeError::NotRecoverable(text) => Error::new(ErrorKind::Invalid, text),
             error => error.into(),
         })?;
-        let done = salvage.run(identity.store).map_err(|error| {
+        #[cfg(not(feature = "sharding"))]
+        use flotilla_local::recovery::salvage::replay_alone as replay;
+        #[cfg(feature = "sharding")]
+        use flotilla_node::salvage::replay;
+        let done = salvage.run(identity.store, replay).map_err(|error| {
             Error::from(error).after(&format!("{} is incomplete, remove it", to.display()))
         })?;
         let of_log = done.loss_of_log().map(Loss::of);

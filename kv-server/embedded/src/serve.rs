@@ -76,8 +76,9 @@ impl Db {
         // Also under the CORRUPT alarm, which an operator clears through this server.
         self.shared().check_writable()?;
         self.catch_up()?;
-        let front = self.keyspace_parts().front.clone();
         let shared = self.with_ranges()?;
+        let name = shared.keyspaces().name_of(self.keyspace_parts());
+        let front = shared.with_node(|node| Ok(crate::hosted::front_of(node, &name)))?;
         shared.with_node(|node| Ok(node.check_may_serve()?))?;
         let syncs = shared.log.sync_eagerly().map_err(NodeError::Log)?;
         let served = serve_front(

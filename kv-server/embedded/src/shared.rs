@@ -1,31 +1,124 @@
-//! The node that all handles of an open directory share, and why it stopped.
+//! The driver that all handles of an open directory share, and why it stopped.
 
 use std::path::PathBuf;
+use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use flotilla_keyspace::durations::Durations;
-use flotilla_keyspace::mvcc::KvStateMachine;
+use flotilla_keyspace::mvcc::Store;
+use flotilla_local::health::Monitor;
+use flotilla_local::membership::levels::Level;
+use flotilla_local::membership::roster::Roster;
+use flotilla_local::{DataDir, Local};
+use flotilla_machine::{HostError, Reply};
+#[cfg(feature = "sharding")]
 use flotilla_node::Node;
-use multiraft::{HostError, HostHandle};
-use raft_log::Log;
+use raft_log::{GroupId, Log};
 use tempfile::TempDir;
 
 use crate::held::Held;
-use crate::keyspaces::Keyspaces;
+use crate::keyspaces::{DEFAULT, Keyspace, Keyspaces};
 use crate::options::{OnFailure, Options};
-use crate::turns::Turns;
 use crate::{Error, ErrorKind, Result};
 
-/// The node ends with the last handle.
+/// The owner of the directory's keyspaces.
+pub(crate) enum Backend {
+    /// With its health, from the first question on.
+    Local(Arc<Local>, Option<Arc<Monitor>>),
+    #[cfg(feature = "sharding")]
+    Node(Box<Node>),
+}
+
+impl Backend {
+    pub(crate) fn dir(&self) -> &Arc<DataDir> {
+        match self {
+            Self::Local(local, _) => local.dir(),
+            #[cfg(feature = "sharding")]
+            Self::Node(node) => node.dir(),
+        }
+    }
+
+    pub(crate) fn default_keyspace(&self) -> Keyspace {
+        match self {
+            Self::Local(local, _) => Keyspace::lone(local, DEFAULT, local.default_keyspace()),
+            #[cfg(feature = "sharding")]
+            Self::Node(node) => Keyspace::hosted(&node.front(), node.proposer()),
+        }
+    }
+
+    /// The state of a keyspace beside the default one, if it has been started.
+    pub(crate) fn store_of(&self, group: GroupId) -> Option<Arc<Store>> {
+        match self {
+            Self::Local(local, _) => Some(Arc::clone(&local.replica(group)?.keyspace().store)),
+            #[cfg(feature = "sharding")]
+            Self::Node(node) => node.store_of(group),
+        }
+    }
+
+    /// Calls `done` when the state of a keyspace has all acknowledged writes.
+    pub(crate) fn read_barrier(&self, group: GroupId, done: Reply<()>) {
+        match self {
+            Self::Local(local, _) => {
+                done(local.replica(group).map_or(Ok(()), |it| it.check_current()))
+            }
+            #[cfg(feature = "sharding")]
+            Self::Node(node) => node.handle.read_barrier(group, done),
+        }
+    }
+
+    pub(crate) fn monitor(&mut self) -> Arc<Monitor> {
+        match self {
+            Self::Local(local, monitor) => {
+                Arc::clone(monitor.get_or_insert_with(|| Arc::new(local.monitor())))
+            }
+            #[cfg(feature = "sharding")]
+            Self::Node(node) => Arc::clone(node.monitor()),
+        }
+    }
+
+    /// Makes all members record a protocol level.
+    pub(crate) fn require_level(&self, level: Level) -> Pin<Box<dyn Future<Output = bool>>> {
+        match self {
+            Self::Local(local, _) => {
+                let DataDir { peers, member, .. } = &**local.dir();
+                let roster = Roster::of(&local.default_keyspace().keyspace().store, peers);
+                Box::pin(std::future::ready(
+                    peers.settle_level(level, &roster, *member).is_ok(),
+                ))
+            }
+            #[cfg(feature = "sharding")]
+            Self::Node(node) => {
+                let settled = node.require_level(level);
+                Box::pin(async { settled.await.is_ok() })
+            }
+        }
+    }
+
+    fn close(self) -> Result<()> {
+        match self {
+            Self::Local(local, _) => Ok(local.close()?),
+            #[cfg(feature = "sharding")]
+            Self::Node(node) => {
+                node.hand_over();
+                node.close_watches();
+                Ok(node.stop()?)
+            }
+        }
+    }
+}
+
+/// The directory is closed with the last handle.
 pub(crate) struct Shared {
-    node: Mutex<Option<Node>>,
-    host: HostHandle<KvStateMachine>,
+    backend: Mutex<Option<Backend>>,
+    /// Set once there is a node.
+    #[cfg(feature = "sharding")]
+    pub(crate) host: OnceLock<multiraft::HostHandle<flotilla_keyspace::mvcc::KvStateMachine>>,
+    pub(crate) data: Arc<DataDir>,
     pub(crate) dir: PathBuf,
     pub(crate) log: Log,
-    /// Removes the directory of a temporary database, after the node has ended.
+    /// Removes the directory of a temporary database, after it is closed.
     temporary: Mutex<Option<TempDir>>,
     pub(crate) is_read_only: bool,
     #[cfg(any(feature = "cluster", feature = "sql"))]
@@ -38,10 +131,9 @@ pub(crate) struct Shared {
     pub(crate) failing: Failing,
     pub(crate) syncs: Arc<Syncs>,
     /// Of ranged keyspaces.
-    pub(crate) turns: Turns,
+    #[cfg(feature = "sharding")]
+    pub(crate) turns: crate::turns::Turns,
     pub(crate) snapshots: Held,
-    /// How long writes take.
-    pub(crate) puts: Arc<Durations>,
     /// The caches of the SQL sessions, for as long as one is open.
     #[cfg(feature = "sql")]
     pub(crate) sql: Mutex<std::sync::Weak<flotilla_sql::Engine>>,
@@ -103,19 +195,23 @@ impl Syncs {
 
 impl Shared {
     pub(crate) fn new(
-        node: Node,
-        dir: PathBuf,
+        backend: Backend,
         temporary: Option<TempDir>,
         options: &Options,
         failing: Failing,
         syncs: Arc<Syncs>,
     ) -> Self {
+        let data = Arc::clone(backend.dir());
         Self {
-            puts: node.monitor().puts(),
-            host: node.handle.clone(),
-            log: node.log.clone(),
-            node: Mutex::new(Some(node)),
-            dir,
+            #[cfg(feature = "sharding")]
+            host: match &backend {
+                Backend::Local(..) => OnceLock::new(),
+                Backend::Node(node) => node.handle.clone().into(),
+            },
+            backend: Mutex::new(Some(backend)),
+            log: data.log.clone(),
+            dir: data.config.data_dir.clone(),
+            data,
             temporary: Mutex::new(temporary),
             is_read_only: options.read_only,
             #[cfg(any(feature = "cluster", feature = "sql"))]
@@ -125,7 +221,8 @@ impl Shared {
             batch_bytes_max: options.batch_bytes_max,
             failing,
             syncs,
-            turns: Turns::default(),
+            #[cfg(feature = "sharding")]
+            turns: Default::default(),
             snapshots: Held::default(),
             #[cfg(feature = "sql")]
             sql: Mutex::default(),
@@ -140,15 +237,18 @@ impl Shared {
         &self.failing.keyspaces
     }
 
-    fn lock(&self) -> MutexGuard<'_, Option<Node>> {
-        self.node.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, Option<Backend>> {
+        self.backend.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Runs `work` with the node, unless it has ended.
-    pub(crate) fn with_node<T>(&self, work: impl FnOnce(&mut Node) -> Result<T>) -> Result<T> {
+    /// Runs `work` with the backend, unless the database has ended.
+    pub(crate) fn with_backend<T>(
+        &self,
+        work: impl FnOnce(&mut Backend) -> Result<T>,
+    ) -> Result<T> {
         self.check()?;
         match &mut *self.lock() {
-            Some(node) => work(node),
+            Some(backend) => work(backend),
             None => Err(self.ended()),
         }
     }
@@ -186,7 +286,9 @@ impl Shared {
     /// The first failure. Callers that were waiting for the host get here before the host reports its own.
     fn failure(&self) -> Option<&str> {
         let reported = self.failing.first.get().map(String::as_str);
-        reported.or_else(|| self.host.failure())
+        #[cfg(feature = "sharding")]
+        let reported = reported.or_else(|| self.host.get()?.failure());
+        reported
     }
 
     fn ended(&self) -> Error {
@@ -224,22 +326,20 @@ impl Shared {
         }
     }
 
-    /// Ends the node. What all handles ask from then on is refused.
+    /// Closes the directory. What all handles ask from then on is refused.
     pub(crate) fn close(&self) -> Result<()> {
         self.is_closed.store(true, Ordering::Release);
         // Held to the end: for another call the directory is free when it returns, too.
         let mut held = self.lock();
-        let Some(node) = held.take() else {
+        let Some(backend) = held.take() else {
             return Ok(());
         };
-        end(node, self.take_temporary())
+        end(backend, self.take_temporary())
     }
 }
 
-fn end(node: Node, temporary: Option<TempDir>) -> Result<()> {
-    node.hand_over();
-    node.close_watches();
-    node.stop()?;
+fn end(backend: Backend, temporary: Option<TempDir>) -> Result<()> {
+    backend.close()?;
     temporary.map_or(Ok(()), TempDir::close).map_err(|error| {
         let text = format!("cannot remove the temporary directory: {error}");
         Error::new(ErrorKind::Failed, text)
@@ -272,11 +372,11 @@ impl Drop for Closing {
 
 impl Drop for Shared {
     fn drop(&mut self) {
-        let node = self.lock().take();
-        let Some(node) = node else { return };
+        let backend = self.lock().take();
+        let Some(backend) = backend else { return };
         let temporary = self.take_temporary();
         // Failures are logged by the node; all that was acknowledged is in its log.
-        let end = move || drop(end(node, temporary));
+        let end = move || drop(end(backend, temporary));
         // A waker may drop the last handle, on a thread of the node that cannot wait for its own end. A program's thread may have such a
         // name too, so the next `open` waits for the close.
         let own = thread::current();

@@ -1,14 +1,9 @@
 //! Returns disk space on request.
 
-use std::sync::Arc;
-
 use flotilla_keyspace::mvcc::Cause;
-use flotilla_keyspace::{Cluster as _, reply};
-use flotilla_node::NodeError;
-use multiraft::HostError;
+use flotilla_local::error::NodeError;
 
 use crate::room::{PAUSE, PAUSES_MAX};
-use crate::wait::block_on;
 use crate::{Db, Error, ErrorKind, Result};
 
 /// Two seconds of pauses.
@@ -38,12 +33,17 @@ impl Db {
     /// process has no file descriptor left. [`ErrorKind::Busy`] if the compaction makes no progress for a minute.
     #[doc(alias = "vacuum", alias = "defragment")]
     pub fn shrink(&self) -> Result<()> {
-        let keyspace = self.keyspace_parts();
         self.shared().check_writable()?;
         let is_complete = self.compact_surplus()?;
         let rewrite_tables = || -> Result<()> {
-            keyspace.view.request_reclaim()?;
-            while keyspace.view.is_reclaiming()? {
+            self.request_reclaim()?;
+            while self
+                .shared()
+                .data
+                .engine
+                .is_reclaiming()
+                .map_err(no_reclaim)?
+            {
                 self.pause()?;
             }
             Ok(())
@@ -65,6 +65,11 @@ impl Db {
         Ok(())
     }
 
+    /// Asks the engine to free the space of removed rows.
+    pub(crate) fn request_reclaim(&self) -> Result<()> {
+        (self.shared().data.engine.request_reclaim()).map_err(no_reclaim)
+    }
+
     fn pause(&self) -> Result<()> {
         crate::room::sleep(PAUSE);
         self.shared().check()
@@ -74,7 +79,7 @@ impl Db {
     fn compact_surplus(&self) -> Result<bool> {
         let (keyspace, store) = (self.keyspace_parts(), self.store());
         self.fresh()?;
-        let engine = (self.shared()).with_node(|node| Ok(Arc::clone(&node.engine)))?;
+        let engine = &self.shared().data.engine;
         if let Some(floor) = keyspace.compaction_floor(Cause::Space)?
             && let Err(error) = self.compact(floor)
             && error.kind() != ErrorKind::Compacted
@@ -114,14 +119,9 @@ impl Db {
     /// Frees the disk space of the log entries that the engine has.
     pub(crate) fn release_log(&self) -> Result<()> {
         let shared = self.shared();
-        let engine = shared.with_node(|node| Ok(Arc::clone(&node.engine)))?;
-        let compact_log = || -> Result<()> {
-            let (sender, compacted) = reply::channel();
-            (self.keyspace_parts().handle).shrink_log(Box::new(move |done| sender.send(done)));
-            block_on(compacted)
-                .unwrap_or(Err(HostError::Stopped))
-                .map_err(|error| shared.explain(error))
-        };
+        shared.check()?;
+        let (engine, driver) = (&shared.data.engine, self.keyspace_parts().driver());
+        let compact_log = || driver.shrink_log().map_err(|error| shared.explain(error));
         // The log may hold the space that this flush lacks.
         let persisted = engine.try_persist();
         compact_log()?;
@@ -133,4 +133,8 @@ impl Db {
         compact_log()?;
         Ok(persisted.map_err(NodeError::Engine)?)
     }
+}
+
+fn no_reclaim(error: flotilla_engine::EngineError) -> Error {
+    flotilla_keyspace::Error::Full(error.to_string()).into()
 }

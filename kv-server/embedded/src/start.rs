@@ -1,15 +1,17 @@
-//! Starts the node of a database, as its options say.
+//! Opens the directory of a database, and chooses its first driver.
 
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use flotilla_keyspace::mvcc::Retention;
-use flotilla_node::{HistoryConfig, Node, NodeConfig, NodeError, Observers};
+use flotilla_local::Local;
+use flotilla_local::config::{Config, Observers};
+use flotilla_local::error::NodeError;
+use flotilla_local::files::history::HistoryConfig;
 
-use crate::cluster::Bound;
 use crate::options::{Keep, Options};
-use crate::shared::{Failing, Syncs, is_any_closing};
+use crate::shared::{Backend, Failing, Syncs, is_any_closing};
 use crate::{Error, ErrorKind, Result};
 
 /// The first pause between two tries to lock the directory, and the longest.
@@ -54,29 +56,19 @@ pub(crate) fn while_in_use<T>(at_most: Duration, mut open: impl FnMut() -> Resul
     }
 }
 
-/// Starts the node. `name` is that of a member that is there.
-pub(crate) fn start(
-    dir: &Path,
-    name: Option<&String>,
-    options: &Options,
-    peers: &Bound,
-    failing: &Failing,
-    syncs: &Arc<Syncs>,
-) -> Result<Node> {
-    let mut config = NodeConfig {
+/// The settings of the directory. `name` is that of its member, if it has one.
+pub(crate) fn settings(dir: &Path, name: Option<String>, options: &Options) -> Config {
+    let mut config = Config {
         memory: Some(options.memory.unwrap_or(MEMORY)),
         snapshot_entries: REPLAY_ENTRIES,
         sync_interval: options.sync_every,
         compresses: options.compression,
         in_memory: options.in_memory,
         read_only: options.read_only,
-        ..NodeConfig::new(dir)
+        alone: true,
+        ..Config::new(dir)
     };
-    peers.settle(&mut config);
-    match name {
-        Some(name) => config.name.clone_from(name),
-        None => peers.check_no_former_peers(&config)?,
-    }
+    config.name = name.unwrap_or(config.name);
     if !options.read_only {
         config.upkeep.quota_bytes = options.quota;
         config.history = Some(HistoryConfig {
@@ -84,22 +76,60 @@ pub(crate) fn start(
             of_new: retention(Keep::None),
         });
     }
-    let failing = failing.clone();
-    let on_failure = move |cause: &str| failing.report(cause);
-    let for_syncs = Arc::clone(syncs);
-    let observers = Observers {
-        sync: Arc::new(move |took| for_syncs.observe(took)),
-        flush: Arc::new(|_| ()),
+    config
+}
+
+pub(crate) fn observers(syncs: &Arc<Syncs>) -> Observers {
+    let syncs = Arc::clone(syncs);
+    Observers {
+        sync: Arc::new(move |took| syncs.observe(took)),
+        ..Observers::default()
+    }
+}
+
+/// Opens a directory that has no peers. Only one with ranges or Consul datacenters gets a node.
+pub(crate) fn open_alone(
+    config: &Config,
+    failing: &Failing,
+    syncs: &Arc<Syncs>,
+) -> Result<Backend> {
+    let report = || {
+        let failing = failing.clone();
+        Box::new(move |cause: &str| failing.report(cause))
     };
-    let started = Node::start(&config, Box::new(on_failure), observers);
-    started.map_err(|error| match error {
-        NodeError::NotAlone { dir } if options.read_only => {
+    let opened = match Local::open(config, report(), &observers(syncs)) {
+        #[cfg(feature = "sharding")]
+        Err(NodeError::NeedsNode { .. }) => {
+            match flotilla_node::Node::start(&config.clone().into(), report(), observers(syncs)) {
+                Ok(node) => return crate::hosted::wait_until_serving(node),
+                Err(error) => Err(error),
+            }
+        }
+        opened => opened,
+    };
+    match opened {
+        Ok(local) => Ok(Backend::Local(local, None)),
+        Err(NodeError::NotAlone { dir }) if config.read_only => {
             let text = format!(
                 "{} belongs to a member of a multi-node cluster and may lack acknowledged writes; read through a running member instead",
                 dir.display()
             );
-            Error::new(ErrorKind::Invalid, text)
+            Err(Error::new(ErrorKind::Invalid, text))
         }
-        error => error.into(),
-    })
+        Err(NodeError::Log(cause))
+            if cause.kind() == raft_log::ErrorKind::Full && !cause.is_out_of_files() =>
+        {
+            Err(lacks_space(&cause, &config.data_dir))
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// The error of an open whose log has no room for the first entry.
+pub(crate) fn lacks_space(cause: &raft_log::LogError, dir: &Path) -> Error {
+    let text = format!(
+        "{cause}; free 1 MiB on the disk of {}, or open it with `Options::read_only`",
+        dir.display()
+    );
+    Error::new(ErrorKind::NoSpace, text)
 }

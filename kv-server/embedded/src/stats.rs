@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use flotilla_keyspace::Cluster as _;
-
 use crate::{Db, Result};
 
 /// Numbers about a database at one moment.
@@ -51,10 +49,11 @@ impl Db {
     pub fn stats(&self) -> Result<Stats> {
         let (syncs, longest_sync) = self.syncs();
         let shared = self.shared();
+        shared.check()?;
         let (disk_bytes, memory_bytes) =
-            shared.with_node(|node| Ok((node.engine.disk_bytes(), node.memory_bytes())))?;
+            (shared.data.engine.disk_bytes(), shared.data.memory_bytes());
         let oldest_snapshot = shared.snapshots.longest();
-        let size = self.keyspace_parts().view.data_size();
+        let size = self.keyspace_parts().quota.size();
         Ok(Stats {
             revision: self.store().revision(),
             compacted: self.store().compact_revision().max(0),

@@ -6,7 +6,7 @@ use std::error::Error as _;
 use std::sync::{Mutex, PoisonError};
 
 use flotilla_keyspace::mvcc::Footprint;
-use multiraft::HostError;
+use flotilla_machine::HostError;
 use raft_log::Index;
 
 use crate::keys::Keys;
@@ -36,11 +36,10 @@ impl Db {
     fn check_unchanged(&self, error: Error, keys: &Keys) -> Result<()> {
         let cause = error.source().and_then(|cause| cause.downcast_ref());
         let keyspace = self.keyspace_parts();
-        let status = keyspace.handle.status(keyspace.group);
-        let Some(status) = status.filter(|_| cause.is_some_and(HostError::is_stuck)) else {
+        if !cause.is_some_and(HostError::is_stuck) {
             return Err(error);
-        };
-        let log = self.shared().with_node(|node| Ok(node.log.clone()))?;
+        }
+        let (status, log) = (keyspace.replica().status(), &self.shared().log);
         let mut waiting = (keyspace.waiting.0.lock()).unwrap_or_else(PoisonError::into_inner);
         if waiting.0 != status.applied {
             *waiting = (status.applied, status.applied, Footprint::default());

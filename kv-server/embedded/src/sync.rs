@@ -2,8 +2,8 @@
 
 use std::future::poll_fn;
 
-use flotilla_node::NodeError;
-use flotilla_node::testing::{Bug, is_on};
+use flotilla_local::error::NodeError;
+use flotilla_local::support::testing::{Bug, is_on};
 use raft_log::{Log, Ticket};
 
 use crate::{Db, Result};

@@ -10,7 +10,7 @@ use flotilla_keyspace::Error as Refusal;
 use flotilla_keyspace::mvcc::{Event, EventKind, Store};
 use flotilla_keyspace::txn::descriptor_key_of;
 use flotilla_keyspace::watch::{Signal, Subscription, Tail, WatchHub};
-use flotilla_node::testing::{Bug, is_on};
+use flotilla_local::support::testing::{Bug, is_on};
 
 use crate::entry::{Change, Changes};
 use crate::handle::{Handle, name_of};

@@ -1,28 +1,14 @@
-//! One node: a data directory, brought up in the order that a crash at any point allows.
+//! A member of a cluster, or a server: Raft groups for the keyspaces of a data directory, ranges, and the links to the other members.
 //!
-//! 1. The directory is locked, its identity and what it knows of other members read, or drawn and written when the
-//!    directory is new.
-//! 2. The log is opened: it is the truth. A member of a cluster whose log is damaged begins it anew, to be repaired from its
-//!    peers.
-//! 3. Snapshots are compared with the log.
-//! 4. The engine is opened: it holds some earlier batch. One of an older format is migrated. One that cannot be opened is moved
-//!    aside and rebuilt when the log still has everything, or begins with a snapshot.
-//! 5. Group 1 is created in the log when it is not there, as are those of other keyspaces that are registered; then log and
-//!    state machines are joined, and the host replays what the engine lacks.
+//! [`Node::start`] lets `flotilla_local` open the directory, and joins each state machine to its Raft group. [`Node::take_over`] does the same
+//! with a directory that a program has open already.
 //!
 //! The links to other members come last: `Node::connect`, with the default feature `net`. It opens no socket itself; the binary
 //! does. Without the feature a node runs a member that is alone, and brings neither tokio nor TLS.
 //!
 //! This crate is an internal part of Flotilla: its interface may change in any release.
-#![cfg_attr(
-    not(feature = "sharding"),
-    expect(dead_code, reason = "only ranges need some of the code")
-)]
 
-#[cfg(feature = "sharding")]
 pub mod backup;
-mod error;
-mod files;
 pub mod health;
 mod keyspaces;
 mod membership;
@@ -31,14 +17,12 @@ mod net;
 #[cfg(not(feature = "net"))]
 #[path = "net/alone.rs"]
 mod net;
-#[cfg(feature = "sharding")]
 pub mod ranged;
 mod recovery;
-#[cfg_attr(not(feature = "sharding"), path = "sharding/unsharded.rs")]
 mod sharding;
 mod startup;
-mod support;
 mod upkeep;
+pub mod words;
 
 use std::sync::{Arc, mpsc};
 use std::time::SystemTime;
@@ -46,52 +30,51 @@ use std::time::SystemTime;
 use multiraft::{HostHandle, Proposer};
 use raft_log::Log;
 use raft_log::snapshot::SnapshotStore;
-use raft_log::vfs::VfsLock;
 
 use flotilla_engine::Engine;
 use flotilla_keyspace::mvcc::{self, KvStateMachine};
-use health::{Events, Health, Monitor};
+use health::{Health, Monitor};
 use keyspaces::keyspace::NodeContext;
 use keyspaces::reconciler::Event;
 use membership::calls::NodeCalls;
 use startup::running::Running;
 
+pub use flotilla_local::support::restored_name;
+pub use flotilla_local::support::testing;
 pub use flotilla_proto::command::KeyspaceKind;
 pub use keyspaces::datacenter::{NameTaken, claim};
 #[cfg(feature = "net")]
 pub use membership::forming;
 pub use recovery::salvage;
-pub use support::restored_name;
-pub use support::testing;
-pub use support::words;
 
-pub use error::NodeError;
-pub use files::engine::survey;
-pub use files::history::HistoryConfig;
-pub use files::identity::{FORMAT_VERSION, Identity, IdentityError};
-pub use files::unfinished::{read as unfinished_restore, remove as end_restore};
+pub use flotilla_local::config::{Config, DATA_GROUP, MakeVfs, Observers, UpkeepConfig};
+pub use flotilla_local::error::NodeError;
+pub use flotilla_local::files::engine::survey;
+pub use flotilla_local::files::history::HistoryConfig;
+pub use flotilla_local::files::identity::{FORMAT_VERSION, Identity, IdentityError};
+pub use flotilla_local::files::unfinished::{read as unfinished_restore, remove as end_restore};
+pub use flotilla_local::membership::bootstrap::cluster_of;
+pub use flotilla_local::membership::initial::{InitialCluster, InitialState};
+pub use flotilla_local::membership::levels::{Level, LevelError};
+pub use flotilla_local::membership::peers::{PeerBook, known_members};
+pub use flotilla_local::recovery::restore::{OpenBackup, RestoreOptions, restore_backup};
+pub use flotilla_local::recovery::restore::{
+    RestoredKeyspace, WriteKeyspace, WriteRestored, check_restore, restore_from, restore_keyspaces,
+};
+pub use flotilla_local::support::memory_limit::{
+    hard_memory_limit, is_memory_exhausted, memory_limit,
+};
+pub use flotilla_local::support::random::random_id;
 pub use keyspaces::keyspace::Keyspace;
-pub use keyspaces::reconciler::cluster_of;
 pub use keyspaces::reconciler::{Front, Serve, WantedKeyspace};
 pub use keyspaces::replica::GroupReplica;
 pub use keyspaces::view::NodeView;
-pub use membership::initial::{InitialCluster, InitialState};
-pub use membership::levels::{Level, LevelError};
-pub use membership::peers::{PeerBook, known_members};
 pub use membership::refusals::refusal;
-#[cfg(feature = "sharding")]
 pub use ranged::Ranges;
 pub use recovery::recover::{
     RecoverOptions, RecoveredGroup, Recovery, pending as pending_recovery, recover,
 };
-pub use recovery::restore::{OpenBackup, RestoreOptions, restore_backup};
-pub use recovery::restore::{
-    RestoredKeyspace, WriteKeyspace, WriteRestored, check_restore, restore_from, restore_keyspaces,
-};
-pub use startup::config::{ChangeRules, DATA_GROUP, MakeVfs, NodeConfig, Observers};
-pub use startup::memory_limit::{hard_memory_limit, is_memory_exhausted, memory_limit};
-pub use support::random::random_id;
-pub use upkeep::UpkeepConfig;
+pub use startup::config::{ChangeRules, NodeConfig};
 
 /// A node that runs. Front ends use the parts; [`Node::stop`] ends it. So does dropping it, which tells nobody of failures: either
 /// way its threads have ended then, and the data directory can be opened again, also by this process.
@@ -118,12 +101,10 @@ pub struct Node {
         not(feature = "net"),
         expect(dead_code, reason = "only members with others need it")
     )]
-    events: Arc<Events>,
+    known: Arc<health::Known>,
     calls: Arc<NodeCalls>,
     /// The way to the thread that keeps the other keyspaces, until that runs.
     others: (mpsc::Sender<Event>, Option<mpsc::Receiver<Event>>),
-    /// The last to go.
-    _lock: Box<dyn VfsLock>,
 }
 
 impl Node {
@@ -151,6 +132,24 @@ impl Node {
         }
     }
 
+    /// A keyspace beside the default one, if this member has started its group.
+    #[must_use]
+    pub fn front_of(&self, name: &str) -> Option<Front> {
+        let registry = &self.keyspace.store;
+        let keyspace =
+            (self.running.hosted).get(mvcc::group_of(registry.keyspaces().get(name)?))?;
+        Some(
+            self.context
+                .named_front(name, keyspace, registry, &self.handle),
+        )
+    }
+
+    /// Its data directory.
+    #[must_use]
+    pub fn dir(&self) -> &Arc<flotilla_local::DataDir> {
+        &self.context.dir
+    }
+
     /// As [`Self::handle`], for threads that wait for their writes: see [`Proposer`].
     #[must_use]
     pub fn proposer(&self) -> Proposer<KvStateMachine> {
@@ -161,9 +160,7 @@ impl Node {
     /// Bytes in the caches of the log, the engine and the keyspaces, and in memory on their way to the engine's tables.
     #[must_use]
     pub fn memory_bytes(&self) -> u64 {
-        self.log.stats().cache_bytes
-            + self.engine.memory_bytes()
-            + self.context.ranges.bytes() as u64
+        self.context.memory_bytes()
     }
 
     /// Call it before serving clients at a TCP address.
@@ -171,7 +168,7 @@ impl Node {
     /// # Errors
     /// A salvage has lost data of this directory, and no operator has checked its access control yet.
     pub fn check_may_serve(&self) -> Result<(), NodeError> {
-        files::salvaged::refuse_network(self.context.vfs.as_ref(), self.data_dir())
+        flotilla_local::files::salvaged::refuse_network(self.context.vfs.as_ref(), self.data_dir())
     }
 
     /// The data directory, without symbolic links.
@@ -202,12 +199,11 @@ impl Node {
     /// The applied state of a keyspace beside the default one; none until this member has started its group.
     #[must_use]
     pub fn store_of(&self, group: raft_log::GroupId) -> Option<Arc<mvcc::Store>> {
-        Some(self.running.hosted.get(group)?.store)
+        Some(self.running.hosted.get(group)?.local.store)
     }
 
     /// All ranged keyspaces of the cluster.
     #[must_use]
-    #[cfg(feature = "sharding")]
     pub fn ranges(&self) -> &Ranges {
         &self.running.sharding.ranges
     }

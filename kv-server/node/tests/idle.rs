@@ -41,10 +41,10 @@ fn waits() -> BTreeMap<String, u64> {
 fn idle_costs_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let failed = || Box::new(|error: &str| panic!("{error}"));
-    let config = NodeConfig {
+    let config = NodeConfig::from(flotilla_node::Config {
         alone: true,
-        ..NodeConfig::new(dir.path())
-    };
+        ..flotilla_node::Config::new(dir.path())
+    });
     let mut node = Node::start(&config, failed(), Observers::default()).unwrap();
     assert!(node.wait_until_serving().unwrap());
     node.keep_keyspaces(Vec::new(), Box::new(|_, _| Ok(())), failed())

@@ -232,7 +232,7 @@ impl Serving {
         }
         ServerParts {
             api: Arc::new(api),
-            hub: keyspace.hub,
+            hub: keyspace.local.hub,
             metrics,
             services: Routes::new(WatchServer::new(watches)),
             options: setup.options,

@@ -153,7 +153,7 @@ pub(super) fn serve(
             endpoints: handle.endpoints().clone(),
             scans: Arc::clone(&serving.scans),
             options: serving.setup.options,
-            peer_urls: setup.node.peer_urls,
+            peer_urls: setup.node.local.peer_urls,
             data_dir: node.data_dir().to_owned(),
         };
         Datacenters::start(node, consul, beside, on_failure.clone())

@@ -29,10 +29,10 @@ async fn datacenters_under_the_alarm_of_the_cluster_are_disarmed_through_the_def
         flush: Arc::new(|_| ()),
     };
     let failed = || Box::new(|error: &str| panic!("{error}"));
-    let config = NodeConfig {
+    let config = NodeConfig::from(flotilla_node::Config {
         alone: true,
-        ..NodeConfig::new(dir.path())
-    };
+        ..flotilla_node::Config::new(dir.path())
+    });
     let mut node = Node::start(&config, failed(), observers).unwrap();
     assert!(node.wait_until_serving().unwrap());
     let (sender, served) = mpsc::channel();

@@ -21,18 +21,21 @@ const PATIENCE: Duration = Duration::from_secs(60);
 fn setup(dir: &Path, members: &str) -> ServerSetup {
     ServerSetup {
         node: NodeConfig {
-            data_dir: dir.to_owned(),
-            name: "one".to_owned(),
-            initial: InitialCluster::parse(members).unwrap(),
+            local: flotilla_node::Config {
+                data_dir: dir.to_owned(),
+                name: "one".to_owned(),
+                initial: InitialCluster::parse(members).unwrap(),
+                initial_token: "t".to_owned(),
+                peer_urls: vec!["http://127.0.0.1:1".to_owned()],
+                snapshot_entries: 10_000,
+                accept_suspect_tail: false,
+                upkeep: UpkeepConfig::default(),
+                ..flotilla_node::Config::default()
+            },
             initial_state: InitialState::New,
-            initial_token: "t".to_owned(),
-            peer_urls: vec!["http://127.0.0.1:1".to_owned()],
             heartbeat_ms: 100,
             election_ms: 1_000,
-            snapshot_entries: 10_000,
             change_rules: ChangeRules::default(),
-            accept_suspect_tail: false,
-            upkeep: UpkeepConfig::default(),
             ..NodeConfig::default()
         },
         initial_check: false,

@@ -5,11 +5,11 @@
 
 use std::sync::Arc;
 
-use raft_log::{Record, WriteBatch};
+use flotilla_machine::group::move_entries;
 
 use super::{Group, GroupError};
 use crate::core::Core;
-use crate::{Entry, Index, Pause, StateMachine};
+use crate::{Index, Pause, StateMachine};
 
 /// Why a group applies nothing until an operator acts.
 #[derive(Clone, Debug)]
@@ -72,34 +72,15 @@ impl<S: StateMachine> Group<S> {
         })
     }
 
-    /// Writes the waiting entries of a stopped group again, and waits for the sync. The log removes only its oldest segments, so these
-    /// entries would otherwise keep all that other groups write later.
-    ///
-    /// It acts only in a group of one member, and only once twice the retained length of the log follows the entries.
+    /// Calls [`move_entries`] for a stopped group of one member.
     pub fn move_waiting_entries(&mut self) {
         let is_stopped = matches!(self.pause, Some(Pause::Damaged | Pause::Starved));
         let Some(bytes) = (self.log_bytes).filter(|_| is_stopped && is_alone(&self.core)) else {
             return;
         };
-        let is_old = self.log.last_before(self.id, bytes.saturating_mul(2)) > self.applied;
-        let may_move = is_old && !self.rejections.is_unmovable && self.log.shortage().is_none();
-        let Some(info) = self.log.group(self.id).filter(|_| may_move) else {
-            return;
-        };
-        // One batch must replace them all. If they were too long, the moves of several groups would cause each other.
-        let (first, last) = (self.applied.next(), info.last_index);
-        let bytes_max = usize::try_from(bytes).unwrap_or(usize::MAX);
-        let entries = self.log.entries(self.id, first..last.next(), bytes_max);
-        let is_whole = |entries: &Vec<Entry>| entries.last().is_some_and(|one| one.index == last);
-        let Some(entries) = entries.ok().filter(is_whole) else {
-            self.rejections.is_unmovable = true;
-            return;
-        };
-        let mut batch = WriteBatch::new();
-        batch.push(self.id, Record::Truncate(first));
-        batch.push(self.id, Record::Entries(entries));
-        // The log has the same entries with and without this batch. If it has failed, the next write reports that.
-        let _ = self.log.write(batch);
+        if !self.rejections.is_unmovable {
+            self.rejections.is_unmovable = !move_entries(&self.log, self.id, self.applied, bytes);
+        }
     }
 
     /// No client has seen the effect of a later entry at this member, in this run or an earlier one.

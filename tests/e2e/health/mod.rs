@@ -44,21 +44,24 @@ fn node(setup: &Setup, quota_bytes: u64) -> NodeConfig {
     let alone = format!("{}={peer_url}", setup.name);
     let members = setup.initial_cluster.as_ref().unwrap_or(&alone);
     NodeConfig {
-        data_dir: setup.data_dir.clone(),
-        name: setup.name.clone(),
-        initial: InitialCluster::parse(members).unwrap(),
+        local: flotilla_node::Config {
+            data_dir: setup.data_dir.clone(),
+            name: setup.name.clone(),
+            initial: InitialCluster::parse(members).unwrap(),
+            initial_token: "etcd-cluster".to_owned(),
+            peer_urls: vec![peer_url],
+            snapshot_entries: 10_000,
+            accept_suspect_tail: false,
+            upkeep: UpkeepConfig {
+                quota_bytes,
+                ..UpkeepConfig::default()
+            },
+            ..flotilla_node::Config::default()
+        },
         initial_state: InitialState::New,
-        initial_token: "etcd-cluster".to_owned(),
-        peer_urls: vec![peer_url],
         heartbeat_ms: 50,
         election_ms: 400,
-        snapshot_entries: 10_000,
         change_rules: ChangeRules::default(),
-        accept_suspect_tail: false,
-        upkeep: UpkeepConfig {
-            quota_bytes,
-            ..UpkeepConfig::default()
-        },
         ..NodeConfig::default()
     }
 }

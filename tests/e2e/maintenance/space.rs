@@ -100,10 +100,10 @@ fn server_without_a_setting_bounds_its_history_also_that_of_earlier_runs() {
     let dir = tempfile::tempdir().unwrap();
     let bounded = AutoCompaction::Bounded(KEPT_MAX as u64 * VALUE_BYTES as u64);
     for (setting, puts) in [(AutoCompaction::Off, 40), (bounded, 1), (bounded, 40)] {
-        let mut config = NodeConfig {
+        let mut config = NodeConfig::from(flotilla_node::Config {
             alone: true,
-            ..NodeConfig::new(dir.path())
-        };
+            ..flotilla_node::Config::new(dir.path())
+        });
         config.upkeep.auto_compaction = setting;
         let observers = Observers {
             sync: std::sync::Arc::new(drop),

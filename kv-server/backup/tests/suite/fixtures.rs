@@ -170,10 +170,10 @@ impl Member {
     pub(crate) fn open(dir: &Path) -> Self {
         let fail = || Box::new(|cause: &str| panic!("{cause}"));
         let mut node = Node::start(
-            &NodeConfig {
+            &NodeConfig::from(flotilla_node::Config {
                 alone: true,
-                ..NodeConfig::new(dir)
-            },
+                ..flotilla_node::Config::new(dir)
+            }),
             fail(),
             Observers::default(),
         )
@@ -286,7 +286,7 @@ pub(crate) fn bank_at(step: u32) -> Keys {
 }
 
 pub(crate) fn options(dir: &Path) -> RestoreOptions {
-    let alone = NodeConfig::new(dir);
+    let alone = NodeConfig::new(dir).local;
     RestoreOptions {
         data_dir: alone.data_dir,
         name: alone.name,

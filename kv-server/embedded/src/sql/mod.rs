@@ -117,7 +117,7 @@ impl Db {
             inner: Ok(connected.map_err(|error| explain(&shared, error))?),
             notifications: VecDeque::new(),
             columns: Arc::default(),
-            proposer: shared.keyspaces().first().proposer.clone(),
+            proposer: shared.with_node(|node| Ok(node.proposer()))?,
             _engine: engine,
             shared,
         })

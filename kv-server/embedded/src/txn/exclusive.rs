@@ -203,7 +203,7 @@ impl Exclusive {
 
     fn begin(&mut self) -> Result<()> {
         let (member, asked) = (self.db.keyspace_parts().source.member, now());
-        self.nonce = flotilla_node::random_id()?.cast_unsigned();
+        self.nonce = flotilla_local::support::random::random_id()?.cast_unsigned();
         self.guard.register(self.nonce);
         let begin = TxnOp::Begin(Begin {
             nonce: self.nonce,
@@ -282,7 +282,7 @@ impl Exclusive {
             .map(|(payload, _)| {
                 let (keyspace, (sender, is_applied)) = (self.db.keyspace_parts(), reply::channel());
                 let reply = move |output| sender.send(matches!(output, Ok(Ok(_))));
-                (keyspace.handle).propose(keyspace.group, payload, Box::new(reply));
+                keyspace.replica().propose(payload, Box::new(reply));
                 is_applied
             });
         let must_settle = is_applied.is_none();
@@ -328,7 +328,7 @@ impl Drop for Exclusive {
         if self.nonce != 0 {
             // If this fails, the member's maintenance finds a lock without a holder.
             let discard = TxnOp::Discard(self.nonce).to_bytes();
-            (keyspace.handle).propose(keyspace.group, discard, Box::new(drop));
+            keyspace.replica().propose(discard, Box::new(drop));
             self.guard.register(0);
             keyspace.note_discard();
             keyspace.store.request_upkeep();

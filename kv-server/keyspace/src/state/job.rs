@@ -190,7 +190,7 @@ impl<T: Send + 'static> Job<T> {
             return;
         }
         if self.failed_at.is_none() {
-            tracing::error!(%error, "a large command is in the log but cannot take effect yet, and writes are suspended: free disk space");
+            tracing::error!(%error, "a large command cannot take effect yet, and writes are suspended: free disk space");
             // This releases the reserve. If the engine has failed, the retry reports it.
             let _ = engine.request_reclaim();
         }

@@ -1,5 +1,9 @@
-//! The state machine of a linear keyspace: the only writer. Driven by the host thread.
+//! The state machine of a linear keyspace: the only writer.
+//!
+//! Raft logs a command and then applies it, through [`StateMachine`]. A lone database computes it first, and logs it only if it succeeds: see
+//! `compute.rs`. Both run the same [`Writer`].
 
+mod compute;
 mod large;
 mod snapshots;
 
@@ -13,6 +17,7 @@ use flotilla_machine::{InlineTasks, Tasks};
 use flotilla_machine::{Origin, Outcomes};
 use raft_log::{Entry, Index};
 
+use self::compute::Computed;
 use self::large::Large;
 use super::batch::Batch;
 use super::canonical;
@@ -68,6 +73,10 @@ pub struct LinearMachine {
     readers: Arc<KeyReaders>,
     /// The batch of the next entries, while they are not durable yet.
     prepared: Option<Prepared>,
+    /// The batch between [`Self::compute`] and [`Self::publish`].
+    computed: Option<Computed>,
+    /// The ticks that an earlier driver has counted.
+    tick_base: u64,
     trimmer: Trimmer,
     /// The keys that have changed since the last step of a running compaction. The next step is at least as large.
     compaction_debt: usize,
@@ -164,6 +173,8 @@ impl LinearMachine {
             checks: None,
             readers: Arc::default(),
             prepared: None,
+            computed: None,
+            tick_base: 0,
             trimmer: Trimmer::default(),
             compaction_debt: 0,
             compactor: None,
@@ -200,7 +211,7 @@ impl LinearMachine {
 
     /// Names who reads keys of several entries at a time while that waits for the disk; unless this is called, they are read one
     /// by one.
-    pub(crate) fn read_keys_with(&mut self, readers: Arc<KeyReaders>) {
+    pub fn read_keys_with(&mut self, readers: Arc<KeyReaders>) {
         self.readers = readers;
     }
 
@@ -211,9 +222,14 @@ impl LinearMachine {
 
     /// Names who gives space back after a snapshot was installed, inline if nobody is named; and who makes counts of keys, of
     /// which there are none if nobody is.
-    pub(crate) fn run_tasks_on(&mut self, tasks: Arc<dyn Tasks>) {
+    pub fn run_tasks_on(&mut self, tasks: Arc<dyn Tasks>) {
         self.audience.store.count_on(Arc::clone(&tasks));
         self.tasks = tasks;
+    }
+
+    /// Precedes the move to a driver whose ticks start at zero.
+    pub fn restart_ticks(&mut self) {
+        self.tick_base = self.last_tick;
     }
 
     /// Starts the walk to the floor, if it was not finished.
@@ -626,6 +642,10 @@ impl StateMachine for LinearMachine {
     }
 
     fn tick(&mut self, context: TickContext, proposals: &mut Vec<Bytes>) {
+        let context = TickContext {
+            tick: context.tick + self.tick_base,
+            ..context
+        };
         let may_write = self.large.tick(self.last_tick, context.tick);
         self.last_tick = context.tick;
         // A commit is known before it is applied: until an entry of its own term is, there may be renewals and
@@ -676,7 +696,7 @@ impl StateMachine for LinearMachine {
 
     fn next_deadline(&self) -> Option<u64> {
         if self.is_expiry_refused {
-            return Some(self.last_tick + 1);
+            return Some(self.last_tick + 1 - self.tick_base);
         }
         let lease = self.audience.sinks.leases.next_deadline();
         let lease = lease.map(|at| at.saturating_add(self.large.lease_lag));
@@ -686,6 +706,7 @@ impl StateMachine for LinearMachine {
             .trimmer
             .deadline(&self.audience.store, &*self.audience.sinks.events);
         let trim = trim.map(|due| due.max(self.last_tick + 1));
-        lease.into_iter().chain(next).chain(trim).min()
+        let first = lease.into_iter().chain(next).chain(trim).min();
+        first.map(|tick| tick.saturating_sub(self.tick_base))
     }
 }

@@ -96,7 +96,7 @@ pub struct Store {
     pub(super) history_sums: std::sync::Mutex<super::retention::HistorySums>,
     /// The removals of old drafts.
     pub(super) sweeps: Arc<super::activity::Activity>,
-    upkeep_wanted: OnceLock<Box<dyn Fn() + Send + Sync>>,
+    upkeep_wanted: RwLock<Option<Box<dyn Fn() + Send + Sync>>>,
     pub(super) claims: OnceLock<Arc<SpaceClaims>>,
     pub(super) limits: OnceLock<std::sync::Weak<dyn SpaceLimits>>,
 }
@@ -164,7 +164,7 @@ impl Store {
             descriptors_changed: AtomicI64::new(0),
             history_sums: Default::default(),
             sweeps: Arc::default(),
-            upkeep_wanted: OnceLock::new(),
+            upkeep_wanted: RwLock::default(),
             claims: OnceLock::new(),
             limits: OnceLock::new(),
         }
@@ -276,14 +276,21 @@ impl Store {
         self.request_upkeep();
     }
 
-    /// Sets the function that [`Self::request_upkeep`] calls, which must not block. Only the first call counts.
+    /// Sets the function that [`Self::request_upkeep`] calls, which must not block.
     pub fn on_upkeep_wanted(&self, wanted: Box<dyn Fn() + Send + Sync>) {
-        drop(self.upkeep_wanted.set(wanted));
+        *self
+            .upkeep_wanted
+            .write()
+            .unwrap_or_else(PoisonError::into_inner) = Some(wanted);
     }
 
-    /// Says that the write lock or the next deadline may need the member's attention.
+    /// Says that the write lock, the quota or the next deadline may need the member's attention.
     pub fn request_upkeep(&self) {
-        self.upkeep_wanted.get().iter().for_each(|wanted| wanted());
+        let wanted = self
+            .upkeep_wanted
+            .read()
+            .unwrap_or_else(PoisonError::into_inner);
+        wanted.iter().for_each(|wanted| wanted());
     }
 
     /// Counts of operations, for reads and the writer to add to.

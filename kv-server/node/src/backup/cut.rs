@@ -7,11 +7,11 @@ use raft_log::sort::ColdSort;
 
 use super::{Backups, CallError, Result, sleep, unavailable};
 use crate::health::backups::DEFAULT;
-use crate::membership::levels::Level;
-use crate::membership::roster::Roster;
 use crate::ranged::CutError;
-use crate::startup::config::DATA_GROUP;
-use crate::support::clock::today;
+use flotilla_local::config::DATA_GROUP;
+use flotilla_local::membership::levels::Level;
+use flotilla_local::membership::roster::Roster;
+use flotilla_local::support::clock::today;
 use flotilla_machine::wait::block_on;
 use flotilla_proto::backup::{Cut, Keyspace, Kind, Member, Position};
 use flotilla_proto::command::KeyspaceKind;
@@ -26,7 +26,7 @@ impl Backups {
         let mut keyspaces = vec![Keyspace {
             name: DEFAULT.to_owned(),
             id: DATA_GROUP.0,
-            ..crate::files::history::to_archive(self.context.saved_retention)
+            ..flotilla_local::files::history::to_archive(self.context.saved_retention)
         }];
         self.catch_up(&keyspaces[0])?;
         let registered = self.registry.keyspaces();

@@ -20,12 +20,12 @@ use raft_log::GroupId;
 use crate::health::backups::{DEFAULT, label, ranged_label};
 use crate::keyspaces::keyspace::NodeContext;
 use crate::keyspaces::reconciler::Hosted;
-use crate::membership::peers::PeerBook;
-use crate::startup::config::DATA_GROUP;
-use crate::support::testing::{Bug, bug};
 use crate::{Node, Ranges};
 use flotilla_keyspace::mvcc::{KvStateMachine, Store};
 use flotilla_keyspace::ranged::RangedError;
+use flotilla_local::config::DATA_GROUP;
+use flotilla_local::membership::peers::PeerBook;
+use flotilla_local::support::testing::{Bug, is_on};
 use flotilla_machine::wait::block_within;
 use flotilla_proto::backup::record::Is;
 use flotilla_proto::backup::request::Op;
@@ -98,7 +98,7 @@ impl Node {
             store: self.identity.store.0,
             context: Arc::clone(&self.context),
             handle: self.handle.clone(),
-            registry: Arc::clone(&self.keyspace.store),
+            registry: Arc::clone(&self.keyspace.local.store),
             peers: Arc::clone(&self.peers),
             hosted: self.running.hosted.clone(),
             ranges: self.ranges().clone(),
@@ -163,7 +163,7 @@ impl Backups {
             return Err(CallError::Unavailable(text.to_owned()));
         }
         self.execute(op, sink)?;
-        if bug(Bug::ArchiveBeforeSync) {
+        if is_on(Bug::ArchiveBeforeSync) {
             return Ok(());
         }
         // The client stores a moment after its calls. It must hold no write that a power loss can still undo here.
@@ -218,7 +218,7 @@ impl Backups {
     fn state_of(&self, keyspace: &Keyspace) -> Result<Arc<Store>> {
         let store = match GroupId(keyspace.id) {
             DATA_GROUP => Some(Arc::clone(&self.registry)),
-            group => self.hosted.get(group).map(|hosted| hosted.store),
+            group => self.hosted.get(group).map(|hosted| hosted.local.store),
         };
         match store.ok_or_else(|| unavailable(keyspace, "this member has not started it yet"))? {
             store if store.is_corrupt(self.context.member.0) => {

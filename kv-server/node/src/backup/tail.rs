@@ -9,11 +9,11 @@ use raft_log::{EntryKind, GroupId, Index, Term};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Backups, CallError, Result, Sink, record, unavailable};
-use crate::membership::roster::Roster;
-use crate::startup::config::DATA_GROUP;
-use crate::support::clock::now;
 use flotilla_keyspace::ranged::{RangedError, RangedKeyspaces};
 use flotilla_keyspace::replay::without_token;
+use flotilla_local::config::DATA_GROUP;
+use flotilla_local::membership::roster::Roster;
+use flotilla_local::support::clock::now;
 use flotilla_machine::wait::block_on;
 use flotilla_proto::backup::record::Is;
 use flotilla_proto::backup::{

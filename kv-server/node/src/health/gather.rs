@@ -4,25 +4,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
-use multiraft::HostHandle;
+use multiraft::{GroupStatus, HostHandle};
 use raft_log::{GroupId, NodeId};
 
-use super::monitor::lock;
 use super::redundancy::{Census, Redundancy};
-use super::report::{Report, Settings};
+use super::report::Report;
 use super::standby::{Lags, Standbys};
-use super::sync_times::Counters;
-use super::{BadLink, Figures, KeyspaceSample, MemberSample, Sample};
+use super::{BadLink, KeyspaceSample, MemberSample, Sample, Source, lock};
 use crate::health::quorum::KeyspaceQuorums;
 use crate::health::quorum::Summary;
 use crate::keyspaces::keyspace::{Keyspace as Parts, NodeContext};
 use crate::keyspaces::reconciler::Hosted;
-use crate::membership::peers::PeerBook;
-use crate::membership::roster::Roster;
 use crate::sharding::Sharding;
-use crate::support::clock::now;
 use flotilla_keyspace::mvcc::{KvStateMachine, MAP_NAME};
-use flotilla_keyspace::{Cluster as _, FIRST_RANGE, MAP_GROUP};
+use flotilla_keyspace::{FIRST_RANGE, MAP_GROUP};
+use flotilla_local::membership::peers::PeerBook;
+use flotilla_local::membership::roster::Roster;
+use flotilla_local::support::clock::now;
 
 /// What a leader says of others counts for so long.
 const TOLD_FOR: Duration = Duration::from_secs(5);
@@ -80,34 +78,18 @@ pub(crate) struct Sources {
 }
 
 /// Everything that a sample is made of.
-pub(super) struct Known {
+pub(crate) struct Known {
     pub(super) sources: Sources,
-    pub(super) counters: Arc<Counters>,
-    pub(super) heard: Arc<Heard>,
+    pub(crate) heard: Arc<Heard>,
     pub(super) reach: OnceLock<Box<dyn Reach>>,
-    pub(super) figures: OnceLock<Box<dyn Fn() -> Figures + Send + Sync>>,
     /// The peer URLs that this member advertises.
     pub(super) own_urls: OnceLock<Vec<String>>,
     pub(super) begun: Instant,
     standbys: Mutex<Standbys>,
 }
 
-impl Known {
-    pub(super) fn new(sources: Sources, counters: Arc<Counters>) -> Self {
-        Self {
-            sources,
-            counters,
-            heard: Arc::default(),
-            reach: OnceLock::new(),
-            figures: OnceLock::new(),
-            own_urls: OnceLock::new(),
-            begun: now(),
-            standbys: Mutex::default(),
-        }
-    }
-
-    /// All that is known at this moment. The monitor adds the backups.
-    pub(super) fn sample(&self) -> Sample {
+impl Source for Known {
+    fn sample(&self) -> Sample {
         let Sources {
             context,
             keyspace,
@@ -191,14 +173,12 @@ impl Known {
             lacks_restored_keyspaces,
         } = self.sources.sharding.summary();
         Sample {
-            me: context.member,
-            election: Duration::from_millis(context.config.election_ms),
             moved: self.moved(&roster),
-            settings: Settings::of(&context.config, context.retention),
+
             leaderless_ranges: self.leaderless_ranges(&census, &quorums),
             redundancy: self.redundancy(&census, &keyspaces, &quorums),
             restoring,
-            damage: context.engine.damage(),
+
             lacks_restored_keyspaces,
             vital_zones: census.vital_zones(&ranged.zones, &quorums),
             ranged,
@@ -209,18 +189,36 @@ impl Known {
             lagging: lagging.into_iter().collect(),
             members,
             keyspaces,
-            syncs: self.counters.syncs.read(),
-            flushes: self.counters.flushes.read(),
-            puts: self.counters.puts.read(),
-            disk: context.directory.space(),
-            backup_at: Duration::ZERO,
-            backups: Vec::new(),
-            figures: self
-                .figures
-                .get()
-                .map(|figures| figures())
-                .unwrap_or_default(),
+            ..context.sample(context.config.heartbeat_ms, context.config.election_ms)
         }
+    }
+
+    fn tell(&self, report: Vec<u8>) {
+        if let Some(reach) = self.reach.get() {
+            reach.tell(report);
+        }
+    }
+}
+
+impl Known {
+    pub(crate) fn new(sources: Sources) -> Self {
+        Self {
+            sources,
+            heard: Arc::default(),
+            reach: OnceLock::new(),
+
+            own_urls: OnceLock::new(),
+            begun: now(),
+            standbys: Mutex::default(),
+        }
+    }
+
+    /// Lets it see the other members.
+    #[cfg(feature = "net")]
+    pub(crate) fn reach_by(&self, reach: Box<dyn Reach>, own_urls: Vec<String>) {
+        // A node is connected once.
+        drop(self.own_urls.set(own_urls));
+        drop(self.reach.set(reach));
     }
 
     /// The map counts as range 0. A member that is not a voter of a range yet may not have heard of its leader.
@@ -261,35 +259,14 @@ impl Known {
     }
 
     fn keyspace(&self, name: &str, parts: &Parts) -> KeyspaceSample {
-        let Sources {
-            context,
-            handle,
-            keyspace,
-            peers,
-            ..
-        } = &self.sources;
-        let status = handle.status(parts.group).unwrap_or_default();
-        let view = context.view(parts, &keyspace.store, peers);
-        let (size, tally) = (view.data_size(), parts.store.tally());
-        let alarms = view.alarms().into_iter().map(|alarm| {
-            let of = (alarm.member_id != 0).then_some(NodeId(alarm.member_id));
-            (alarm.alarm(), of)
-        });
-        KeyspaceSample {
-            name: name.to_owned(),
-            leader: status.leader,
-            term: status.term.0,
-            voters: status.voters,
-            leader_changes: status.leader_changes,
-            alarms: alarms.collect(),
-            bytes: size.bytes,
-            bytes_in_use: size.in_use,
-            quota_bytes: view.quota_bytes(),
-            repairs: status.guarded || status.wants_state_above.is_some(),
-            compacted: parts.store.compact_revision(),
-            reads: tally.ranges,
-            writes: tally.puts + tally.deletes,
-        }
+        let status = self.sources.handle.status(parts.group).unwrap_or_default();
+        parts.sample(
+            name,
+            GroupStatus {
+                node: self.sources.context.member,
+                ..status
+            },
+        )
     }
 
     /// Looks for voters that lag.

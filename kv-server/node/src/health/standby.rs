@@ -12,7 +12,7 @@ use flotilla_keyspace::mvcc::KvStateMachine;
 use multiraft::{GroupStatus, HostHandle};
 use raft_log::{GroupId, Index, NodeId};
 
-use super::monitor::lock;
+use super::lock;
 
 /// The entries that a member lacks.
 #[derive(Clone, Copy, Default)]

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use crate::Node;
-use crate::error::NodeError;
 use crate::keyspaces::reconciler::{Event, KeyspaceReconciler, Parts, Serve, WantedKeyspace};
+use flotilla_local::error::NodeError;
 use flotilla_proto::command::KeyspaceKind;
 
 impl Node {

@@ -9,34 +9,24 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use multiraft::forward::Outcomes;
-use multiraft::{HostCore, HostError, HostHandle, HostOptions, InlineTasks};
+use multiraft::{HostCore, HostError, HostHandle, HostOptions};
 use prost::Message;
-use raft_log::log::renewal;
 use raft_log::vfs::sim::CrashKind;
 use raft_log::vfs::{SharedVfs, SimFs};
-use raft_log::{GroupId, IoMode, Log, LogOptions};
+use raft_log::{GroupId, Log};
 use raft_node::core::Membership;
 
-use crate::error::NodeError;
-use crate::files::identity::Identity;
-use crate::files::owner::identify;
-use crate::files::snapshots::open_snapshots;
-use crate::health::Events;
-use crate::keyspaces::checks::Hasher;
 use crate::keyspaces::keyspace::NodeContext;
-use crate::keyspaces::quota::SharedDirectory;
-use crate::keyspaces::reconciler::{cluster_of, other_groups};
-use crate::membership::bootstrap::GroupBootstrap;
-use crate::membership::peers::PeerBook;
+use crate::keyspaces::reconciler::other_groups;
 use crate::net::change_crashes::{config, dir};
-use crate::startup::config::DATA_GROUP;
-use crate::upkeep::Upkeep;
-use crate::upkeep::schedules::Schedules;
-use flotilla_engine::Engine;
 use flotilla_engine::memory::MemoryEngine;
-use flotilla_keyspace::key_readers::KeyReaders;
 use flotilla_keyspace::mvcc::{self, KvStateMachine, Store, group_of};
+use flotilla_local::DataDir;
+use flotilla_local::config::{DATA_GROUP, Observers};
+use flotilla_local::error::NodeError;
+use flotilla_local::files::identity::Identity;
+use flotilla_local::membership::bootstrap::{GroupBootstrap, cluster_of};
+use flotilla_local::membership::peers::PeerBook;
 use flotilla_proto::command::{Command, KeyspaceKind, RegisterKeyspace, command::Op};
 use flotilla_proto::etcdserverpb::{PutRequest, RangeRequest};
 
@@ -61,8 +51,8 @@ enum Found {
 /// A member that runs.
 struct Running {
     identity: Identity,
-    peers: PeerBook,
-    context: NodeContext,
+    peers: Arc<PeerBook>,
+    context: Arc<NodeContext>,
     /// Of each group that is opened.
     stores: BTreeMap<GroupId, Arc<Store>>,
     core: HostCore<KvStateMachine>,
@@ -73,70 +63,27 @@ struct Running {
 impl Running {
     /// The steps of `Node::start`, in its order.
     fn start(vfs: &SharedVfs, engine: &MemoryEngine) -> Result<Self, NodeError> {
-        let config = config(0);
-        vfs.create_dir_all(dir())
-            .map_err(|error| NodeError::io("cannot create", dir(), error))?;
-        let (mut identity, peers) = identify(vfs, &config)?;
-        if identity.boot > 0 && !renewal::exists(vfs.as_ref(), &dir().join("log"))? {
-            let dir = dir().to_owned();
-            return Err(NodeError::LogLost { dir });
-        }
-        let mut options = LogOptions::new(dir().join("log"), identity.store);
-        options.io = IoMode::Inline;
-        options.segment_bytes_min = 16 << 10;
-        options.segment_bytes_max = 16 << 10;
-        let (log, _) = Log::open(SharedVfs::clone(vfs), options)?;
-        let snapshots = open_snapshots(vfs, &config, &log, identity.store)?;
-        let engine: Arc<dyn Engine> = Arc::new(engine.clone());
-        let boot = identity.boot + 1;
-        let context = NodeContext {
-            config: config.clone(),
-            member: identity.member,
-            boot,
-            engine: Arc::clone(&engine),
-            directory: SharedDirectory::new(engine, vfs, dir()),
-            log: log.clone(),
-            snapshots,
-            tasks: Arc::new(InlineTasks),
-            outcomes: Arc::new(Outcomes::new(identity.member, boot)),
-            memory: config.shares(),
-            large: Arc::default(),
-            large_of_ranges: Arc::default(),
-            space: Arc::default(),
-            event_budget: config.shares().event_budget(),
-            ranges: Arc::default(),
-            gets: Arc::default(),
-            ahead: Arc::new(KeyReaders::always_slow()),
-            // Neither is given anything to do.
-            upkeep: Arc::new(Upkeep::start(Schedules::read(vfs, dir())).expect("one more thread")),
-            hasher: Arc::new(Hasher::new().expect("no thread yet")),
-            events: Arc::new(Events::open(vfs, dir())),
-            is_read_only: false,
-            is_embedded: false,
-            is_frozen: false,
-            saved_retention: flotilla_keyspace::mvcc::Retention::All,
-            retention: None,
-            schedules: Default::default(),
-            unfinished: None,
-            vfs: SharedVfs::clone(vfs),
-        };
-        let beginning = GroupBootstrap {
-            creation: identity.cluster,
-            first: peers.first(),
-            kind: KeyspaceKind::Etcd,
-        };
+        let mut config = config(0);
+        config.simulated = Some((Arc::clone(vfs), Arc::new(engine.clone())));
+        let dir = DataDir::open(&config, Some(&config), &Observers::default(), &Ok)?;
+        let (boot, identity, peers, log) = (
+            dir.next_boot(),
+            dir.identity.clone(),
+            Arc::clone(&dir.peers),
+            dir.log.clone(),
+        );
+        let context = NodeContext::new(dir, config.clone(), boot)?;
         let found = found(&log, &peers, identity.cluster);
-        let default = context.open(DATA_GROUP, KeyspaceKind::Etcd, Some(beginning))?;
+        let default = context.join(context.open_default()?)?;
         let store = Arc::clone(&default.keyspace.store);
         let mut stores = BTreeMap::from([(DATA_GROUP, Arc::clone(&store))]);
         let mut groups = vec![default.group];
         for (group, beginning) in other_groups(&log, &store) {
             let opened = context.open_noted(&peers, group, beginning, None)?;
-            stores.insert(group, opened.keyspace.store);
+            stores.insert(group, opened.keyspace.local.store);
             groups.push(opened.group);
         }
-        identity.boot = boot;
-        identity.write(vfs.as_ref(), dir())?;
+        context.record_boot(boot)?;
         let options = HostOptions {
             snapshot_entries: config.snapshot_entries,
             ..HostOptions::default()
@@ -167,7 +114,7 @@ impl Running {
             let beginning = Some(GroupBootstrap::of(known));
             let opened = self.context.open_noted(&self.peers, group, beginning, None);
             let opened = opened.map_err(|error| error.to_string())?;
-            self.stores.insert(group, opened.keyspace.store);
+            self.stores.insert(group, opened.keyspace.local.store);
             self.handle.join(opened.group, Box::new(drop));
         }
         Ok(())

@@ -9,7 +9,6 @@ pub(crate) mod keyspace;
 #[cfg(feature = "net")]
 mod keyspace_crashes;
 pub(crate) mod large;
-pub(crate) mod quota;
 pub(crate) mod reconciler;
 pub(crate) mod replica;
 pub(crate) mod requests;

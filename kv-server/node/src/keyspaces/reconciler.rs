@@ -21,27 +21,25 @@ use raft_node::core::{Change, ChangeStep};
 use raft_node::driver::Group;
 use tracing::{debug, info, warn};
 
-use crate::error::NodeError;
-use crate::files::identity::IdentityError;
 use crate::keyspaces::keyspace::{Keyspace, NodeContext, Opened};
 use crate::keyspaces::replica::GroupReplica;
 use crate::keyspaces::rests;
 use crate::keyspaces::view::NodeView;
-use crate::membership::bootstrap::GroupBootstrap;
 use crate::membership::calls::NodeCalls;
-use crate::membership::peers::PeerBook;
-use crate::membership::roster::Roster;
 use crate::sharding::Sharding;
-use crate::startup::config::DATA_GROUP;
 use flotilla_keyspace::is_range;
 use flotilla_keyspace::mvcc::{
     CommandOutput, KvStateMachine, MAP_NAME, Store, check_kind, group_of,
 };
-use flotilla_keyspace::sha256::Sha256;
 use flotilla_keyspace::{LocalKeyspace, ScanPool};
-use flotilla_proto::command::{
-    Command, KeyspaceKind, PublishMember, RegisterKeyspace, command::Op,
-};
+use flotilla_local::config::DATA_GROUP;
+use flotilla_local::error::NodeError;
+use flotilla_local::files::identity::IdentityError;
+use flotilla_local::membership::bootstrap::GroupBootstrap;
+use flotilla_local::membership::bootstrap::{cluster_of, registration};
+use flotilla_local::membership::peers::PeerBook;
+use flotilla_local::membership::roster::Roster;
+use flotilla_proto::command::{Command, KeyspaceKind, PublishMember, command::Op};
 
 /// The pause between two looks while something is to be tried again, or other members may change what is to be done.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -83,18 +81,28 @@ impl Front {
     }
 }
 
+impl NodeContext {
+    /// A keyspace beside the default one, whose state is `registry`.
+    pub(crate) fn named_front(
+        &self,
+        name: &str,
+        keyspace: Keyspace,
+        registry: &Arc<Store>,
+        handle: &HostHandle<KvStateMachine>,
+    ) -> Front {
+        Front {
+            is_default: false,
+            cluster: cluster_of(self.identity.cluster, name),
+            member: self.member.0,
+            replica: keyspace.replica(handle),
+            view: self.view(&keyspace, registry, &self.peers),
+            keyspace,
+        }
+    }
+}
+
 /// Begins to serve a keyspace, or says why it cannot.
 pub type Serve = Box<dyn FnMut(&str, Front) -> Result<(), String> + Send>;
-
-/// The id of the cluster that a keyspace is to its clients: no two keyspaces have one in common.
-#[must_use]
-pub fn cluster_of(cluster: u64, name: &str) -> u64 {
-    let mut hasher = Sha256::new();
-    hasher.update(&cluster.to_be_bytes());
-    hasher.update(name.as_bytes());
-    let digest = hasher.finalize();
-    u64::from_be_bytes(*digest.first_chunk().expect("a digest has 32 bytes"))
-}
 
 /// The groups beside the default one that run here.
 #[derive(Clone, Default)]
@@ -143,7 +151,9 @@ impl Hosted {
 
     /// Watches end.
     pub(crate) fn close(&self) {
-        self.lock().values().for_each(Keyspace::close_watches);
+        self.lock()
+            .values()
+            .for_each(|keyspace| keyspace.close_watches());
     }
 
     /// Nothing more is begun for them.
@@ -495,18 +505,8 @@ impl Work {
             }
         }
         for (kind, name) in missing {
-            let first = self.parts.peers.first();
-            let request = RegisterKeyspace {
-                creation: cluster_of(self.parts.cluster, &name),
-                first_voters: first.voters.iter().map(|id| id.0).collect(),
-                name: name.clone(),
-                kind: kind as i32,
-            };
-            self.propose(
-                DATA_GROUP,
-                Op::RegisterKeyspace(request),
-                Task::Register(name),
-            );
+            let op = registration(self.parts.cluster, &self.parts.peers.first(), &name, kind);
+            self.propose(DATA_GROUP, op, Task::Register(name));
         }
         Ok(())
     }
@@ -529,18 +529,10 @@ impl Work {
             let Parts {
                 context,
                 store,
-                peers,
                 handle,
                 ..
             } = &self.parts;
-            let front = Front {
-                is_default: false,
-                cluster: cluster_of(self.parts.cluster, &wanted.name),
-                member: context.member.0,
-                replica: keyspace.replica(handle),
-                view: context.view(&keyspace, store, peers),
-                keyspace,
-            };
+            let front = context.named_front(&wanted.name, keyspace, store, handle);
             (self.serve)(&wanted.name, front)
                 .map_err(|error| format!("the keyspace {}: {error}", wanted.name))?;
             self.served.insert(wanted.name.clone());
@@ -614,7 +606,7 @@ impl Work {
         let led: Vec<_> = self.led().collect();
         let hosted = led.iter();
         let hosted = hosted.filter_map(|(group, _)| self.parts.hosted.get(*group));
-        rests::record(hosted.map(|keyspace| keyspace.lessor).collect());
+        rests::record(hosted.map(|keyspace| keyspace.local.lessor).collect());
         for (group, status) in led {
             if let Some(to) = status.voters.iter().find(|voter| may_lead(**voter)) {
                 self.parts.handle.transfer(group, *to);

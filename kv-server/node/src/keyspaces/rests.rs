@@ -7,13 +7,9 @@ use multiraft::HostHandle;
 use tracing::warn;
 
 use crate::keyspaces::keyspace::Keyspace;
-use crate::support::clock::now;
 use flotilla_keyspace::lease::{Lessor, RECORD_RESTS_MAX};
 use flotilla_keyspace::mvcc::KvStateMachine;
-use flotilla_keyspace::txn::{Claim, Rests, TxnOp};
-use flotilla_proto::command::KeyspaceKind;
-
-const RESTS_PER_ENTRY: usize = 10_000;
+use flotilla_local::support::clock::now;
 
 /// The pause between two looks at a change of leadership that is under way.
 pub(crate) const LEADER_POLL: Duration = Duration::from_millis(1);
@@ -41,18 +37,9 @@ pub(crate) fn record(mut lessors: Vec<Arc<Lessor>>) {
 pub(crate) fn record_exactly(keyspaces: &[Keyspace], handle: &HostHandle<KvStateMachine>) {
     let (sender, outcomes) = mpsc::channel();
     for keyspace in keyspaces {
-        if keyspace.kind != KeyspaceKind::Etcd || keyspace.store.leases().is_empty() {
-            continue;
-        }
-        let rests = keyspace.lessor.stop(keyspace.opened.elapsed());
-        // An expiry must not change the keys under an exclusive transaction. It follows in the next run.
-        let guard = keyspace.store.write_lock().try_lock(Claim::Shared(0));
-        for rests in rests.chunks(RESTS_PER_ENTRY) {
-            let mut items = rests.to_vec();
-            items
-                .iter_mut()
-                .for_each(|rest| rest.ms = rest.ms.max(guard.is_none().into()));
-            let (payload, sender) = (TxnOp::Rests(Rests { items }).to_bytes(), sender.clone());
+        let (commands, _guard) = keyspace.stop_leases();
+        for payload in commands {
+            let sender = sender.clone();
             handle.propose(
                 keyspace.group,
                 payload,

@@ -18,13 +18,13 @@ use raft_log::vfs::{OpenMode, VfsFile};
 use raft_log::{GroupId, SnapshotRef};
 use raft_node::StateMachine;
 
-use crate::error::NodeError;
-use crate::files::directory::{remove, sync_dir};
 use crate::keyspaces::keyspace::NodeContext;
-use crate::membership::bootstrap::GroupBootstrap;
-use crate::recovery::restore::start_group;
 use flotilla_keyspace::mvcc::{KvOptions, KvStateMachine, LinearMachine, RestoreChange};
 use flotilla_keyspace::replay::{self, Nobody};
+use flotilla_local::error::NodeError;
+use flotilla_local::files::directory::{remove, sync_dir};
+use flotilla_local::membership::bootstrap::GroupBootstrap;
+use flotilla_local::recovery::restore::start_group;
 
 /// Reads a file from its start.
 struct FileReader(Box<dyn VfsFile>, u64);

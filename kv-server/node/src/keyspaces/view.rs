@@ -10,19 +10,18 @@ use raft_log::{GroupId, Log, Space};
 
 use crate::health::{Events, backups};
 use crate::keyspaces::keyspace::NodeContext;
-use crate::keyspaces::quota::{Quota, fits_disk};
 use crate::keyspaces::replica::GroupReplica;
 #[cfg(feature = "net")]
 use crate::membership::leaving::Leaving;
-use crate::membership::peers::PeerBook;
-use crate::membership::roster::Roster;
-use crate::startup::config::DATA_GROUP;
 use flotilla_engine::{Engine, EngineError};
 use flotilla_keyspace::auth::AuthState;
 use flotilla_keyspace::auth::protection::{Configured, Protections};
 use flotilla_keyspace::lease::Lessor;
 use flotilla_keyspace::mvcc::{CommandOutput, SpaceLimits, Store};
 use flotilla_keyspace::{Cluster, DataSize, Error, LocalState, Replica};
+use flotilla_local::membership::peers::PeerBook;
+use flotilla_local::membership::roster::Roster;
+use flotilla_local::quota::{Quota, fits_disk};
 use flotilla_proto::command::{Command, SetAlarm, command::Op};
 use flotilla_proto::etcdserverpb as pb;
 
@@ -234,16 +233,10 @@ impl Cluster for NodeView {
     }
 
     fn alarms(&self) -> Vec<pb::AlarmMember> {
-        let mut alarms = self.state.store.alarms();
-        let own = pb::AlarmMember {
-            member_id: self.member,
-            alarm: pb::AlarmType::Nospace.into(),
-        };
-        // A disk that is full takes no entry that says so.
-        if self.is_disk_full() && !alarms.contains(&own) {
-            alarms.push(own);
+        match &self.quota {
+            Some(quota) => quota.alarms(raft_log::NodeId(self.member)),
+            None => self.state.store.alarms(),
         }
-        alarms
     }
 
     fn has_corrupt_datacenter(&self) -> bool {
@@ -297,10 +290,8 @@ impl Cluster for NodeView {
     }
 
     fn backup_read(&self) {
-        if let Some((events, group)) = &self.events
-            && let Some(label) = label_of_group(&self.state.members, *group)
-        {
-            events.backup_read(&label);
+        if let Some((events, group)) = &self.events {
+            events.backup_of(&self.state.members, *group);
         }
     }
 
@@ -317,7 +308,7 @@ impl Cluster for NodeView {
         let Some((events, group)) = &self.events else {
             return Vec::new();
         };
-        let own = label_of_group(&self.state.members, *group);
+        let own = backups::label_of_group(&self.state.members, *group);
         let mut labels = events.backups.labels(&self.state.members);
         labels.retain(|label| Some(label) != own.as_ref());
         labels
@@ -333,15 +324,4 @@ impl Cluster for NodeView {
     fn is_reclaiming(&self) -> Result<bool, Error> {
         self.engine.is_reclaiming().map_err(no_reclaim)
     }
-}
-
-/// The label of the keyspace that a group holds.
-fn label_of_group(registry: &Store, group: GroupId) -> Option<String> {
-    if group == DATA_GROUP {
-        return Some(backups::DEFAULT.to_owned());
-    }
-    let keyspaces = registry.keyspaces();
-    let mut rows = keyspaces.values();
-    rows.find(|row| row.group == group.0)
-        .and_then(backups::label)
 }

@@ -12,9 +12,9 @@ use prost::Message;
 use raft_log::{GroupId, NodeId};
 
 use crate::keyspaces::replica::GroupReplica;
-use crate::membership::levels::Level;
 use crate::sharding::Sharding;
 use flotilla_keyspace::lease::LeaseCalls;
+use flotilla_local::membership::levels::Level;
 use flotilla_proto::peer::{MemberCall, lease_call, member_call};
 
 /// A call as it is read: about a lease or a state, a change of the members, or about a level.

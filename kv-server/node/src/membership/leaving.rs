@@ -9,9 +9,9 @@ use std::path::Path;
 use raft_log::NodeId;
 use raft_log::vfs::SharedVfs;
 
-use crate::error::NodeError;
-use crate::files::text;
-use crate::support::random::random_u64;
+use flotilla_local::error::NodeError;
+use flotilla_local::files::text;
+use flotilla_local::support::random::random_u64;
 
 pub(crate) const FILE_NAME: &str = "LEAVING";
 const KIND: &str = "flotilla-leaving";

@@ -2,15 +2,10 @@
 //!
 //! `net` has the links themselves.
 
-pub(crate) mod bootstrap;
 pub(crate) mod calls;
 #[cfg(feature = "net")]
 pub mod forming;
-pub(crate) mod initial;
 #[cfg(feature = "net")]
 pub(crate) mod leaving;
-pub(crate) mod levels;
-pub(crate) mod peers;
 pub(crate) mod publish;
 pub(crate) mod refusals;
-pub(crate) mod roster;

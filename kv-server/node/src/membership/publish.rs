@@ -10,8 +10,8 @@ use multiraft::{HostError, HostHandle};
 use prost::Message;
 use tracing::{info, warn};
 
-use crate::startup::config::DATA_GROUP;
 use flotilla_keyspace::mvcc::KvStateMachine;
+use flotilla_local::config::DATA_GROUP;
 use flotilla_proto::command::{Command, PublishMember, command::Op};
 
 /// The pause after a try that failed at once; without a leader a try itself takes seconds.

@@ -5,11 +5,11 @@ use raft_log::vfs::SharedVfs;
 use raft_log::{GroupId, NodeId};
 use raft_node::core::Message;
 
-use crate::error::NodeError;
-use crate::files::identity::Identity;
 use crate::membership::calls::MemberCalls;
-use crate::membership::peers::PeerBook;
 use crate::startup::config::NodeConfig;
+use flotilla_local::error::NodeError;
+use flotilla_local::files::identity::Identity;
+use flotilla_local::membership::peers::PeerBook;
 
 /// No links.
 pub(crate) struct Network;

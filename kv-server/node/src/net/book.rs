@@ -9,18 +9,42 @@ use raft_log::vfs::SharedVfs;
 use raft_log::{NodeId, StoreId};
 
 use super::join::Joining;
-use crate::files::identity::IdentityError;
-use crate::membership::levels::Level;
-use crate::membership::peers::{Content, FailureObserver, Joined, Peer, PeerBook, Peers};
-use crate::membership::roster::Roster;
+use flotilla_local::files::identity::IdentityError;
+use flotilla_local::membership::levels::Level;
+use flotilla_local::membership::peers::{Content, FailureObserver, Joined, Peer, PeerBook, Peers};
+use flotilla_local::membership::roster::Roster;
 
-impl PeerBook {
+/// The part of the book that follows the members.
+pub(crate) trait MemberBook: Sized {
     /// Begins the book of a new member of the cluster that it was told of, durably.
-    pub(crate) fn join(
-        vfs: &SharedVfs,
-        dir: &Path,
-        joining: &Joining,
-    ) -> Result<Self, IdentityError> {
+    fn join(vfs: &SharedVfs, dir: &Path, joining: &Joining) -> Result<Self, IdentityError>;
+
+    /// Lets `observer` know when a sync of the book fails, whoever it was written for: what is on the disk is not known then.
+    /// Any other failure leaves the book as it was, and the change can be tried again.
+    fn on_failed_sync(&self, observer: FailureObserver);
+
+    /// Where everybody in the book is.
+    fn urls(&self) -> BTreeMap<NodeId, Vec<String>>;
+
+    /// Makes the book follow the members, durably; a disk and a log that were met stay.
+    ///
+    /// # Panics
+    /// When the members are as of an index that the book is ahead of.
+    fn keep(&self, roster: &Roster) -> Result<(), IdentityError>;
+
+    /// As [`StoreGate::admit_level`](multiraft::transport::StoreGate::admit_level).
+    fn admit_level(&self, member: NodeId, level: u32) -> Result<(), String>;
+
+    /// Records durably which member is departing.
+    fn note_departing(&self, departing: Option<NodeId>) -> Result<(), IdentityError>;
+
+    /// As [`StoreGate::admit`](multiraft::transport::StoreGate::admit).
+    fn admit(&self, member: NodeId, store: StoreId, incarnation: Option<u64>)
+    -> Result<(), String>;
+}
+
+impl MemberBook for PeerBook {
+    fn join(vfs: &SharedVfs, dir: &Path, joining: &Joining) -> Result<Self, IdentityError> {
         let view = &joining.view;
         let voters = view.members.iter().filter(|member| member.votes);
         let voters = voters.map(|member| member.id);
@@ -46,15 +70,12 @@ impl PeerBook {
         Self::begin(vfs, dir, content)
     }
 
-    /// Lets `observer` know when a sync of the book fails, whoever it was written for: what is on the disk is not known then.
-    /// Any other failure leaves the book as it was, and the change can be tried again.
-    pub(crate) fn on_failed_sync(&self, observer: FailureObserver) {
+    fn on_failed_sync(&self, observer: FailureObserver) {
         // A node that is connected has the first one.
         drop(self.on_failed_sync.set(observer));
     }
 
-    /// Where everybody in the book is.
-    pub(crate) fn urls(&self) -> BTreeMap<NodeId, Vec<String>> {
+    fn urls(&self) -> BTreeMap<NodeId, Vec<String>> {
         let content = self.lock();
         let peers = content.peers.iter();
         peers
@@ -62,11 +83,7 @@ impl PeerBook {
             .collect()
     }
 
-    /// Makes the book follow the members, durably; a disk and a log that were met stay.
-    ///
-    /// # Panics
-    /// When the members are as of an index that the book is ahead of.
-    pub(crate) fn keep(&self, roster: &Roster) -> Result<(), IdentityError> {
+    fn keep(&self, roster: &Roster) -> Result<(), IdentityError> {
         let mut content = self.lock();
         let index = roster.table.index;
         assert!(content.index <= index, "what is known does not go back");
@@ -98,8 +115,7 @@ impl PeerBook {
         Ok(())
     }
 
-    /// As [`StoreGate::admit_level`](multiraft::transport::StoreGate::admit_level).
-    pub(crate) fn admit_level(&self, member: NodeId, level: u32) -> Result<(), String> {
+    fn admit_level(&self, member: NodeId, level: u32) -> Result<(), String> {
         let (content, level) = (self.lock(), Level(level));
         let required = content.effective_level();
         if level < required {
@@ -114,8 +130,7 @@ impl PeerBook {
         Ok(())
     }
 
-    /// Records durably which member is departing.
-    pub(crate) fn note_departing(&self, departing: Option<NodeId>) -> Result<(), IdentityError> {
+    fn note_departing(&self, departing: Option<NodeId>) -> Result<(), IdentityError> {
         let mut content = self.lock();
         let changed = Content {
             departing,
@@ -124,8 +139,7 @@ impl PeerBook {
         self.change(&mut content, changed)
     }
 
-    /// As [`StoreGate::admit`](multiraft::transport::StoreGate::admit).
-    pub(crate) fn admit(
+    fn admit(
         &self,
         member: NodeId,
         store: StoreId,
@@ -176,3 +190,6 @@ fn older_log(member: NodeId, incarnation: u64, known: u64) -> String {
         member.0
     )
 }
+
+#[cfg(test)]
+mod tests;

@@ -24,19 +24,21 @@ use super::directory::{MemberDirectory, MemberGate};
 use super::join::{self, join_as};
 use super::membership::{change, others};
 use super::moved::Addresses;
-use crate::error::NodeError;
-use crate::files::identity::Identity;
-use crate::files::owner::identify;
-use crate::files::vacancy::has_files;
-use crate::membership::initial::{InitialCluster, InitialState};
-use crate::membership::peers::PeerBook;
-use crate::membership::roster::{Roster, check_members};
-use crate::startup::config::{CATCH_UP_ENTRIES, ChangeRules, DATA_GROUP, NodeConfig};
-use crate::upkeep::UpkeepConfig;
+use crate::net::book::MemberBook;
+use crate::startup::config::{ChangeRules, NodeConfig};
 use flotilla_engine::memory::MemoryEngine;
 use flotilla_keyspace::lease::Lessor;
 use flotilla_keyspace::mvcc::{KvOptions, KvStateMachine, Sinks, Store};
 use flotilla_keyspace::watch::WatchHub;
+use flotilla_local::config::UpkeepConfig;
+use flotilla_local::config::{CATCH_UP_ENTRIES, DATA_GROUP};
+use flotilla_local::error::NodeError;
+use flotilla_local::files::identity::Identity;
+use flotilla_local::files::owner::identify;
+use flotilla_local::files::vacancy::has_files;
+use flotilla_local::membership::initial::{InitialCluster, InitialState};
+use flotilla_local::membership::peers::PeerBook;
+use flotilla_local::membership::roster::{Roster, check_members};
 use flotilla_proto::command::{MemberChange, PublishMember};
 
 const NEW: NodeId = NodeId(9);
@@ -57,18 +59,21 @@ pub(crate) fn config(side: usize) -> NodeConfig {
         _ => (InitialCluster::parse(BOTH).unwrap(), InitialState::Existing),
     };
     NodeConfig {
-        data_dir: dir().to_owned(),
-        name,
-        initial,
+        local: crate::Config {
+            data_dir: dir().to_owned(),
+            name,
+            initial,
+            initial_token: "crashes".to_owned(),
+            peer_urls,
+            snapshot_entries: 2,
+            accept_suspect_tail: false,
+            upkeep: UpkeepConfig::default(),
+            ..crate::Config::default()
+        },
         initial_state,
-        initial_token: "crashes".to_owned(),
-        peer_urls,
         heartbeat_ms: 20,
         election_ms: 100,
-        snapshot_entries: 2,
         change_rules: ChangeRules::default(),
-        accept_suspect_tail: false,
-        upkeep: UpkeepConfig::default(),
         ..NodeConfig::default()
     }
 }
@@ -101,7 +106,7 @@ impl Running {
                 let joining = join::judge(Some(&config.initial), &config.peer_urls, view);
                 join_as(vfs, &config, &joining.unwrap())?
             }
-            _ => identify(vfs, &config)?,
+            _ => identify(vfs, &config, Some(&config))?,
         };
         if identity.boot > 0 && !renewal::exists(vfs.as_ref(), &dir().join("log"))? {
             let dir = dir().to_owned();
@@ -142,7 +147,7 @@ impl Running {
             ..Config::default()
         };
         let group_config = GroupConfig {
-            core: core.validate()?,
+            core: core.validate().expect("the settings are valid"),
             catch_up_entries: CATCH_UP_ENTRIES,
         };
         let group = Group::open(DATA_GROUP, group_config, log.clone(), machine)?;

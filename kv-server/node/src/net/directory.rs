@@ -8,12 +8,14 @@ use multiraft::transport::{
 };
 use raft_log::{NodeId, StoreId};
 
+use super::book::MemberBook;
 use super::book::other_disk;
+use super::keys::KeyBook;
 use super::membership::{Event, IsProtected};
-use crate::membership::levels::Level;
-use crate::membership::peers::PeerBook;
-use crate::membership::roster::Roster;
 use flotilla_keyspace::mvcc::Store;
+use flotilla_local::membership::levels::Level;
+use flotilla_local::membership::peers::PeerBook;
+use flotilla_local::membership::roster::Roster;
 
 /// Lists the members as applied state and `PEERS` have them.
 pub(super) struct MemberDirectory {

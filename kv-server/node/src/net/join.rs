@@ -14,12 +14,13 @@ use raft_log::vfs::SharedVfs;
 use raft_log::{NodeId, StoreId};
 use tracing::{info, warn};
 
-use crate::error::NodeError;
-use crate::files::identity::Identity;
-use crate::membership::initial::InitialCluster;
-use crate::membership::peers::PeerBook;
+use crate::net::book::MemberBook;
 use crate::startup::config::NodeConfig;
-use crate::support::random::random_u64;
+use flotilla_local::error::NodeError;
+use flotilla_local::files::identity::Identity;
+use flotilla_local::membership::initial::InitialCluster;
+use flotilla_local::membership::peers::PeerBook;
+use flotilla_local::support::random::random_u64;
 
 /// How long the others are asked, again and again: they may be about to start, and whoever answers may not have heard of
 /// this member yet.

@@ -14,12 +14,25 @@ use raft_log::NodeId;
 use tracing::warn;
 
 use super::book::other_disk;
-use crate::membership::levels::Level;
-use crate::membership::peers::{Content, PeerBook};
+use flotilla_local::membership::levels::Level;
+use flotilla_local::membership::peers::{Content, PeerBook};
 
-impl PeerBook {
+/// The part of the book that holds the members' keys.
+pub(crate) trait KeyBook {
     /// This member's key, which the first call creates durably. On a full disk there is none yet.
-    pub(super) fn private_key(&self) -> Option<Key> {
+    fn private_key(&self) -> Option<Key>;
+
+    /// As [`StoreGate::authenticate`](multiraft::transport::StoreGate::authenticate). `is_protected` says whether access control is on.
+    fn authenticate(
+        &self,
+        member: NodeId,
+        evidence: &Evidence,
+        is_protected: bool,
+    ) -> Result<(), Denial>;
+}
+
+impl KeyBook for PeerBook {
+    fn private_key(&self) -> Option<Key> {
         let mut content = self.lock();
         if content.private_key.is_none() {
             let mut key = Key::default();
@@ -34,8 +47,7 @@ impl PeerBook {
         content.private_key
     }
 
-    /// As [`StoreGate::authenticate`](multiraft::transport::StoreGate::authenticate). `is_protected` says whether access control is on.
-    pub(super) fn authenticate(
+    fn authenticate(
         &self,
         member: NodeId,
         evidence: &Evidence,
@@ -104,6 +116,7 @@ mod tests {
     use raft_log::vfs::sim::CrashKind;
 
     use super::*;
+    use crate::net::book::MemberBook;
 
     const MEMBER: NodeId = NodeId(2);
 

@@ -19,11 +19,13 @@ use super::membership::{self, Event, IsProtected, MembershipReconciler};
 use super::reports::{Reached, Receiver};
 use super::{moved, superseded};
 use crate::Node;
-use crate::error::NodeError;
 use crate::health::Keeper;
-use crate::membership::roster::Roster;
-use crate::startup::config::{DATA_GROUP, election_ticks};
-use crate::support::random::random_u64;
+use crate::net::book::MemberBook;
+use crate::startup::config::election_ticks;
+use flotilla_local::config::DATA_GROUP;
+use flotilla_local::error::NodeError;
+use flotilla_local::membership::roster::Roster;
+use flotilla_local::support::random::random_u64;
 
 impl Node {
     /// Links this member to the others, which call on `listeners`, and lets it follow the members: also one that is alone,
@@ -47,7 +49,7 @@ impl Node {
         let is_protected = self.is_protected(configured);
         let mut inbound: Arc<dyn Inbound> = Arc::new(Receiver {
             handle: self.handle.clone(),
-            heard: self.monitor.heard(),
+            heard: Arc::clone(&self.known.heard),
         });
         let mut snapshots: Arc<dyn SnapshotInbound> = Arc::new(SnapshotInbox {
             handle: self.handle.clone(),
@@ -119,7 +121,7 @@ impl Node {
             links: links.clone(),
             watcher: transport.watcher(),
         };
-        self.monitor.reach_by(Box::new(reached), own_urls);
+        self.known.reach_by(Box::new(reached), own_urls);
         let forward = ForwardLimits::new(election_ticks(&self.config));
         let parts = membership::Parts {
             me: self.identity.member,
@@ -128,7 +130,7 @@ impl Node {
             peers: Arc::clone(&self.peers),
             links,
             watcher: transport.watcher(),
-            events: Arc::clone(&self.events),
+            events: Arc::clone(&self.context.events),
             sharding: self.running.sharding.clone(),
             moved,
             is_first_run: self.identity.boot == 1,
@@ -144,7 +146,7 @@ impl Node {
         network.reconciler = Some(reconciler.map_err(|error| {
             NodeError::io("cannot start the membership thread for", dir, error)
         })?);
-        let keeper = Keeper::start(&self.monitor);
+        let keeper = Keeper::start(&self.monitor, Arc::clone(&self.known));
         self.running.keeper = Some(keeper.map_err(|error| {
             NodeError::io("cannot start the health monitor thread for", dir, error)
         })?);

@@ -3,12 +3,12 @@
 //!
 //! Made before the host, which needs the way out; [`Node::connect`] starts the threads.
 
-mod book;
+pub(crate) mod book;
 #[cfg(test)]
 pub(crate) mod change_crashes;
 mod directory;
 pub(crate) mod join;
-mod keys;
+pub(crate) mod keys;
 mod links;
 mod membership;
 mod moved;

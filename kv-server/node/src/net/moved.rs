@@ -5,8 +5,8 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use multiraft::tls::Listener;
 
-use crate::membership::roster::Roster;
 use crate::startup::config::NodeConfig;
+use flotilla_local::membership::roster::Roster;
 
 /// The peer URLs of members, by name.
 pub(super) type Addresses = BTreeMap<String, Vec<String>>;

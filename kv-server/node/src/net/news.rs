@@ -10,8 +10,8 @@ use raft_log::sort::ColdSort;
 use raft_log::{NodeId, Term};
 
 use crate::health::listed;
-use crate::membership::roster::{Member, Roster};
-use crate::support::words::plain;
+use crate::words::plain;
+use flotilla_local::membership::roster::{Member, Roster};
 
 /// How often the reconciler looks where there are other members.
 pub(super) const LOOK_EVERY: Duration = Duration::from_millis(100);

@@ -12,9 +12,9 @@ use std::time::Duration;
 use multiraft::store_members::is_store;
 use raft_log::NodeId;
 
-use crate::membership::roster::{Member, Roster};
 use crate::startup::config::ChangeRules;
 use flotilla_keyspace::Error;
+use flotilla_local::membership::roster::{Member, Roster};
 
 /// A member that was not connected for so long does not count as there.
 const HEALTHY_AFTER: Duration = Duration::from_secs(5);

@@ -4,9 +4,9 @@
 
 use tracing::warn;
 
-use crate::error::NodeError;
-use crate::files::text;
-use crate::membership::peers::PeerBook;
+use flotilla_local::error::NodeError;
+use flotilla_local::files::text;
+use flotilla_local::membership::peers::PeerBook;
 
 const FILE_NAME: &str = "SUPERSEDED";
 const FILE_BYTES_MAX: u64 = 4096;

@@ -10,7 +10,7 @@ use raft_log::{GroupId, Space};
 
 use super::replica::Place;
 use super::{Shared, map};
-use crate::keyspaces::quota::fits_disk;
+use flotilla_local::quota::fits_disk;
 
 /// A deletion becomes three rows: the former version, the deletion, and the tombstone of the live row.
 const ROWS_PER_DELETE: u64 = 3;

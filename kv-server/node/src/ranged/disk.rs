@@ -10,12 +10,12 @@ use raft_node::driver::Group;
 use tracing::{info, warn};
 
 use super::seam::{Beginning, Member};
-use crate::error::NodeError;
-use crate::startup::config::LOG_BYTES;
 use flotilla_engine::Engine;
 use flotilla_keyspace::mvcc::KvStateMachine;
 use flotilla_keyspace::mvcc::range::{AFTER_SPLIT, MAP_GROUP, RangeMachine, RangeStore, marks};
 use flotilla_keyspace::testing::{Bug, is_on};
+use flotilla_local::config::LOG_BYTES;
+use flotilla_local::error::NodeError;
 
 /// Where the ranges of a member lie. Cheap to clone.
 #[derive(Clone)]

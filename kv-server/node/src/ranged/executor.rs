@@ -15,8 +15,8 @@ use std::time::{Duration, Instant};
 use multiraft::reply;
 
 use super::seam::{Runtime, Task};
-use crate::support::clock::{now, today};
 use flotilla_keyspace::ScanPool;
+use flotilla_local::support::clock::{now, today};
 
 /// Threads for long reads and for waits on the disk, and the jobs that wait for them.
 const WORK_THREADS: usize = 3;

@@ -8,9 +8,9 @@ use bytes::Bytes;
 use multiraft::HostError;
 
 use super::Shared;
-use crate::startup::config::DATA_GROUP;
 use flotilla_keyspace::ranged::RangedError;
 use flotilla_keyspace::{Error, mvcc};
+use flotilla_local::config::DATA_GROUP;
 use flotilla_proto::authpb::Permission;
 use flotilla_proto::command::{AuthCommand, Caller, Command, auth_command::Op, command};
 use flotilla_proto::etcdserverpb::{

@@ -45,13 +45,13 @@ use multiraft::ranged::{Span, Timestamp};
 use raft_log::sort::ColdSort;
 use raft_log::{GroupId, NodeId};
 
-use crate::membership::levels::{Level, LevelError};
 use checks::Checks;
 use feed::Feeds;
 use flotilla_keyspace::mvcc::KvStateMachine;
 use flotilla_keyspace::mvcc::range::{MAP_GROUP, RangeStore};
 use flotilla_keyspace::ranged::{Feed, RangedCounts};
 use flotilla_keyspace::series::SeriesSource;
+use flotilla_local::membership::levels::{Level, LevelError};
 use placement::Placement;
 use shared::{Held, Shared};
 use upgrade::Confirmers;

@@ -11,11 +11,11 @@ use raft_log::{GroupId, NodeId};
 use raft_node::core::Membership;
 use raft_node::driver::GroupConfig;
 
-use crate::error::NodeError;
-use crate::membership::levels::{Level, LevelError};
 use flotilla_keyspace::key_readers::KeyReaders;
 use flotilla_keyspace::mvcc::SpaceClaims;
 use flotilla_keyspace::ranged::RangeMachine;
+use flotilla_local::error::NodeError;
+use flotilla_local::membership::levels::{Level, LevelError};
 use flotilla_proto::range::Replica;
 
 /// Work that waits for answers.

@@ -13,11 +13,11 @@ use raft_node::driver::{OpenError, newest_membership};
 use raft_node::{ApplyError, StateMachine as _};
 
 use super::map::Map;
-use crate::error::NodeError;
 use flotilla_engine::Engine;
 use flotilla_engine::memory::MemoryEngine;
 use flotilla_keyspace::mvcc::range::{MAP_GROUP, RangeMachine};
 use flotilla_keyspace::ranged::merge;
+use flotilla_local::error::NodeError;
 
 /// Bytes of entries that are read at a time.
 const READ_BYTES: usize = 1 << 20;

@@ -9,7 +9,7 @@ use multiraft::{HostError, reply};
 use prost::Message;
 
 use super::Shared;
-use crate::membership::levels::{Level, LevelError, decode_answer};
+use flotilla_local::membership::levels::{Level, LevelError, decode_answer};
 use flotilla_proto::peer::LevelCall;
 
 /// The members that have to confirm a level.

@@ -1,7 +1,4 @@
-//! The ways back from damage: `repair` takes a lost log from the peers, `recover` survives a lost majority, `restore` starts from a backup,
-//! and `salvage` copies what is readable.
+//! The ways back from damage that need a node: `recover` survives a lost majority, and `salvage` verifies a copy with ranges.
 
 pub(crate) mod recover;
-pub(crate) mod repair;
-pub(crate) mod restore;
 pub mod salvage;

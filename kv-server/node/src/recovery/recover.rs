@@ -33,22 +33,22 @@ use raft_log::{
 use raft_node::core::Membership;
 use raft_node::driver::newest_membership;
 
-use crate::error::NodeError;
-use crate::files::directory::Disks;
-use crate::files::engine::open_claimed;
-use crate::files::identity::{Identity, IdentityError};
-use crate::files::text;
-use crate::membership::initial::InitialMember;
-use crate::membership::peers::{self, PeerBook};
 use crate::sharding::missing_ranges;
-use crate::startup::config::DATA_GROUP;
-use crate::support::random::random_u64;
 use flotilla_engine::lsm::LsmOptions;
 use flotilla_engine::memory::MemoryEngine;
 use flotilla_engine::{Engine, Trouble};
 use flotilla_keyspace::{MAP_GROUP, is_range};
+use flotilla_local::config::DATA_GROUP;
+use flotilla_local::error::NodeError;
+use flotilla_local::files::directory::Disks;
+use flotilla_local::files::engine::open_claimed;
+use flotilla_local::files::identity::{Identity, IdentityError};
+use flotilla_local::files::text;
+use flotilla_local::membership::initial::InitialMember;
+use flotilla_local::membership::peers::{self, PeerBook};
+use flotilla_local::support::random::random_u64;
 
-const FILE_NAME: &str = "RECOVERY";
+const FILE_NAME: &str = flotilla_local::files::owner::RECOVERY;
 const KIND: &str = "flotilla-recovery";
 const FILE_BYTES_MAX: u64 = 4 << 20;
 const SEGMENT_BYTES: u64 = 16 << 10;

@@ -8,8 +8,8 @@ use std::time::Duration;
 use multiraft::ranged::Timestamp;
 use raft_log::vfs::Vfs;
 
-use crate::files::identity::IdentityError;
-use crate::files::text;
+use flotilla_local::files::identity::IdentityError;
+use flotilla_local::files::text;
 
 const FILE_NAME: &str = "AGES";
 const KIND: &str = "flotilla-ages";

@@ -9,20 +9,21 @@ use raft_node::driver::GroupConfig;
 use tracing::warn;
 
 use super::ages;
-use crate::error::NodeError;
 use crate::health::Counters;
 use crate::health::backups::ranged_label;
 use crate::keyspaces::keyspace::NodeContext;
 use crate::keyspaces::requests::Requests;
-use crate::membership::bootstrap::GroupBootstrap;
-use crate::membership::levels::{Level, LevelError};
-use crate::membership::peers::PeerBook;
-use crate::membership::roster::Roster;
 use crate::ranged::{Beginning, Member, Store, UploadPace};
-use crate::startup::config::{CATCH_UP_ENTRIES, DATA_GROUP, core_config};
+use crate::startup::config::core_config;
 use flotilla_keyspace::key_readers::KeyReaders;
 use flotilla_keyspace::mvcc::range::{FIRST_RANGE, RangeMachine};
 use flotilla_keyspace::mvcc::{self, MAP_NAME};
+use flotilla_local::config::{CATCH_UP_ENTRIES, DATA_GROUP};
+use flotilla_local::error::NodeError;
+use flotilla_local::membership::bootstrap::GroupBootstrap;
+use flotilla_local::membership::levels::{Level, LevelError};
+use flotilla_local::membership::peers::PeerBook;
+use flotilla_local::membership::roster::Roster;
 use flotilla_proto::command::KeyspaceKind;
 
 pub(super) struct RangedMember {
@@ -137,7 +138,7 @@ impl Member for RangedMember {
     }
 
     fn is_read_only(&self) -> bool {
-        self.context.is_read_only
+        self.context.config.read_only
     }
 
     fn is_restored_in_part(&self) -> bool {

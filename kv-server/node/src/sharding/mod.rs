@@ -1,6 +1,6 @@
 //! The node's interface to ranges. The rest of the node uses only [`Opening`] and [`Sharding`]; `backup` belongs to sharding too.
 //!
-//! `member` is the other direction: it shows the node to the ranges. `unsharded.rs` replaces this module in a build without sharding.
+//! `member` is the other direction: it shows the node to the ranges.
 
 mod ages;
 mod member;
@@ -12,20 +12,20 @@ use std::time::Duration;
 use bytes::Bytes;
 use multiraft::HostHandle;
 use multiraft::forward::{CallReply, Calls as _};
-use raft_log::{GroupId, Log, NodeId};
+use raft_log::{GroupId, NodeId};
 use raft_node::driver::Group;
 
-use crate::error::NodeError;
 use crate::health::Counters;
 use crate::health::quorum::Summary;
 use crate::keyspaces::keyspace::NodeContext;
 use crate::keyspaces::requests::Requests;
-use crate::membership::bootstrap::GroupBootstrap;
-use crate::membership::peers::PeerBook;
 use crate::ranged::{Beginning, Disk, Executor, Ranges, Timing};
 use flotilla_engine::EngineError;
 use flotilla_keyspace::mvcc::{KvStateMachine, Store};
 use flotilla_keyspace::ranged::{RangeStore, RangedKeyspaces as _};
+use flotilla_local::error::NodeError;
+use flotilla_local::membership::bootstrap::GroupBootstrap;
+use flotilla_local::membership::peers::PeerBook;
 use member::RangedMember;
 
 pub(crate) use crate::ranged::missing_ranges;
@@ -51,11 +51,6 @@ pub(crate) struct Opening {
 }
 
 impl Opening {
-    /// Refuses a directory that this build cannot serve.
-    pub(crate) fn check_log(_: &Log) -> Result<(), NodeError> {
-        Ok(())
-    }
-
     /// Converts the rows of an older format. Call it before any thread writes to the engine.
     pub(crate) fn convert(context: &NodeContext) -> Result<(), EngineError> {
         flotilla_keyspace::ranged::convert(context.engine.as_ref())

@@ -15,10 +15,10 @@ use raft_log::Index;
 use tracing::{info, warn};
 
 use crate::Node;
-use crate::error::NodeError;
-use crate::startup::config::DATA_GROUP;
 use flotilla_keyspace::lease::{decode_answer, encode_call};
 use flotilla_keyspace::upkeep::Verdict;
+use flotilla_local::config::DATA_GROUP;
+use flotilla_local::error::NodeError;
 use flotilla_proto::command::{CheckState, Command, command::Op};
 use flotilla_proto::etcdserverpb::{AlarmMember, AlarmType};
 use flotilla_proto::peer::{StateVerdict, lease_call};

@@ -9,11 +9,11 @@ use raft_log::GroupId;
 use tracing::info;
 
 use crate::Node;
-use crate::error::NodeError;
 use crate::keyspaces::keyspace::Keyspace;
 use crate::keyspaces::rests::{self, LEADER_POLL};
 use crate::membership::publish::Publisher;
-use crate::startup::config::DATA_GROUP;
+use flotilla_local::config::DATA_GROUP;
+use flotilla_local::error::NodeError;
 use flotilla_proto::command::PublishMember;
 
 /// How long a start waits for a leader, and a stop for another one, in polls: five seconds.
@@ -68,11 +68,11 @@ impl Node {
     ) -> Result<Option<bool>, NodeError> {
         let outcome = self.wait_for_group(DATA_GROUP, is_told)?;
         if let Some(Err(HostError::Damaged(cause))) = &outcome
-            && !self.context.is_read_only
-            && crate::files::engine::is_restorable(&self.log, &self.snapshots)?
+            && !self.context.config.read_only
+            && flotilla_local::files::engine::is_restorable(&self.log, &self.snapshots)?
         {
             // The next start repairs everything.
-            return Err(crate::files::engine::replay_failed(
+            return Err(flotilla_local::files::engine::replay_failed(
                 self.engine.as_ref(),
                 cause.to_string(),
             ));
@@ -121,7 +121,7 @@ impl Node {
                         .handle
                         .failure()
                         .map_or_else(|| error.to_string(), str::to_owned);
-                    return Err(crate::files::engine::replay_failed(
+                    return Err(flotilla_local::files::engine::replay_failed(
                         self.engine.as_ref(),
                         cause,
                     ));
@@ -136,10 +136,17 @@ impl Node {
     /// What leases have left is recorded before that, in half a second at most, also where there is nobody else to lead.
     pub fn hand_over(&self) {
         let led = self.led_keyspaces();
-        if self.context.is_embedded && self.peers.ids().len() <= 1 {
+        if self.context.config.is_embedded()
+            && !self.context.is_frozen()
+            && self.peers.ids().len() <= 1
+        {
             rests::record_exactly(&led, &self.handle);
         }
-        rests::record(led.into_iter().map(|keyspace| keyspace.lessor).collect());
+        rests::record(
+            led.into_iter()
+                .map(|keyspace| keyspace.local.lessor)
+                .collect(),
+        );
         let mut polls = u64::from(LEADER_POLLS_MAX);
         let mut led = self.led();
         for to in self.running.network.linked() {

@@ -3,11 +3,9 @@
 pub(crate) mod config;
 pub(crate) mod initial_check;
 pub(crate) mod leadership;
-pub(crate) mod memory_limit;
 pub(crate) mod pacer;
 #[cfg(test)]
 #[cfg(feature = "net")]
 mod restarts;
 pub(crate) mod running;
-pub(crate) mod shares;
 pub(crate) mod start;

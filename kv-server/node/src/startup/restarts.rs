@@ -6,10 +6,11 @@ use bytes::Bytes;
 use prost::Message;
 
 use crate::Node;
-use crate::error::NodeError;
-use crate::membership::initial::{InitialCluster, InitialState};
-use crate::startup::config::{ChangeRules, DATA_GROUP, NodeConfig, Observers};
-use crate::upkeep::UpkeepConfig;
+use crate::startup::config::{ChangeRules, NodeConfig};
+use flotilla_local::config::UpkeepConfig;
+use flotilla_local::config::{DATA_GROUP, Observers};
+use flotilla_local::error::NodeError;
+use flotilla_local::membership::initial::{InitialCluster, InitialState};
 use flotilla_proto::command::{Command, command::Op};
 use flotilla_proto::etcdserverpb::PutRequest;
 
@@ -23,18 +24,21 @@ fn start(dir: &Path) -> Result<Node, NodeError> {
 fn start_in(dir: &Path, initial: InitialCluster) -> Result<Node, NodeError> {
     let urls = vec!["http://127.0.0.1:1".to_owned()];
     let config = NodeConfig {
-        data_dir: dir.to_owned(),
-        name: "one".to_owned(),
-        initial,
+        local: crate::Config {
+            data_dir: dir.to_owned(),
+            name: "one".to_owned(),
+            initial,
+            initial_token: "t".to_owned(),
+            peer_urls: urls,
+            snapshot_entries: 10_000,
+            accept_suspect_tail: false,
+            upkeep: UpkeepConfig::default(),
+            ..crate::Config::default()
+        },
         initial_state: InitialState::New,
-        initial_token: "t".to_owned(),
-        peer_urls: urls,
         heartbeat_ms: 100,
         election_ms: 1_000,
-        snapshot_entries: 10_000,
         change_rules: ChangeRules::default(),
-        accept_suspect_tail: false,
-        upkeep: UpkeepConfig::default(),
         ..NodeConfig::default()
     };
     Node::start(

@@ -9,7 +9,6 @@
 pub(crate) mod asking;
 mod consul;
 mod library;
-mod quota;
 mod repair;
 pub(crate) mod schedules;
 
@@ -28,16 +27,16 @@ use tracing::error;
 
 use crate::keyspaces::checks::Reports;
 use crate::keyspaces::datacenter::{Findings, Restores};
-use crate::keyspaces::quota::Quota;
 use crate::keyspaces::replica::GroupReplica;
 use crate::upkeep::asking::{Asking, Unanswered};
 use flotilla_engine::Engine;
 use flotilla_keyspace::Replica;
 use flotilla_keyspace::lease::Lessor;
 use flotilla_keyspace::mvcc::{CommandOutput, SaveSchedule, Store};
-use flotilla_keyspace::upkeep::{AutoCompaction, QuotaWatch, Rebuild};
+use flotilla_keyspace::upkeep::{QuotaWatch, Rebuild};
+use flotilla_local::chores::Chores;
+use flotilla_local::quota::Quota;
 use flotilla_proto::command::{Command, KeyspaceKind, command::Op};
-use library::InFlight;
 use repair::News;
 use schedules::Schedules;
 
@@ -54,17 +53,6 @@ const PAUSE_WITH_AGENTS: Duration = Duration::from_millis(250);
 const PAUSE_AFTER_PANIC: Duration = Duration::from_secs(30);
 /// The shortest: whatever is asked for, a look costs next to nothing.
 const PAUSE_MIN: Duration = Duration::from_millis(5);
-
-/// What a member does on its own.
-#[derive(Clone, Debug, Default)]
-pub struct UpkeepConfig {
-    /// Which history is kept. Default all.
-    pub auto_compaction: AutoCompaction,
-    /// Bytes that each keyspace of this member may take. Default 0: no bound but the disk's.
-    pub quota_bytes: u64,
-    /// How often the members' states are compared. Default never.
-    pub check_interval: Option<Duration>,
-}
 
 /// What is looked after.
 pub(super) struct Parts {
@@ -109,7 +97,6 @@ impl Upkeep {
     /// Looks after a keyspace from now on.
     pub(super) fn look_after(&self, parts: Parts) {
         let group = parts.replica.group;
-        parts.quota.on_refusal(self.changed(group));
         parts.store.on_upkeep_wanted(self.changed(group));
         // That of the default keyspace tells others too, and was set before.
         parts.store.on_members_changed(self.changed(group));
@@ -122,8 +109,7 @@ impl Upkeep {
             findings: Findings::default(),
             restores: Restores::default(),
             news: channel(),
-            discard: InFlight::default(),
-            expiry: InFlight::default(),
+            chores: Chores::new(Arc::new(parts.replica.clone()), Arc::clone(&parts.store)),
             locked_without_leader: None,
             proposals: Asking::new(PATIENCE),
             parts,
@@ -229,8 +215,7 @@ struct Rounds {
     findings: Findings,
     restores: Restores,
     news: (Sender<News>, Receiver<News>),
-    discard: InFlight,
-    expiry: InFlight,
+    chores: Chores,
     locked_without_leader: Option<std::time::Instant>,
     proposals: Asking<Result<CommandOutput, HostError>>,
     parts: Parts,
@@ -241,7 +226,7 @@ impl Rounds {
     fn look(&mut self) -> Option<Duration> {
         // The state shows what a late proposal has done.
         self.proposals.drop_late();
-        let of_library = [self.discard_abandoned_lock(), self.expire_keys()];
+        let of_library = [self.discard_abandoned_lock(), self.chores.expire_keys()];
         self.watch_quota();
         self.look_after_datacenter();
         self.compare_states();
@@ -272,6 +257,24 @@ impl Rounds {
             || self.parts.quota.limit > 0
             || !self.parts.store.alarms().is_empty()
             || self.proposals.is_open()
+    }
+
+    /// Raises and clears this member's NOSPACE alarm.
+    fn watch_quota(&mut self) {
+        // An open proposal may be the alarm that would be asked for again. Without a leader the outcome would be waited for in vain, and
+        // the other keyspaces with it.
+        if self.proposals.is_open() || self.status().leader.is_none() {
+            return;
+        }
+        let (now, member) = (self.begun.elapsed(), self.parts.member);
+        if let Some(op) = self
+            .parts
+            .quota
+            .check_alarm(&mut self.quota_watch, now, member)
+        {
+            let outcome = self.propose(op);
+            self.parts.quota.report_alarm(outcome, member);
+        }
     }
 
     fn status(&self) -> GroupStatus {

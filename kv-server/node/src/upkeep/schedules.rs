@@ -10,8 +10,8 @@ use raft_log::GroupId;
 use raft_log::vfs::SharedVfs;
 use tracing::warn;
 
-use crate::files::identity::IdentityError;
-use crate::files::text;
+use flotilla_local::files::identity::IdentityError;
+use flotilla_local::files::text;
 
 const FILE_NAME: &str = "COMPACTION";
 const KIND: &str = "flotilla-compaction";

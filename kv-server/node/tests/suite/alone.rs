@@ -38,8 +38,11 @@ fn member_alone_keeps_what_is_written_whatever_memory_it_may_take() {
     let dir = tempfile::tempdir().unwrap();
     let config = NodeConfig::new(dir.path());
     let less = NodeConfig {
-        alone: true,
-        memory: Some(1),
+        local: flotilla_node::Config {
+            alone: true,
+            memory: Some(1),
+            ..config.clone().local
+        },
         ..config.clone()
     };
     for (run, config) in [(0, config), (1, less)] {
@@ -56,18 +59,18 @@ fn member_alone_keeps_what_is_written_whatever_memory_it_may_take() {
 #[test]
 fn member_of_a_cluster_is_refused_by_a_program_that_does_not_link_it() {
     let dir = tempfile::tempdir().unwrap();
-    let of_two = NodeConfig {
+    let of_two = NodeConfig::from(flotilla_node::Config {
         initial: flotilla_node::InitialCluster::parse("default=http://localhost:2380,b=http://b:1")
             .unwrap(),
-        ..NodeConfig::new(dir.path())
-    };
+        ..flotilla_node::Config::new(dir.path())
+    });
     start(&of_two).unwrap().stop().unwrap();
     let files = || RealFs::default().list(dir.path()).unwrap();
     let before = files();
-    let refused = start(&NodeConfig {
+    let refused = start(&NodeConfig::from(flotilla_node::Config {
         alone: true,
-        ..NodeConfig::new(dir.path())
-    });
+        ..flotilla_node::Config::new(dir.path())
+    }));
     let Err(error) = refused else {
         panic!("it was not refused");
     };

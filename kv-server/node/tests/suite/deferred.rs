@@ -11,11 +11,11 @@ use multiraft::testing::capture;
 use prost::Message;
 
 fn start(dir: &Path) -> Node {
-    let config = NodeConfig {
+    let config = NodeConfig::from(flotilla_node::Config {
         alone: true,
         sync_interval: Duration::MAX,
-        ..NodeConfig::new(dir)
-    };
+        ..flotilla_node::Config::new(dir)
+    });
     let node = Node::start(
         &config,
         Box::new(|error| panic!("{error}")),

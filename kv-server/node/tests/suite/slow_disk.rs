@@ -19,13 +19,13 @@ fn slow_syncs_are_told_of_after_ten_minutes_and_worse_ones_as_critical() {
     let dir = tempfile::tempdir().unwrap();
     let slowness = Slowness::default();
     let disk = slowness.clone();
-    let config = NodeConfig {
+    let config = NodeConfig::from(flotilla_node::Config {
         alone: true,
         disk: Some(Arc::new(move |observer| {
             Arc::new(SlowFs::new(disk.clone(), observer))
         })),
-        ..NodeConfig::new(dir.path())
-    };
+        ..flotilla_node::Config::new(dir.path())
+    });
     let failed = Box::new(|error: &str| panic!("{error}"));
     let node = Node::start(&config, failed, Observers::default()).unwrap();
     assert!(node.wait_until_serving().unwrap());

@@ -39,12 +39,12 @@ impl Members {
         let failed = |error: &str| panic!("{error}");
         let mut nodes = Vec::new();
         for (n, socket) in sockets.into_iter().enumerate() {
-            let config = NodeConfig {
+            let config = NodeConfig::from(flotilla_node::Config {
                 name: n.to_string(),
                 initial: InitialCluster::parse(&initial.join(",")).expect("the list is valid"),
                 peer_urls: vec![urls[n].clone()],
-                ..NodeConfig::new(dir.path().join(n.to_string()))
-            };
+                ..flotilla_node::Config::new(dir.path().join(n.to_string()))
+            });
             let node = Node::start(&config, Box::new(failed), Observers::default());
             nodes.push(node.expect("the node starts"));
             #[cfg(feature = "net")]

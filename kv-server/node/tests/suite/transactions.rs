@@ -19,10 +19,10 @@ const KEYSPACE: &str = "jobs";
 fn on_node(test: impl AsyncFnOnce(Ranges) -> Result<(), TxnError>) {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let failed = || Box::new(|error: &str| panic!("{error}"));
-    let config = NodeConfig {
+    let config = NodeConfig::from(flotilla_node::Config {
         alone: true,
-        ..NodeConfig::new(dir.path())
-    };
+        ..flotilla_node::Config::new(dir.path())
+    });
     let mut node = Node::start(&config, failed(), Observers::default()).expect("the node starts");
     assert!(node.wait_until_serving().expect("the node serves"));
     node.keep_keyspaces(Vec::new(), Box::new(|_: &str, _| Ok(())), failed())

@@ -39,12 +39,14 @@ pub(super) fn run(args: &SalvageArgs) -> Result<(), Failure> {
     let salvage = Salvage::new(from, &args.to).map_err(failure_of)?;
     let vfs: SharedVfs = Arc::new(RealFs::new());
     let owner = Owner::of(&vfs, from, &args.dir.log())?;
-    let done = salvage.run(owner.store).map_err(|error| {
-        failure_of(error).map(|text| match args.to.exists() {
-            true => format!("{text}; {} is incomplete, remove it", args.to.display()),
-            false => text,
-        })
-    })?;
+    let done = salvage
+        .run(owner.store, flotilla_node::salvage::replay)
+        .map_err(|error| {
+            failure_of(error).map(|text| match args.to.exists() {
+                true => format!("{text}; {} is incomplete, remove it", args.to.display()),
+                false => text,
+            })
+        })?;
     print(&match args.json {
         true => to_json(args, &done, &owner),
         false => to_text(args, &done, &owner),

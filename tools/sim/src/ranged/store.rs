@@ -185,7 +185,7 @@ impl Member for Cluster {
             ..Config::default()
         };
         Ok(GroupConfig {
-            core: core.validate()?,
+            core: core.validate().expect("the settings are valid"),
             catch_up_entries: self.settings.catch_up_entries,
         })
     }

@@ -29,15 +29,15 @@ use crate::state::types::CommandOutput;
 use flotilla_engine::{EngineError, Trouble};
 
 /// Ticks after a failure at which callers stop waiting. Until then, the engine's reserve may provide the space.
-const STARVED_TICKS: u64 = 300;
+pub(super) const STARVED_TICKS: u64 = 300;
 /// Members of earlier releases make renewals wait behind a large command, so the clock of leases stops once it has taken this many ticks.
 const LEASE_GRACE_TICKS: u64 = 20;
 
 /// The result of a large command.
 pub(super) struct Executed {
-    written: Written,
+    pub(super) written: Written,
     tables: Tables,
-    output: CommandOutput,
+    pub(super) output: CommandOutput,
     origin: Option<Origin>,
 }
 
@@ -215,6 +215,15 @@ impl LinearMachine {
         entry: &Entry,
         is_alone: bool,
     ) -> Result<Option<CommandOutput>, EngineError> {
+        let done = self.advance_large(entry)?;
+        (done.map(|(executed, rows)| self.commit_large(executed, rows, is_alone))).transpose()
+    }
+
+    /// Starts or repeats the job of a large entry if that is due, and takes its result.
+    pub(super) fn advance_large(
+        &mut self,
+        entry: &Entry,
+    ) -> Result<Option<(Executed, Ready)>, EngineError> {
         let now = self.last_tick;
         if self.large.command.is_none() {
             (self.large.unmeasured, self.large.needed) =
@@ -226,14 +235,12 @@ impl LinearMachine {
             let work = self.work(entry, job.failed_at.is_none());
             job.start(now, on, self.large.limits, work);
         }
-        if let Some((executed, rows)) = job.take()? {
-            return self.commit_large(executed, rows, is_alone).map(Some);
-        }
-        self.large.command = Some(job);
-        Ok(None)
+        let done = job.take()?;
+        self.large.command = done.is_none().then_some(job);
+        Ok(done)
     }
 
-    fn commit_large(
+    pub(super) fn commit_large(
         &mut self,
         executed: Executed,
         rows: Ready,

@@ -13,10 +13,10 @@ use multiraft::transport::expected::{is_local, is_marked};
 use multiraft::transport::joining::{Candidate, Responder};
 use tracing::info;
 
-use crate::error::NodeError;
-use crate::membership::initial::InitialState;
 use crate::startup::config::NodeConfig;
-use crate::support::clock::now;
+use flotilla_local::error::NodeError;
+use flotilla_local::membership::initial::InitialState;
+use flotilla_local::support::clock::now;
 
 /// A member redials within a second, or within three if its packets were dropped.
 const WINDOW: Duration = Duration::from_millis(3_500);

@@ -26,16 +26,16 @@ use raft_log::sort::ColdSort;
 use raft_log::vfs::{RealFs, SharedVfs, VfsLock};
 use tracing::{info, warn};
 
-use crate::error::NodeError;
-use crate::files::identity::Identity;
-use crate::files::vacancy;
-use crate::membership::initial::{InitialCluster, InitialState};
 use crate::membership::leaving::Leaving;
-use crate::membership::peers::known_members;
 use crate::startup::config::NodeConfig;
-use crate::support::clock::now;
-use crate::support::words::plain;
+use crate::words::plain;
 use decision::{Probe, Step};
+use flotilla_local::error::NodeError;
+use flotilla_local::files::identity::Identity;
+use flotilla_local::files::vacancy;
+use flotilla_local::membership::initial::{InitialCluster, InitialState};
+use flotilla_local::membership::peers::known_members;
+use flotilla_local::support::clock::now;
 use record::Record;
 
 /// The pause between two rounds of probes.
@@ -253,7 +253,7 @@ fn candidate(config: &NodeConfig, plan: &Plan, record: &Record) -> Candidate {
     Candidate {
         server: Some(Founder {
             store: record.store,
-            name: crate::files::text::in_line(&config.name),
+            name: flotilla_local::files::text::in_line(&config.name),
             peer_url: config.peer_urls.first().cloned().unwrap_or_default(),
         }),
         expect: plan.expect,

@@ -5,10 +5,10 @@ use std::path::Path;
 use multiraft::transport::joining::Founder;
 use raft_log::vfs::SharedVfs;
 
-use crate::error::NodeError;
-use crate::files::text;
-use crate::files::vacancy::FORMING;
-use crate::support::random::random_u64;
+use flotilla_local::error::NodeError;
+use flotilla_local::files::text;
+use flotilla_local::files::vacancy::FORMING;
+use flotilla_local::support::random::random_u64;
 
 const KIND: &str = "flotilla-forming";
 const FILE_BYTES_MAX: u64 = 1 << 20;

@@ -13,12 +13,13 @@ use raft_log::vfs::SharedVfs;
 use tracing::{info, warn};
 
 use super::record::Record;
-use crate::error::NodeError;
-use crate::files::directory::sync_dir;
-use crate::files::identity::Identity;
-use crate::files::vacancy::LEFT;
 use crate::membership::leaving::Leaving;
-use crate::membership::peers::PeerBook;
+use crate::net::book::MemberBook;
+use flotilla_local::error::NodeError;
+use flotilla_local::files::directory::sync_dir;
+use flotilla_local::files::identity::Identity;
+use flotilla_local::files::vacancy::LEFT;
+use flotilla_local::membership::peers::PeerBook;
 
 /// The others confirm a removal only after their farewell of two seconds.
 const CONFIRM_ROUNDS: usize = 4;

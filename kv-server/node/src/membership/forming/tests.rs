@@ -8,8 +8,8 @@ use raft_log::{NodeId, StoreId};
 
 use super::decision::{cluster_of, decide, seen, token};
 use super::*;
-use crate::membership::initial::InitialMember;
-use crate::membership::peers::PeerBook;
+use flotilla_local::membership::initial::InitialMember;
+use flotilla_local::membership::peers::PeerBook;
 
 const SEEDS: u64 = 500;
 const STEPS: usize = 600;

@@ -16,8 +16,9 @@ use raft_log::NodeId;
 use tracing::{info, warn};
 
 use super::{Request, Work};
-use crate::startup::config::DATA_GROUP;
-use crate::support::clock::now;
+use crate::net::book::MemberBook;
+use flotilla_local::config::DATA_GROUP;
+use flotilla_local::support::clock::now;
 use flotilla_proto::peer::{HandOverCall, MemberCall, member_call::Op};
 
 /// Between two requests to the departing member. The keyspace reconciler of that member retries its own work only in longer pauses.

@@ -117,7 +117,7 @@ mod tests {
 
     #[test]
     fn pin_of_a_backup_counts_until_it_is_released_or_not_renewed() {
-        let (pins, now) = (BackupPins::default(), crate::support::clock::now());
+        let (pins, now) = (BackupPins::default(), flotilla_local::support::clock::now());
         pins.set(1, Timestamp(5), now);
         pins.set(2, Timestamp(9), now + BACKUP_PIN / 2);
         assert_eq!(pins.oldest(now), Some(Timestamp(5)));

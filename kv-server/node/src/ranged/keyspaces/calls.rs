@@ -14,7 +14,6 @@ use raft_log::{GroupId, NodeId};
 
 use super::names::backup_name;
 use super::{create, quota};
-use crate::membership::levels::Level;
 use crate::ranged::map::{self, Map, Row, being_restored};
 use crate::ranged::placement::split;
 use crate::ranged::routing::hashed;
@@ -23,6 +22,7 @@ use crate::ranged::upgrade::Confirmers;
 use crate::ranged::{Ranges, feed};
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
 use flotilla_keyspace::ranged::{Feed, RangedError, RangedKeyspaces, Transaction};
+use flotilla_local::membership::levels::Level;
 use flotilla_proto::range::Keyspace;
 use flotilla_proto::v1::{
     AffectedRange, ConfigureRequest, CreateRequest, Database, KeyspaceQuota, MemberZone,

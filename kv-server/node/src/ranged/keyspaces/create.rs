@@ -6,7 +6,6 @@ use multiraft::ranged::{Refusal, Surroundings as _};
 use raft_log::GroupId;
 
 use super::backup::UNFINISHED;
-use crate::membership::levels::Level;
 use crate::ranged::map::being_restored;
 use crate::ranged::placement::split::KEY_BYTES_MAX;
 use crate::ranged::routing::hashed;
@@ -15,6 +14,7 @@ use crate::ranged::{Ranges, history, map};
 use flotilla_keyspace::mvcc::check_keyspace_name;
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
 use flotilla_keyspace::ranged::RangedError;
+use flotilla_local::membership::levels::Level;
 use flotilla_proto::range::Keyspace;
 use flotilla_proto::v1::{CreateRequest, RangedKeyspace};
 

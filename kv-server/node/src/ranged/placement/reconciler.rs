@@ -24,13 +24,13 @@ use tracing::{info, warn};
 
 use super::state::{Placement, lock};
 use super::sweeping;
-use crate::error::NodeError;
-use crate::files::identity::IdentityError;
 use crate::ranged::map::{self, Map, Touched};
 use crate::ranged::seam::Beginning;
 use flotilla_engine::{EngineError, Trouble};
 use flotilla_keyspace::mvcc::range::{FIRST_RANGE, MAP_GROUP, marks};
 use flotilla_keyspace::testing::{Bug, is_on};
+use flotilla_local::error::NodeError;
+use flotilla_local::files::identity::IdentityError;
 
 /// Until work that could not be done is tried again.
 const PAUSE: Duration = Duration::from_millis(200);

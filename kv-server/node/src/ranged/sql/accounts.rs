@@ -6,9 +6,9 @@ use multiraft::HostError;
 
 use super::RangedStore;
 use super::errors::of_error;
-use crate::startup::config::DATA_GROUP;
 use flotilla_keyspace::auth::sql::{self, Record};
 use flotilla_keyspace::{Error, mvcc};
+use flotilla_local::config::DATA_GROUP;
 use flotilla_proto::command::Caller;
 use flotilla_sql_store::accounts::{Account, Accounts, Directory, Edit};
 use flotilla_sql_store::{Reply, StoreError, StoreErrorKind as Kind};

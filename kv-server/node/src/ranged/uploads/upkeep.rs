@@ -283,7 +283,7 @@ mod tests {
 
     #[test]
     fn damaged_upload_is_retried_ever_more_rarely_and_delays_no_other() {
-        let (mut backoffs, start) = (Backoffs::default(), crate::support::clock::now());
+        let (mut backoffs, start) = (Backoffs::default(), flotilla_local::support::clock::now());
         let [damaged, other] = [1, 2].map(|id| (GroupId(7), Timestamp(id)));
         let mut attempts = 0;
         for now in (0..24 * 3_600).map(|second| start + Duration::from_secs(second)) {

@@ -1,0 +1,363 @@
+//! The path of a write. Two invariants explain it:
+//!
+//! - **What is logged can be applied.** A command is computed first, and logged only if that succeeds and changes something.
+//! - **What is visible is logged,** and synced unless the program has deferred that. Until then the computed rows are in no reader's view.
+//!
+//! ```text
+//! commit lock   admit     refuse what a full disk or a stopped keyspace cannot take
+//!               compute   the state machine makes the rows, the outputs and the entries
+//!               append    one write to the log, and one sync
+//!               publish   the engine shows the rows, and watches get their events
+//! no lock       answer    the callers
+//! ```
+//!
+//! A caller that finds the lock free does all this for its own command. One that finds it taken joins the queue, and the next holder commits the
+//! whole queue with one sync. With deferred syncs there is nothing to share, so callers simply wait for the lock.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::MutexGuard;
+use std::task::Poll;
+
+use bytes::Bytes;
+use flotilla_keyspace::mvcc::{CommandOutput, passes_full_disk};
+use flotilla_machine::wait::block_on;
+use flotilla_machine::{HostError, Reply, TICK_MS, reply};
+use raft_log::{Entry, ErrorKind, GroupId, Record, Ticket, WriteBatch};
+
+use super::queue::{Command, Outcome};
+use super::{Failure, Local, State, locked};
+
+/// Callers wait this long for a log that has accepted their entries, and finds no space for them.
+const BLOCKED_TICKS_MAX: u64 = 10_000 / TICK_MS;
+
+/// The lists of one batch, kept for their memory.
+#[derive(Default)]
+pub(super) struct Buffers {
+    groups: Vec<GroupId>,
+    payloads: Vec<Bytes>,
+    entries: Vec<Entry>,
+    outputs: Vec<CommandOutput>,
+    /// With the positions of their commands.
+    outcomes: Vec<(usize, CommandOutput)>,
+    /// For each of `groups`, the end of its entries.
+    ends: Vec<usize>,
+}
+
+/// A batch that the log has accepted, but cannot write for lack of space. Its entries are replayed once it has.
+pub(super) struct Blocked {
+    ticket: Ticket,
+    since: u64,
+    commands: Vec<(Command, CommandOutput)>,
+}
+
+impl Local {
+    /// Runs a command, on this thread if the commit lock is free, and waits for its outcome.
+    pub fn commit(&self, group: GroupId, payload: Bytes) -> Outcome {
+        let state = if self.defers_syncs {
+            Some(locked(&self.state))
+        } else {
+            self.try_lock()
+        };
+        let is_alone = |state: &MutexGuard<'_, State>| {
+            state.is_running
+                && self.queue.is_empty()
+                && !state.gather.expects_more_than(self.queue.arrivals() + 1)
+        };
+        let Some(state) = state.filter(is_alone) else {
+            return self.commit_in_queue(group, payload);
+        };
+        let (mut outcome, mut late) = (Err(HostError::Stopped), None);
+        self.turn(state, |state| {
+            self.maintain_if_due(state)?;
+            outcome = Err(HostError::OutcomeUnknown);
+            let own = state.commands.len();
+            state.commands.push(Command::new(group, payload, None));
+            if !self.defers_syncs {
+                self.queue.note_arrival();
+            }
+            self.commit_from(state, own)?;
+            outcome =
+                (state.commands.pop().and_then(|own| own.outcome)).expect("it has an outcome");
+            if matches!(outcome, Err(HostError::OutcomeUnknown)) {
+                late = state.blocked.as_mut().map(Blocked::wait_for_only_command);
+            }
+            Ok(())
+        });
+        late.map_or(outcome, |late| {
+            block_on(late).unwrap_or(Err(HostError::OutcomeUnknown))
+        })
+    }
+
+    /// Waits for the outcome, and commits the queue whenever the lock is free.
+    fn commit_in_queue(&self, group: GroupId, payload: Bytes) -> Outcome {
+        let (sender, mut outcome) = reply::channel();
+        let mut command = Command::new(group, payload, Some(Box::new(|it| sender.send(it))));
+        command.caller = Some(std::thread::current());
+        self.queue.push(command);
+        self.queue.note_arrival();
+        block_on(poll_fn(|context| {
+            loop {
+                if let Poll::Ready(outcome) = Pin::new(&mut outcome).poll(context) {
+                    return Poll::Ready(outcome.unwrap_or(Err(HostError::OutcomeUnknown)));
+                }
+                let state = (!self.queue.is_empty()).then(|| self.try_lock()).flatten();
+                let commit = |state: &mut State| {
+                    self.maintain_if_due(state)
+                        .and_then(|()| self.commit_queued(state))
+                };
+                if state.and_then(|state| self.turn(state, commit)).is_none() {
+                    return Poll::Pending;
+                }
+            }
+        }))
+    }
+
+    /// Queues a command for the worker, or for the next caller. It never takes the commit lock.
+    pub(super) fn submit(
+        &self,
+        group: GroupId,
+        payload: Bytes,
+        reply: Option<Reply<CommandOutput>>,
+    ) {
+        if self.queue.push(Command::new(group, payload, reply)) {
+            self.wake();
+        }
+    }
+
+    /// Commits the front of the queue.
+    pub(super) fn commit_queued(&self, state: &mut State) -> Result<(), Failure> {
+        if self.queue.is_empty() {
+            return Ok(());
+        }
+        while !state.gather.is_over(self.queue.arrivals(), self.elapsed()) {
+            std::thread::yield_now();
+        }
+        let first = state.commands.len();
+        self.queue.take(&mut state.commands);
+        self.commit_from(state, first)
+    }
+
+    /// Gives each of the turn's commands from this one on its outcome, or moves it to the blocked batch.
+    fn commit_from(&self, state: &mut State, mut first: usize) -> Result<(), Failure> {
+        let began = (!self.defers_syncs).then(|| (self.queue.arrivals(), self.elapsed()));
+        let mut limit = usize::MAX;
+        while first < state.commands.len() {
+            let end = first.saturating_add(limit).min(state.commands.len());
+            self.admit(state, first..end)?;
+            if self.compute(state, first..end)? {
+                self.append_and_publish(state)?;
+            } else {
+                limit = 1;
+            }
+            let rest = state.commands[first..].iter();
+            first += rest.take_while(|it| it.outcome.is_some()).count();
+        }
+        if let Some((arrivals, began)) = began {
+            let now = self.elapsed();
+            state
+                .gather
+                .synced(arrivals, self.queue.arrivals(), now.saturating_sub(began));
+            state.gather.responded(now);
+        }
+        Ok(())
+    }
+
+    /// Refuses the commands that cannot be logged now, and lists the keyspaces of the others.
+    fn admit(&self, state: &mut State, range: std::ops::Range<usize>) -> Result<(), Failure> {
+        let (log, groups) = (&self.dir.log, &mut state.buffers.groups);
+        let is_full = log.shortage().is_some() || self.dir.engine.out_of_space();
+        if is_full {
+            log.unclaim();
+        }
+        groups.clear();
+        for command in state.commands[range]
+            .iter_mut()
+            .filter(|it| it.outcome.is_none())
+        {
+            let fits = || {
+                passes_full_disk(&command.payload)
+                    && !self.dir.engine.is_saturated()
+                    && log.claim(command.payload.len())
+            };
+            let refusal = match state.groups.get_mut(&command.group) {
+                None => HostError::NoGroup,
+                Some(_) if state.blocked.is_some() || (is_full && !fits()) => HostError::NoSpace,
+                Some(_) if groups.contains(&command.group) => continue,
+                Some(group) => match group.is_ready(self, state.tick)? {
+                    true => {
+                        groups.push(command.group);
+                        continue;
+                    }
+                    false => group.published.obstacle(),
+                },
+            };
+            command.outcome = Some(Err(refusal));
+        }
+        Ok(())
+    }
+
+    /// Computes the first commands of a range. After `false` nothing is computed, and they have to be tried one by one.
+    fn compute(&self, state: &mut State, range: std::ops::Range<usize>) -> Result<bool, Failure> {
+        let Buffers {
+            groups,
+            payloads,
+            entries,
+            outputs,
+            outcomes,
+            ends,
+        } = &mut state.buffers;
+        let commands = &state.commands[..range.end];
+        let of = |id: GroupId| {
+            let all = commands.iter().enumerate().skip(range.start);
+            all.filter(move |(_, it)| it.group == id && it.outcome.is_none())
+        };
+        ends.clear();
+        for (done, id) in groups.iter().enumerate() {
+            let group = state.groups.get_mut(id).expect("the command was admitted");
+            payloads.extend(of(*id).map(|(_, it)| it.payload.clone()));
+            let (count, is_computed) = (
+                payloads.len(),
+                group.compute(self, payloads, entries, outputs)?,
+            );
+            payloads.clear();
+            // After a crash the commands that have happened must be the first ones, across all keyspaces.
+            if !is_computed || (outputs.len() < count && groups.len() > 1) {
+                for id in &groups[..=done] {
+                    payloads.extend(of(*id).map(|(_, it)| it.payload.clone()));
+                    (state.groups.get_mut(id).expect("it has computed").machine)
+                        .discard(payloads)?;
+                    payloads.clear();
+                }
+                entries.clear();
+                outputs.clear();
+                outcomes.clear();
+                return Ok(false);
+            }
+            outcomes.extend(of(*id).map(|(at, _)| at).zip(outputs.drain(..)));
+            ends.push(entries.len());
+        }
+        Ok(true)
+    }
+
+    /// Logs the computed entries, shows their rows, and gives the commands their outcomes.
+    fn append_and_publish(&self, state: &mut State) -> Result<(), Failure> {
+        let Buffers {
+            groups,
+            entries,
+            ends,
+            ..
+        } = &mut state.buffers;
+        let bytes = entries.iter().map(|entry| entry.payload.len()).sum();
+        if !entries.is_empty() {
+            let (ticket, is_complete) = self.append(groups, ends, entries)?;
+            match if is_complete {
+                Ok(())
+            } else {
+                self.dir.log.wait(ticket)
+            } {
+                Err(error) if error.kind() == ErrorKind::Full => return self.block(state, ticket),
+                written => written?,
+            }
+            state.due = state.due.min(state.log.appended(bytes, state.tick));
+        }
+        for id in &state.buffers.groups {
+            let group = state.groups.get_mut(id).expect("it has computed");
+            group.machine.publish()?;
+            state.due = state.due.min(group.reschedule(state.tick));
+        }
+        for (at, output) in state.buffers.outcomes.drain(..) {
+            state.commands[at].outcome = Some(Ok(output));
+        }
+        Ok(())
+    }
+
+    /// Queues the entries as one batch of the log. The flag says that it is written already, and needs no sync.
+    fn append(
+        &self,
+        groups: &[GroupId],
+        ends: &[usize],
+        entries: &mut Vec<Entry>,
+    ) -> Result<(Ticket, bool), Failure> {
+        if let ([group], 1) = (groups, entries.len()) {
+            match self.dir.log.try_append(*group, entries.remove(0)) {
+                Ok(appended) => return Ok(appended),
+                Err(entry) => entries.push(entry),
+            }
+        }
+        let (mut batch, mut entries, mut start) = (WriteBatch::new(), entries.drain(..), 0);
+        for (group, end) in groups.iter().zip(ends) {
+            let own: Vec<_> = entries
+                .by_ref()
+                .take(end - std::mem::replace(&mut start, *end))
+                .collect();
+            if !own.is_empty() {
+                batch.push(*group, Record::Entries(own));
+            }
+        }
+        Ok((self.dir.log.enqueue_deferrable(batch)?, false))
+    }
+
+    /// Leaves a batch to the log, which waits for space. The commit lock stays free, so that maintenance can make some.
+    #[cold]
+    fn block(&self, state: &mut State, ticket: Ticket) -> Result<(), Failure> {
+        let mut commands = Vec::new();
+        for (at, output) in state.buffers.outcomes.drain(..) {
+            let own = &mut state.commands[at];
+            commands.push((
+                Command::new(own.group, own.payload.clone(), own.reply.take()),
+                output,
+            ));
+            own.outcome = Some(Err(HostError::OutcomeUnknown));
+        }
+        for id in &state.buffers.groups {
+            let own = commands.iter().filter(|(it, _)| it.group == *id);
+            let payloads: Vec<_> = own.map(|(it, _)| it.payload.clone()).collect();
+            (state.groups.get_mut(id).expect("it has computed").machine).discard(&payloads)?;
+        }
+        state.blocked = Some(Blocked {
+            ticket,
+            since: state.tick,
+            commands,
+        });
+        state.due = state.due.min(state.tick + 1);
+        Ok(())
+    }
+
+    /// Applies the blocked batch if the log has written it.
+    pub(super) fn unblock(&self, state: &mut State, now: u64) -> Result<(), Failure> {
+        let Some(blocked) = &mut state.blocked else {
+            return Ok(());
+        };
+        let is_written = self.dir.log.is_durable(blocked.ticket)?;
+        if is_written {
+            for group in state.groups.values_mut() {
+                group.replay(&self.dir)?;
+                group.reschedule(now);
+            }
+        }
+        if is_written || now >= blocked.since + BLOCKED_TICKS_MAX {
+            for (mut command, output) in blocked.commands.drain(..) {
+                let is_applied = is_written && state.groups[&command.group].published.is_current();
+                command.outcome = is_applied.then_some(Ok(output));
+                state.commands.push(command);
+            }
+        }
+        state.blocked.take_if(|_| is_written);
+        Ok(())
+    }
+}
+
+impl Blocked {
+    /// They have no outcome.
+    pub(super) fn into_commands(self) -> impl Iterator<Item = Command> {
+        self.commands.into_iter().map(|(command, _)| command)
+    }
+
+    /// The outcome of the command that has just been blocked, for the thread that held the lock.
+    fn wait_for_only_command(&mut self) -> reply::Receiver<Outcome> {
+        let (sender, outcome) = reply::channel();
+        self.commands[0].0.reply = Some(Box::new(|it| sender.send(it)));
+        outcome
+    }
+}

@@ -331,6 +331,12 @@ pub trait Engine: Send + Sync + 'static {
 
     /// Persists, and stops the background work. What a full disk has no room for is left to the log. Idempotent.
     fn close(&self) -> Result<(), EngineError>;
+
+    /// Stops the background work, and leaves all that is not durable yet to the replay of the log. Idempotent.
+    ///
+    /// # Errors
+    /// The engine has failed earlier.
+    fn close_without_flush(&self) -> Result<(), EngineError>;
 }
 
 /// Whether no key can lie between two bounds.

@@ -329,6 +329,10 @@ impl Engine for MemoryEngine {
     fn close(&self) -> Result<(), EngineError> {
         self.persist()
     }
+
+    fn close_without_flush(&self) -> Result<(), EngineError> {
+        Ok(())
+    }
 }
 
 /// What a snapshot and its iterators read.

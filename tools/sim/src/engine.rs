@@ -457,4 +457,8 @@ impl Engine for SimEngine {
     fn close(&self) -> Result<(), EngineError> {
         self.inner().close()
     }
+
+    fn close_without_flush(&self) -> Result<(), EngineError> {
+        self.inner().close_without_flush()
+    }
 }

@@ -44,6 +44,8 @@ pub(super) struct Opened {
     pub(super) next_id: u64,
     /// Tables and manifests that the state does not name, and the suspect files of such tables.
     pub(super) leftovers: Vec<PathBuf>,
+    /// The open has not called [`remove_legacy`] for this directory.
+    pub(super) uncleaned: Option<PathBuf>,
 }
 
 /// Opens `dir`, whose subdirectory is that of `files`.
@@ -53,13 +55,18 @@ pub(super) fn open(
     claim: Claim<'_>,
 ) -> Result<Opened, EngineError> {
     let vfs = &*files.vfs;
-    vfs.create_dir_all(dir).map_err(failed("create", dir))?;
     let is_new = !has_version(vfs, dir)?;
     if is_new {
         create(files, dir, claim)?;
     }
     let found = manifest::read(files)?;
-    if !is_new && found.root.generation == 1 {
+    let is_durable = files.options.is_durable && !is_new && found.are_blocks_equal;
+    let is_in_doubt = !is_durable && !is_new;
+    if is_in_doubt {
+        // This syncs the name of the directory.
+        vfs.create_dir_all(dir).map_err(failed("create", dir))?;
+    }
+    if is_in_doubt && found.root.generation == 1 {
         // The start that wrote it may have ended in a failed sync, which drops the name for good. A full disk must not prevent this start.
         match write_version(vfs, dir) {
             Err(error) if error.trouble() == Trouble::Full => {
@@ -68,17 +75,27 @@ pub(super) fn open(
             written => written?,
         }
     }
-    sync_dir(vfs, dir)?;
+    if !is_durable {
+        sync_dir(vfs, dir)?;
+    }
     let (next_id, leftovers) = survey(files, &found)?;
-    let manifest = Manifest::open(files, found)?;
-    if let Err(error) = legacy::remove(vfs, dir) {
-        warn!(%error, dir = %dir.display(), "cannot remove the files of the former storage engine; the next start tries again");
+    let manifest = Manifest::open(files, found, !is_in_doubt)?;
+    if !is_durable {
+        remove_legacy(vfs, dir);
     }
     Ok(Opened {
         manifest,
         next_id,
         leftovers,
+        uncleaned: is_durable.then(|| dir.to_owned()),
     })
+}
+
+/// Removes what a migration has left of the earlier format.
+pub(super) fn remove_legacy(vfs: &dyn Vfs, dir: &Path) {
+    if let Err(error) = legacy::remove(vfs, dir) {
+        warn!(%error, dir = %dir.display(), "cannot remove the files of the former storage engine; the next start tries again");
+    }
 }
 
 /// Whether `version` exists and names our format.
@@ -142,7 +159,10 @@ pub(super) fn survey(files: &Files, found: &Found) -> Result<(u64, Vec<PathBuf>)
             (Some(id), _) => (id, missing.remove(&id).is_some()),
             (_, Some(id)) => (id, id == found.root.manifest),
             (None, None) => match id_of(&name, SUSPECT_SUFFIX) {
-                Some(id) => (id, named.contains_key(&id)),
+                Some(id) => {
+                    files.has_suspects.store(true, Relaxed);
+                    (id, named.contains_key(&id))
+                }
                 None => continue,
             },
         };
@@ -169,6 +189,9 @@ pub(super) fn verify_suspects(files: &Files, runs: &Runs) -> Result<(), EngineEr
         // The table logs a failure, and damage makes it a suspect.
         let _ = extent.table.directory();
     }
+    if !files.has_suspects.load(Relaxed) {
+        return Ok(());
+    }
     let names = files.vfs.list(&files.dir);
     let names = names.map_err(failed("list", &files.dir))?;
     let (named, mut result) = (tables(runs), Ok(()));
@@ -191,7 +214,10 @@ pub(super) fn verify_suspects(files: &Files, runs: &Runs) -> Result<(), EngineEr
 /// Fills the subdirectory with an empty state, or with a verified copy of the old files, and writes `version`.
 fn create(files: &Arc<Files>, dir: &Path, claim: Claim<'_>) -> Result<(), EngineError> {
     let vfs = &*files.vfs;
-    let source = Source::open(&files.vfs, dir)?;
+    let source = match vfs.list(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+        _ => Source::open(&files.vfs, dir)?,
+    };
     (vfs.create_dir_all(&files.dir)).map_err(failed("create", &files.dir))?;
     refuse_used(files, dir, source.is_some())?;
     clear(files)?;

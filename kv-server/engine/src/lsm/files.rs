@@ -5,8 +5,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
-use std::time::Duration;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 
 use arc_swap::ArcSwap;
 use raft_log::vfs::{SharedVfs, Vfs, never_began};
@@ -88,6 +87,10 @@ pub(super) struct Files {
     pub(super) corrects_pages: AtomicBool,
     /// See [`Engine::compress_tables`](crate::Engine::compress_tables).
     pub(super) compresses: AtomicBool,
+    /// The directory may have a suspect file.
+    pub(super) has_suspects: AtomicBool,
+    /// The ids of tables that no state names and nobody reads any more, for the reaper.
+    pub(super) unread: Mutex<Vec<u64>>,
     /// Tables with an open file, in the order in which they were opened.
     open: Mutex<VecDeque<Weak<Table>>>,
 }
@@ -110,6 +113,8 @@ impl Files {
             is_running: AtomicBool::new(false),
             corrects_pages: AtomicBool::new(false),
             compresses: AtomicBool::new(false),
+            has_suspects: AtomicBool::new(false),
+            unread: Mutex::default(),
             open: Mutex::default(),
         })
     }
@@ -143,7 +148,7 @@ impl Files {
         }
     }
 
-    /// Closes the files of all tables, because the process has no descriptor left.
+    /// Closes the files of all tables. The next read of each opens it again.
     pub(super) fn close_all(&self) {
         let open = std::mem::take(&mut *lock(&self.open));
         let tables = open.iter().filter_map(Weak::upgrade);
@@ -162,31 +167,24 @@ impl Files {
 
     /// None if the file system reports no sizes.
     pub(super) fn free_bytes(&self) -> Option<u64> {
-        self.vfs.capacity(&self.dir).ok().filter(|all| *all > 0)?;
-        self.vfs.available(&self.dir).ok()
+        let has_size = || self.vfs.capacity(&self.dir).is_ok_and(|all| all > 0);
+        (self.vfs.available(&self.dir).ok()).filter(|free| *free > 0 || has_size())
     }
 }
 
-/// Wakes the worker's thread. A notification is kept until the next wait.
+/// Wakes the worker's thread, or starts it. It does nothing in an engine that its owner steps.
 #[derive(Default)]
-pub(super) struct Signal {
-    is_set: Mutex<bool>,
-    changed: Condvar,
-}
+pub(super) struct Signal(OnceLock<Box<dyn Fn() + Send + Sync>>);
 
 impl Signal {
-    pub(super) fn notify(&self) {
-        if !std::mem::replace(&mut *lock(&self.is_set), true) {
-            self.changed.notify_one();
-        }
+    pub(super) fn connect(&self, wake: impl Fn() + Send + Sync + 'static) {
+        self.0.get_or_init(|| Box::new(wake));
     }
 
-    pub(super) fn wait(&self, timeout: Duration) {
-        let is_set = lock(&self.is_set);
-        let waited = self
-            .changed
-            .wait_timeout_while(is_set, timeout, |is_set| !*is_set);
-        *waited.unwrap_or_else(PoisonError::into_inner).0 = false;
+    pub(super) fn notify(&self) {
+        if let Some(wake) = self.0.get() {
+            wake();
+        }
     }
 }
 

@@ -12,6 +12,7 @@
 //! repeat that phase until it succeeds. Files of the former state may be removed afterwards: then no valid block names them.
 
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -76,9 +77,13 @@ impl Root {
         let path = dir.join(ROOT);
         let mut bytes = vec![0; 2 * BLOCK_BYTES];
         let file = vfs.open(&path, OpenMode::Read);
-        let read = file.and_then(|file| {
-            let len = file.len()?.min(bytes.len() as u64);
-            file.read_exact_at(&mut bytes[..len as usize], 0)
+        let read = file.and_then(|file| match file.read_exact_at(&mut bytes, 0) {
+            // The missing blocks count as damaged.
+            Err(error) if error.kind() == ErrorKind::UnexpectedEof => {
+                let len = file.len()?.min(bytes.len() as u64);
+                file.read_exact_at(&mut bytes[..len as usize], 0)
+            }
+            read => read,
         });
         read.map_err(failed("read", &path))?;
         Ok([0, BLOCK_BYTES].map(|start| Self::decode(&bytes[start..])))
@@ -219,6 +224,8 @@ pub(super) struct Found {
     pub(super) root: Root,
     /// The block of `ROOT` that counts.
     block: usize,
+    /// Both blocks are whole, and name this state.
+    pub(super) are_blocks_equal: bool,
     first_edit_bytes: u64,
 }
 
@@ -256,6 +263,7 @@ pub(super) fn read(files: &Arc<Files>) -> Result<Found, EngineError> {
             .ok_or_else(|| damaged(&path, "an edit is malformed"))?,
         root,
         block,
+        are_blocks_equal: roots[0] == roots[1],
         first_edit_bytes: edits.first().map_or(0, |edit| edit.len() as u64),
     })
 }
@@ -298,17 +306,18 @@ impl Named {
     }
 }
 
-/// Commits changes. One thread uses it.
+/// Commits changes. One thread at a time uses it. It opens its files for the first commit after [`Manifest::close`].
 pub(super) struct Manifest {
     files: Arc<Files>,
     /// What the last successful [`Manifest::stage`] wrote.
     pub(super) contents: Contents,
     root: Root,
-    root_file: Named,
+    root_file: Option<Named>,
     /// The blocks of `ROOT` that do not have `root` durably yet; the last one is written first.
     unpublished: Vec<usize>,
-    /// None after a failed sync: the kernel may have dropped the pages, so the next edit starts a new file.
     edits: Option<Named>,
+    /// False after a failed sync: the kernel may have dropped the pages, so the next edit starts a new file.
+    may_append: bool,
     first_edit_bytes: u64,
 }
 
@@ -319,37 +328,74 @@ impl Manifest {
         contents: Contents,
         next_id: &mut u64,
     ) -> Result<(), EngineError> {
+        let root_file = Named::open(&*files.vfs, files.dir.join(ROOT), OpenMode::CreateNew)?;
         let mut manifest = Self {
             files: Arc::clone(files),
             contents: Contents::default(),
             root: Root::default(),
-            root_file: Named::open(&*files.vfs, files.dir.join(ROOT), OpenMode::CreateNew)?,
+            root_file: Some(root_file),
             unpublished: Vec::new(),
             edits: None,
+            may_append: false,
             first_edit_bytes: 0,
         };
         manifest.stage(contents, next_id)?;
-        manifest.publish()
+        // The directory does not count yet, so the blocks may tear together.
+        let blocks = manifest.root.encode().repeat(2);
+        let root_file = manifest.root_file()?;
+        root_file.write(&blocks, 0)?;
+        root_file.sync()
     }
 
-    /// Takes over a state that was read, and writes both blocks of `ROOT` again, the worse one first. After a failed sync a block can be
-    /// readable although it is not on the disk.
-    pub(super) fn open(files: &Arc<Files>, found: Found) -> Result<Self, EngineError> {
-        let open = |path| Named::open(&*files.vfs, path, OpenMode::ReadWrite);
+    /// Takes over a state that was read. Unless that `is_durable`, it writes both blocks of `ROOT` again, the worse one first. After a failed
+    /// sync a block can be readable although it is not on the disk.
+    pub(super) fn open(
+        files: &Arc<Files>,
+        found: Found,
+        is_durable: bool,
+    ) -> Result<Self, EngineError> {
         let mut manifest = Self {
             files: Arc::clone(files),
             contents: found.contents,
             root: found.root,
-            root_file: open(files.dir.join(ROOT))?,
+            root_file: None,
             unpublished: vec![found.block, 1 - found.block],
-            edits: Some(open(files.path(found.root.manifest, MANIFEST_SUFFIX))?),
+            edits: None,
+            may_append: true,
             first_edit_bytes: found.first_edit_bytes,
         };
-        if bug(Bug::OpenTrustsRoot) {
+        if is_durable || bug(Bug::OpenTrustsRoot) {
             manifest.unpublished.clear();
         }
         manifest.publish()?;
+        manifest.close();
         Ok(manifest)
+    }
+
+    /// Gives up its descriptors.
+    pub(super) fn close(&mut self) {
+        (self.root_file, self.edits) = (None, None);
+    }
+
+    fn root_file(&mut self) -> Result<&Named, EngineError> {
+        let open = || {
+            Named::open(
+                &*self.files.vfs,
+                self.files.dir.join(ROOT),
+                OpenMode::ReadWrite,
+            )
+        };
+        let file = self.root_file.take().map_or_else(open, Ok)?;
+        Ok(self.root_file.insert(file))
+    }
+
+    /// Opens the file of edits, unless another program has truncated it since the last commit.
+    fn open_edits(&mut self) -> Result<(), EngineError> {
+        let path = self.files.path(self.root.manifest, MANIFEST_SUFFIX);
+        let edits = Named::open(&*self.files.vfs, path, OpenMode::ReadWrite)?;
+        self.may_append = edits.file.len().map_err(failed("read", &edits.path))? >= self.root.len;
+        self.edits = self.may_append.then_some(edits);
+        Ok(())
     }
 
     /// The id of the manifest file that the staged state is in.
@@ -361,6 +407,11 @@ impl Manifest {
     /// `new` has all runs, but only the marks that have changed.
     pub(super) fn stage(&mut self, new: Contents, next_id: &mut u64) -> Result<(), EngineError> {
         assert!(self.unpublished.is_empty(), "one commit at a time");
+        // A lack of descriptors must not interrupt the second phase.
+        self.root_file()?;
+        if self.may_append && self.edits.is_none() {
+            self.open_edits()?;
+        }
         let table_bytes = Size::sum(new.runs.iter().map(|run| run.size)).bytes;
         let spare = (table_bytes / 32).clamp(SPARE_BYTES.0, SPARE_BYTES.1);
         let is_long = self.root.len >= REWRITE_BYTES_MIN.max(2 * self.first_edit_bytes);
@@ -386,7 +437,9 @@ impl Manifest {
         edits.write(&edit, self.root.len)?;
         edits.keep_spare(len, spare)?;
         if !bug(Bug::ManifestNotSynced) {
-            edits.sync().inspect_err(|_| self.edits = None)?;
+            edits
+                .sync()
+                .inspect_err(|_| (self.edits, self.may_append) = (None, false))?;
         }
         Ok(Root {
             generation: self.root.generation + 1,
@@ -425,7 +478,7 @@ impl Manifest {
             let _ = remove(vfs, &edits.path);
             return Err(error);
         }
-        (self.edits, self.first_edit_bytes) = (Some(edits), len);
+        (self.edits, self.may_append, self.first_edit_bytes) = (Some(edits), true, len);
         Ok(Root {
             generation: self.root.generation + 1,
             manifest: id,
@@ -445,10 +498,11 @@ impl Manifest {
 
     /// Writes and syncs the next block of `ROOT`.
     pub(super) fn publish_block(&mut self) -> Result<(), EngineError> {
-        if let Some(block) = self.unpublished.last() {
-            self.root_file
-                .write(&self.root.encode(), (block * BLOCK_BYTES) as u64)?;
-            self.root_file.sync()?;
+        if let Some(&block) = self.unpublished.last() {
+            let bytes = self.root.encode();
+            let root_file = self.root_file()?;
+            root_file.write(&bytes, (block * BLOCK_BYTES) as u64)?;
+            root_file.sync()?;
             self.unpublished.pop();
         }
         Ok(())

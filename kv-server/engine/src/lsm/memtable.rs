@@ -266,6 +266,8 @@ pub(super) struct Active {
     /// What its keys have in common.
     lesson: Lesson,
     pub(super) rows: usize,
+    /// It has a tombstone, or a batch without rows, whose mark may move a floor. So its flush may free disk space.
+    pub(super) may_free_space: bool,
     /// Rows without a digest.
     undigested: usize,
     /// The number of rows when the digests were last recomputed.
@@ -300,6 +302,7 @@ impl Active {
             chunk: BytesMut::new(),
             lesson: Lesson::default(),
             rows: 0,
+            may_free_space: false,
             undigested: 0,
             relearned_at: 0,
         }
@@ -335,6 +338,7 @@ impl Active {
     /// Adds a batch that no reader sees yet. Unless it is `for_tail`, only [`Self::fold`] can show it.
     pub(super) fn add(&mut self, batch: Encoded, for_tail: bool) {
         if batch.rows == 0 {
+            self.may_free_space = true;
             return;
         }
         let (memtable, list) = (&mut self.memtable, &mut self.pending);
@@ -355,6 +359,7 @@ impl Active {
                 if space_of(key) != space_of(first) {
                     break;
                 }
+                self.may_free_space |= value.is_none();
                 (last, longest) = (key, key.len().max(longest));
                 let nth = (list.len() - before) % hashes.len();
                 hashes[nth] = xxh3_64(key);

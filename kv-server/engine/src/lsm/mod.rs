@@ -12,7 +12,7 @@
 //! | `tree`, `history`, `manifest`, `directory` | runs and extents; their commit; the open and the migration |
 //! | `memtable`, `tail`, `view`, `lookups`, `cursor`, `notes`, `cache` | reads |
 //! | `staged` | batches that do not fit into memory |
-//! | `worker`, `planner`, `sample`, `pacing`, `copy`, `reaper`, `space`, `reserve` | background work |
+//! | `worker`, `thread`, `planner`, `sample`, `pacing`, `copy`, `reaper`, `space`, `reserve` | background work |
 //!
 //! `docs/internals/format.md` describes the files, and `docs/internals/durability.md` what a crash or a failed call leaves.
 //!
@@ -72,17 +72,16 @@ mod table;
 mod tail;
 #[cfg(test)]
 mod tests;
+mod thread;
 mod tree;
 mod view;
 mod worker;
 
 use std::ops::RangeInclusive;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::thread::{Builder, JoinHandle};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use raft_log::vfs::{RealFs, SharedVfs};
@@ -94,8 +93,8 @@ pub use self::reserve::RESERVE;
 
 use self::directory::{Claim, FORMAT};
 use self::files::{Files, lock};
-use self::pacing::Pacer;
 use self::shared::{Phase, SEALED_MAX, Shared, State, disk_full};
+use self::thread::Thread;
 use self::tree::{Extent, extents};
 use self::worker::{Stepped, Worker};
 use super::expiry::IntervalsOf;
@@ -116,8 +115,7 @@ pub struct LsmEngine {
 
 /// Who calls [`Worker::step`].
 enum Driver {
-    /// None once the thread has ended.
-    Thread(Mutex<Option<JoinHandle<()>>>),
+    Thread(Arc<Thread>),
     /// The owner does, with the time that it gave last. A call that has to wait for the worker steps it itself.
     Owner(Box<Mutex<(Worker, Duration)>>),
 }
@@ -142,22 +140,18 @@ impl LsmEngine {
     pub fn open_in(
         vfs: SharedVfs,
         dir: &Path,
-        options: LsmOptions,
+        mut options: LsmOptions,
         claim: &mut dyn FnMut() -> Result<(), EngineError>,
     ) -> Result<Self, EngineError> {
         let mut patience = Patience::default();
         let (shared, worker) = loop {
             match load(Arc::clone(&vfs), dir, options.clone(), claim) {
-                Err(error) if patience.allows(error.trouble()) => (),
+                // The attempt may have created files.
+                Err(error) if patience.allows(error.trouble()) => options.is_durable = false,
                 loaded => break loaded?,
             }
         };
-        let for_thread = Arc::clone(&shared);
-        let thread = Builder::new()
-            .name("flotilla-engine".to_owned())
-            .spawn(move || work(&for_thread, worker))
-            .map_err(|error| EngineError::new("start the engine's thread", error))?;
-        let driver = Driver::Thread(Mutex::new(Some(thread)));
+        let driver = Driver::Thread(Thread::new(&shared, worker));
         Ok(Self { shared, driver })
     }
 
@@ -193,7 +187,9 @@ impl LsmEngine {
     /// [`Trouble::Damage`] if such a table is still in use and still damaged, and IO errors. The engine keeps running.
     pub fn verify_suspects(&self) -> Result<(), EngineError> {
         let view = self.shared.view.load_full();
-        directory::verify_suspects(&self.shared.files, &view.base.runs)
+        let verified = directory::verify_suspects(&self.shared.files, &view.base.runs);
+        self.shared.files.close_all();
+        verified
     }
 
     /// Waits until the worker has made progress, or for the time-out.
@@ -202,9 +198,18 @@ impl LsmEngine {
         state: MutexGuard<'a, State>,
         timeout: Duration,
     ) -> Result<MutexGuard<'a, State>, EngineError> {
-        let Driver::Owner(driver) = &self.driver else {
+        let sleep = |state, timeout| {
             let waited = self.shared.progress.wait_timeout(state, timeout);
-            return Ok(waited.unwrap_or_else(PoisonError::into_inner).0);
+            Ok(waited.unwrap_or_else(PoisonError::into_inner).0)
+        };
+        let driver = match &self.driver {
+            Driver::Thread(thread) if thread.is_served() => return sleep(state, timeout),
+            Driver::Thread(thread) => {
+                drop(state);
+                thread.work();
+                return sleep(self.shared.lock(), SLOW_WRITE);
+            }
+            Driver::Owner(driver) => driver,
         };
         drop(state);
         let (worker, now) = &mut *lock(driver);
@@ -301,14 +306,21 @@ impl LsmEngine {
     /// Stops the worker, which leaves its work undone.
     fn stop(&self) {
         self.shared.enter(Phase::Stopped);
-        if let Driver::Thread(thread) = &self.driver
-            && let Some(thread) = lock(thread).take()
-        {
-            // The thread has turned a panic into a failure of the engine.
-            let _ = thread.join();
+        if let Driver::Thread(thread) = &self.driver {
+            thread.stop();
         }
         let _staging = lock(&self.shared.staged_id);
         self.shared.files.is_running.store(false, Relaxed);
+    }
+
+    /// The end of a close. Returns the failure that has stopped the engine, if there is one.
+    fn shut_down(&self) -> Result<(), EngineError> {
+        self.stop();
+        if let Driver::Owner(driver) = &self.driver {
+            lock(driver).0.clean_up();
+        }
+        let state = self.shared.lock();
+        state.failure.as_ref().map_or(Ok(()), |_| state.check())
     }
 }
 
@@ -326,43 +338,8 @@ fn load(
     files.is_running.store(true, Relaxed);
     let shared = Arc::new(Shared::new(&files, &opened.manifest.contents));
     *lock(&shared.staged_id) = opened.next_id + staged::ID_DISTANCE;
-    let worker = Worker::new(
-        &shared,
-        dir,
-        opened.manifest,
-        opened.next_id,
-        opened.leftovers,
-    );
+    let worker = Worker::new(&shared, dir, opened);
     Ok((shared, worker))
-}
-
-/// The worker's thread. A panic stops the engine.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "this thread is the driver that gives the worker its time"
-)]
-fn work(shared: &Shared, mut worker: Worker) {
-    let opened = Instant::now();
-    let clock = || opened.elapsed();
-    let mut pacer = Pacer::default();
-    let run = || {
-        // An error has stopped the engine, and every caller gets it from there.
-        while let Ok(stepped) = worker.step(&clock) {
-            if let Stepped::Idle(until) = stepped {
-                let timeout = until.map_or(LONG_WAIT, |until| until.saturating_sub(clock()));
-                shared.files.signal.wait(timeout);
-            } else if let copied @ 1.. = std::mem::take(&mut worker.copied) {
-                pacer.pause(shared, copied);
-            }
-        }
-        worker.clean_up();
-    };
-    if catch_unwind(AssertUnwindSafe(run)).is_err() {
-        shared.fail(&EngineError::other(
-            "background work",
-            "the thread panicked",
-        ));
-    }
 }
 
 impl Drop for LsmEngine {
@@ -594,17 +571,8 @@ impl Engine for LsmEngine {
             return Ok(());
         }
         let persisted = self.persist();
-        self.stop();
-        if let Driver::Owner(driver) = &self.driver {
-            lock(driver).0.clean_up();
-        }
         // The worker may have failed after the flush.
-        if let Some(failure) = self.shared.lock().failure.clone() {
-            return Err(EngineError::other(
-                "the engine stopped after a failure",
-                failure,
-            ));
-        }
+        self.shut_down()?;
         match persisted {
             Err(error) if error.trouble() == Trouble::Full => {
                 let dir = self.shared.files.dir.display();
@@ -612,6 +580,13 @@ impl Engine for LsmEngine {
                 Ok(())
             }
             persisted => persisted,
+        }
+    }
+
+    fn close_without_flush(&self) -> Result<(), EngineError> {
+        match self.shared.enter(Phase::Closing) {
+            true => self.shut_down(),
+            false => Ok(()),
         }
     }
 }

@@ -10,12 +10,11 @@ use std::time::Duration;
 
 use raft_log::vfs::{OpenMode, SHORTEN_PAUSE, VfsFile, shorten};
 
-use super::files::Files;
+use super::files::{Files, TABLE_SUFFIX, lock};
 use super::memtable::Rows;
-use super::table::Table;
 
-/// How often the reaper looks at what snapshots still hold.
-const LOOK_PERIOD: Duration = Duration::from_millis(50);
+/// How long the reaper waits for the readers of a flushed memtable. After that the last reader frees it.
+const MEMTABLE_WAIT: Duration = Duration::from_millis(50);
 /// How long it waits after a removal has failed.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Files that wait to be shortened. Further ones are removed in one piece.
@@ -23,9 +22,8 @@ const SHORTENING_MAX: usize = 16;
 
 #[derive(Default)]
 pub(super) struct Reaper {
-    pub(super) tables: Vec<Arc<Table>>,
-    /// The reaper drops these last, so that no reader or writer spends milliseconds on it.
-    pub(super) memtables: Vec<Arc<Rows>>,
+    /// The reaper drops these last, so that no short read or write spends milliseconds on it. Each has the time of its flush.
+    pub(super) memtables: Vec<(Arc<Rows>, Duration)>,
     /// Files that nobody reads.
     pub(super) paths: Vec<PathBuf>,
     shortening: VecDeque<Box<dyn VfsFile>>,
@@ -43,11 +41,10 @@ impl Reaper {
         now: Duration,
         is_needed: bool,
     ) -> Option<Duration> {
-        self.memtables.retain(|rows| Arc::strong_count(rows) > 1);
-        let unread = self
-            .tables
-            .extract_if(.., |table| Arc::strong_count(table) == 1);
-        self.paths.extend(unread.map(|table| table.path()));
+        (self.memtables)
+            .retain(|(rows, since)| Arc::strong_count(rows) > 1 && now < *since + MEMTABLE_WAIT);
+        let unread = std::mem::take(&mut *lock(&files.unread));
+        (self.paths).extend(unread.into_iter().map(|id| files.path(id, TABLE_SUFFIX)));
         if now >= self.retry_at {
             for path in std::mem::take(&mut self.paths) {
                 let has_time = !is_needed
@@ -78,10 +75,9 @@ impl Reaper {
                 self.shortening.pop_front();
             }
         }
-        let is_held = !self.tables.is_empty() || !self.memtables.is_empty();
         let deadlines = [
             (!self.shortening.is_empty()).then_some(self.shorten_at),
-            is_held.then_some(now + LOOK_PERIOD),
+            (self.memtables.first()).map(|(_, since)| *since + MEMTABLE_WAIT),
             (!self.paths.is_empty()).then_some(self.retry_at),
         ];
         deadlines.into_iter().flatten().min()

@@ -27,7 +27,7 @@ const BYTES_MAX: u64 = 256 << 20;
 /// Tables of fewer bytes need none.
 const TABLES_MIN: u64 = 32 << 20;
 /// It does not grow by less.
-const STEP_BYTES: u64 = 4 << 20;
+pub(super) const STEP_BYTES: u64 = 4 << 20;
 /// A file whose blocks fall short of its length by more is sparse.
 const HOLE_BYTES: u64 = 1 << 20;
 const WRITE_BYTES: usize = 256 << 10;

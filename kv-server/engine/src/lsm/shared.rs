@@ -14,6 +14,7 @@ use raft_log::{GroupId, Index};
 use super::files::{Files, lock};
 use super::manifest::{Contents, Marks};
 use super::memtable::{Active, Memtable};
+use super::reserve;
 use super::space::{Space, Usage};
 use super::tree::{Run, Size, extents, file_bytes};
 use super::view::{Base, LsmSnapshot, View};
@@ -25,6 +26,10 @@ pub(super) const SEALED_MAX: usize = 2;
 const INDEX_SHARE: u64 = 32;
 /// Rows of this size on average are usually chunks of a stream.
 const LARGE_ROW_BYTES: u64 = 128 << 10;
+/// A smaller memtable does not start the worker's thread for a flush by age, unless that flush may free space in tables of at least the
+/// second size. The log replays it quickly.
+const QUIET_MEMTABLE_BYTES: u64 = 64 << 10;
+const QUIET_TABLE_BYTES: u64 = 1 << 20;
 
 /// A memtable that takes no more writes.
 pub(super) struct Sealed {
@@ -84,6 +89,10 @@ pub(super) struct State {
     pub(super) wants_flush: bool,
     /// The active memtable is to be sealed after the next flush.
     pub(super) wants_seal: bool,
+    /// The worker was woken for the active memtable, and flushes it when it is old.
+    is_announced: bool,
+    /// The open has found files that the worker removes after the first write.
+    pub(super) has_leftovers: bool,
     pub(super) durable: BTreeMap<GroupId, Index>,
     /// The size of the files that readers use.
     pub(super) table_bytes: u64,
@@ -112,6 +121,13 @@ impl State {
     /// Whether the active memtable has something to flush.
     pub(super) fn is_dirty(&self) -> bool {
         self.active.memtable.batches > 0 || !self.moved.is_empty()
+    }
+
+    /// Whether the writes in the active memtable are worth a thread.
+    fn needs_worker(&self) -> bool {
+        self.active.memtable.bytes >= QUIET_MEMTABLE_BYTES
+            || (self.active.may_free_space && self.table_bytes >= QUIET_TABLE_BYTES)
+            || (self.has_leftovers && self.sealed_count == 0)
     }
 
     pub(super) fn memtable_bytes(&self) -> u64 {
@@ -166,6 +182,8 @@ impl Shared {
             memtable_limit: files.options.memtable_bytes,
             wants_flush: false,
             wants_seal: false,
+            is_announced: false,
+            has_leftovers: false,
             durable: durable.collect(),
             table_bytes: file_bytes(&contents.runs),
             reclaims: Reclaims::default(),
@@ -210,7 +228,10 @@ impl Shared {
         space.has_awaited = !state.reclaims.is_wanted()
             && (free.zip(space.awaited)).is_some_and(|(free, awaited)| free >= awaited);
         self.out_of_space.store(space.is_full(), Ordering::Release);
-        if before != (space.is_low, space.has_awaited, space.small_reserve()) {
+        let small_reserve = space.small_reserve();
+        let is_resized = before.2 != small_reserve
+            && (space.reserved > 0 || small_reserve >= reserve::STEP_BYTES);
+        if is_resized || (before.0, before.1) != (space.is_low, space.has_awaited) {
             space.wants_resize = true;
             files.signal.notify();
         }
@@ -297,7 +318,6 @@ impl Shared {
 
     /// Adds a batch to the active memtable, and publishes it.
     pub(super) fn add(&self, state: &mut State, batch: Encoded, mark: Option<Mark>) {
-        let was_dirty = state.is_dirty();
         state.written_bytes += batch.bytes.len() as u64;
         let for_tail = state.active.uses_tail(&batch);
         state.view_number += if for_tail { batch.rows as u64 } else { 0 };
@@ -315,7 +335,8 @@ impl Shared {
         let is_full = state.active.memtable.bytes >= self.active_limit(state);
         if is_full && state.sealed.len() < SEALED_MAX {
             self.seal(state, None);
-        } else if !was_dirty {
+        } else if !state.is_announced && state.needs_worker() {
+            state.is_announced = true;
             self.files.signal.notify();
         }
     }
@@ -356,7 +377,7 @@ impl Shared {
         state.moved.clear();
         state.sealed.push_back(Arc::new(sealed));
         state.sealed_count += 1;
-        (state.wants_flush, state.wants_seal) = (false, false);
+        (state.wants_flush, state.wants_seal, state.is_announced) = (false, false, false);
         self.rebase(state, state.base.runs.clone());
         self.files.signal.notify();
     }
@@ -389,7 +410,6 @@ impl Shared {
         let is_new = state.phase < phase;
         state.phase = state.phase.max(phase);
         state.is_closing_soon = true;
-        self.files.signal.notify();
         self.progress.notify_all();
         is_new
     }

@@ -24,7 +24,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::codec::Reader;
 use super::compression::{decompress, decompressed_len};
 use super::correction::Corrections;
-use super::files::{Buffer, Files, SUSPECT_SUFFIX, TABLE_SUFFIX, damaged};
+use super::files::{Buffer, Files, SUSPECT_SUFFIX, TABLE_SUFFIX, damaged, lock};
 use super::filter::Filter;
 use super::keys::Fences;
 use super::page::Page;
@@ -107,6 +107,18 @@ pub(super) struct Table {
     /// A block had to be corrected, so the table should be rewritten.
     pub(super) is_corrected: AtomicBool,
     has_failed: AtomicBool,
+    /// No state names it, so its file may go with its last reader.
+    pub(super) is_unnamed: AtomicBool,
+}
+
+impl Drop for Table {
+    fn drop(&mut self) {
+        if *self.is_unnamed.get_mut() {
+            self.close();
+            lock(&self.files.unread).push(self.id);
+            self.files.signal.notify();
+        }
+    }
 }
 
 impl Table {
@@ -123,6 +135,7 @@ impl Table {
             corrections: Corrections::default(),
             is_corrected: AtomicBool::new(false),
             has_failed: AtomicBool::new(false),
+            is_unnamed: AtomicBool::new(false),
         })
     }
 
@@ -183,6 +196,7 @@ impl Table {
             return error;
         }
         if self.files.is_running.load(Relaxed) {
+            self.files.has_suspects.store(true, Relaxed);
             let path = self.files.path(self.id, SUSPECT_SUFFIX);
             // The file may exist already. After any other failure, the next read of the damage tries again.
             let _ = self.files.vfs.open(&path, OpenMode::CreateNew);

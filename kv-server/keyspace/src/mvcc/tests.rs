@@ -246,6 +246,10 @@ impl Engine for MapEngine {
 
     fn begin_close(&self) {}
 
+    fn close_without_flush(&self) -> Result<(), EngineError> {
+        Ok(())
+    }
+
     fn close(&self) -> Result<(), EngineError> {
         Ok(())
     }

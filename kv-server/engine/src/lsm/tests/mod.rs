@@ -7,6 +7,7 @@ mod damage;
 mod expiry;
 mod faults;
 mod history;
+mod idle;
 mod migration;
 mod model;
 mod queues;

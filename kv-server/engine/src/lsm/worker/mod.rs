@@ -17,6 +17,7 @@ use std::time::Duration;
 use self::merge::{Merging, Reclaim};
 use self::save::Save;
 use super::copy::Copier;
+use super::directory::{Opened, remove_legacy};
 use super::files::{Files, MANIFEST_SUFFIX, TABLE_SUFFIX};
 use super::manifest::{Contents, Manifest, Marks};
 use super::pacing::Burst;
@@ -82,6 +83,8 @@ pub(super) struct Worker {
     reserve: Reserve,
     /// Files that the open found and no state names. They stay until the first write: by then the caller has checked its log against the marks.
     leftovers: Vec<PathBuf>,
+    /// See [`Opened::uncleaned`].
+    uncleaned: Option<PathBuf>,
     /// Merges wait for the first write too, or for reads that pay for one. So a store that is only opened stays as it is.
     may_merge: bool,
     save_retry: Retry,
@@ -100,13 +103,14 @@ pub(super) struct Worker {
 
 impl Worker {
     /// `dir` is the engine's directory, which has the reserve.
-    pub(super) fn new(
-        shared: &Arc<Shared>,
-        dir: &Path,
-        manifest: Manifest,
-        next_id: u64,
-        leftovers: Vec<PathBuf>,
-    ) -> Self {
+    pub(super) fn new(shared: &Arc<Shared>, dir: &Path, opened: Opened) -> Self {
+        let Opened {
+            manifest,
+            next_id,
+            leftovers,
+            uncleaned,
+        } = opened;
+        shared.lock().has_leftovers = !leftovers.is_empty();
         let worker = Self {
             shared: Arc::clone(shared),
             files: Arc::clone(&shared.files),
@@ -128,6 +132,7 @@ impl Worker {
             reaper: Reaper::default(),
             reserve: Reserve::of(dir, &shared.files),
             leftovers,
+            uncleaned,
             may_merge: false,
             save_retry: Retry::default(),
             merge_retry: Retry::default(),
@@ -147,8 +152,11 @@ impl Worker {
     /// The engine has stopped, now or earlier.
     pub(super) fn step(&mut self, clock: Clock<'_>) -> Result<Stepped, EngineError> {
         self.shared.lock().check()?;
-        self.try_step(clock)
-            .inspect_err(|error| self.shared.fail(error))
+        let stepped = (self.try_step(clock)).inspect_err(|error| self.shared.fail(error))?;
+        if stepped == Stepped::Idle(None) {
+            self.manifest.close();
+        }
+        Ok(stepped)
     }
 
     /// Ends all pauses after failures.
@@ -256,6 +264,9 @@ impl Worker {
         // The space that leftovers take may be what prevents the first write.
         if is_used || is_reclaim_wanted || is_full {
             self.reaper.paths.append(&mut self.leftovers);
+            if let Some(dir) = self.uncleaned.take() {
+                remove_legacy(&*self.files.vfs, &dir);
+            }
         }
         if std::mem::replace(&mut self.hurried, requests) < requests {
             self.hurry();
@@ -361,9 +372,7 @@ impl Worker {
         if let Some((sealed, _)) = &commit.saved {
             state.sealed.pop_front();
             state.flushed_count += 1;
-            self.reaper
-                .memtables
-                .push(Arc::clone(&sealed.memtable.rows));
+            (self.reaper.memtables).push((Arc::clone(&sealed.memtable.rows), clock()));
             state
                 .durable
                 .extend(sealed.marks.values().map(|mark| (mark.group, mark.index)));
@@ -385,7 +394,9 @@ impl Worker {
             let marks = self.new_marks.get_or_insert_default();
             marks.extend(sealed.marks.clone());
         }
-        self.reaper.tables.extend(commit.replaced);
+        for table in commit.replaced {
+            table.is_unnamed.store(true, Ordering::Relaxed);
+        }
         self.runs_changed();
         // The commit of a merge step says nothing about a flush that has found no room.
         if commit.saved.is_some() || !is_waiting {

@@ -17,7 +17,6 @@ mod roll;
 mod sending;
 mod slots;
 mod snapshotting;
-mod solo;
 mod stores;
 
 use std::collections::{HashMap, VecDeque};
@@ -44,8 +43,6 @@ use forwarding::Forwarder;
 use guard::Guard;
 use slots::{Slot, Slots};
 use stores::Stores;
-
-pub(crate) use solo::Solo;
 
 /// Ticks between two looks at what could be compacted: one second.
 const HOUSEKEEPING_TICKS: u64 = 100;

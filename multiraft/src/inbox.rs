@@ -463,12 +463,6 @@ impl<O> Inbox<O> {
         self.lock().requests.is_empty()
     }
 
-    /// True if it is empty and the host is not stopping.
-    pub(crate) fn is_idle(&self) -> bool {
-        let queue = self.lock();
-        queue.requests.is_empty() && !queue.stopping
-    }
-
     /// Refuses everything from now on, and wakes the host.
     pub(crate) fn stop(&self) {
         self.lock().stopping = true;

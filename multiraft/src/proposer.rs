@@ -36,12 +36,8 @@ impl<S: StateMachine> Proposer<S> {
     /// As for [`crate::HostHandle::propose`].
     pub fn propose(&self, group: GroupId, payload: Bytes) -> Result<S::Output, HostError> {
         let seat = &*self.0;
-        let is_open = seat.is_open();
-        if is_open && let Some(held) = seat.take_to_propose() {
-            return seat.serve_solo(held, group, payload);
-        }
         let caller = Caller::new();
-        if !is_open {
+        if !seat.is_open() {
             seat.handle.propose(group, payload, caller.reply());
             return caller.wait();
         }

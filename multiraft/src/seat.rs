@@ -4,8 +4,7 @@
 //! too, and with it the write to the disk: to wake another thread and to be woken by it takes half as long as a sync.
 //!
 //! A thread that finds the seat taken leaves its request in the inbox, and stands in a list; a thread that leaves the seat calls
-//! the first of that list who still has no answer, or else the host's thread if anything is left to do. Only while the log defers
-//! its syncs does a caller wait for the seat, because there is no sync to share.
+//! the first of that list who still has no answer, or else the host's thread if anything is left to do.
 //!
 //! A thread keeps the seat during its sync. Applying one batch while the next is synced halves the writes per sync, which costs as much as
 //! the overlap saves.
@@ -23,7 +22,7 @@ use raft_node::StateMachine;
 use raft_node::driver::GroupError;
 
 use crate::handle::HostHandle;
-use crate::host::{HostCore, Solo, Turn};
+use crate::host::{HostCore, Turn};
 use crate::inbox::Request;
 use crate::waker::Waker;
 use crate::{HostError, Promise, Reply, TICK_MS};
@@ -51,8 +50,6 @@ pub(crate) struct Seat<S: StateMachine> {
     held: Mutex<Held<S>>,
     /// Callers may take the seat. Only the thread that has it changes this.
     is_open: AtomicBool,
-    /// The log deferred its syncs when a caller last ran turns. Callers that keep the seat busy do so in every tick.
-    is_deferring: AtomicBool,
     /// Counts the calls of [`Self::queue`].
     queued: AtomicU64,
     callers: Mutex<VecDeque<Arc<Caller<S::Output>>>>,
@@ -79,7 +76,7 @@ impl<S: StateMachine> Seat<S> {
             start,
             held: Mutex::new(held),
             is_open: AtomicBool::new(false),
-            is_deferring: AtomicBool::new(false),
+
             queued: AtomicU64::new(0),
             callers: Mutex::default(),
         }
@@ -116,12 +113,6 @@ impl<S: StateMachine> Seat<S> {
         }
     }
 
-    /// Takes the seat for a proposal. It waits for it while writes need no sync.
-    pub(crate) fn take_to_propose(&self) -> Option<MutexGuard<'_, Held<S>>> {
-        self.take()
-            .or_else(|| (self.is_deferring.load(Ordering::Relaxed)).then(|| lock(&self.held)))
-    }
-
     /// Writes and syncs up to a batch on this thread, and prepares its entries meanwhile. False when the log waits for space.
     ///
     /// # Errors
@@ -149,7 +140,7 @@ impl<S: StateMachine> Seat<S> {
     /// Runs turns on the thread of a caller whose proposal is in the inbox: until it has its answer, or cannot get it in this way.
     pub(crate) fn serve(&self, mut held: MutexGuard<'_, Held<S>>, caller: &Caller<S::Output>) {
         caller.had_seat.store(true, Ordering::SeqCst);
-        (self.is_deferring).store(self.log.is_deferring(), Ordering::Relaxed);
+
         let Held {
             core, due, gather, ..
         } = &mut *held;
@@ -167,51 +158,6 @@ impl<S: StateMachine> Seat<S> {
             _ => Ok(true),
         };
         self.leave(held, is_left);
-    }
-
-    /// Runs a proposal for a caller that has found the seat free, on the host's short path if it can, and waits for the outcome.
-    pub(crate) fn serve_solo(
-        &self,
-        mut held: MutexGuard<'_, Held<S>>,
-        group: GroupId,
-        payload: Bytes,
-    ) -> Result<S::Output, HostError> {
-        let is_alone = !held.gather.expects_more_than(self.queued() + 1);
-        let (mut has_arrivals, is_quiet) = (
-            false,
-            is_alone && self.is_open() && self.waker.watch_if_quiet(),
-        );
-        // The log announces this thread's own sync as an arrival.
-        let mut waited = || {
-            self.waker.watch();
-            has_arrivals = !self.handle.inbox.is_idle();
-        };
-        let solo = match &mut held.core {
-            Some(core) if is_quiet => {
-                caught(|| core.propose_solo(self.now(), group, payload, &mut waited))
-            }
-            _ => Ok(Solo::Declined(payload)),
-        };
-        if let Ok(Solo::Applied(output)) = solo {
-            self.leave(held, Ok(has_arrivals));
-            return Ok(output);
-        }
-        let caller = Caller::new();
-        let reply = Promise::new(caller.reply());
-        if let Ok(Solo::Declined(payload)) = solo {
-            self.queue(group, payload, reply);
-            self.serve(held, &caller);
-        } else {
-            held.core
-                .as_mut()
-                .expect("it has the proposal")
-                .adopt_solo(group, reply);
-            match solo {
-                Ok(_) => self.serve(held, &caller),
-                Err(failure) => self.leave(held, Err(failure)),
-            }
-        }
-        caller.wait()
     }
 
     /// Queues a proposal, or refuses it, without waking the host's thread.

@@ -69,14 +69,6 @@ impl Published {
         }
     }
 
-    /// Publishes that a sole voter has appended, committed and applied one more entry. No reader has to wait for it.
-    pub(crate) fn advance(&self, index: Index) {
-        self.applied.store(index.0, Ordering::Release);
-        self.commit.store(index.0, Ordering::Release);
-        let (status, _) = &mut *lock(&self.status);
-        (status.last_index, status.commit, status.applied) = (index, index, index);
-    }
-
     /// Host thread: publishes when this member campaigns, with the ticks that it waits in all.
     pub(crate) fn set_campaign(&self, campaign: Option<(u64, u64)>) {
         let (at, patience) = campaign.unwrap_or_default();

@@ -31,13 +31,6 @@ impl Waker {
         self.state.store(WATCHED, Ordering::SeqCst);
     }
 
-    /// As [`Waker::watch`], but only if nothing has arrived since the last turn.
-    pub(crate) fn watch_if_quiet(&self) -> bool {
-        (self.state)
-            .compare_exchange(ASLEEP, WATCHED, Ordering::SeqCst, Ordering::SeqCst)
-            .is_ok()
-    }
-
     /// Nobody runs turns from now on. False when something has arrived since the last one began, so that another one is due.
     pub(crate) fn rest(&self) -> bool {
         let (from, to) = (WATCHED, ASLEEP);

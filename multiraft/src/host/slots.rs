@@ -316,12 +316,6 @@ impl<S: StateMachine> Slot<S> {
         }
     }
 
-    /// Whether the timer of a resting group still fires in time.
-    pub(super) fn may_keep_resting(&self, now: u64) -> bool {
-        let wanted = self.group.next_deadline(now);
-        wanted.is_none_or(|ticks| self.due.is_some_and(|due| due <= now + ticks.max(1)))
-    }
-
     /// Where the state stands that waits for another one.
     pub(super) fn wants_state_above(&self) -> Option<Index> {
         let waits = self.group.is_held() && !self.group.is_restoring();

@@ -136,13 +136,6 @@ impl Log {
         self.0.core().deferral.exempt.is_some()
     }
 
-    /// Whether syncs are deferred now.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn is_deferring(&self) -> bool {
-        self.0.core().deferral.is_on()
-    }
-
     /// The newest completed ticket, if it lacks its sync.
     #[doc(hidden)]
     #[must_use]

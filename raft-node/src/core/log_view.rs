@@ -116,15 +116,6 @@ impl LogView {
         self.window.push_back(entry);
     }
 
-    /// Appends an entry of the last term that is in the log already, and that no member will ask for.
-    pub(super) fn append_sent(&mut self) {
-        self.trim(Index::MAX, false);
-        self.last_index = self.last_index.next();
-        if self.runs.is_empty() {
-            self.runs.push_back((self.last_index, self.base_term));
-        }
-    }
-
     /// Cuts the log so that `from` is the first index that is gone.
     pub(super) fn truncate(&mut self, from: Index) {
         assert!(from > self.base_index, "the base is never cut");

@@ -68,7 +68,6 @@ mod replication;
 mod rng;
 mod sleep;
 mod snapshot;
-mod solo;
 mod thrifty;
 mod transfer;
 

@@ -24,7 +24,6 @@ mod preview;
 mod reject;
 mod restore;
 mod retention;
-mod solo;
 
 use std::collections::VecDeque;
 use std::error::Error;

@@ -19,6 +19,8 @@ mod deferred;
 #[cfg(unix)]
 mod directories;
 mod expiry;
+#[cfg(feature = "sharding")]
+mod hand_over;
 mod history;
 #[cfg(target_os = "linux")]
 mod hostile;

@@ -1,1 +1,251 @@
-//! The lone driver.
+//! The lone driver on a simulated disk, with an engine in memory.
+
+use std::sync::Arc;
+use std::sync::mpsc::channel;
+
+use bytes::Bytes;
+use flotilla_engine::memory::MemoryEngine;
+use flotilla_keyspace::mvcc::CommandOutput;
+use flotilla_keyspace::{Error, Replica};
+use flotilla_machine::HostError;
+use flotilla_proto::command::{Command, LeaseGrant, command::Op};
+use flotilla_proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
+use prost::Message;
+use raft_log::GroupId;
+use raft_log::vfs::SimFs;
+use raft_log::vfs::sim::{CrashKind, Fault};
+
+use super::{Local, LocalReplica, locked};
+use crate::config::{Config, DATA_GROUP, Observers};
+use crate::error::NodeError;
+
+const OTHER: GroupId = GroupId(2);
+
+fn open(fs: &SimFs, engine: &MemoryEngine) -> Result<Arc<Local>, NodeError> {
+    let simulated = Some((fs.shared(), Arc::new(engine.clone()) as _));
+    let config = Config {
+        simulated,
+        alone: true,
+        ..Config::new("/data")
+    };
+    Local::open(&config, Box::new(|_| ()), &Observers::default())
+}
+
+fn other(local: &Local) -> Option<LocalReplica> {
+    local
+        .commit(DATA_GROUP, local.registration("other"))
+        .ok()?
+        .ok()?;
+    let registered = local.default_keyspace().keyspace().store.keyspaces();
+    local.start_keyspace(&registered["other"]).ok()
+}
+
+fn encode(op: Op) -> Bytes {
+    Command::from(op).encode_to_vec().into()
+}
+
+fn put(key: impl ToString, bytes: usize, lease: i64) -> Bytes {
+    let (key, value) = (key.to_string().into(), vec![7; bytes].into());
+    encode(Op::Put(PutRequest {
+        key,
+        value,
+        lease,
+        ..PutRequest::default()
+    }))
+}
+
+fn has(local: &Local, group: GroupId, key: impl ToString) -> bool {
+    let get = |it: LocalReplica| it.keyspace().store.get(key.to_string().as_bytes()).unwrap();
+    local.replica(group).and_then(get).is_some()
+}
+
+fn hashes(local: &Local) -> [Option<u64>; 2] {
+    [DATA_GROUP, OTHER]
+        .map(|group| Some(local.replica(group)?.keyspace().store.state_hash().unwrap()))
+}
+
+/// Queues commands without the worker, and commits them in one turn.
+fn together(
+    local: &Local,
+    commands: Vec<(GroupId, Bytes)>,
+) -> Vec<Result<CommandOutput, HostError>> {
+    let (sender, outcomes) = channel();
+    for (group, payload) in commands {
+        let sender = sender.clone();
+        let reply = Box::new(move |outcome| sender.send(outcome).unwrap());
+        local
+            .queue
+            .push(super::Command::new(group, payload, Some(reply)));
+    }
+    local.turn(locked(&local.state), |state| local.commit_queued(state));
+    drop(sender);
+    outcomes.iter().collect()
+}
+
+fn group_of(key: usize) -> GroupId {
+    [DATA_GROUP, OTHER][key % 3 % 2]
+}
+
+/// Writes the keys from 0 on, singly and in batches, over several segments. Returns how many were acknowledged.
+fn run(fs: &SimFs, engine: &MemoryEngine) -> usize {
+    let Ok(local) = open(fs, engine) else {
+        return 0;
+    };
+    let mut acknowledged = 0;
+    for count in [1, 3, 1, 5, 1]
+        .into_iter()
+        .filter(|_| other(&local).is_some())
+    {
+        let commands =
+            (acknowledged..acknowledged + count).map(|key| (group_of(key), put(key, 3_000, 0)));
+        if !together(&local, commands.collect())
+            .iter()
+            .all(|it| matches!(it, Ok(Ok(_))))
+        {
+            break;
+        }
+        acknowledged += count;
+    }
+    drop(local.close());
+    acknowledged
+}
+
+fn check_after_crash(fs: &SimFs, engine: &MemoryEngine, acknowledged: usize, case: u64) {
+    let engine = engine.crash(case as usize % (engine.unpersisted() + 1));
+    let local = open(fs, &engine).unwrap_or_else(|error| panic!("case {case}: {error}"));
+    let found: Vec<_> = (0..12).map(|key| has(&local, group_of(key), key)).collect();
+    let count = found.iter().take_while(|found| **found).count();
+    assert!(
+        count >= acknowledged && !found[count..].contains(&true),
+        "case {case}: {acknowledged} acknowledged, {found:?}"
+    );
+    local
+        .commit(DATA_GROUP, put("after", 1, 0))
+        .unwrap()
+        .unwrap();
+    local.close().unwrap();
+}
+
+#[test]
+fn crash_at_any_file_call_keeps_the_first_writes_and_all_acknowledged_ones() {
+    for kind in [CrashKind::Power, CrashKind::Process] {
+        for calls in 0.. {
+            let (fs, engine) = (SimFs::new(calls), MemoryEngine::new());
+            fs.fail_after(calls);
+            let (acknowledged, is_cut) = (run(&fs, &engine), fs.is_down());
+            fs.crash(kind);
+            check_after_crash(&fs, &engine, acknowledged, calls);
+            if !is_cut {
+                assert_eq!(acknowledged, 11);
+                break;
+            }
+        }
+    }
+}
+
+#[test]
+fn any_failed_write_or_sync_and_then_a_power_loss_lose_nothing_acknowledged() {
+    for fault in [Fault::Write, Fault::Sync] {
+        for pass in 0.. {
+            let (fs, engine) = (SimFs::new(pass), MemoryEngine::new());
+            fs.fail_nth(fault, pass);
+            let acknowledged = run(&fs, &engine);
+            if fs.planned(fault) > 0 {
+                assert!(pass > 5);
+                break;
+            }
+            fs.crash(CrashKind::Power);
+            check_after_crash(&fs, &engine, acknowledged, pass);
+        }
+    }
+}
+
+#[test]
+fn command_that_fails_or_changes_nothing_is_not_logged() {
+    let (fs, engine) = (SimFs::new(1), MemoryEngine::new());
+    let local = open(&fs, &engine).unwrap();
+    let position = || {
+        (
+            local.default_keyspace().status().last_index.0,
+            local.dir.log.stats().syncs,
+        )
+    };
+    let absent = encode(Op::DeleteRange(DeleteRangeRequest {
+        key: "absent".into(),
+        ..DeleteRangeRequest::default()
+    }));
+    let before = position();
+    assert_eq!(
+        local
+            .commit(DATA_GROUP, put("a", 1, 9))
+            .unwrap()
+            .unwrap_err(),
+        Error::LeaseNotFound
+    );
+    local.commit(DATA_GROUP, absent.clone()).unwrap().unwrap();
+    assert_eq!(position(), before);
+
+    let grant = encode(Op::LeaseGrant(LeaseGrant { id: 9, ttl: 1_000 }));
+    let commands = [put("a", 1, 9), grant.clone(), absent, grant, put("b", 1, 9)];
+    let outcomes = together(&local, commands.map(|it| (DATA_GROUP, it)).into());
+    let succeeded: Vec<_> = outcomes.iter().map(|it| matches!(it, Ok(Ok(_)))).collect();
+    assert_eq!(succeeded, [false, true, true, false, true]);
+    assert_eq!(position(), (before.0 + 2, before.1 + 1));
+
+    // An empty engine replays the log as Raft would.
+    let (expected, copy) = (hashes(&local), fs.fork(2));
+    copy.crash(CrashKind::Power);
+    let replayed = open(&copy, &MemoryEngine::new()).unwrap();
+    assert_eq!(hashes(&replayed), expected);
+    local.close().and(replayed.close()).unwrap();
+}
+
+#[test]
+fn batch_that_waits_for_space_is_invisible_until_the_log_has_it() {
+    let (fs, engine) = (SimFs::new(1), MemoryEngine::new());
+    let local = open(&fs, &engine).unwrap();
+    local.worker.stop();
+    fs.set_capacity(Some(0));
+    let (sender, outcome) = channel();
+    let reply = Box::new(move |outcome| sender.send(outcome).unwrap());
+    // It needs a longer segment than the prepared one.
+    local
+        .default_keyspace()
+        .propose(put("long", 100_000, 0), reply);
+    local.work();
+    assert!(outcome.try_recv().is_err() && !has(&local, DATA_GROUP, "long"));
+    assert_eq!(
+        local.commit(DATA_GROUP, put("short", 1, 0)).unwrap_err(),
+        HostError::NoSpace
+    );
+    assert!(local.release().is_err());
+
+    fs.set_capacity(None);
+    local.dir.log.drive().unwrap();
+    local.work();
+    outcome.try_recv().unwrap().unwrap().unwrap();
+    assert!(has(&local, DATA_GROUP, "long"));
+    local
+        .commit(DATA_GROUP, put("short", 1, 0))
+        .unwrap()
+        .unwrap();
+    local.close().unwrap();
+}
+
+#[test]
+fn commands_during_a_hand_over_reach_the_successor_in_their_order() {
+    let (fs, engine) = (SimFs::new(1), MemoryEngine::new());
+    let local = open(&fs, &engine).unwrap();
+    let (replica, (sender, forwarded)) = (local.default_keyspace(), channel());
+    assert_eq!(local.release().unwrap().len(), 1);
+    (0..2).for_each(|key| replica.propose(put(key, 1, 0), Box::new(drop)));
+    local.forward_to(Box::new(move |_, payload, reply| {
+        sender.send(payload).unwrap();
+        reply(Err(HostError::Timeout));
+    }));
+    assert_eq!(
+        local.commit(DATA_GROUP, put(2, 1, 0)).unwrap_err(),
+        HostError::Timeout
+    );
+    assert!(forwarded.try_iter().eq((0..3).map(|key| put(key, 1, 0))));
+}

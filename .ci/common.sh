@@ -109,8 +109,7 @@ with_each_light_feature() {
     "$@" -p multiraft --no-default-features --all-targets
     "$@" -p flotilla-client
     "$@" -p flotilla-db --all-targets
-    "$@" -p flotilla-db --no-default-features --features lean
-    for feature in json postcard stream sql; do "$@" -p flotilla-db --features "$feature"; done
+    for feature in lean json postcard stream sharding sql; do "$@" -p flotilla-db --features "$feature"; done
 }
 
 # with_each_feature COMMAND...: adds those that compile the network and the servers again, which is too slow for .ci/run.

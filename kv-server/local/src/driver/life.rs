@@ -16,7 +16,7 @@ use raft_log::{Entry, EntryKind, GroupId, HardState, Record, Term, WriteBatch};
 use super::group::Group;
 use super::maintain::{Keep, PROBE_TICKS};
 use super::queue::{Command, Queue, Successor};
-use super::{Failure, Local, LocalReplica, NEVER, State, locked};
+use super::{Failure, Local, LocalReplica, NEVER, OnFailure, State, locked};
 use crate::config::{Config, DATA_GROUP, Observers};
 use crate::directory::DataDir;
 use crate::error::NodeError;
@@ -34,9 +34,8 @@ impl Local {
         on_failure: Box<dyn Fn(&str) + Send + Sync>,
         observers: &Observers,
     ) -> Result<Arc<Self>, NodeError> {
-        let on_failure = Arc::<dyn Fn(&str) + Send + Sync>::from(on_failure);
+        let on_failure = OnFailure::from(on_failure);
         DataDir::open(config, None, observers, &|dir| {
-            let on_failure = Arc::clone(&on_failure);
             let local = Arc::new_cyclic(|this| Self {
                 this: this.clone(),
                 state: Mutex::new(State {
@@ -50,7 +49,7 @@ impl Local {
                 published: Mutex::default(),
                 defers_syncs: dir.config.deferred_syncs().is_some(),
                 failure: OnceLock::new(),
-                on_failure: Box::new(move |cause| on_failure(cause)),
+                on_failure: Mutex::new(Some(Arc::clone(&on_failure))),
                 dir,
             });
             let started = local.start().inspect_err(|_| local.worker.stop());
@@ -275,6 +274,7 @@ impl Local {
     /// Passes all commands to the driver that has taken the keyspaces, in their order. That driver closes the directory.
     pub fn forward_to(&self, successor: Successor) {
         self.queue.forward_to(successor);
+        locked(&self.on_failure).take();
     }
 
     /// Commits what waits, makes the engine durable, and unlocks the directory.
@@ -312,6 +312,7 @@ impl Local {
         let mut state = std::mem::take(&mut *locked(&self.state));
         self.worker.stop();
         self.queue.close();
+        locked(&self.on_failure).take();
         (state
             .blocked
             .take()

@@ -39,6 +39,8 @@ pub use replica::LocalReplica;
 /// An error after which the database stops.
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
+type OnFailure = Arc<dyn Fn(&str) + Send + Sync>;
+
 /// The tick of no deadline.
 const NEVER: u64 = u64::MAX;
 
@@ -54,7 +56,8 @@ pub struct Local {
     published: Mutex<BTreeMap<GroupId, Arc<Published>>>,
     defers_syncs: bool,
     failure: OnceLock<String>,
-    on_failure: Box<dyn Fn(&str) + Send + Sync>,
+    /// It may own this driver, so the driver drops it when it stops.
+    on_failure: Mutex<Option<OnFailure>>,
     dir: Arc<DataDir>,
 }
 
@@ -171,7 +174,8 @@ impl Local {
         // Callers learn the cause before their outcome.
         if is_first {
             tracing::error!(cause, "the database stopped");
-            (self.on_failure)(cause);
+            let on_failure = locked(&self.on_failure).take();
+            on_failure.inspect(|report| report(cause));
         }
         unanswered.for_each(Command::answer);
         self.queue.close();

@@ -108,9 +108,11 @@ impl LinearMachine {
             }
             outputs.push(output);
         }
-        let written = writer.finish();
+        let mut written = writer.finish();
         if written.meta.index > self.meta.index {
             let rows = written.changes.encode().map_err(failed)?;
+            // The log is about to copy the commands too.
+            written.changes = std::mem::take(&mut written.changes).recycle();
             self.computed = Some(Computed::Small(written, rows));
         }
         Ok(())

@@ -94,7 +94,7 @@ fn reopened(dir: &Path, options: flotilla::Options) -> Db {
 }
 
 #[test]
-fn idle_database_stops_when_any_file_that_it_needs_is_deleted_or_replaced() {
+fn next_write_stops_the_database_when_any_file_that_it_needs_is_deleted_or_replaced() {
     let root = tempfile::tempdir().unwrap();
     let names = |dir: &Path| {
         let all = files(dir).into_keys();
@@ -118,14 +118,16 @@ fn idle_database_stops_when_any_file_that_it_needs_is_deleted_or_replaced() {
         }
         (db, file, failure)
     });
-    for (db, file, failure) in cases.collect::<Vec<_>>() {
+    let cases = Vec::from_iter(cases);
+    std::thread::sleep(Duration::from_secs(1));
+    for (db, file, failure) in cases {
+        assert_eq!(db.put("a", "").unwrap_err().kind(), ErrorKind::Failed);
         let cause = failure.recv_timeout(Duration::from_secs(30));
         let name = file.strip_prefix(root.path()).unwrap().to_str().unwrap();
         assert!(
             cause.as_ref().is_ok_and(|it| it.contains(name)),
             "{name}: {cause:?}"
         );
-        assert_eq!(db.put("a", "").unwrap_err().kind(), ErrorKind::Failed);
     }
 }
 
@@ -148,6 +150,7 @@ fn database_outlives_the_path_that_led_to_it_and_its_optional_files() {
         fs::create_dir_all(&data).unwrap();
         fs::create_dir(&release).unwrap();
         std::os::unix::fs::symlink(&data, release.join("link")).unwrap();
+        Db::open(&data).unwrap().put("first", "").unwrap();
         let db = Db::open(release.join(way)).unwrap();
         fs::remove_dir_all(&release).unwrap();
         fs::remove_file(data.join("EVENTS")).unwrap();

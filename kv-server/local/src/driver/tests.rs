@@ -192,12 +192,17 @@ fn command_that_fails_or_changes_nothing_is_not_logged() {
     assert_eq!(succeeded, [false, true, true, false, true]);
     assert_eq!(position(), (before.0 + 2, before.1 + 1));
 
-    // An empty engine replays the log as Raft would.
-    let (expected, copy) = (hashes(&local), fs.fork(2));
-    copy.crash(CrashKind::Power);
-    let replayed = open(&copy, &MemoryEngine::new()).unwrap();
-    assert_eq!(hashes(&replayed), expected);
-    local.close().and(replayed.close()).unwrap();
+    // An empty engine replays the log as Raft would. The other one has the computed rows.
+    let reopen = |engine: MemoryEngine| {
+        let copy = fs.fork(2);
+        copy.crash(CrashKind::Power);
+        open(&copy, &engine).unwrap()
+    };
+    let (computed, replayed) = (reopen(engine.reopen()), reopen(MemoryEngine::new()));
+    assert!(has(&replayed, DATA_GROUP, "b"));
+    assert_eq!(hashes(&replayed), hashes(&computed));
+    computed.close().and(replayed.close()).unwrap();
+    drop(local.close());
 }
 
 #[test]

@@ -18,10 +18,6 @@
 //! The feature `tap` adds `tap`, which listens to what members say to each other, and can make their network a bad one.
 //!
 //! This crate is an internal part of Flotilla: only the names in its README's example are stable.
-#![cfg_attr(
-    not(feature = "sharding"),
-    expect(dead_code, reason = "only ranges need some of the code")
-)]
 
 pub mod forward;
 mod handle;
@@ -29,7 +25,6 @@ mod host;
 mod inbox;
 pub mod liveness;
 mod proposer;
-#[cfg(feature = "sharding")]
 pub mod ranged;
 mod rests;
 #[cfg(feature = "net")]

@@ -13,6 +13,7 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use flotilla_keyspace::mvcc::{ARCHIVE_HEADER as HEADER, is_archive_file};
 use flotilla_keyspace::mvcc::{BackupInfo, BackupSource};
 use flotilla_keyspace::sha256::Sha256;
 
@@ -21,7 +22,6 @@ use crate::pb::Report;
 use crate::pb::request::Op;
 use crate::{Archive, CallError, Cluster, Error, Plan, Result, Sink, Stored, When, WriteOptions};
 
-const HEADER: &[u8; 8] = b"FLOTBAK\x03";
 /// The file without its checksum is a multiple of this, which tells etcd's tools that a checksum follows.
 const BLOCK: u64 = 512;
 const HASH_BYTES: u64 = 32;
@@ -29,12 +29,6 @@ const HASH_BYTES: u64 = 32;
 const OBJECT_BYTES: usize = 1 << 20;
 /// The bytes of the two lengths before each object.
 const LENGTHS_BYTES: u64 = 5;
-
-/// Whether a file that starts with these bytes is an archive.
-#[must_use]
-pub fn is_archive_file(start: &[u8]) -> bool {
-    start.starts_with(HEADER)
-}
 
 /// Counts and hashes the bytes that pass.
 struct Hashed<T> {

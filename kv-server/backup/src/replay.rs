@@ -7,8 +7,9 @@ use std::sync::Arc;
 
 use flotilla_engine::Engine;
 use flotilla_engine::lsm::{LsmEngine, LsmOptions};
+use flotilla_keyspace::mvcc::NewCluster;
 use flotilla_keyspace::mvcc::RestoreChange;
-use flotilla_keyspace::replay::{NewCluster, Replay};
+use flotilla_keyspace::replay::Replay;
 use flotilla_proto::command::KeyspaceKind;
 use flotilla_proto::v1::{CreateRequest, KeyChange};
 use flotilla_sql_store::GARBAGE_STORAGE;

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use flotilla_engine::{EngineError, Trouble};
+use flotilla_keyspace::mvcc::is_archive_file;
 use flotilla_local::config::{Config, DATA_GROUP};
 use flotilla_local::recovery::restore::{RestoreOptions, restore_backup};
 use flotilla_local::support::testing::{Bug, is_on};
@@ -136,14 +137,17 @@ impl Db {
             file.rewind()?;
             Ok(Box::new(io::BufReader::new(file)))
         };
-        #[cfg(feature = "sharding")]
-        {
-            let mut start = Vec::new();
-            let read = open().and_then(|file| file.take(8).read_to_end(&mut start));
-            read.map_err(|error| failed("read the backup", &error))?;
-            if flotilla_backup::is_archive_file(&start) {
-                return crate::archive::restore_file(kept, &dir);
-            }
+        let mut start = Vec::new();
+        let read = open().and_then(|file| file.take(8).read_to_end(&mut start));
+        read.map_err(|error| failed("read the backup", &error))?;
+        if is_archive_file(&start) {
+            #[cfg(feature = "sharding")]
+            return crate::archive::restore_file(kept, &dir);
+            #[cfg(not(feature = "sharding"))]
+            return Err(Error::new(
+                ErrorKind::Invalid,
+                "this backup has all keyspaces: enable the feature `sharding` to restore it",
+            ));
         }
         restore_backup(&vfs, &open, &restore_options(dir))?;
         Ok(())
@@ -170,4 +174,19 @@ pub(crate) fn failed(what: &str, error: &io::Error) -> Error {
         _ => ErrorKind::Other,
     };
     Error::new(kind, format!("cannot {what}: {error}"))
+}
+
+#[cfg(all(test, not(feature = "sharding")))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn backup_of_all_keyspaces_is_refused_with_the_name_of_the_feature() {
+        let parent = tempfile::tempdir().unwrap();
+        let dir = parent.path().join("restored");
+        let error = Db::restore(&flotilla_keyspace::mvcc::ARCHIVE_HEADER[..], &dir).unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::Invalid);
+        assert!(error.to_string().contains("`sharding`"), "{error}");
+        assert!(!dir.exists());
+    }
 }

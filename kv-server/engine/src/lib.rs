@@ -13,6 +13,7 @@ mod encoded;
 pub mod expiry;
 mod legacy;
 pub mod lsm;
+#[cfg(any(test, feature = "memory"))]
 pub mod memory;
 mod seeker;
 mod staged;
@@ -337,16 +338,4 @@ pub trait Engine: Send + Sync + 'static {
     /// # Errors
     /// The engine has failed earlier.
     fn close_without_flush(&self) -> Result<(), EngineError>;
-}
-
-/// Whether no key can lie between two bounds.
-fn is_empty_range(from: Bound<&[u8]>, to: Bound<&[u8]>) -> bool {
-    match (from, to) {
-        (Bound::Unbounded, _) | (_, Bound::Unbounded) => false,
-        (Bound::Included(from), Bound::Included(to)) => from > to,
-        (
-            Bound::Included(from) | Bound::Excluded(from),
-            Bound::Included(to) | Bound::Excluded(to),
-        ) => from >= to,
-    }
 }

@@ -15,10 +15,7 @@ use bytes::Bytes;
 use raft_log::{GroupId, Index};
 
 use super::expiry::IntervalsOf;
-use super::{
-    Change, Engine, EngineBatch, EngineError, Mark, Pair, PairIter, Snapshot, Staged,
-    is_empty_range,
-};
+use super::{Change, Engine, EngineBatch, EngineError, Mark, Pair, PairIter, Snapshot, Staged};
 
 /// Pairs that an iterator fetches at first; each time it fetches twice as many, so that a scan with a small limit copies
 /// little.
@@ -451,6 +448,18 @@ impl Iterator for Walk {
 impl DoubleEndedIterator for Walk {
     fn next_back(&mut self) -> Option<Self::Item> {
         self.step(true)
+    }
+}
+
+/// Whether no key can lie between two bounds.
+fn is_empty_range(from: Bound<&[u8]>, to: Bound<&[u8]>) -> bool {
+    match (from, to) {
+        (Bound::Unbounded, _) | (_, Bound::Unbounded) => false,
+        (Bound::Included(from), Bound::Included(to)) => from > to,
+        (
+            Bound::Included(from) | Bound::Excluded(from),
+            Bound::Included(to) | Bound::Excluded(to),
+        ) => from >= to,
     }
 }
 

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use flotilla_proto::etcdserverpb::{AlarmMember, Member};
 
-use crate::Error;
 use crate::auth::AuthState;
 use crate::auth::protection::Protections;
+use crate::{DataSize, Error};
 
 /// The members of a cluster, and what this one has room for.
 pub trait Cluster: Send + Sync + 'static {
@@ -75,13 +75,4 @@ pub trait Cluster: Send + Sync + 'static {
     /// # Errors
     /// As for [`Self::request_reclaim`].
     fn is_reclaiming(&self) -> Result<bool, Error>;
-}
-
-/// The bytes of a keyspace on a member.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct DataSize {
-    /// Those that count for the quota; never less than `in_use`.
-    pub bytes: u64,
-    /// Those of its keys with their history, and of its leases.
-    pub in_use: u64,
 }

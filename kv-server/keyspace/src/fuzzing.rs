@@ -9,7 +9,8 @@ use flotilla_machine::Membership;
 use raft_log::{Index, Term};
 
 use crate::consul::{Item, archive};
-use crate::replay::{NewCluster, Replay};
+use crate::mvcc::NewCluster;
+use crate::replay::Replay;
 use crate::state::backup::RestoreChange;
 use crate::state::codec::{self, Latest, Meta, TABLES};
 use crate::state::live::Live;

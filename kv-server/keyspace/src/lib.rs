@@ -6,26 +6,32 @@
 //!
 //! Front ends use a [`LocalKeyspace`], and the [`Cluster`] around it.
 //!
+//! The default feature `full` adds what a lone database cannot use: ranges, Consul's state, the import from etcd, the replay of archives,
+//! the calls of front ends, and those between members. Without it `state/kinds.rs` and `consul/absent.rs` refuse the state of ranges and
+//! datacenters. Every entry of an etcd keyspace has the same effect in both builds.
+//!
 //! This crate is an internal part of Flotilla: its interface may change in any release.
-#![cfg_attr(
-    not(feature = "sharding"),
-    expect(dead_code, reason = "only ranges need some of the code")
-)]
+
 pub mod auth;
+#[cfg(feature = "full")]
 mod cluster;
+#[cfg_attr(not(feature = "full"), path = "consul/absent.rs")]
 pub mod consul;
 pub mod durations;
 mod error;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 pub mod ids;
+#[cfg(feature = "full")]
 pub mod import;
 pub mod key_readers;
 pub mod lease;
 mod local;
 pub mod mvcc;
-#[cfg(feature = "sharding")]
+mod prefix;
+#[cfg(feature = "full")]
 pub mod ranged;
+#[cfg(feature = "full")]
 pub mod replay;
 mod replica;
 pub mod salvage;
@@ -38,10 +44,14 @@ pub mod txn;
 pub mod upkeep;
 pub mod watch;
 
-pub use cluster::{Cluster, DataSize};
+#[cfg(feature = "full")]
+pub use cluster::Cluster;
 pub use error::Error;
 pub use flotilla_machine::reply;
-pub use local::{BEFORE_AT_ONCE, KeySink, LocalKeyspace, LocalState, Revisions};
+#[cfg(feature = "full")]
+pub use local::linear::{BEFORE_AT_ONCE, KeySink, Revisions};
+pub use local::{LocalKeyspace, LocalState};
 pub use replica::Replica;
 pub use scan::ScanPool;
 pub use state::groups::{FIRST_RANGE, MAP_GROUP, RANGE_TABLES, is_range};
+pub use state::size::DataSize;

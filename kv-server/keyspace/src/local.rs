@@ -8,8 +8,11 @@
 //! hashes stay available, because an operator needs them for the repair. The catalog and the archive of a Consul keyspace are not checked
 //! here: their reader calls [`LocalKeyspace::check_sound`].
 
+#[cfg(feature = "full")]
 mod consul;
-mod linear;
+mod leases;
+#[cfg(feature = "full")]
+pub(crate) mod linear;
 mod response;
 
 use std::sync::Arc;
@@ -31,8 +34,6 @@ use crate::state::write_lock::Claim;
 use crate::watch::WatchHub;
 use crate::{Error, Replica, ScanPool};
 use flotilla_proto::command::{Command, command::Op};
-
-pub use linear::{BEFORE_AT_ONCE, KeySink, Revisions};
 
 const ON_A_STORE: &str =
     "this member is a store, and holds no etcd or Consul data; send the request to a voter";
@@ -146,6 +147,15 @@ impl LocalKeyspace {
             store.claim_space(&op)
         })
         .await
+    }
+
+    /// Reads on the scan pool.
+    async fn read<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&Store) -> Result<T, Error> + Send + 'static,
+    ) -> Result<T, Error> {
+        let store = Arc::clone(self.store());
+        self.parts.scans.run(move || read(&store)).await
     }
 
     /// Passes a preview barrier, and asks about the entries that were committed but not applied then.

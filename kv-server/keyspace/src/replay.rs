@@ -13,73 +13,22 @@ use flotilla_machine::{StateMachine, TickContext};
 use raft_log::{Entry, EntryKind, GroupId, Index, SnapshotRef, Term};
 
 use crate::consul::{Document, Item, Kind};
-pub use crate::state::backup::copy_restored;
-use crate::state::backup::{BackupInfo, BackupSource, RestoreChange};
+use crate::state::backup::{BackupInfo, BackupSource};
 use crate::state::canonical;
 use crate::state::codec::{CATALOG, KEYSPACE, LATEST, LEASE, PREFIX, REVISION, TABLES, VERSION};
 use crate::state::linear::LinearMachine;
 pub use crate::state::log_entry::without_token;
+use crate::state::new_cluster::NewCluster;
+use crate::state::nobody::Nobody;
 use crate::state::options::KvOptions;
 use crate::state::snapshot::{Content, Pairs};
 use crate::state::store::Store;
-pub use crate::state::tables::keyspaces::ONLY_VOTER;
 use crate::state::tables::keyspaces::record_of;
-use crate::state::types::{EventSink, LeaseInfo, LeaseSink, RevisionEvents, Sinks};
 use flotilla_engine::Engine;
-use flotilla_proto::command::{Keyspace, KeyspaceKind};
+use flotilla_proto::command::KeyspaceKind;
 
 /// Bytes of the epoch at the start of a catalog row's key.
 const EPOCH_BYTES: usize = 4;
-
-/// Takes the place of the watch hub and the lessor: nobody watches, and no lease expires.
-#[derive(Debug)]
-pub struct Nobody;
-
-impl Nobody {
-    /// Both sinks.
-    #[must_use]
-    pub fn sinks() -> Sinks {
-        Sinks {
-            events: Arc::new(Self),
-            leases: Arc::new(Self),
-        }
-    }
-}
-
-impl EventSink for Nobody {
-    fn publish(&self, _: &[Arc<RevisionEvents>]) {}
-
-    fn compacted(&self, _: i64) {}
-
-    fn reads_history(&self) -> bool {
-        true
-    }
-}
-
-impl LeaseSink for Nobody {
-    fn granted(&self, _: LeaseInfo) {}
-
-    fn revoked(&self, _: i64) {}
-
-    fn checkpointed(&self, _: i64, _: Option<i64>) {}
-
-    fn tick(&self, _: TickContext, _: &mut Vec<Bytes>) {}
-
-    fn next_deadline(&self) -> Option<u64> {
-        None
-    }
-}
-
-/// The differences between the cluster of a backup and the one that restores it.
-#[derive(Clone, Debug)]
-pub struct NewCluster {
-    /// Members and revisions.
-    pub change: RestoreChange,
-    /// The keyspaces that this one registers, if it is the default one.
-    pub keyspaces: Vec<Keyspace>,
-    /// The members that take over Consul's nodes, by the ids of the old ones.
-    pub successors: BTreeMap<u64, u64>,
-}
 
 /// A keyspace in an engine of its own.
 #[derive(Debug)]

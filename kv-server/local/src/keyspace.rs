@@ -5,8 +5,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use flotilla_keyspace::lease::Lessor;
-use flotilla_keyspace::mvcc::{KvOptions, LinearMachine, Sinks, Store};
-use flotilla_keyspace::replay::Nobody;
+use flotilla_keyspace::mvcc::{KvOptions, LinearMachine, Nobody, Sinks, Store};
 use flotilla_keyspace::txn::{Claim, Guard, Rests, TxnOp};
 use flotilla_keyspace::upkeep::AutoCompaction;
 use flotilla_keyspace::watch::WatchHub;

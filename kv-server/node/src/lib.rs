@@ -45,21 +45,22 @@ pub use flotilla_proto::command::KeyspaceKind;
 pub use keyspaces::datacenter::{NameTaken, claim};
 #[cfg(feature = "net")]
 pub use membership::forming;
+pub use recovery::archive::restore_keyspaces;
 pub use recovery::salvage;
+pub use recovery::unfinished::{read as unfinished_restore, remove as end_restore};
 
 pub use flotilla_local::config::{Config, DATA_GROUP, MakeVfs, Observers, UpkeepConfig};
 pub use flotilla_local::error::NodeError;
 pub use flotilla_local::files::engine::survey;
 pub use flotilla_local::files::history::HistoryConfig;
 pub use flotilla_local::files::identity::{FORMAT_VERSION, Identity, IdentityError};
-pub use flotilla_local::files::unfinished::{read as unfinished_restore, remove as end_restore};
 pub use flotilla_local::membership::bootstrap::cluster_of;
 pub use flotilla_local::membership::initial::{InitialCluster, InitialState};
 pub use flotilla_local::membership::levels::{Level, LevelError};
 pub use flotilla_local::membership::peers::{PeerBook, known_members};
 pub use flotilla_local::recovery::restore::{OpenBackup, RestoreOptions, restore_backup};
 pub use flotilla_local::recovery::restore::{
-    RestoredKeyspace, WriteKeyspace, WriteRestored, check_restore, restore_from, restore_keyspaces,
+    RestoredKeyspace, WriteKeyspace, WriteRestored, check_restore, restore_from,
 };
 pub use flotilla_local::support::memory_limit::{
     hard_memory_limit, is_memory_exhausted, memory_limit,

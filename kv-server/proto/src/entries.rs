@@ -4,7 +4,6 @@ use bytes::Bytes;
 
 use crate::command::command::{Op, TxnOp};
 use crate::command::{Command, Expire, Piece};
-use crate::range::Summary;
 
 impl From<Op> for Command {
     #[inline]
@@ -45,7 +44,8 @@ impl TxnOp {
     }
 }
 
-impl Summary {
+#[cfg(feature = "full")]
+impl crate::range::Summary {
     /// Adds the summary of another range.
     pub fn include(&mut self, other: &Self) {
         self.bytes += other.bytes;

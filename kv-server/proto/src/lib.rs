@@ -38,16 +38,19 @@ pub mod etcdserverpb {
 }
 
 /// Those of etcd's locks.
+#[cfg(feature = "full")]
 pub mod v3lockpb {
     include!("messages/v3lockpb.rs");
 }
 
 /// Those of etcd's elections.
+#[cfg(feature = "full")]
 pub mod v3electionpb {
     include!("messages/v3electionpb.rs");
 }
 
 /// The gRPC health checking protocol.
+#[cfg(feature = "full")]
 pub mod health {
     include!("messages/grpc.health.v1.rs");
 }
@@ -64,6 +67,7 @@ pub mod command {
 pub use command::consul;
 
 /// As deep as its package, for the names of other packages in it.
+#[cfg(feature = "full")]
 mod flotilla {
     /// The calls of `flotilla backup`, and the content of its archives.
     pub mod backup {
@@ -82,13 +86,16 @@ mod flotilla {
 
     /// Requests and responses of ranged keyspaces.
     pub mod v1 {
+        pub use crate::txn::affected::AffectedRange;
+
         include!("messages/flotilla.v1.rs");
     }
 }
-pub use flotilla::backup;
-pub use flotilla::{peer, range, v1};
+#[cfg(feature = "full")]
+pub use flotilla::{backup, peer, range, v1};
 
 /// The .proto files as compiled, without comments: an encoded `FileDescriptorSet`.
+#[cfg(feature = "full")]
 pub const DESCRIPTORS: &[u8] = include_bytes!("messages/descriptors.bin");
 
 /// The gRPC paths whose services limit their requests themselves, because they must accept any row of a backup. A server does not apply
@@ -96,6 +103,7 @@ pub const DESCRIPTORS: &[u8] = include_bytes!("messages/descriptors.bin");
 pub const SELF_LIMITED_PATHS: &[&str] =
     &["/flotilla.cli.Backup/Call", "/flotilla.v1.Admin/Restore"];
 
+#[cfg(feature = "full")]
 impl v1::RangedKeyspace {
     /// The request that creates a keyspace like this one, with at most 1,024 ranges.
     pub fn into_create_request(self) -> v1::CreateRequest {

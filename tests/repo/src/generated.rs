@@ -84,6 +84,8 @@ fn generate_server(protos: &Path, dir: &Path) {
             .skip_debug(SECRET)
             // Written by hand, for speed.
             .extern_path(".mvccpb.KeyValue", "crate::mvccpb::KeyValue")
+            // The library's public traits name it, also in a build without this package's messages.
+            .extern_path(".flotilla.v1.AffectedRange", "crate::v1::AffectedRange")
             .codec_path(codec)
             // A new method must not break other implementations of a released service.
             .generate_default_stubs(folder == FOLDERS[2])

@@ -52,3 +52,15 @@ impl Identity {
         })
     }
 }
+
+/// Hears of tokens, in the order of the log. Called by the applying thread: it must not block.
+pub trait TokenSink: Send + Sync {
+    /// A user has a token from now on.
+    fn assigned(&self, token: &str, user: &str);
+
+    /// Tokens of a user count no more.
+    fn invalidated(&self, user: &str);
+
+    /// None counts any more.
+    fn cleared(&self);
+}

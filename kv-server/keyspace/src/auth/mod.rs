@@ -11,6 +11,7 @@ mod access;
 mod base64;
 mod check;
 mod identity;
+#[cfg(feature = "full")]
 pub mod protection;
 mod ranges;
 mod state;
@@ -18,14 +19,18 @@ mod state;
 pub mod testing;
 #[cfg(test)]
 mod tests;
+#[cfg(feature = "full")]
 mod tokens;
 
 pub use access::Access;
 pub(crate) use check::check_op;
 pub use check::{check_delete, check_put, check_range, check_txn};
-pub use identity::{Caller, Identity};
+pub use identity::{Caller, Identity, TokenSink};
 pub use ranges::KeySet;
+#[cfg(feature = "full")]
+pub(crate) use state::NAME_BYTES_MAX;
 pub use state::sql;
 pub use state::{AuthState, has_no_password};
-pub(crate) use state::{NAME_BYTES_MAX, TokenNews, Touched};
-pub use tokens::{TTL_DEFAULT, TokenSink, TokenTable, index_of};
+pub(crate) use state::{TokenNews, Touched};
+#[cfg(feature = "full")]
+pub use tokens::{TTL_DEFAULT, TokenTable, index_of};

@@ -13,22 +13,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use super::TokenSink;
+
 /// Tokens that a member keeps; past it the one that ends first goes, and its client logs in again.
 const TOKENS_MAX: usize = 65_536;
 /// etcd's default of what a token lives unused.
 pub const TTL_DEFAULT: Duration = Duration::from_secs(300);
-
-/// Hears of tokens, in the order of the log. Called by the applying thread: it must not block.
-pub trait TokenSink: Send + Sync {
-    /// A user has a token from now on.
-    fn assigned(&self, token: &str, user: &str);
-
-    /// Tokens of a user count no more.
-    fn invalidated(&self, user: &str);
-
-    /// None counts any more.
-    fn cleared(&self);
-}
 
 /// What is known of one token.
 struct Entry {

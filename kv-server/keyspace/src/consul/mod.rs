@@ -5,6 +5,8 @@
 //! hears of it from [`Changes`].
 //!
 //! It knows nothing of HTTP, and it makes no texts for clients: [`Why`] is what `flotilla-consul` has words for.
+//!
+//! A build without the feature `full` has `absent.rs` in place of this module. That file lists all that the rest of the crate needs from here.
 
 mod answer;
 pub(crate) mod apply;
@@ -17,6 +19,7 @@ mod subject;
 
 use bytes::Bytes;
 
+pub(crate) use crate::prefix::end_of_prefix;
 pub use answer::{Answer, Refusal, Row, Why};
 pub use archive::Archive;
 pub use catalog::Catalog;
@@ -24,7 +27,6 @@ pub(crate) use changes::TOPICS_MAX;
 pub use changes::{Change, Changes, Follower, News};
 pub(crate) use item::{Item, NAME_BYTES_MAX};
 pub use subject::Subject;
-pub(crate) use subject::end_of_prefix;
 
 pub use flotilla_proto::consul::{
     Check, CheckOperation, Document, DocumentOperation, Entry, KeyOperation, Node, NodeOperation,

@@ -3,6 +3,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::Kind;
+use crate::prefix::end_of_prefix;
 use crate::watch::{End, KeyRange};
 
 /// What a client asks for, and may wait for.
@@ -89,15 +90,6 @@ impl Subject {
             _ => KeyRange::Point(first),
         }
     }
-}
-
-/// The first key behind all that begin so; none if there can be none.
-#[must_use]
-pub(crate) fn end_of_prefix(prefix: &[u8]) -> Option<Bytes> {
-    let last = prefix.iter().rposition(|byte| *byte != u8::MAX)?;
-    let mut end = prefix[..=last].to_vec();
-    end[last] += 1;
-    Some(end.into())
 }
 
 #[cfg(test)]

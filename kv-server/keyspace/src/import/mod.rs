@@ -24,7 +24,6 @@ use std::path::Path;
 use raft_log::vfs::{OpenMode, Vfs, VfsFile};
 
 use crate::sha256::Sha256;
-pub use crate::state::backup::is_bolt;
 use crate::state::backup::{BackupInfo, BackupSource, RestoreChange};
 use crate::state::codec::Meta;
 use crate::state::snapshot::Pairs;

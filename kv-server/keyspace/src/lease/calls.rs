@@ -13,11 +13,11 @@ use flotilla_machine::{CallReply, Calls};
 use prost::Message;
 use raft_log::{GroupId, Index, NodeId, Term};
 
-use super::{Lessor, Renewal};
+use super::{Lessor, Renewal, clear_checkpoint};
 use crate::consul::liveness::AgentNodes;
 use crate::replica::Replica;
 use crate::upkeep::Verdict;
-use flotilla_proto::command::{Command, LeaseCheckpoint, command::Op, lease_checkpoint};
+use flotilla_proto::command::Command;
 use flotilla_proto::peer::{LeaseAnswer, LeaseCall, lease_call};
 
 /// Hears what members report of their state to this one, which leads, and sends it to those who have lost theirs.
@@ -64,17 +64,6 @@ pub fn encode_call(op: lease_call::Op) -> Bytes {
 #[must_use]
 pub fn decode_answer(payload: Bytes) -> Option<i64> {
     LeaseAnswer::decode(payload).ok().map(|answer| answer.ttl)
-}
-
-/// The command that clears the checkpoint of a lease, so that it has its full time again.
-#[must_use]
-pub(crate) fn clear_checkpoint(id: i64, granted_index: u64) -> Op {
-    let clear = lease_checkpoint::Item {
-        id,
-        granted_index,
-        remaining_ttl: 0,
-    };
-    Op::LeaseCheckpoint(LeaseCheckpoint { items: vec![clear] })
 }
 
 impl<R: Replica> LeaseCalls<R> {

@@ -329,6 +329,7 @@ impl Deadlines {
     }
 
     /// When a lease ends, on the table's clock; never, for one that is not known yet.
+    #[cfg(feature = "full")]
     pub(super) fn end(&self, id: i64) -> u64 {
         self.leases
             .get(&id)

@@ -47,6 +47,7 @@
 //!
 //! While a large command is applied, that entry only has to be committed, and the leader renews by the `Backlog`.
 
+#[cfg(feature = "full")]
 mod calls;
 mod deadlines;
 #[cfg(test)]
@@ -60,21 +61,34 @@ use bytes::Bytes;
 use flotilla_machine::TickContext;
 use raft_log::Term;
 
+#[cfg(feature = "full")]
 use crate::consul::liveness::Liveness;
 use crate::mvcc::{Backlog, LeaseInfo, LeaseSink};
-pub(crate) use calls::clear_checkpoint;
+#[cfg(feature = "full")]
 pub use calls::{LeaseCalls, StateReports, StateSent, decode_answer, encode_call};
 use deadlines::Deadlines;
 pub use deadlines::Renewal;
-use flotilla_proto::command::Rest;
+use flotilla_proto::command::{LeaseCheckpoint, Rest, command::Op, lease_checkpoint};
 
 /// How long a hand-over waits at most until what leases have left is recorded.
 pub const RECORD_RESTS_MAX: Duration = Duration::from_millis(500);
+
+/// The command that clears the checkpoint of a lease, so that it has its full time again.
+#[must_use]
+pub(crate) fn clear_checkpoint(id: i64, granted_index: u64) -> Op {
+    let clear = lease_checkpoint::Item {
+        id,
+        granted_index,
+        remaining_ttl: 0,
+    };
+    Op::LeaseCheckpoint(LeaseCheckpoint { items: vec![clear] })
+}
 
 /// Keeps the deadlines of one keyspace's leases. Ticked by the host thread, asked by any thread.
 #[derive(Default)]
 pub struct Lessor {
     deadlines: Mutex<Deadlines>,
+    #[cfg(feature = "full")]
     agents: Liveness,
     pub(crate) backlog: Backlog,
 }
@@ -94,6 +108,7 @@ impl Lessor {
 
     /// The heartbeats of Consul's client agents. Like deadlines, they exist only at the leader.
     #[must_use]
+    #[cfg(feature = "full")]
     pub fn agents(&self) -> &Liveness {
         &self.agents
     }
@@ -114,6 +129,7 @@ impl Lessor {
 
     /// The same after a preview barrier that has left a backlog. The deadlines need not count yet. None if the outcome depends on an
     /// entry that waits.
+    #[cfg(feature = "full")]
     pub(crate) fn renew_ahead(&self, id: i64, settled: u64) -> Option<Renewal> {
         let backlog = self.backlog.lock();
         let effects = backlog.as_ref().filter(|effects| !effects.may_end(id))?;
@@ -131,6 +147,7 @@ impl Lessor {
     /// Puts leases in the order in which they end, soonest first, and those that end at the same time in the order of their
     /// grants. A member that does not lead is not told of renewals, and goes by grants and records.
     #[must_use]
+    #[cfg(feature = "full")]
     pub(crate) fn by_end(&self, leases: Vec<LeaseInfo>) -> Vec<LeaseInfo> {
         let mut ends: Vec<_> = {
             let deadlines = self.lock();

@@ -3,13 +3,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use raft_log::Term;
 
 use super::LocalKeyspace;
 use crate::Error;
 use crate::auth::{check_range, check_txn};
-use crate::lease::{Renewal, clear_checkpoint, decode_answer, encode_call};
-use crate::mvcc::{Backlog, Backup, LeaseInfo, RangePart, Scan, Store, Tally, Watched};
+use crate::mvcc::{Backup, RangePart, Scan, Store, Tally, Watched};
 use crate::scan::answered;
 use crate::watch::{KeyRange, Token, WatchHub};
 use flotilla_proto::etcdserverpb::request_op::Request;
@@ -17,7 +15,6 @@ use flotilla_proto::etcdserverpb::{
     HashKvResponse, RangeRequest, RangeResponse, TxnRequest, TxnResponse,
 };
 use flotilla_proto::mvccpb::KeyValue;
-use flotilla_proto::peer::lease_call;
 
 /// Former values of keys that need no other thread to be looked up.
 pub const BEFORE_AT_ONCE: usize = 8;
@@ -51,36 +48,6 @@ impl LocalKeyspace {
             }
             _ => Ok(answer),
         }
-    }
-
-    /// Reads on the scan pool.
-    pub(super) async fn read<T: Send + 'static>(
-        &self,
-        read: impl FnOnce(&Store) -> Result<T, Error> + Send + 'static,
-    ) -> Result<T, Error> {
-        let store = Arc::clone(self.store());
-        self.parts.scans.run(move || read(&store)).await
-    }
-
-    /// Whether the deadlines of this member count. It may still believe that it leads, so the terms are compared.
-    fn counts_leases(&self) -> bool {
-        let lessor = &self.parts.state.lessor;
-        lessor.leads_in(Term(self.parts.replica.term()))
-    }
-
-    pub(super) fn other_leads(&self) -> Result<bool, Error> {
-        let group = self.parts.replica.status();
-        let leader = group
-            .leader
-            .ok_or(flotilla_machine::HostError::NotLeader(None))?;
-        Ok(leader != group.node)
-    }
-
-    async fn ask_about(&self, op: lease_call::Op) -> Result<i64, Error> {
-        let answer = self.ask_leader(encode_call(op)).await?;
-        decode_answer(answer).ok_or_else(|| {
-            Error::Internal("cannot decode the leader's response to a lease request".to_owned())
-        })
     }
 }
 
@@ -230,12 +197,6 @@ impl LocalKeyspace {
         }
     }
 
-    /// A lease, if it exists.
-    #[must_use]
-    pub fn lease(&self, id: i64) -> Option<LeaseInfo> {
-        self.store().lease(id)
-    }
-
     /// The ids of all leases, in the order in which they end, for a caller who may read all their keys.
     pub async fn leases(&self) -> Result<Vec<i64>, Error> {
         self.check_sound()?;
@@ -269,20 +230,6 @@ impl LocalKeyspace {
         self.still(keys)
     }
 
-    /// The seconds that a lease has left, as the leader counts them; none when nobody says.
-    pub async fn lease_left(&self, id: i64) -> Result<Option<i64>, Error> {
-        self.check_sound()?;
-        if self.counts_leases() {
-            let left = self.parts.state.lessor.time_to_live(id);
-            return Ok(left.map(|(_, left)| left));
-        }
-        if !self.other_leads()? {
-            return Ok(None);
-        }
-        let left = self.ask_about(lease_call::Op::TimeToLive(id)).await?;
-        Ok((left >= 0).then_some(left))
-    }
-
     /// Refuses a caller who may not write the keys of a lease: renewing it keeps them.
     pub async fn may_renew(&self, id: i64) -> Result<(), Error> {
         self.access.known()?;
@@ -295,51 +242,6 @@ impl LocalKeyspace {
             keys.try_for_each(|key| state.check_write(who, key, &[]))
         })?;
         self.still(())
-    }
-
-    /// Renews a lease after a read barrier. Returns its TTL in seconds, 0 if there is no such lease, and none while a new leader does not
-    /// count leases yet.
-    async fn keep_alive(&self, id: i64) -> Result<Option<i64>, Error> {
-        self.check_sound()?;
-        let mut settled = 0;
-        while self.counts_leases() {
-            match self.parts.state.lessor.renew(id, settled) {
-                Renewal::Renewed { ttl } => return Ok(Some(ttl)),
-                Renewal::NotFound => return Ok(Some(0)),
-                Renewal::Unsettled { granted, seen } => {
-                    self.commit(clear_checkpoint(id, granted.0)).await?;
-                    settled = seen;
-                }
-                Renewal::NotLeading => break,
-            }
-        }
-        if self.other_leads()? {
-            let ttl = self.ask_about(lease_call::Op::KeepAlive(id)).await?;
-            return Ok(Some(ttl));
-        }
-        // Nothing ticks the lessor of a group that has no leases and nothing to do.
-        Ok(self.lease(id).is_none().then_some(0))
-    }
-
-    /// Renews a lease or a session, without waiting for entries that leave it alone. The caller checks the permission. Returns the TTL in
-    /// seconds, 0 if there is no such lease, and none while a new leader does not count leases yet: the caller then retries.
-    pub async fn renew_lease(&self, id: i64) -> Result<Option<i64>, Error> {
-        self.check_sound()?;
-        if self.parts.replica.read_now()
-            && self.counts_leases()
-            && let Renewal::Renewed { ttl } = self.parts.state.lessor.renew(id, 0)
-        {
-            return Ok(Some(ttl));
-        }
-        match self.preview(Backlog::is_empty).await {
-            Ok(true) => self.keep_alive(id).await,
-            // The host repeats the call until a leader responds, which may be this member.
-            Ok(false) | Err(flotilla_machine::HostError::NotLeader(_)) => self
-                .ask_about(lease_call::Op::KeepAlive(id))
-                .await
-                .map(Some),
-            Err(error) => Err(error.into()),
-        }
     }
 
     /// Asks for a record of what leases have left, so that the next leader knows.

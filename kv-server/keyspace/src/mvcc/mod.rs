@@ -14,6 +14,7 @@ mod cost;
 pub(crate) mod entries;
 mod footprint;
 pub(crate) mod history;
+#[cfg(feature = "full")]
 pub(crate) mod list;
 mod long_values;
 pub(crate) mod order;
@@ -23,14 +24,15 @@ pub(crate) mod salvage;
 pub(crate) mod walk;
 pub(crate) mod write;
 
-#[cfg(feature = "sharding")]
+#[cfg(feature = "full")]
 pub use crate::ranged as range;
 pub use crate::state::admission::{
     COMPACT_ADVICE, Demand, SpaceLimits, is_short_of_space, reclaim_if_short, write_fits,
 };
 pub use crate::state::backlog::Backlog;
 pub use crate::state::backup::{
-    Backup, BackupInfo, BackupReader, BackupSource, RestoreChange, backup_len,
+    ARCHIVE_HEADER, Backup, BackupInfo, BackupReader, BackupSource, RestoreChange, backup_len,
+    copy_restored, is_archive_file, is_bolt,
 };
 pub use crate::state::claims::{SpaceClaim, SpaceClaims};
 pub use crate::state::full_disk::gives_space;
@@ -39,7 +41,10 @@ pub use crate::state::kinds::describe_entry;
 pub use crate::state::linear::LinearMachine;
 pub use crate::state::log_entry::change_roles;
 pub use crate::state::log_entry::{call, stamp};
+#[cfg(feature = "full")]
 pub use crate::state::machine::KvStateMachine;
+pub use crate::state::new_cluster::NewCluster;
+pub use crate::state::nobody::Nobody;
 pub use crate::state::options::KvOptions;
 pub use crate::state::retention::{Cause, SaveSchedule, compaction};
 pub use crate::state::state_check::{CheckSink, StateCut};
@@ -47,8 +52,8 @@ pub use crate::state::store::Retention;
 pub use crate::state::store::Store;
 pub use crate::state::survey::Survey;
 pub use crate::state::tables::keyspaces::{
-    KEYSPACES_MAX, MAP_NAME, check_keyspace_name, check_kind, check_name_of, first_members,
-    group_of,
+    KEYSPACES_MAX, MAP_NAME, ONLY_VOTER, check_keyspace_name, check_kind, check_name_of,
+    first_members, group_of,
 };
 pub use crate::state::tally::Tally;
 pub use crate::state::types::{
@@ -62,6 +67,7 @@ pub use entries::{Entries, StoreSnapshot};
 pub use footprint::Footprint;
 pub use history::History;
 pub use history::{Excerpt, Watched};
+#[cfg(feature = "full")]
 pub use list::Scan;
 
 #[cfg(test)]

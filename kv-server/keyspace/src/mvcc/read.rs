@@ -25,8 +25,6 @@ use flotilla_proto::mvccpb::KeyValue;
 
 /// Changes since an older revision that are looked at, instead of all keys, to count what there was.
 const CHANGES_MAX: usize = 10_000;
-/// Bytes of keys and values of a list that is answered at once.
-const AT_ONCE_BYTES_MAX: usize = 128 << 10;
 /// Blocks that one range reads as a whole.
 const FILLS_MAX: usize = 16;
 
@@ -565,121 +563,6 @@ impl<'a> View<'a> {
         })
     }
 
-    /// The first live keys of a range as of a revision, at most so many, and no more once there are so many bytes of
-    /// them; and whether there are others.
-    pub(crate) fn part(
-        &self,
-        request: &RangeRequest,
-        newest: i64,
-        keys_max: usize,
-        bytes_max: usize,
-    ) -> Result<(Vec<KeyValue>, bool), EngineError> {
-        let (mut kvs, mut bytes, mut more) = (Vec::new(), 0, false);
-        self.visit(request, newest, keys_max, |kv| {
-            more = kvs.len() >= keys_max || bytes >= bytes_max;
-            if more {
-                return ControlFlow::Break(());
-            }
-            bytes += kv.key.len() + kv.value.len();
-            kvs.push(kv);
-            ControlFlow::Continue(())
-        })?;
-        Ok((kvs, more))
-    }
-
-    /// As [`Self::range`], if all that the answer needs is in memory and it is short: whoever asks need not wait for the
-    /// engine.
-    pub(crate) fn range_at_once(
-        &self,
-        request: &RangeRequest,
-        newest: i64,
-    ) -> Option<RangeResponse> {
-        let blocks = self.blocks.as_ref()?;
-        if !is_newest_list(request, newest) {
-            return None;
-        }
-        let limit = usize::try_from(request.limit).ok();
-        let limit = limit.filter(|limit| *limit > 0).unwrap_or(usize::MAX);
-        let end = (request.range_end != [0][..]).then_some(&request.range_end[..]);
-        let mut response = RangeResponse {
-            header: header(newest),
-            ..RangeResponse::default()
-        };
-        let mut bytes = 0;
-        let rest = blocks.visit(request.key.clone(), end, &mut |kv| {
-            bytes += kv.key.len() + kv.value.len();
-            response.kvs.push(kv);
-            match response.kvs.len() < limit && bytes <= AT_ONCE_BYTES_MAX {
-                true => ControlFlow::Continue(()),
-                false => ControlFlow::Break(()),
-            }
-        });
-        if rest.is_some() || bytes > AT_ONCE_BYTES_MAX {
-            return None;
-        }
-        response.count = i64::try_from(response.kvs.len()).unwrap_or(i64::MAX);
-        if response.kvs.len() >= limit {
-            let next = behind(&response.kvs.last()?.key);
-            let behind = blocks.count_at_once(&next, end)?;
-            (response.count, response.more) = (response.count + behind, behind > 0);
-        }
-        Some(response)
-    }
-
-    /// A key in the middle of a list of at least so many keys.
-    pub(crate) fn middle_of_list(
-        &self,
-        request: &RangeRequest,
-        newest: i64,
-        keys_min: u64,
-    ) -> Option<Bytes> {
-        if !is_newest_list(request, newest) {
-            return None;
-        }
-        let counts = self.blocks?.counts;
-        counts.middle(&request.key, bound(&request.range_end), keys_min)
-    }
-
-    /// As [`Self::range`], but the keys go to `write` one by one, and are not in the answer. A request that has to see all
-    /// keys before it can answer is answered as ever.
-    pub(crate) fn list(
-        &self,
-        request: &RangeRequest,
-        newest: i64,
-        write: &mut dyn FnMut(KeyValue),
-    ) -> Result<RangeResponse, EngineError> {
-        if !Plan::of(request).plain() || request.count_only || request.range_end.is_empty() {
-            return self.range(request, newest);
-        }
-        let limit = usize::try_from(request.limit).ok();
-        let limit = limit.filter(|limit| *limit > 0).unwrap_or(usize::MAX);
-        let (mut written, mut next) = (0, None);
-        self.visit(request, newest, limit, |kv| {
-            if written == limit {
-                next = Some(kv.key);
-                return ControlFlow::Break(());
-            }
-            written += 1;
-            write(kv);
-            ControlFlow::Continue(())
-        })?;
-        let mut response = RangeResponse {
-            header: header(newest),
-            count: i64::try_from(written).unwrap_or(i64::MAX),
-            more: next.is_some(),
-            ..RangeResponse::default()
-        };
-        if let Some(key) = next {
-            let rest = RangeRequest {
-                key,
-                count_only: true,
-                ..request.clone()
-            };
-            response.count += self.range(&rest, newest)?.count;
-        }
-        Ok(response)
-    }
-
     /// Evaluates one compare. A missing key compares as zeros; its value compares as false.
     pub(crate) fn holds(&self, compare: &Compare) -> Result<bool, EngineError> {
         let by_value = compare.target == CompareTarget::Value as i32;
@@ -721,13 +604,6 @@ pub(super) fn live_bounds(keys: Keys, from: &[u8], to: Option<&[u8]>) -> (Bytes,
 pub(super) fn live_pair((mut key, record): Pair) -> Result<(Bytes, Live), EngineError> {
     key.advance(PREFIX);
     Ok((key, Live::decode(record)?))
-}
-
-/// Whether a request asks for keys with their values, as they lie in the newest state.
-fn is_newest_list(request: &RangeRequest, newest: i64) -> bool {
-    let is_list = !request.range_end.is_empty() && !request.count_only && !request.keys_only;
-    let is_newest = request.revision <= 0 || request.revision == newest;
-    is_list && is_newest && Plan::of(request).plain()
 }
 
 /// The least key above another one.

@@ -10,8 +10,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 /// Names only leases that exist in the applied state.
 #[derive(Debug, Default)]
 pub(crate) struct Effects {
-    pub(super) may_end: BTreeSet<i64>,
-    pub(super) may_end_all: bool,
+    pub(crate) may_end: BTreeSet<i64>,
+    pub(crate) may_end_all: bool,
     /// Whether a lease may have a checkpoint afterwards, if an entry says anything about that.
     pub(crate) has_checkpoint: BTreeMap<i64, bool>,
     pub(super) changes_users: bool,
@@ -39,6 +39,7 @@ impl Backlog {
     }
 }
 
+#[cfg(feature = "full")]
 impl Effects {
     pub(crate) fn may_end(&self, id: i64) -> bool {
         self.may_end_all || self.may_end.contains(&id)

@@ -294,6 +294,15 @@ impl Read for HashedRead {
     }
 }
 
+/// The start of a file with all keyspaces, which `flotilla-backup` writes and reads.
+pub const ARCHIVE_HEADER: &[u8; 8] = b"FLOTBAK\x03";
+
+/// Whether a file that starts with these bytes has all keyspaces.
+#[must_use]
+pub fn is_archive_file(start: &[u8]) -> bool {
+    start.starts_with(ARCHIVE_HEADER)
+}
+
 /// Whether a file that starts with these bytes is a bbolt file, as etcd's snapshots are, of either byte order.
 #[must_use]
 pub fn is_bolt(start: &[u8]) -> bool {

@@ -4,7 +4,6 @@
 //! an operation of a transaction the ones before it.
 
 use std::cell::{Cell, OnceCell};
-use std::collections::btree_map;
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -230,8 +229,9 @@ impl RowBuffer {
 }
 
 /// The pairs of a range with changes of it on top of them.
+#[cfg(feature = "full")]
 pub(crate) fn overlay<'a>(
-    over: btree_map::Range<'a, Bytes, Change>,
+    over: std::collections::btree_map::Range<'a, Bytes, Change>,
     under: impl Iterator<Item = Result<Pair, EngineError>> + 'a,
 ) -> Pairs<'a> {
     merge(

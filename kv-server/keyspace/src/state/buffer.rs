@@ -102,6 +102,7 @@ impl RowBuffer {
         self.extracted = 0;
     }
 
+    #[cfg(feature = "full")]
     pub(crate) fn len(&self) -> usize {
         self.leaves.iter().map(|leaf| leaf.slots.len()).sum()
     }

@@ -79,7 +79,9 @@ pub(crate) const RANGE_WRITTEN: u8 = 18;
 pub(crate) const RANGE_UNDECIDED: u8 = 19;
 pub(crate) const RANGE_ATTEMPT: u8 = 20;
 /// Only in the engine, in place of [`RANGE_VERSION`].
+#[cfg(feature = "full")]
 pub(crate) const RANGE_LIVE: u8 = 21;
+#[cfg(feature = "full")]
 pub(crate) const RANGE_PAST: u8 = 22;
 /// The pieces of uploads.
 pub(crate) const RANGE_PIECE: u8 = 15;

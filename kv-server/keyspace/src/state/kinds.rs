@@ -13,7 +13,7 @@ use super::log_entry::{Action, Proposed};
 use super::repair::Repair;
 use super::{expiry, txn_entry};
 
-#[cfg(feature = "sharding")]
+#[cfg(feature = "full")]
 pub(super) mod range {
     use super::*;
     use crate::ranged::{RangeCommand, RangeMeta};
@@ -46,7 +46,7 @@ pub(super) mod range {
     }
 }
 
-#[cfg(not(feature = "sharding"))]
+#[cfg(not(feature = "full"))]
 pub(super) mod range {
     use super::*;
 

@@ -195,17 +195,17 @@ impl LinearMachine {
     }
 
     /// Names who hears what became of forwarded commands.
-    pub(crate) fn report_forwarded(&mut self, outcomes: Arc<Outcomes<CommandOutput>>) {
+    pub fn report_forwarded(&mut self, outcomes: Arc<Outcomes<CommandOutput>>) {
         self.outcomes = Some(outcomes);
     }
 
     /// Names who remembers tokens; nobody does unless this is called.
-    pub(crate) fn tell_tokens(&mut self, tokens: Arc<dyn TokenSink>) {
+    pub fn tell_tokens(&mut self, tokens: Arc<dyn TokenSink>) {
         self.audience.tokens = Some(tokens);
     }
 
     /// Names who gets a cut of the state when an entry asks for one; nobody does unless this is called.
-    pub(crate) fn check_state(&mut self, checks: Arc<dyn CheckSink>) {
+    pub fn check_state(&mut self, checks: Arc<dyn CheckSink>) {
         self.checks = Some(checks);
     }
 
@@ -216,7 +216,7 @@ impl LinearMachine {
     }
 
     /// Lets a step of an install write about so many bytes; 1 MiB unless this is called.
-    pub(crate) fn install_in_steps_of(&mut self, bytes: usize) {
+    pub fn install_in_steps_of(&mut self, bytes: usize) {
         self.install_step_bytes = bytes;
     }
 

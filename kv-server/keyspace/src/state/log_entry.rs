@@ -65,6 +65,7 @@ pub fn change_roles(caller: Caller, change: Change) -> Bytes {
 
 /// Removes the secret from an entry that assigns a login token. Applying the result changes the state in the same way.
 #[must_use]
+#[cfg(feature = "full")]
 pub fn without_token(payload: Bytes) -> Bytes {
     /// Skips the content of all other commands.
     #[derive(Clone, PartialEq, Message)]

@@ -26,7 +26,6 @@ macro_rules! each {
     ($self:expr, $machine:ident => $work:expr) => {
         match $self {
             Self::Linear($machine) => $work,
-            #[cfg(feature = "sharding")]
             Self::Range($machine) => $work,
         }
     };
@@ -37,7 +36,6 @@ pub enum KvStateMachine {
     /// A linear keyspace, of etcd's or of Consul's kind.
     Linear(Box<LinearMachine>),
     /// A range, or the map of all ranges.
-    #[cfg(feature = "sharding")]
     Range(Box<crate::ranged::RangeMachine>),
 }
 
@@ -66,7 +64,6 @@ impl KvStateMachine {
     pub fn linear(&mut self) -> Option<&mut LinearMachine> {
         match self {
             Self::Linear(machine) => Some(machine),
-            #[cfg(feature = "sharding")]
             Self::Range(_) => None,
         }
     }

@@ -26,8 +26,11 @@ pub(crate) mod linear;
 pub(crate) mod live;
 pub(crate) mod log_entry;
 pub(crate) mod lookups;
+#[cfg(feature = "full")]
 pub(crate) mod machine;
 mod meta;
+pub(crate) mod new_cluster;
+pub(crate) mod nobody;
 mod old_roles;
 pub(crate) mod opened;
 pub(crate) mod options;

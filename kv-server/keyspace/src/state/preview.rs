@@ -6,7 +6,6 @@ use raft_log::{Entry, EntryKind};
 
 use super::backlog::{Backlog, Effects};
 use super::store::Store;
-use crate::consul::{CRITICAL, Catalog, Op as ConsulOp, RestoreStep, Verb};
 use flotilla_proto::command::{auth_command, command::Op};
 
 /// A command, if it is about leases, users or Consul. Decoding skips all others, which may be large.
@@ -60,59 +59,8 @@ impl Effects {
             Some(Op::Auth(auth)) => {
                 self.changes_users |= !matches!(auth.op, Some(auth_command::Op::AssignToken(_)));
             }
-            Some(Op::Consul(list)) => {
-                let catalog = store.catalog();
-                for op in list.operations.into_iter().filter_map(|one| one.op) {
-                    self.add_consul(op, &catalog);
-                }
-            }
+            Some(Op::Consul(list)) => crate::consul::apply::preview(self, list, store),
             _ => {}
-        }
-    }
-
-    /// A session ends with its node, and with any of its checks that is removed or becomes critical.
-    fn add_consul(&mut self, op: ConsulOp, catalog: &Catalog) {
-        let deletes = |verb| matches!(verb, Verb::Delete | Verb::DeleteCas);
-        let mut end_if_bound = |node: &str, is_hit: &dyn Fn(&String) -> bool| {
-            for session in catalog.sessions_of(node) {
-                let mut checks = session.node_checks.iter().chain(&session.service_checks);
-                self.may_end
-                    .extend(checks.any(is_hit).then_some(session.lease));
-            }
-        };
-        match op {
-            ConsulOp::Check(op) => {
-                let (verb, check) = (op.verb(), op.check.unwrap_or_default());
-                let fails = check.status.is_empty() || check.status == CRITICAL;
-                // A later entry may remove the service that it belongs to then.
-                let moves = (catalog.check(&check.node, &check.id))
-                    .is_some_and(|former| former.service_id != check.service_id);
-                if deletes(verb) || (verb != Verb::Get && (fails || moves)) {
-                    end_if_bound(&check.node, &|id| *id == check.id);
-                }
-            }
-            ConsulOp::Service(op) if deletes(op.verb()) => {
-                let service = op.service.unwrap_or_default();
-                end_if_bound(&service.node, &|id| {
-                    (catalog.check(&service.node, id))
-                        .is_none_or(|one| one.service_id == service.id)
-                });
-            }
-            ConsulOp::Node(op) if deletes(op.verb()) => {
-                let node = op.node.unwrap_or_default();
-                (self.may_end).extend(catalog.sessions_of(&node.name).map(|session| session.lease));
-            }
-            ConsulOp::DestroySession(id) => {
-                (self.may_end).extend(catalog.session(&id).map(|session| session.lease));
-            }
-            ConsulOp::Restore(op) => {
-                self.may_end_all |= !matches!(op.step, Some(RestoreStep::Sweep(_)));
-            }
-            ConsulOp::Key(_)
-            | ConsulOp::Node(_)
-            | ConsulOp::Service(_)
-            | ConsulOp::Document(_)
-            | ConsulOp::CreateSession(_) => {}
         }
     }
 }

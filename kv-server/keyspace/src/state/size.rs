@@ -31,3 +31,12 @@ pub(crate) fn walk(read: &dyn Read, keys: Keys, expired: u64) -> Result<u64, Eng
     }
     Ok(bytes)
 }
+
+/// The bytes of a keyspace on a member.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DataSize {
+    /// Those that count for the quota; never less than `in_use`.
+    pub bytes: u64,
+    /// Those of its keys with their history, and of its leases.
+    pub in_use: u64,
+}

@@ -24,8 +24,6 @@ use super::types::{KeyspaceTable, LeaseInfo, LeaseNews, MemberTable};
 use super::write_lock::WriteLock;
 use crate::Error;
 use crate::auth::AuthState;
-use crate::consul::apply::Restores;
-use crate::consul::{Catalog, Changes};
 use crate::mvcc::cache::counting::{Counting, Found};
 use crate::mvcc::cache::range_cache::RangeCache;
 use crate::mvcc::read::{Fail, lease_keys};
@@ -72,7 +70,8 @@ pub struct Store {
     /// So that whoever asks for each request need not look at the alarms when there are none.
     has_alarms: AtomicBool,
     auth: RwLock<Arc<AuthState>>,
-    consul: Published,
+    #[cfg(feature = "full")]
+    consul: crate::consul::apply::Published,
     /// The same reason.
     auth_enabled: AtomicBool,
     /// Counts what [`Store::publish_auth`] was called for.
@@ -99,20 +98,6 @@ pub struct Store {
     upkeep_wanted: RwLock<Option<Box<dyn Fn() + Send + Sync>>>,
     pub(super) claims: OnceLock<Arc<SpaceClaims>>,
     pub(super) limits: OnceLock<std::sync::Weak<dyn SpaceLimits>>,
-}
-
-/// What a keyspace of Consul's kind has in memory.
-#[derive(Default)]
-pub(crate) struct Published {
-    catalog: RwLock<Arc<Catalog>>,
-    pub(crate) changes: Arc<Changes>,
-    pub(crate) restores: Restores,
-}
-
-impl Published {
-    pub(crate) fn catalog(&self) -> Arc<Catalog> {
-        Arc::clone(&self.catalog.read().unwrap_or_else(PoisonError::into_inner))
-    }
 }
 
 impl fmt::Debug for Store {
@@ -150,7 +135,8 @@ impl Store {
             alarms: RwLock::default(),
             has_alarms: AtomicBool::new(false),
             auth: RwLock::default(),
-            consul: Published::default(),
+            #[cfg(feature = "full")]
+            consul: Default::default(),
             auth_enabled: AtomicBool::new(false),
             auth_changes: AtomicU64::new(0),
             retention: OnceLock::new(),
@@ -370,22 +356,14 @@ impl Store {
         self.auth_changes.fetch_add(1, Ordering::Release);
     }
 
-    /// Called by the writer with the catalog of a keyspace of Consul's kind.
-    pub(crate) fn publish_catalog(&self, catalog: Arc<Catalog>) {
-        let mut published = (self.consul.catalog.write()).unwrap_or_else(PoisonError::into_inner);
-        let former = std::mem::replace(&mut *published, catalog);
-        drop(published);
-        // It may be the last one that has some rows: nobody waits until they are gone.
-        drop(former);
-    }
-
     /// Whether the keyspace is a Consul datacenter.
     pub(crate) fn is_consul(&self) -> bool {
         self.kind == KeyspaceKind::Consul
     }
 
     /// What a keyspace of Consul's kind has in memory.
-    pub(crate) fn consul(&self) -> &Published {
+    #[cfg(feature = "full")]
+    pub(crate) fn consul(&self) -> &crate::consul::apply::Published {
         &self.consul
     }
 

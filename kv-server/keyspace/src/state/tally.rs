@@ -61,6 +61,7 @@ impl Counters {
         }
     }
 
+    #[cfg(feature = "full")]
     pub(crate) fn add(&self, seen: Seen, count: u64) {
         self.0[seen as usize].0.fetch_add(count, Ordering::Relaxed);
     }

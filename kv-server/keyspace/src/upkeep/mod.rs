@@ -5,11 +5,15 @@
 
 mod compaction;
 mod quota;
+#[cfg(feature = "full")]
 mod rebuild;
+#[cfg(feature = "full")]
 mod state;
 
 pub use compaction::AutoCompaction;
 pub(crate) use compaction::CompactionSchedule;
 pub use quota::{QuotaAct, QuotaLook, QuotaWatch};
+#[cfg(feature = "full")]
 pub use rebuild::{Rebuild, RebuildAct, RebuildLook};
+#[cfg(feature = "full")]
 pub use state::{Finding, StateChecks, Verdict};

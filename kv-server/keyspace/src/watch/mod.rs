@@ -13,10 +13,12 @@ mod key_range;
 mod signal;
 
 pub use budget::EventBudget;
+#[cfg(feature = "full")]
 pub(crate) use budget::Recent;
 pub use follower::{Followed, Follower};
 pub use hub::{Logged, Signal, Tail, WatchHub};
 pub use interests::{Interests, Token};
 pub use key_range::{End, KeyRange, Refused};
+#[cfg(feature = "full")]
 pub(crate) use signal::Source;
 pub use signal::Subscription;

@@ -4,8 +4,6 @@
 use std::path::Path;
 
 use flotilla_keyspace::mvcc::Retention;
-use flotilla_proto::backup::Keyspace;
-use flotilla_proto::v1::CreateRequest;
 use raft_log::vfs::{SharedVfs, Vfs};
 
 use crate::error::NodeError;
@@ -25,7 +23,9 @@ fn of_revisions(kept: i64) -> Retention {
     }
 }
 
-fn to_line(kept: Retention) -> String {
+/// The retention as the file states it.
+#[must_use]
+pub fn to_line(kept: Retention) -> String {
     match kept {
         Retention::All => "revisions 0".to_owned(),
         Retention::Revisions(revisions) => format!("revisions {revisions}"),
@@ -33,7 +33,9 @@ fn to_line(kept: Retention) -> String {
     }
 }
 
-fn from_line(line: &str) -> Option<Retention> {
+/// The inverse of [`to_line`].
+#[must_use]
+pub fn from_line(line: &str) -> Option<Retention> {
     match line.split_once(' ')? {
         ("revisions", kept) => kept
             .parse()
@@ -43,23 +45,6 @@ fn from_line(line: &str) -> Option<Retention> {
         ("bytes", kept) => kept.parse().ok().map(Retention::Bytes),
         _ => None,
     }
-}
-
-/// The default keyspace as an archive describes it. The released messages may get no field, so its settings hold the retention.
-pub fn to_archive(kept: Retention) -> Keyspace {
-    let settings = CreateRequest {
-        name: to_line(kept),
-        ..CreateRequest::default()
-    };
-    Keyspace {
-        settings: (kept != Retention::All).then_some(settings),
-        ..Keyspace::default()
-    }
-}
-
-pub(crate) fn from_archive(default: Option<&Keyspace>) -> Retention {
-    let kept = default.and_then(|keyspace| from_line(&keyspace.settings.as_ref()?.name));
-    kept.unwrap_or(Retention::All)
 }
 
 /// The retention that a server finds. A damaged file counts as no limit, so the server starts and removes nothing.

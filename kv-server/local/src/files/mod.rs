@@ -10,6 +10,5 @@ pub mod owner;
 pub mod salvaged;
 pub mod snapshots;
 pub mod text;
-pub mod unfinished;
 pub mod vacancy;
 pub mod write_ahead;

@@ -19,12 +19,6 @@
 
 use std::fmt;
 
-use bytes::Bytes;
-use flotilla_machine::HostError;
-use prost::Message;
-
-use flotilla_proto::peer::LevelAnswer;
-
 /// A level. Each includes those below it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Level(pub u32);
@@ -69,41 +63,3 @@ impl fmt::Display for LevelError {
 }
 
 impl std::error::Error for LevelError {}
-
-/// Decodes a member's response to a `LevelCall`. The error says why the member has not recorded the level.
-pub fn decode_answer(answer: Result<Bytes, HostError>) -> Result<(), LevelError> {
-    let unavailable = LevelError::Unavailable;
-    let answer = match answer {
-        Err(HostError::Timeout) => return Err(unavailable("it does not respond".to_owned())),
-        answer => answer.map_err(|error| unavailable(error.to_string()))?,
-    };
-    let LevelAnswer { refusal } = LevelAnswer::decode(answer)
-        .map_err(|error| unavailable(format!("cannot decode its response: {error}")))?;
-    match refusal {
-        text if text.is_empty() => Ok(()),
-        text if text.contains(LevelError::OLDER) => Err(LevelError::OlderMember(text)),
-        text if text.contains("No space left on device") => Err(LevelError::NoSpace(text)),
-        text => Err(unavailable(text)),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn refusals_of_the_release_get_their_causes() {
-        use LevelError::{NoSpace, OlderMember, Unavailable};
-        let decode = |text: &str| {
-            let refusal = text.to_owned();
-            decode_answer(Ok(LevelAnswer { refusal }.encode_to_vec().into()))
-        };
-        assert_eq!(decode(""), Ok(()));
-        let older = decode("it runs an older version: upgrade it");
-        assert!(matches!(older, Err(OlderMember(_))));
-        let full = decode("cannot write PEERS: No space left on device (os error 28)");
-        assert!(matches!(full, Err(NoSpace(_))));
-        let down = decode("keyspace-1 has not been reachable since this member started");
-        assert!(matches!(down, Err(Unavailable(_))));
-    }
-}

@@ -27,19 +27,17 @@ use raft_log::{GroupId, Index, IoMode, Log, LogOptions, StoreId, Term};
 use crate::config::DATA_GROUP;
 use crate::error::NodeError;
 use crate::files::directory::{remove, sync_dir};
-use crate::files::identity::{FORMAT_VERSION, Identity};
+use crate::files::history;
+use crate::files::identity::{FORMAT_VERSION, Identity, IdentityError};
 use crate::files::vacancy::has_files;
 use crate::files::vacancy::{self, RESTORING};
-use crate::files::{history, unfinished};
 use crate::membership::bootstrap::GroupBootstrap;
 use crate::membership::bootstrap::cluster_of;
 use crate::membership::initial::{FirstConfiguration, InitialCluster, InitialMember};
 use crate::membership::peers::PeerBook;
 use crate::support::random::random_u64;
 use flotilla_keyspace::ids::restored_cluster_id;
-use flotilla_keyspace::mvcc::{BackupInfo, BackupReader, RestoreChange, Retention};
-use flotilla_keyspace::replay::NewCluster;
-use flotilla_proto::backup;
+use flotilla_keyspace::mvcc::{BackupInfo, BackupReader, NewCluster, RestoreChange, Retention};
 use flotilla_proto::command::{self as pb, KeyspaceKind};
 
 /// What the temporary name ends in.
@@ -117,11 +115,13 @@ fn restore_default(
         applied: (info.index, info.term),
     };
     let write: WriteKeyspace<'_> = &|_, new, _, out| write(&new.change, out);
-    let former = backup::Cut {
-        keyspaces: vec![history::to_archive(retention)],
-        ..backup::Cut::default()
+    let source = Source {
+        hash: &info.hash,
+        members: Vec::new(),
+        retention,
+        add_files: &|_| Ok(()),
     };
-    let identity = restore_keyspaces(vfs, options, (&info.hash, &former, None), &[default], write)?;
+    let identity = restore_keyspaces(vfs, options, &source, &[default], write)?;
     Ok((identity, info))
 }
 
@@ -150,20 +150,29 @@ pub struct RestoredKeyspace {
 pub type WriteKeyspace<'a> =
     &'a dyn Fn(usize, &NewCluster, &Path, &mut dyn Write) -> io::Result<()>;
 
+/// What a backup has beside its keyspaces.
+pub struct Source<'a> {
+    /// It identifies the backup.
+    pub hash: &'a [u8],
+    /// The ids and names of the members of its cluster.
+    pub members: Vec<(u64, &'a str)>,
+    pub retention: Retention,
+    /// Writes further files into the directory, durably. It runs before `IDENTITY` is written.
+    pub add_files: &'a dyn Fn(&Path) -> Result<(), IdentityError>,
+}
+
 /// Makes a directory with several keyspaces, the default one first. Call [`check_restore`] before.
-///
-/// `hash` identifies the backup, `former` describes its cluster, and `unfinished` is present if it has ranged keyspaces too.
 pub fn restore_keyspaces(
     vfs: &SharedVfs,
     options: &RestoreOptions,
-    (hash, former, unfinished): (&[u8], &backup::Cut, Option<&backup::Unfinished>),
+    source: &Source<'_>,
     keyspaces: &[RestoredKeyspace],
     write: WriteKeyspace<'_>,
 ) -> Result<Identity, NodeError> {
     let (dir, first) = (&options.data_dir, first_configuration(options)?);
     let identity = Identity {
         store: StoreId(random_u64()?),
-        cluster: restored_cluster_id(first.cluster, hash),
+        cluster: restored_cluster_id(first.cluster, source.hash),
         member: first.me,
         name: options.name.clone(),
         boot: 0,
@@ -192,7 +201,7 @@ pub fn restore_keyspaces(
             .filter(|_| place == 0)
             .cloned()
             .collect(),
-        successors: successors(&former.members, &first.members),
+        successors: successors(&source.members, &first.members),
     };
     let fill = |dir: &Path| -> Result<(), NodeError> {
         let peers = PeerBook::create(vfs, dir, &first.members)?;
@@ -215,14 +224,8 @@ pub fn restore_keyspaces(
             )?;
         }
         log.close()?;
-        if let Some(moment) = unfinished {
-            unfinished::write(vfs.as_ref(), dir, moment)?;
-        }
-        history::restore(
-            vfs.as_ref(),
-            dir,
-            history::from_archive(former.keyspaces.first()),
-        )?;
+        (source.add_files)(dir)?;
+        history::restore(vfs.as_ref(), dir, source.retention)?;
         // The snapshots may hold anything that this version writes.
         Ok(identity.write_as(vfs.as_ref(), dir, FORMAT_VERSION)?)
     };
@@ -235,13 +238,11 @@ pub fn restore_keyspaces(
 }
 
 /// A new member succeeds the old one of its name. If both clusters have one member, the names do not matter.
-fn successors(former: &[backup::Member], members: &[InitialMember]) -> BTreeMap<u64, u64> {
+fn successors(former: &[(u64, &str)], members: &[InitialMember]) -> BTreeMap<u64, u64> {
     let is_single = former.len() == 1 && members.len() == 1;
-    let pair = |old: &backup::Member| {
-        let new = members
-            .iter()
-            .find(|new| is_single || new.name == old.name)?;
-        Some((old.id, new.id.0))
+    let pair = |&(id, name): &(u64, &str)| {
+        let new = members.iter().find(|new| is_single || new.name == name)?;
+        Some((id, new.id.0))
     };
     former.iter().filter_map(pair).collect()
 }

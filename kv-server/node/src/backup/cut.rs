@@ -26,7 +26,7 @@ impl Backups {
         let mut keyspaces = vec![Keyspace {
             name: DEFAULT.to_owned(),
             id: DATA_GROUP.0,
-            ..flotilla_local::files::history::to_archive(self.context.saved_retention)
+            ..crate::recovery::archive::to_archive(self.context.saved_retention)
         }];
         self.catch_up(&keyspaces[0])?;
         let registered = self.registry.keyspaces();

@@ -9,9 +9,10 @@ use raft_log::GroupId;
 use raft_log::vfs::OpenMode;
 
 use super::{Backups, CallError, Result, ask, sleep};
+use flotilla_keyspace::mvcc::ONLY_VOTER;
 use flotilla_keyspace::mvcc::check_name_of;
 use flotilla_keyspace::ranged::RangedKeyspaces;
-use flotilla_keyspace::replay::{self, ONLY_VOTER};
+use flotilla_keyspace::replay;
 use flotilla_keyspace::sha256::Sha256;
 use flotilla_local::config::DATA_GROUP;
 use flotilla_local::files::directory::{remove, sync_dir};

@@ -20,7 +20,8 @@ use raft_node::StateMachine;
 
 use crate::keyspaces::keyspace::NodeContext;
 use flotilla_keyspace::mvcc::{KvOptions, KvStateMachine, LinearMachine, RestoreChange};
-use flotilla_keyspace::replay::{self, Nobody};
+use flotilla_keyspace::mvcc::{Nobody, copy_restored};
+use flotilla_keyspace::replay;
 use flotilla_local::error::NodeError;
 use flotilla_local::files::directory::{remove, sync_dir};
 use flotilla_local::membership::bootstrap::GroupBootstrap;
@@ -76,7 +77,7 @@ impl NodeContext {
                 group,
                 how,
                 applied,
-                &mut |out| replay::copy_restored(&mut self.read_file(&path)?, &change, out),
+                &mut |out| copy_restored(&mut self.read_file(&path)?, &change, out),
             )?;
         }
         // An earlier attempt may have failed after it wrote the snapshot.

@@ -3,14 +3,15 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use flotilla_sql_store::Pending;
 use multiraft::ranged::Surroundings as _;
 use multiraft::{HostError, reply};
 use prost::Message;
 
 use super::Shared;
-use flotilla_local::membership::levels::{Level, LevelError, decode_answer};
-use flotilla_proto::peer::LevelCall;
+use flotilla_local::membership::levels::{Level, LevelError};
+use flotilla_proto::peer::{LevelAnswer, LevelCall};
 
 /// The members that have to confirm a level.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -71,5 +72,43 @@ impl Shared {
                 }
             }
         })
+    }
+}
+
+/// Decodes a member's response to a `LevelCall`. The error says why the member has not recorded the level.
+fn decode_answer(answer: Result<Bytes, HostError>) -> Result<(), LevelError> {
+    let unavailable = LevelError::Unavailable;
+    let answer = match answer {
+        Err(HostError::Timeout) => return Err(unavailable("it does not respond".to_owned())),
+        answer => answer.map_err(|error| unavailable(error.to_string()))?,
+    };
+    let LevelAnswer { refusal } = LevelAnswer::decode(answer)
+        .map_err(|error| unavailable(format!("cannot decode its response: {error}")))?;
+    match refusal {
+        text if text.is_empty() => Ok(()),
+        text if text.contains(LevelError::OLDER) => Err(LevelError::OlderMember(text)),
+        text if text.contains("No space left on device") => Err(LevelError::NoSpace(text)),
+        text => Err(unavailable(text)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refusals_of_the_release_get_their_causes() {
+        use LevelError::{NoSpace, OlderMember, Unavailable};
+        let decode = |text: &str| {
+            let refusal = text.to_owned();
+            decode_answer(Ok(LevelAnswer { refusal }.encode_to_vec().into()))
+        };
+        assert_eq!(decode(""), Ok(()));
+        let older = decode("it runs an older version: upgrade it");
+        assert!(matches!(older, Err(OlderMember(_))));
+        let full = decode("cannot write PEERS: No space left on device (os error 28)");
+        assert!(matches!(full, Err(NoSpace(_))));
+        let down = decode("keyspace-1 has not been reachable since this member started");
+        assert!(matches!(down, Err(Unavailable(_))));
     }
 }

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
+use crate::recovery::unfinished;
 use flotilla_keyspace::is_range;
 use flotilla_keyspace::key_readers::KeyReaders;
 use flotilla_keyspace::mvcc::{self, KvStateMachine};
@@ -13,7 +14,6 @@ use flotilla_local::config::{DATA_GROUP, LOG_BYTES, Observers};
 use flotilla_local::error::NodeError;
 use flotilla_local::files::identity::Identity;
 use flotilla_local::files::owner::Member;
-use flotilla_local::files::unfinished;
 use flotilla_local::health::Monitor;
 use flotilla_local::membership::initial::InitialState;
 use flotilla_local::membership::peers::PeerBook;

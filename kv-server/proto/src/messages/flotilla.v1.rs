@@ -124,7 +124,7 @@ pub struct ExecuteResponse {
     #[prost(message, repeated, tag = "4")]
     pub results: ::prost::alloc::vec::Vec<Result>,
     #[prost(message, repeated, tag = "5")]
-    pub affected: ::prost::alloc::vec::Vec<AffectedRange>,
+    pub affected: ::prost::alloc::vec::Vec<crate::v1::AffectedRange>,
 }
 /// Nested message and enum types in `ExecuteResponse`.
 pub mod execute_response {
@@ -202,25 +202,6 @@ pub struct KeyValue {
     pub key: ::prost::bytes::Bytes,
     #[prost(bytes = "bytes", tag = "2")]
     pub value: ::prost::bytes::Bytes,
-}
-/// A range that had a part in a transaction.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct AffectedRange {
-    #[prost(uint64, tag = "1")]
-    pub range: u64,
-    #[prost(bytes = "bytes", tag = "2")]
-    pub start: ::prost::bytes::Bytes,
-    #[prost(bytes = "bytes", tag = "3")]
-    pub end: ::prost::bytes::Bytes,
-    #[prost(uint64, tag = "4")]
-    pub epoch: u64,
-    /// The member that leads it, as far as the asked one knows.
-    #[prost(uint64, tag = "5")]
-    pub leader: u64,
-    #[prost(uint32, tag = "6")]
-    pub reads: u32,
-    #[prost(uint32, tag = "7")]
-    pub writes: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WatchRequest {

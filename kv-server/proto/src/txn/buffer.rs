@@ -6,23 +6,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::traits::{Page, Savepoint};
 use crate::v1::{self as pb, operation::Op};
 
 /// As the end of an interval it stands for none. A check needs it, since a check without an end is about one key.
 const NO_END: Bytes = Bytes::from_static(&[0]);
-
-/// A part of an interval.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Page {
-    /// Keys with their values. There may be fewer than the limit, or none, although more follow.
-    pub pairs: Vec<(Bytes, Bytes)>,
-    /// The start of the next page, or its end in a backward scan; `None` after the last page. In a hashed keyspace it is not a key.
-    pub next: Option<Bytes>,
-}
-
-/// A state of a transaction's writes, to go back to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Savepoint(u64);
 
 /// A new value, or `None` for a delete.
 type Write = Option<Bytes>;

@@ -4,7 +4,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 
-use super::buffer::{Buffer, Page, Savepoint};
+use super::buffer::Buffer;
+use super::traits::{Page, Savepoint};
 use crate::v1::{self as pb, operation::Op};
 
 /// One keyspace at the moment of one transaction.

@@ -3,13 +3,21 @@
 //! Each of the two has a [`Backend`]: its way to the ranges. A [`Draft`] reads through it, remembers the digests, and keeps the writes until
 //! the commit. A [`Session`] makes it a transaction of [`traits`]. Nothing here does IO or needs a runtime.
 
+pub(crate) mod affected;
+#[cfg(feature = "full")]
 mod buffer;
+#[cfg(feature = "full")]
 mod draft;
+#[cfg(feature = "full")]
 mod fragments;
+#[cfg(feature = "full")]
 mod session;
 pub mod traits;
 
-pub use buffer::{Page, Savepoint};
+#[cfg(feature = "full")]
 pub use draft::{Backend, Draft};
+#[cfg(feature = "full")]
 pub use fragments::Fragments;
+#[cfg(feature = "full")]
 pub use session::{Commit, Session};
+pub use traits::{Page, Savepoint};

@@ -9,8 +9,7 @@ use std::fmt;
 
 use bytes::Bytes;
 
-pub use super::buffer::{Page, Savepoint};
-use crate::v1::AffectedRange;
+use super::affected::AffectedRange;
 
 /// A place in the order of all transactions.
 pub type Timestamp = u64;
@@ -73,6 +72,19 @@ pub trait Transaction: Send {
     /// silence the commit is sent again under its id, and takes effect once.
     fn commit(self, id: RequestId) -> impl Future<Output = Result<Committed, TxnError>> + Send;
 }
+
+/// A part of an interval.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Page {
+    /// Keys with their values. There may be fewer than the limit, or none, although more follow.
+    pub pairs: Vec<(Bytes, Bytes)>,
+    /// The start of the next page, or its end in a backward scan; `None` after the last page. In a hashed keyspace it is not a key.
+    pub next: Option<Bytes>,
+}
+
+/// A state of a transaction's writes, to go back to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Savepoint(pub(super) u64);
 
 /// The name of one commit: 16 random bytes. A transaction that runs again after a conflict needs a new one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -5,7 +5,8 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use flotilla_keyspace::import::{Import, Report, is_bolt};
+use flotilla_keyspace::import::{Import, Report};
+use flotilla_keyspace::mvcc::is_bolt;
 use raft_log::vfs::RealFs;
 
 use crate::failure::warn;

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use flotilla_keyspace::mvcc::Nobody;
 use flotilla_keyspace::mvcc::range::{MAP_GROUP, RangeMachine, is_range};
 use flotilla_keyspace::mvcc::{CommandOutput, KvOptions, KvStateMachine, stamp};
-use flotilla_keyspace::replay::Nobody;
 use flotilla_node::ranged::{self, Beginning, Disk, Member, Ranges};
 use flotilla_node::{Level, LevelError, NodeError};
 use multiraft::forward::{ForwardLimits, Forwarding, Outcomes};

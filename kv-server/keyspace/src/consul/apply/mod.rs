@@ -12,7 +12,8 @@
 mod commands;
 mod documents;
 mod keys;
-mod leftovers;
+mod preview;
+mod published;
 mod read;
 mod registry;
 mod restore;
@@ -29,10 +30,12 @@ use crate::consul::{Catalog, Change, Item};
 use crate::mvcc::read::Read;
 use crate::state::codec::{CATALOG, Keys, Meta, PREFIX, damaged};
 use crate::state::opened::Opened;
+use crate::state::store::Store;
 use crate::state::tables::table::{Audience, Table};
 use flotilla_engine::EngineError;
 
-pub(crate) use leftovers::Restores;
+pub(crate) use preview::preview;
+pub(crate) use published::Published;
 
 /// Bytes of the epoch, with which what follows the prefix of a key begins.
 const EPOCH: usize = 4;
@@ -72,12 +75,8 @@ impl Consul {
     }
 
     /// Returns to the published state, without waking blocking queries.
-    pub(crate) fn roll_back(
-        &mut self,
-        state: &Opened,
-        catalog: &Catalog,
-    ) -> Result<(), EngineError> {
-        self.prepare(catalog.clone());
+    pub(crate) fn roll_back(&mut self, state: &Opened, store: &Store) -> Result<(), EngineError> {
+        self.prepare(Catalog::clone(&store.consul().catalog()));
         self.load(&state.snapshot, state.keys, &state.meta)?;
         if let Some(state) = &mut self.0 {
             state.news.clear();
@@ -130,7 +129,7 @@ impl Table for Consul {
         };
         if std::mem::take(&mut state.is_changed) {
             let catalog = Arc::new(state.catalog.clone());
-            audience.store.publish_catalog(catalog);
+            audience.store.consul().set_catalog(catalog);
         }
         let restores = &audience.store.consul().restores;
         restores.tell(state.filled, state.has_leftovers);

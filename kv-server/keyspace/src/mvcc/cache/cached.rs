@@ -112,6 +112,7 @@ impl Blocks<'_> {
     }
 
     /// The same if it takes no look at the engine.
+    #[cfg(feature = "full")]
     pub(crate) fn count_at_once(&self, from: &Bytes, end: Option<&[u8]>) -> Option<i64> {
         let look = |from: &Bytes, to: Option<&[u8]>| match self.count(from.clone(), to) {
             (count, None) => Ok(count),

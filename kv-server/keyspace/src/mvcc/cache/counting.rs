@@ -115,6 +115,10 @@ impl Counting {
     }
 
     /// So many keys were counted one by one, for one answer.
+    #[cfg_attr(
+        not(feature = "full"),
+        expect(dead_code, reason = "only front ends start a walk")
+    )]
     pub(crate) fn counted(&self, keys: i64) {
         let Some((tasks, walk)) = self.tasks.get() else {
             return;

@@ -244,6 +244,7 @@ impl Counts {
 
     /// Where a block begins that has about as many of a range's keys before it as behind it, if whole blocks have at least so
     /// many.
+    #[cfg(feature = "full")]
     pub(crate) fn middle(&self, from: &[u8], to: Option<&[u8]>, keys_min: u64) -> Option<Bytes> {
         let inner = self.inner(from, to)?;
         if inner.keys < keys_min {

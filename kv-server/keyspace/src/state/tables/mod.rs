@@ -88,7 +88,7 @@ impl Tables {
         let load = |table: &mut dyn Table| table.load(&state.snapshot, state.keys, &state.meta);
         self.leases.roll_back(store.leases());
         self.auth.roll_back(store.auth());
-        self.consul.roll_back(&state, &store.consul().catalog())?;
+        self.consul.roll_back(&state, store)?;
         for entry in entries {
             let command = match &entry.content {
                 Content::Nothing => continue,

@@ -7,10 +7,10 @@ use std::path::Path;
 use flotilla_proto::backup::Unfinished;
 use raft_log::vfs::{SharedVfs, Vfs};
 
-use crate::error::NodeError;
-use crate::files::directory;
-use crate::files::identity::IdentityError;
-use crate::files::text;
+use flotilla_local::error::NodeError;
+use flotilla_local::files::directory;
+use flotilla_local::files::identity::IdentityError;
+use flotilla_local::files::text;
 
 const FILE_NAME: &str = "UNFINISHED";
 const KIND: &str = "flotilla-unfinished";

@@ -63,6 +63,7 @@ fn core_names_ranges_only_in_its_interfaces() {
     for (src, allowed) in [
         ("kv-server/node/src", &node[..]),
         ("kv-server/keyspace/src", &keyspace),
+        ("kv-server/local/src", &[]),
     ] {
         let place = |file: String| match allowed.iter().find(|one| file.starts_with(**one)) {
             Some(place) => (*place).to_owned(),
@@ -91,8 +92,8 @@ fn methods(file: &str, head: &str) -> BTreeSet<String> {
 fn wrappers_of_the_simulator_forward_every_method() {
     for (name, defined, wrapper) in [
         ("Engine", "kv-server/engine/src/lib.rs", "engine.rs"),
-        ("StateMachine", "raft-node/src/state_machine.rs", "sinks.rs"),
-        ("SnapshotState", "multiraft/src/snapshots.rs", "sinks.rs"),
+        ("StateMachine", "machine/src/state_machine.rs", "sinks.rs"),
+        ("SnapshotState", "machine/src/snapshot.rs", "sinks.rs"),
     ] {
         let all = methods(defined, &format!("pub trait {name}:"));
         let forwarded = methods(

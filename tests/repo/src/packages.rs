@@ -1,16 +1,40 @@
 //! The dependencies that a program gets from our libraries when it needs no network, and the features that builds share.
 
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The dependencies of the node without the feature `net`, beside those of `multiraft`. A new one needs a reason.
-const OF_THE_NODE: &[&str] = &[
-    // Ours.
+/// The packages of ours that the default library compiles. None of them has Raft, a host, a node, archives or SQL.
+const OURS_IN_THE_LIBRARY: &[&str] = &[
+    "flotilla-db",
     "flotilla-engine",
     "flotilla-keyspace",
-    "flotilla-node",
+    "flotilla-local",
+    "flotilla-machine",
     "flotilla-proto",
+    "raft-log",
+];
+/// Their lines together, as [`crate::lines`] counts them.
+const LIBRARY_LINES_MAX: usize = 80_000;
+
+/// The dependencies of the log, and `tracing`. In this list and the next ones, a new package needs a reason.
+const OF_ALL: &[&str] = &[
+    "bitflags",
+    "bytes",
+    "cfg-if",
+    "crc32fast",
+    "linux-raw-sys",
+    "log",
+    "lz4_flex",
+    "once_cell",
+    "pin-project-lite",
+    "rustix",
+    "tracing",
+    "tracing-core",
+];
+
+/// The further dependencies of a data directory.
+const OF_THE_STORE: &[&str] = &[
     // Messages of commands.
     "anyhow",
     "either",
@@ -26,11 +50,6 @@ const OF_THE_NODE: &[&str] = &[
     "boxcar",
     "rustversion",
     "xxhash-rust",
-    // Maps of catalogs, whose readers hold up nobody.
-    "archery",
-    "rpds",
-    "smallvec",
-    "triomphe",
     // Ids, and checksums of backups.
     "getrandom",
     "hmac-sha256",
@@ -38,23 +57,20 @@ const OF_THE_NODE: &[&str] = &[
     "sha1_smol",
 ];
 
-/// The dependencies of `multiraft` without the feature `net`. A new one needs a reason.
-const OF_MULTIRAFT: &[&str] = &[
-    "bitflags",
-    "bytes",
-    "cfg-if",
-    "crc32fast",
-    "linux-raw-sys",
-    "log",
-    "lz4_flex",
-    "multiraft",
-    "once_cell",
-    "pin-project-lite",
-    "raft-log",
-    "raft-node",
-    "rustix",
-    "tracing",
-    "tracing-core",
+const TEMPFILE: &[&str] = &["fastrand", "tempfile"];
+
+/// `multiraft` without the feature `net`, beside [`OF_ALL`].
+const OF_MULTIRAFT: &[&str] = &["flotilla-machine", "multiraft", "raft-log", "raft-node"];
+
+/// The node without the feature `net`, beside the store and `multiraft`.
+const OF_THE_NODE: &[&str] = &[
+    "flotilla-node",
+    "flotilla-sql-store",
+    // Maps of catalogs, whose readers hold up nobody.
+    "archery",
+    "rpds",
+    "smallvec",
+    "triomphe",
 ];
 
 /// One line for each package that building `package` without its features compiles.
@@ -80,40 +96,76 @@ fn names(tree: &str) -> BTreeSet<&str> {
         .collect()
 }
 
-fn of_the_node() -> BTreeSet<&'static str> {
-    OF_MULTIRAFT.iter().chain(OF_THE_NODE).copied().collect()
+fn union(lists: &[&[&'static str]]) -> BTreeSet<&'static str> {
+    lists.concat().into_iter().collect()
+}
+
+fn of_the_library() -> BTreeSet<&'static str> {
+    union(&[OF_ALL, OF_THE_STORE, TEMPFILE, OURS_IN_THE_LIBRARY])
+}
+
+/// The folders of our packages in the default library, with the features that each gets.
+fn folders_of_the_library() -> BTreeSet<(PathBuf, String)> {
+    let ours = |line: &String| {
+        let (dir, features) = line.split_once(" (/")?.1.rsplit_once("):")?;
+        Some((Path::new("/").join(dir), features.to_owned()))
+    };
+    let packages = features("-e normal,build -p flotilla-db");
+    let folders: BTreeSet<_> = packages.iter().filter_map(ours).collect();
+    assert_eq!(folders.len(), OURS_IN_THE_LIBRARY.len(), "{folders:?}");
+    folders
 }
 
 #[test]
 fn multiraft_without_net_builds_no_network_package() {
-    assert_eq!(
-        names(&tree("multiraft")),
-        OF_MULTIRAFT.iter().copied().collect()
-    );
+    assert_eq!(names(&tree("multiraft")), union(&[OF_ALL, OF_MULTIRAFT]));
 }
 
 #[test]
 fn node_without_net_builds_no_network_package() {
-    assert_eq!(names(&tree("flotilla-node")), of_the_node());
+    let mut expected = union(&[
+        OF_ALL,
+        OF_THE_STORE,
+        OF_MULTIRAFT,
+        OF_THE_NODE,
+        OURS_IN_THE_LIBRARY,
+    ]);
+    expected.remove("flotilla-db");
+    assert_eq!(names(&tree("flotilla-node")), expected);
 }
 
 #[test]
-fn library_without_features_adds_only_tempfile_to_the_node_and_has_no_build_script() {
-    let tree = tree("flotilla-db");
-    assert_eq!(
-        names(&tree),
-        &of_the_node() | &BTreeSet::from(["fastrand", "flotilla-db", "tempfile"])
-    );
+fn default_library_links_no_raft_and_no_node() {
     let default = cargo_tree("-e normal,build -p flotilla-db");
-    assert_eq!(
-        &names(&default) - &names(&tree),
-        BTreeSet::from(["flotilla-backup", "flotilla-sql-store"])
-    );
-    for (_, ours) in default.lines().filter_map(|line| line.split_once(" (/")) {
-        let dir = ours.trim_end_matches(" (*)").trim_end_matches(')');
-        let build = Path::new("/").join(dir).join("build.rs");
-        assert!(!build.exists(), "{}", build.display());
+    assert_eq!(names(&default), of_the_library());
+}
+
+#[test]
+fn sharding_adds_only_the_node_and_archives_to_the_library() {
+    let sharded = cargo_tree("-e normal,build -p flotilla-db --features sharding");
+    let added = union(&[OF_MULTIRAFT, OF_THE_NODE, &["flotilla-backup"]]);
+    assert_eq!(names(&sharded), &of_the_library() | &added);
+}
+
+/// The feature `full` of `flotilla-keyspace` would bring Consul's state and ranges.
+#[test]
+fn default_library_enables_no_feature_of_ours_and_has_no_build_script() {
+    for (dir, features) in folders_of_the_library() {
+        assert_eq!(features, "", "{}", dir.display());
+        assert!(!dir.join("build.rs").exists(), "{}", dir.display());
     }
+}
+
+#[test]
+fn default_library_stays_small() {
+    let count = |(dir, _): (PathBuf, String)| (crate::lines::of_package(&dir), dir);
+    let lines: Vec<_> = folders_of_the_library().into_iter().map(count).collect();
+    let total: usize = lines.iter().map(|(lines, _)| lines).sum();
+    println!("{total} lines: {lines:?}");
+    assert!(
+        total <= LIBRARY_LINES_MAX,
+        "{total} lines: move what a lone database cannot use to the crate that uses it, or behind a feature"
+    );
 }
 
 /// Each package that a selection builds, with its features.

@@ -5,6 +5,7 @@ mod boundaries;
 mod circles;
 mod generated;
 mod limits;
+mod lines;
 mod links;
 mod packages;
 

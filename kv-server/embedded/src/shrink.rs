@@ -120,8 +120,20 @@ impl Db {
     pub(crate) fn release_log(&self) -> Result<()> {
         let shared = self.shared();
         shared.check()?;
-        let (engine, driver) = (&shared.data.engine, self.keyspace_parts().driver());
-        let compact_log = || driver.shrink_log().map_err(|error| shared.explain(error));
+        let (engine, keyspace) = (&shared.data.engine, self.keyspace_parts());
+        let attempt = || {
+            keyspace
+                .driver()
+                .shrink_log()
+                .map_err(|error| shared.explain(error))
+        };
+        // The driver may have stopped for a hand-over, which holds the backend.
+        let compact_log = || {
+            attempt().or_else(|error| match error.kind() {
+                ErrorKind::Failed => shared.with_backend(|_| Ok(())).and_then(|()| attempt()),
+                _ => Err(error),
+            })
+        };
         // The log may hold the space that this flush lacks.
         let persisted = engine.try_persist();
         compact_log()?;

@@ -22,7 +22,7 @@ use std::task::Poll;
 use bytes::Bytes;
 use flotilla_keyspace::mvcc::{CommandOutput, passes_full_disk};
 use flotilla_machine::wait::block_on;
-use flotilla_machine::{HostError, Reply, TICK_MS, reply};
+use flotilla_machine::{HostError, TICK_MS, reply};
 use raft_log::{Entry, ErrorKind, GroupId, Record, Ticket, WriteBatch};
 
 use super::queue::{Command, Outcome};
@@ -96,7 +96,7 @@ impl Local {
         command.caller = Some(std::thread::current());
         self.queue.push(command);
         self.queue.note_arrival();
-        block_on(poll_fn(|context| {
+        let outcome = block_on(poll_fn(|context| {
             loop {
                 if let Poll::Ready(outcome) = Pin::new(&mut outcome).poll(context) {
                     return Poll::Ready(outcome.unwrap_or(Err(HostError::OutcomeUnknown)));
@@ -110,17 +110,17 @@ impl Local {
                     return Poll::Pending;
                 }
             }
-        }))
+        }));
+        // This thread may have held the lock when the first caller in the queue tried it.
+        if matches!(outcome, Err(HostError::Busy)) {
+            self.wake();
+        }
+        outcome
     }
 
     /// Queues a command for the worker, or for the next caller. It never takes the commit lock.
-    pub(super) fn submit(
-        &self,
-        group: GroupId,
-        payload: Bytes,
-        reply: Option<Reply<CommandOutput>>,
-    ) {
-        if self.queue.push(Command::new(group, payload, reply)) {
+    pub(super) fn submit(&self, command: Command) {
+        if self.queue.push(command) {
             self.wake();
         }
     }
@@ -147,8 +147,9 @@ impl Local {
             self.admit(state, first..end)?;
             if self.compute(state, first..end)? {
                 self.append_and_publish(state)?;
+                limit = limit.saturating_mul(2);
             } else {
-                limit = 1;
+                limit = ((end - first) / 2).max(1);
             }
             let rest = state.commands[first..].iter();
             first += rest.take_while(|it| it.outcome.is_some()).count();
@@ -197,7 +198,7 @@ impl Local {
         Ok(())
     }
 
-    /// Computes the first commands of a range. After `false` nothing is computed, and they have to be tried one by one.
+    /// Computes the first commands of a range. After `false` nothing is computed, and fewer have to be tried.
     fn compute(&self, state: &mut State, range: std::ops::Range<usize>) -> Result<bool, Failure> {
         let Buffers {
             groups,
@@ -333,7 +334,8 @@ impl Local {
         if is_written {
             for group in state.groups.values_mut() {
                 group.replay(&self.dir)?;
-                group.reschedule(now);
+                // The replay may have stopped, or started timers.
+                group.due = now;
             }
         }
         if is_written || now >= blocked.since + BLOCKED_TICKS_MAX {

@@ -12,7 +12,7 @@ use prost::Message;
 use raft_log::{Entry, EntryKind, Index, Term};
 
 use super::replica::LocalReplica;
-use super::{Failure, Local, NEVER, locked};
+use super::{Failure, Local, NEVER, locked, queue};
 use crate::chores::Chores;
 use crate::directory::DataDir;
 use crate::keyspace::Keyspace;
@@ -81,7 +81,7 @@ impl Group {
             stuck: Mutex::default(),
             wants_upkeep: false.into(),
         });
-        let replica = Arc::new(LocalReplica::new(local, &published));
+        let replica = Arc::new(LocalReplica::new(local, &published).own());
         let chores = (!local.dir.is_frozen()).then(|| Chores::new(replica, store));
         Self {
             machine,
@@ -210,7 +210,7 @@ impl Group {
             return Err(error.into());
         }
         for payload in proposals {
-            local.submit(published.keyspace.group, payload, None);
+            local.submit(queue::Command::own(published.keyspace.group, payload, None));
         }
         if self.lacks_space() {
             self.replay(&local.dir)?;
@@ -248,11 +248,11 @@ impl Group {
         if let Some(op) = alarm {
             let quota = Arc::clone(quota);
             let report = Box::new(move |outcome| quota.report_alarm(outcome, member));
-            local.submit(
+            local.submit(queue::Command::own(
                 *group,
                 Command::from(op).encode_to_vec().into(),
                 Some(report),
-            );
+            ));
         }
         let expiry =
             (chores.expire_keys()).map(|pause| (pause.as_millis() as u64).div_ceil(TICK_MS));

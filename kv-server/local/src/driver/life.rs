@@ -201,7 +201,7 @@ impl Local {
     /// Starts a registered keyspace, unless it runs.
     ///
     /// # Errors
-    /// After a lack of space or of file descriptors it can be called again. Any other error stops the database.
+    /// After a refusal for lack of space or of file descriptors it can be called again. An error after those checks stops the database.
     pub fn start_keyspace(&self, registered: &pb::Keyspace) -> Result<LocalReplica, NodeError> {
         let (group, beginning) = (group_of(registered), GroupBootstrap::of(registered));
         let mut refusal = NodeError::Host("the database has stopped".to_owned());
@@ -294,7 +294,7 @@ impl Local {
                 guards.push(guard);
                 // A lease whose record fails ends later, and never early.
                 (commands.into_iter())
-                    .for_each(|it| _ = self.queue.push(Command::new(keyspace.group, it, None)));
+                    .for_each(|it| _ = self.queue.push(Command::own(keyspace.group, it, None)));
             }
         }
         self.queue.seal();

@@ -149,7 +149,11 @@ impl Local {
         if !self.queue.call_next() || is_earlier {
             self.wake();
         }
-        answered.into_iter().flatten().for_each(Command::answer);
+        // An answer calls the program's waker.
+        let answer = || answered.into_iter().flatten().for_each(Command::answer);
+        if let Err(panic) = catch_unwind(AssertUnwindSafe(answer)) {
+            self.fail(&format!("a waker panicked: {}", panic_text(&*panic)));
+        }
         Some(done)
     }
 

@@ -1,4 +1,4 @@
-//! The commands that wait for the commit lock, in the order of their arrival.
+//! The commands that wait for the commit lock: those of the database itself, and then the others, each in the order of their arrival.
 
 use std::collections::VecDeque;
 use std::sync::Mutex;
@@ -31,6 +31,8 @@ pub(super) struct Command {
     pub(super) reply: Option<Reply<CommandOutput>>,
     /// The thread that waits for the reply, and can commit.
     pub(super) caller: Option<Thread>,
+    /// The database has proposed it, so no load may refuse or delay it. Each kind has few in flight.
+    pub(super) is_own: bool,
     /// `None` until the command is refused, or visible.
     pub(super) outcome: Option<Outcome>,
 }
@@ -42,7 +44,15 @@ impl Command {
             payload,
             reply,
             caller: None,
+            is_own: false,
             outcome: None,
+        }
+    }
+
+    pub(super) fn own(group: GroupId, payload: Bytes, reply: Option<Reply<CommandOutput>>) -> Self {
+        Self {
+            is_own: true,
+            ..Self::new(group, payload, reply)
         }
     }
 
@@ -101,7 +111,8 @@ impl Queue {
     /// Queues, refuses or forwards a command. Returns whether it is the first in the queue.
     pub(super) fn push(&self, command: Command) -> bool {
         let mut waiting = locked(&self.waiting);
-        let is_full = waiting.commands.len() >= QUEUED_MAX || waiting.bytes >= QUEUED_BYTES_MAX;
+        let is_full = !command.is_own
+            && (waiting.commands.len() >= QUEUED_MAX || waiting.bytes >= QUEUED_BYTES_MAX);
         if waiting.is_closed || is_full {
             drop(waiting);
             match self.successor.get() {
@@ -113,7 +124,11 @@ impl Queue {
         }
         waiting.bytes += command.payload.len();
         waiting.callers += usize::from(command.caller.is_some());
-        waiting.commands.push_back(command);
+        let at = match command.is_own {
+            true => waiting.commands.partition_point(|it| it.is_own),
+            false => waiting.commands.len(),
+        };
+        waiting.commands.insert(at, command);
         self.has_commands.store(true, Ordering::SeqCst);
         // Either this thread finds the commit lock free, or its holder finds the command.
         fence(Ordering::SeqCst);

@@ -10,6 +10,7 @@ use flotilla_machine::{GroupStatus, HostError, Reply};
 use raft_log::{GroupId, NodeId};
 
 use super::group::Published;
+use super::queue::Command;
 use super::{Local, locked};
 use crate::config::{ELECTION_MS, HEARTBEAT_MS};
 use crate::health::{MemberSample, Monitor, Sample, Source};
@@ -21,6 +22,8 @@ use crate::membership::roster::Roster;
 pub struct LocalReplica {
     local: Weak<Local>,
     published: Arc<Published>,
+    /// It proposes the commands of the database itself.
+    is_own: bool,
 }
 
 impl LocalReplica {
@@ -28,6 +31,14 @@ impl LocalReplica {
         Self {
             local: local.this.clone(),
             published: Arc::clone(published),
+            is_own: false,
+        }
+    }
+
+    pub(super) fn own(self) -> Self {
+        Self {
+            is_own: true,
+            ..self
         }
     }
 
@@ -46,7 +57,10 @@ impl LocalReplica {
 impl Replica for LocalReplica {
     fn propose(&self, payload: Bytes, reply: Reply<CommandOutput>) {
         match self.local.upgrade() {
-            Some(local) => local.submit(self.keyspace().group, payload, Some(reply)),
+            Some(local) => local.submit(Command {
+                is_own: self.is_own,
+                ..Command::new(self.keyspace().group, payload, Some(reply))
+            }),
             None => reply(Err(HostError::Stopped)),
         }
     }

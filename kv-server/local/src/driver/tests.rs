@@ -254,3 +254,38 @@ fn commands_during_a_hand_over_reach_the_successor_in_their_order() {
     );
     assert!(forwarded.try_iter().eq((0..3).map(|key| put(key, 1, 0))));
 }
+
+#[test]
+fn commands_of_the_database_pass_a_full_queue() {
+    let (fs, engine) = (SimFs::new(1), MemoryEngine::new());
+    let local = open(&fs, &engine).unwrap();
+    local.worker.stop();
+    let replica = local.default_keyspace();
+    (0..17).for_each(|key| replica.propose(put(key, 1 << 20, 0), Box::new(drop)));
+    let refused = local.commit(DATA_GROUP, put("late", 1, 0));
+    assert_eq!(refused.unwrap_err(), HostError::Busy);
+    let own = replica.own();
+    ["a", "b"]
+        .into_iter()
+        .for_each(|key| own.propose(put(key, 1, 0), Box::new(drop)));
+    let mut turn = Vec::new();
+    local.queue.take(&mut turn);
+    assert!(turn[0].payload == put("a", 1, 0) && turn[1].payload == put("b", 1, 0));
+    local.close().unwrap();
+}
+
+#[test]
+fn waker_that_panics_stops_the_database() {
+    let (fs, engine) = (SimFs::new(1), MemoryEngine::new());
+    let local = open(&fs, &engine).unwrap();
+    local.worker.stop();
+    (local.default_keyspace()).propose(put("a", 1, 0), Box::new(|_| panic!("of the program")));
+    local.work();
+    assert!(
+        local
+            .close()
+            .unwrap_err()
+            .to_string()
+            .contains("of the program")
+    );
+}

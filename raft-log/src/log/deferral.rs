@@ -3,9 +3,8 @@
 //! The ticket of a *deferred* batch completes after its write. Only plain appends are deferred, and only on request. Any other batch is
 //! synced with all before it, so no vote, footer or purge depends on an unsynced batch. A thread syncs the others beside the writer.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::task::{Poll, Waker};
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use super::segment::segment_path;
@@ -25,7 +24,7 @@ pub(super) struct Deferral {
     exempt: Option<GroupId>,
     /// The number of [`EagerSyncs`].
     suspensions: usize,
-    /// The thread waits for the next deferred batch.
+    /// The thread, if there is one, waits for the next deferred batch.
     is_idle: bool,
     /// The thread must not wait for the end of its interval.
     is_urgent: bool,
@@ -35,7 +34,8 @@ pub(super) struct Deferral {
     wakers: Vec<Waker>,
     /// Syncs apart from the writer's.
     pub(super) syncs: u64,
-    pub(super) thread: Option<JoinHandle<()>>,
+    /// The longest delay of a sync. None if the log has no thread for them.
+    interval: Option<Duration>,
 }
 
 impl Deferral {
@@ -44,12 +44,12 @@ impl Deferral {
             synced,
             exempt: None,
             suspensions: 0,
-            is_idle: false,
+            is_idle: true,
             is_urgent: false,
             early_segment: 0,
             wakers: Vec::new(),
             syncs: 0,
-            thread: None,
+            interval: None,
         }
     }
 
@@ -94,17 +94,7 @@ impl Log {
     pub fn defer_syncs(&self, interval: Duration, exempt: GroupId) -> Result<(), LogError> {
         let mut core = self.0.core();
         if core.deferral.exempt.is_none() && self.0.options.io == IoMode::Thread {
-            let own = Arc::clone(&self.0.0);
-            let builder = std::thread::Builder::new().name("flotilla-sync".into());
-            let thread = builder.spawn(move || own.run_syncs(interval));
-            let failed = |error| {
-                LogError::io(
-                    "cannot start the log's sync thread",
-                    &self.0.options.dir,
-                    error,
-                )
-            };
-            core.deferral.thread = Some(thread.map_err(failed)?);
+            core.deferral.interval = Some(interval);
         }
         core.deferral.exempt.get_or_insert(exempt);
         Ok(())
@@ -157,7 +147,9 @@ impl Log {
             deferral.wakers.push(waker.clone());
         }
         deferral.is_urgent = true;
-        self.0.sync_work.notify_one();
+        if !self.0.wake_syncer(&mut core) {
+            return Poll::Ready(self.0.synced.check());
+        }
         Poll::Pending
     }
 
@@ -189,8 +181,46 @@ impl Shared {
             (deferral.early_segment, deferral.is_urgent) = (core.segment, true);
         }
         if std::mem::take(&mut deferral.is_idle) || is_early {
-            self.sync_work.notify_one();
+            self.wake_syncer(core);
         }
+    }
+
+    /// Wakes the thread that syncs, or starts it. If the system refuses a thread, this one syncs at once, and returns false.
+    fn wake_syncer(&self, core: &mut Core) -> bool {
+        let Some(interval) = core.deferral.interval else {
+            return true;
+        };
+        let woken = self.syncer.wake(|| {
+            let (this, mut since) = (self.this.clone(), None);
+            move || this.upgrade()?.run_syncs(interval, &mut since)
+        });
+        if woken.is_err() {
+            core.deferral.is_idle = true;
+            let (segment, file) = core.files.last_key_value().expect("a log has a segment");
+            match self.synced.sync(&**file, core.durable, &|| {
+                segment_path(&self.options.dir, *segment)
+            }) {
+                Ok(has_synced) => core.deferral.syncs += u64::from(has_synced),
+                Err(error) => _ = core.error.get_or_insert(error),
+            }
+        }
+        woken.is_ok()
+    }
+
+    /// Ends that thread, and does its last sync.
+    pub(super) fn stop_syncer(&self) {
+        self.syncer.stop();
+        if self.core().deferral.interval.take().is_some() {
+            self.sync_for_tasks();
+        }
+    }
+
+    /// Syncs, and wakes the tasks that wait. After a failure it returns false, and the log keeps the error for its callers.
+    fn sync_for_tasks(&self) -> bool {
+        let is_synced = self.sync().is_ok();
+        let wakers = std::mem::take(&mut self.core().deferral.wakers);
+        wakers.into_iter().for_each(Waker::wake);
+        is_synced
     }
 
     fn sync(&self) -> Result<(), LogError> {
@@ -212,41 +242,31 @@ impl Shared {
             self.synced.advance(core.durable);
         }
         if core.own == Thread::Dozing && core.unproven() {
-            core.wake(&self.work);
+            self.wake(&mut core);
         }
         Ok(())
     }
 
+    /// Syncs when that is due, and returns the time until the next sync. No unsynced batch is older than `since`.
     #[expect(clippy::disallowed_methods, reason = "this thread is the timer")]
-    fn run_syncs(&self, interval: Duration) {
-        let may_wait = |core: &Core| !core.deferral.is_urgent && core.own != Thread::Closed;
-        // No unsynced batch is older.
-        let mut since = Instant::now();
+    fn run_syncs(&self, interval: Duration, since: &mut Option<Instant>) -> Option<Duration> {
         loop {
             let mut core = self.core();
-            while may_wait(&core) && !core.has_deferred() {
-                core.deferral.is_idle = true;
-                core = self
-                    .sync_work
-                    .wait(core)
-                    .unwrap_or_else(PoisonError::into_inner);
-                since = Instant::now();
+            if !std::mem::take(&mut core.deferral.is_urgent) {
+                if !core.has_deferred() {
+                    (core.deferral.is_idle, *since) = (true, None);
+                    return None;
+                }
+                let left =
+                    interval.saturating_sub(since.get_or_insert_with(Instant::now).elapsed());
+                if !left.is_zero() {
+                    return Some(left);
+                }
             }
-            let left = interval.saturating_sub(since.elapsed());
-            let waited = self
-                .sync_work
-                .wait_timeout_while(core, left, |core| may_wait(core));
-            core = waited.unwrap_or_else(PoisonError::into_inner).0;
-            core.deferral.is_urgent = false;
-            let is_closed = core.own == Thread::Closed;
             drop(core);
-            since = Instant::now();
-            // The log keeps the error for its callers.
-            let is_over = self.sync().is_err() || is_closed;
-            let wakers = std::mem::take(&mut self.core().deferral.wakers);
-            wakers.into_iter().for_each(Waker::wake);
-            if is_over {
-                return;
+            *since = Some(Instant::now());
+            if !self.sync_for_tasks() {
+                return None;
             }
         }
     }

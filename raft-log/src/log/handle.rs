@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Deref;
 use std::path::Path;
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use super::deferral::Deferral;
 use super::options::{GroupInfo, IoMode, LogOptions, LogStats};
@@ -18,6 +18,7 @@ use super::writer::{Next, Writer};
 use super::{Core, Entries, Shared, Ticket};
 use crate::testing::{Bug, bug};
 use crate::vfs::{SharedVfs, VfsLock};
+use crate::worker::Worker;
 use crate::{ErrorKind, GroupId, Index, LogError, Term, WriteBatch};
 
 /// A cheap handle on the one log of a store.
@@ -115,13 +116,16 @@ impl Log {
             },
             claimed: 0,
             waiters: Waiters::default(),
-            own: Thread::Awake,
+            own: match options.io {
+                IoMode::Thread => Thread::Dozing,
+                IoMode::Inline => Thread::Awake,
+            },
             progress: None,
             stats: LogStats::default(),
             lock: Some(lock),
-            join: None,
         };
-        let shared = Arc::new(Shared {
+        let shared = Arc::new_cyclic(|this| Shared {
+            this: this.clone(),
             vfs,
             options,
             core: Mutex::new(core),
@@ -129,9 +133,9 @@ impl Log {
             next: Next {
                 ready: Mutex::new(None),
             },
-            work: Condvar::new(),
+            worker: Worker::new("flotilla-log"),
             synced,
-            sync_work: Condvar::new(),
+            syncer: Worker::new("flotilla-sync"),
             purging: Mutex::default(),
             shrinking: Mutex::default(),
         });
@@ -150,16 +154,7 @@ impl Log {
                 _ => {}
             }
         }
-        if shared.options.io == IoMode::Thread {
-            let own = Arc::clone(&shared);
-            let thread = std::thread::Builder::new()
-                .name("flotilla-log".into())
-                .spawn(move || own.run())
-                .map_err(|error| {
-                    LogError::io("cannot start the log's thread", &shared.options.dir, error)
-                })?;
-            shared.core().join = Some(thread);
-        }
+        shared.wake(&mut shared.core());
         Ok((Self(Arc::new(Handles(shared))), found.report))
     }
 
@@ -189,10 +184,8 @@ impl Log {
     /// it does not stand before the batches without entries, which are still taken. A compaction is one of them, and
     /// gives space back. [`Log::space`] says so before it comes to this.
     pub fn submit(&self, batch: WriteBatch) -> Result<Ticket, LogError> {
-        let (mut core, ticket) = self.0.enqueue(batch, Entries::Refused)?;
-        if !core.busy {
-            core.wake(&self.0.work);
-        }
+        let (core, ticket) = self.0.enqueue(batch, Entries::Refused)?;
+        self.0.wake_for_queue(core);
         Ok(ticket)
     }
 
@@ -221,10 +214,7 @@ impl Log {
 
     /// Lets the log's thread write what is queued.
     pub fn wake(&self) {
-        let mut core = self.0.core();
-        if !core.busy && !core.queue.is_empty() {
-            core.wake(&self.0.work);
-        }
+        self.0.wake_for_queue(self.0.core());
     }
 
     /// Submits and waits, without waking the log's thread. A full log without one looks for space first.

@@ -41,7 +41,7 @@ mod writer;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 #[doc(hidden)]
 pub use deferral::EagerSyncs;
@@ -52,6 +52,7 @@ pub use recovery::RecoveryReport;
 
 use crate::testing::{Bug, bug};
 use crate::vfs::{SharedVfs, VfsFile, VfsLock};
+use crate::worker::Worker;
 use crate::{ErrorKind, GroupId, LogError, Record, WriteBatch};
 use deferral::Deferral;
 use footer::{FOOTER, FOOTER_GAP};
@@ -80,15 +81,17 @@ enum Entries {
 type Progress = Arc<dyn Fn() + Send + Sync>;
 
 struct Shared {
+    this: Weak<Self>,
     options: LogOptions,
     vfs: SharedVfs,
     core: Mutex<Core>,
     writer: Mutex<Writer>,
     next: Next,
-    work: Condvar,
+    /// The log's own thread.
+    worker: Worker,
     synced: Arc<Syncs>,
-    /// Wakes the thread that syncs deferred batches.
-    sync_work: Condvar,
+    /// Syncs deferred batches.
+    syncer: Worker,
     /// Removed segments that still take space. The lock also makes purges reach the manifest in order.
     purging: Mutex<Vec<Arc<dyn VfsFile>>>,
     /// A close waits for [`Log::shrink`].
@@ -135,18 +138,9 @@ struct Core {
     progress: Option<Progress>,
     stats: LogStats,
     lock: Option<Box<dyn VfsLock>>,
-    join: Option<std::thread::JoinHandle<()>>,
 }
 
 impl Core {
-    /// Wakes the log's thread if it sleeps.
-    fn wake(&mut self, work: &Condvar) {
-        if matches!(self.own, Thread::Asleep | Thread::Dozing) {
-            self.own = Thread::Awake;
-            work.notify_one();
-        }
-    }
-
     /// What the footer says if the segment at hand ends now.
     fn end(&self) -> Seal {
         Seal {
@@ -415,11 +409,11 @@ impl Shared {
                 place.insert(Arc::clone(&writer.file));
                 core.syncs_before_segment = core.stats.syncs;
                 // The thread prepares the one after this.
-                core.wake(&self.work);
+                self.wake(&mut core);
             } else if !core.wants_zeros() {
                 core.large_until = core.offset;
             } else if core.is_fill_due() {
-                core.wake(&self.work);
+                self.wake(&mut core);
             }
             if let Err(error) = &stepped
                 && error.kind() != ErrorKind::Full

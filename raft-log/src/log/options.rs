@@ -7,7 +7,7 @@ use crate::{Base, HardState, Incarnation, Index, SnapshotRef, StoreId, Term};
 /// Who writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IoMode {
-    /// A thread named `flotilla-log` writes what nobody waits for, and prepares the next segment.
+    /// A thread named `flotilla-log` writes what nobody waits for, and prepares the next segment. It exists only while it has work.
     Thread,
     /// Nobody but the callers of [`Log::wait`](super::Log::wait) and [`Log::drive`](super::Log::drive): for
     /// simulations.

@@ -59,7 +59,7 @@ pub(super) enum Thread {
     Awake,
     /// It waits for work; the first to wake it says so here, so that nobody else does.
     Asleep,
-    /// The same, without an end: a writer that leaves a batch unproven wakes it once, to count the idle time.
+    /// The same, without a deadline, so the thread may have ended. A writer that leaves a batch unproven wakes it once, to count the idle time.
     Dozing,
     /// The log is closed, and the thread ends.
     Closed,

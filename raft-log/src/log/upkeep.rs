@@ -27,6 +27,17 @@ const KEPT_BYTES: u64 = 256 << 10;
 /// The same in checkpoints, if that is more. A start writes one, and about as much again when every group holds an election.
 const KEPT_CHECKPOINTS: u64 = 16;
 
+/// What the log's thread remembers from one call to the next.
+#[derive(Default)]
+struct Timers {
+    /// When it next checks whether a full disk has space.
+    look_at: Option<Instant>,
+    /// Removed segments still take space.
+    has_removed: bool,
+    /// The next sequence when it began to count idle time.
+    idle_since: Option<u64>,
+}
+
 impl Core {
     /// The oldest segment, if it holds no live entry and that fact is synced.
     pub(super) fn removable(&mut self) -> Option<u64> {
@@ -57,6 +68,37 @@ impl Core {
 }
 
 impl Shared {
+    /// Wakes the log's thread, or starts it, unless it is awake.
+    pub(super) fn try_wake(&self, core: &mut Core) -> Result<(), LogError> {
+        if matches!(core.own, Thread::Asleep | Thread::Dozing) {
+            let woken = self.worker.wake(|| {
+                let (this, mut timers) = (self.this.clone(), Timers::default());
+                move || this.upgrade()?.run(&mut timers)
+            });
+            woken.map_err(|error| {
+                LogError::io("cannot start the log's thread", &self.options.dir, error).latched()
+            })?;
+            core.own = Thread::Awake;
+        }
+        Ok(())
+    }
+
+    /// The same for work that can wait. If the system refuses a thread, the next call tries again.
+    pub(super) fn wake(&self, core: &mut Core) {
+        drop(self.try_wake(core));
+    }
+
+    /// The same for queued batches that nobody else writes. Without a thread their tickets would never complete, so the log stops.
+    pub(super) fn wake_for_queue(&self, mut core: MutexGuard<'_, Core>) {
+        if !core.busy
+            && !core.queue.is_empty()
+            && let Err(error) = self.try_wake(&mut core)
+        {
+            drop(core);
+            self.fail(error);
+        }
+    }
+
     /// Removes segments that nobody needs any more, or lets the log's thread do it: whoever has just written has others waiting.
     pub(super) fn clean_up(&self) -> Result<(), LogError> {
         if self.options.io == IoMode::Inline {
@@ -64,7 +106,7 @@ impl Shared {
         }
         let mut core = self.core();
         if core.removable().is_some() {
-            core.wake(&self.work);
+            self.wake(&mut core);
         }
         Ok(())
     }
@@ -95,7 +137,7 @@ impl Shared {
                 let mut core = self.core();
                 core.unstruck = gone;
                 core.disk.wrote(Some(&error));
-                core.wake(&self.work);
+                self.wake(&mut core);
             }
             Err(error) => {
                 self.core().error.get_or_insert_with(|| error.clone());
@@ -191,22 +233,11 @@ impl Shared {
     pub(super) fn end_thread(&self) {
         let mut core = self.core();
         core.own = Thread::Closed;
-        let threads = [core.join.take(), core.deferral.thread.take()];
         let waiters = core.waiters.take_all();
         drop(core);
-        self.work.notify_all();
-        self.sync_work.notify_all();
         waiters.wake();
-        // The last handle may go in a call that the thread itself makes.
-        let own = std::thread::current().id();
-        for thread in threads
-            .into_iter()
-            .flatten()
-            .filter(|one| one.thread().id() != own)
-        {
-            // A panic of the thread has already poisoned the log through its role.
-            let _ = thread.join();
-        }
+        self.worker.stop();
+        self.stop_syncer();
     }
 
     /// Stops the log after a failure of its thread.
@@ -319,110 +350,89 @@ impl Shared {
         self.flush()
     }
 
-    /// Lets the log's thread sleep until it is woken, or for so long; true when the time is over.
-    fn rest<'a>(
-        &self,
-        mut core: MutexGuard<'a, Core>,
-        own: Thread,
-        time: Option<Duration>,
-    ) -> (MutexGuard<'a, Core>, bool) {
-        core.own = own;
-        let (mut core, is_over) = match time {
-            Some(time) => {
-                let woken = self.work.wait_timeout(core, time);
-                let (core, waited) = woken.unwrap_or_else(PoisonError::into_inner);
-                (core, waited.timed_out())
-            }
-            None => {
-                let woken = self.work.wait(core);
-                (woken.unwrap_or_else(PoisonError::into_inner), false)
-            }
-        };
-        if core.own != Thread::Closed {
-            core.own = Thread::Awake;
-        }
-        (core, is_over)
-    }
-
     /// The log's own thread: writes what nobody waits for, prepares segments and removes them, marks what is synced when the
-    /// log is idle, and tries again when the disk was full.
+    /// log is idle, and tries again when the disk was full. Returns how long it sleeps, if there is a limit.
     #[expect(
         clippy::disallowed_methods,
         reason = "a thread that drives; how often it is woken must not put off what it does by the clock"
     )]
-    pub(super) fn run(&self) {
-        // When it is next looked whether a full disk has space.
-        let mut look_at = Instant::now();
-        // Removed segments still take space.
-        let mut has_removed = false;
-        loop {
-            let mut core = self.core();
-            if core.own == Thread::Closed || core.error.is_some() {
-                return;
-            }
-            let is_offer_due = core.ready.is_none() && !core.is_rotating();
-            let rotated = self
-                .next
-                .ready
-                .try_lock()
-                .is_ok_and(|ready| ready.is_none() || is_offer_due || core.is_fill_due());
-            let idle = core.busy || core.queue.is_empty();
-            let is_short = core.disk.shortage().is_some();
-            let (mut prepare, mut mark) = (!is_short, false);
-            if core.removable().is_some() {
-                // At once.
-            } else if core.disk.is_full() || (is_short && idle) {
-                // Space comes back without anybody saying so.
-                let own = match core.disk.is_full() {
-                    true => Thread::Awake,
-                    false => Thread::Asleep,
-                };
-                let left = look_at.saturating_duration_since(Instant::now());
-                (core, _) = self.rest(core, own, Some(left));
-            } else if idle && !rotated && has_removed {
-                (core, _) = self.rest(core, Thread::Asleep, Some(SHORTEN_PAUSE));
-            } else if idle && !rotated && core.worth_proving > core.proven && !core.has_deferred() {
-                // While somebody writes, this only looks on, and nobody pays for waking it. A batch on its way counts: without
-                // it this thread would sleep without an end between any two writes, and be woken after each.
-                let seen = core.next_seq;
-                (core, mark) = self.rest(core, Thread::Asleep, Some(IDLE));
-                mark &= core.next_seq == seen;
-            } else if idle && !rotated {
-                (core, _) = self.rest(core, Thread::Dozing, None);
-            }
-            if core.own == Thread::Closed {
-                return;
-            }
+    fn run(&self, timers: &mut Timers) -> Option<Duration> {
+        let mut core = self.core();
+        // Whoever wakes the thread has changed its state.
+        let mut mark =
+            timers.idle_since.take() == Some(core.next_seq) && core.own == Thread::Asleep;
+        while core.own != Thread::Closed && core.error.is_none() {
+            core.own = Thread::Awake;
             let wants_space = core.disk.shortage().is_some();
+            drop(core);
+            let mut prepare = true;
             if wants_space {
                 let now = Instant::now();
-                prepare = now >= look_at;
+                prepare = timers.look_at.is_none_or(|at| now >= at);
                 if prepare {
-                    look_at = now + FULL_RETRY;
+                    timers.look_at = Some(now + FULL_RETRY);
                 }
-            }
-            drop(core);
-            if wants_space {
                 // All of it at once, whoever waits for the disk.
                 self.close_removed();
             }
             // Whoever waits learns of a failure by the state that it leaves.
-            let _ = if mark {
-                self.mark_synced()
-            } else {
-                self.flush()
+            let _ = match std::mem::take(&mut mark) {
+                true => self.mark_synced(),
+                false => self.flush(),
             };
             match self.purge() {
                 Ok(mut files) => {
                     // Whoever reads one gives it back when it is done.
                     files.pop_if(|file| Arc::strong_count(file) > 1 || !shorten(&**file));
-                    has_removed = !files.is_empty();
+                    timers.has_removed = !files.is_empty();
                 }
                 Err(error) => self.fail(error),
             }
             if prepare {
                 self.prepare_next();
             }
+            core = self.core();
+            if let Some((own, pause)) = self.rest(&mut core, timers, Instant::now()) {
+                core.own = own;
+                return pause;
+            }
+        }
+        None
+    }
+
+    /// How the log's thread sleeps, and for how long at most. `None` if it has more work, or has to end.
+    fn rest(
+        &self,
+        core: &mut Core,
+        timers: &mut Timers,
+        now: Instant,
+    ) -> Option<(Thread, Option<Duration>)> {
+        if core.own == Thread::Closed || core.error.is_some() || core.removable().is_some() {
+            return None;
+        }
+        let is_offer_due = core.ready.is_none() && !core.is_rotating();
+        let rotated = (self.next.ready.try_lock())
+            .is_ok_and(|ready| ready.is_none() || is_offer_due || core.is_fill_due());
+        let idle = core.busy || core.queue.is_empty();
+        // Space comes back without anybody saying so.
+        let retry = timers
+            .look_at
+            .map_or(Duration::ZERO, |at| at.saturating_duration_since(now));
+        if core.disk.is_full() {
+            Some((Thread::Awake, Some(retry)))
+        } else if idle && core.disk.shortage().is_some() {
+            Some((Thread::Asleep, Some(retry)))
+        } else if !idle || rotated {
+            None
+        } else if timers.has_removed {
+            Some((Thread::Asleep, Some(SHORTEN_PAUSE)))
+        } else if core.worth_proving > core.proven && !core.has_deferred() {
+            // While somebody writes, this only looks on, and nobody pays for waking it. A batch on its way counts: without
+            // it this thread would sleep without an end between any two writes, and be woken after each.
+            timers.idle_since = Some(core.next_seq);
+            Some((Thread::Asleep, Some(IDLE)))
+        } else {
+            Some((Thread::Dozing, None))
         }
     }
 }
@@ -432,7 +442,9 @@ mod tests {
     use super::*;
     use crate::vfs::SimFs;
     use crate::vfs::sim::Fault;
-    use crate::{Base, GroupId, Log, LogOptions, Record, StoreId, WriteBatch};
+    use crate::{
+        Base, Entry, EntryKind, GroupId, Index, Log, LogOptions, Record, StoreId, Term, WriteBatch,
+    };
 
     fn open(fs: &SimFs) -> Log {
         let mut options = LogOptions::new("/log", StoreId(1));
@@ -462,7 +474,7 @@ mod tests {
                 std::thread::yield_now();
             }
             // It looks around, and sees the write that is under way.
-            shared.core().wake(&shared.work);
+            shared.wake(&mut shared.core());
             let is_dozing = loop {
                 let core = shared.core();
                 if core.own != Thread::Awake {
@@ -476,6 +488,34 @@ mod tests {
             assert!(!is_dozing);
         });
         log.close().unwrap();
+    }
+
+    #[test]
+    fn threads_end_when_the_log_is_idle_and_start_again_with_work() {
+        let (log, _) =
+            Log::open(SimFs::new(1).shared(), LogOptions::new("/log", StoreId(1))).unwrap();
+        log.defer_syncs(Duration::from_millis(1), GroupId(0))
+            .unwrap();
+        log.write(batch()).unwrap();
+        let shared = &log.0.0;
+        for index in 1..=2 {
+            let mut entries = WriteBatch::new();
+            let entry = Entry {
+                index: Index(index),
+                term: Term(1),
+                kind: EntryKind::Normal,
+                payload: "a".into(),
+            };
+            entries.push(GroupId(1), Record::Entries(vec![entry]));
+            log.enqueue_deferrable(entries).unwrap();
+            log.wake();
+            // Each thread holds a weak reference beside the log's own.
+            while Arc::weak_count(shared) > 1 {
+                std::thread::park_timeout(Duration::from_millis(10));
+            }
+            let core = shared.core();
+            assert!(core.queue.is_empty() && !core.has_deferred() && !core.unproven());
+        }
     }
 
     /// The failed sync of a purge may be that of the name which the writer gives next.

@@ -141,7 +141,7 @@ impl Drop for Role<'_> {
             });
         }
         if core.own == Thread::Dozing && core.unproven() {
-            core.wake(&self.0.work);
+            self.0.wake(&mut core);
         }
         let durable = core.durable;
         let failed = core.disk.is_full() || core.error.is_some();
@@ -151,9 +151,10 @@ impl Drop for Role<'_> {
         } else {
             core.waiters.take_first()
         };
-        // What nobody waits for is its thread's to write, and a full disk to watch; a failure ends it.
-        if failed || (!core.queue.is_empty() && next.is_empty()) {
-            core.wake(&self.0.work);
+        // What nobody waits for is its thread's to write, and a full disk to watch.
+        let is_needed = core.disk.is_full() || (!core.queue.is_empty() && next.is_empty());
+        if is_needed && let Err(error) = self.0.try_wake(&mut core) {
+            core.error.get_or_insert(error);
         }
         // Else the writer itself tells who polls.
         let progress = core.progress.clone().filter(|_| panicked);

@@ -45,6 +45,7 @@ impl Log {
         let bytes = (RECORD_HEADER + ENTRY_HEADER + entry.payload.len()).next_multiple_of(8);
         let is_idle = !core.busy
             && core.queue.is_empty()
+            && !core.is_untouched()
             && core.durable + 1 == seq
             && core.healthy().is_ok();
         let fits = entry.payload.len() <= PAYLOAD_BYTES_MAX

@@ -167,9 +167,16 @@ impl Log {
 }
 
 impl Shared {
-    /// Schedules the sync of the tickets that have just completed.
+    /// Schedules the sync of the tickets that have just completed, and the first preparation of a segment.
     #[inline]
     pub(super) fn note_written(&self, core: &mut Core) {
+        if core
+            .unprepared_until
+            .is_some_and(|until| core.offset > until)
+        {
+            core.unprepared_until = None;
+            self.wake(core);
+        }
         if !core.has_deferred() {
             return;
         }
@@ -223,7 +230,7 @@ impl Shared {
         is_synced
     }
 
-    fn sync(&self) -> Result<(), LogError> {
+    pub(super) fn sync(&self) -> Result<(), LogError> {
         let core = self.core();
         if !core.has_deferred() {
             return Ok(());

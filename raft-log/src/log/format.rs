@@ -164,6 +164,8 @@ pub(crate) struct BatchHeader {
     pub zeros: u32,
     /// The next batch may have been written without a sync of its own.
     pub defers: bool,
+    /// Makes a mark the record `Closed`, with this stamp in the place of the number of records.
+    pub closed: Option<u32>,
     /// CRC of this header; the next batch's chain value.
     pub crc: u32,
 }
@@ -173,13 +175,14 @@ impl BatchHeader {
     pub(crate) fn encode(&mut self, salt: u64, out: &mut [u8]) -> u32 {
         out[0..4].copy_from_slice(&BATCH_MAGIC.to_le_bytes());
         out[4..6].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
-        out[6..8].copy_from_slice(&u16::from(self.defers).to_le_bytes());
+        let flags = u16::from(self.defers) | u16::from(self.closed.is_some()) << 1;
+        out[6..8].copy_from_slice(&flags.to_le_bytes());
         out[8..16].copy_from_slice(&salt.to_le_bytes());
         out[16..24].copy_from_slice(&self.seq.to_le_bytes());
         out[24..32].copy_from_slice(&self.offset.to_le_bytes());
         out[32..40].copy_from_slice(&self.synced_seq.to_le_bytes());
         out[40..44].copy_from_slice(&self.body_len.to_le_bytes());
-        out[44..48].copy_from_slice(&self.record_count.to_le_bytes());
+        out[44..48].copy_from_slice(&self.closed.unwrap_or(self.record_count).to_le_bytes());
         out[48..52].copy_from_slice(&self.chain.to_le_bytes());
         out[52..56].copy_from_slice(&self.body_crc.to_le_bytes());
         out[56..60].copy_from_slice(&self.zeros.to_le_bytes());
@@ -199,16 +202,18 @@ impl BatchHeader {
         {
             return None;
         }
+        let closed = (u16_at(data, 6) & 2 != 0).then(|| u32_at(data, 44));
         let header = Self {
             seq: u64_at(data, 16),
             offset,
             synced_seq: u64_at(data, 32),
             body_len: u32_at(data, 40),
-            record_count: u32_at(data, 44),
+            record_count: closed.map_or(u32_at(data, 44), |_| 0),
             chain: u32_at(data, 48),
             body_crc: u32_at(data, 52),
             zeros: u32_at(data, 56),
             defers: u16_at(data, 6) & 1 != 0,
+            closed,
             crc: u32_at(data, 60),
         };
         let plausible =
@@ -753,6 +758,7 @@ mod tests {
             body_crc: 0,
             zeros: 0,
             defers: false,
+            closed: None,
             crc: 0,
         };
         let mut out = [0; BATCH_HEADER];

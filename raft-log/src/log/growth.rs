@@ -2,6 +2,7 @@
 
 use std::sync::PoisonError;
 
+use super::writer::Item;
 use super::{Core, Log};
 use crate::{LogError, WriteBatch};
 
@@ -53,7 +54,11 @@ impl Log {
             .shrinking
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        self.0.core().healthy()?;
+        let mut core = self.0.core();
+        core.healthy()?;
+        core.supersede_closed();
+        core.unprepared_until = None;
+        drop(core);
         // A planned segment takes the prepared file at its full size, and old segments may hold the space for another.
         self.0.drain()?;
         self.0.purge()?.clear();
@@ -67,6 +72,12 @@ impl Log {
         let mut core = self.0.core();
         if let Some(prepared) = ready.as_mut().filter(|_| core.ready.is_some()) {
             self.0.plan_segment_of(&mut core, 0, 0);
+            if let Some(Item::Rotate {
+                seal: Some(seal), ..
+            }) = core.queue.last_mut()
+            {
+                seal.frees_rest = true;
+            }
             let size = core.size.min(prepared.size);
             drop(core);
             prepared

@@ -6,13 +6,16 @@ use std::ops::Deref;
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use super::closed::Ending;
 use super::deferral::Deferral;
 use super::options::{GroupInfo, IoMode, LogOptions, LogStats};
-use super::recovery::{self, RecoveryReport};
+use super::recovery::{self, Recovered, RecoveryReport};
 use super::renewal;
-use super::size::smallest_size;
+use super::segment::first_zeros;
+use super::size::{segment_bytes_min, smallest_size};
 use super::state::{Disk, Thread};
 use super::syncs::Syncs;
+use super::upkeep::KEPT_BYTES;
 use super::waiters::Waiters;
 use super::writer::{Next, Writer};
 use super::{Core, Entries, Shared, Ticket};
@@ -20,6 +23,9 @@ use crate::testing::{Bug, bug};
 use crate::vfs::{SharedVfs, VfsLock};
 use crate::worker::Worker;
 use crate::{ErrorKind, GroupId, Index, LogError, Term, WriteBatch};
+
+/// What a run that may be brief writes before the log prepares its next segment. A closed log keeps the space for four times as much.
+const UNPREPARED_BYTES: u64 = KEPT_BYTES / 4;
 
 /// A cheap handle on the one log of a store.
 #[derive(Clone)]
@@ -53,23 +59,53 @@ impl Log {
         })?;
         let dir = &options.dir;
         let lock = Self::lock(&vfs, dir)?;
-        let pinned = vfs.pin(dir);
-        let vfs = pinned
-            .map_err(|error| LogError::io("cannot open the log's directory", dir, error))?
-            .unwrap_or(vfs);
+        let vfs = pin(vfs, dir)?;
         vfs.overwrite_in_place(dir);
-        let found = recovery::recover(&vfs, &options)?;
+        let mut found = recovery::recover(&vfs, &options)?;
+        let (waits, report) = (found.waits, std::mem::take(&mut found.report));
+        let is_brief = !waits && is_brief(&options) && has_ample_space(&vfs, &options);
+        let log = Self::start(vfs, options, lock, found, is_brief);
+        let shared = &log.0.0;
+        if shared.options.io == IoMode::Inline {
+            // A log with a thread leaves this to it: filling a segment takes longer than many a recovery.
+            shared.prepare_next();
+        }
+        shared.purge()?.clear();
+        if waits {
+            let mut core = shared.core();
+            shared.plan(&mut core, None, |checkpoint| smallest_size(checkpoint, 0));
+            drop(core);
+            // What was purged may have made room.
+            match shared.flush() {
+                Err(error) if error.kind() != ErrorKind::Full => return Err(error),
+                _ => {}
+            }
+        }
+        if !is_brief {
+            shared.wake(&mut shared.core());
+        }
+        Ok((log, report))
+    }
+
+    /// Continues from what was found, without a write or a thread. If `is_brief`, the next segment is prepared only after some writes.
+    pub(super) fn start(
+        vfs: SharedVfs,
+        options: LogOptions,
+        lock: Box<dyn VfsLock>,
+        found: Recovered,
+        is_brief: bool,
+    ) -> Self {
         let synced = Arc::new(Syncs::new(found.seq));
         let writer = Writer {
             vfs: Arc::clone(&vfs),
-            dir: dir.clone(),
+            dir: options.dir.clone(),
             store: options.store_id,
             votes: found.votes,
             manifest: found.manifest,
             segment: found.segment,
             first_seq: found.first_seq,
             size: found.size,
-            filled: super::segment::first_zeros(&options),
+            filled: first_zeros(&options),
             file: found.file,
             chain: found.chain,
             written_seq: found.seq,
@@ -101,6 +137,8 @@ impl Log {
             size: found.size,
             ready: None,
             ready_filled: u64::MAX,
+            unprepared_until: is_brief.then(|| found.offset + UNPREPARED_BYTES.min(found.size / 8)),
+            ending: Ending::default(),
             large_until: 0,
             segment_limit: u64::MAX,
             syncs_before_segment: 0,
@@ -139,23 +177,7 @@ impl Log {
             purging: Mutex::default(),
             shrinking: Mutex::default(),
         });
-        if shared.options.io == IoMode::Inline {
-            // A log with a thread leaves this to it: filling a segment takes longer than many a recovery.
-            shared.prepare_next();
-        }
-        shared.purge()?.clear();
-        if found.waits {
-            let mut core = shared.core();
-            shared.plan(&mut core, None, |checkpoint| smallest_size(checkpoint, 0));
-            drop(core);
-            // What was purged may have made room.
-            match shared.flush() {
-                Err(error) if error.kind() != ErrorKind::Full => return Err(error),
-                _ => {}
-            }
-        }
-        shared.wake(&mut shared.core());
-        Ok((Self(Arc::new(Handles(shared))), found.report))
+        Self(Arc::new(Handles(shared)))
     }
 
     /// Makes the directory if needed, and keeps others out of it.
@@ -397,8 +419,8 @@ impl Log {
         if core.own == Thread::Closed {
             return Ok(());
         }
-        if core.disk.is_full() && core.durable + 1 == core.next_seq {
-            // It never had a segment of its own, and what is there needs no proof.
+        if core.is_untouched() || (core.disk.is_full() && core.durable + 1 == core.next_seq) {
+            // It has written nothing, or never had a segment of its own, and what is there needs no proof.
             drop(core);
             self.0.stop();
             return synced;
@@ -417,6 +439,22 @@ impl Log {
         self.0.core().lock = None;
         drained
     }
+}
+
+/// Binds the paths below a directory to it.
+pub(super) fn pin(vfs: SharedVfs, dir: &Path) -> Result<SharedVfs, LogError> {
+    let failed = |error| LogError::io("cannot open the log's directory", dir, error);
+    Ok(vfs.pin(dir).map_err(failed)?.unwrap_or(vfs))
+}
+
+/// Whether the log is that of a program which may run briefly, and its first segment lasts for such a run.
+fn is_brief(options: &LogOptions) -> bool {
+    (KEPT_BYTES + 1..1 << 20).contains(&options.segment_bytes_min)
+}
+
+/// Whether the log may assume that it will find space for its next segment. Otherwise it has to know before it accepts entries.
+pub(super) fn has_ample_space(vfs: &SharedVfs, options: &LogOptions) -> bool {
+    (vfs.available(&options.dir)).is_ok_and(|bytes| bytes >= 8 * segment_bytes_min(options))
 }
 
 impl Deref for Handles {

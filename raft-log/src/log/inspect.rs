@@ -65,6 +65,8 @@ pub struct BatchInfo {
     pub len: u64,
     /// The newest batch known to be synced when this one was written.
     pub synced_seq: u64,
+    /// It is a mark that ends a run after which all files were synced.
+    pub is_closed: bool,
     /// What it holds, in order.
     pub records: Vec<(GroupId, DiskRecord)>,
 }
@@ -195,6 +197,7 @@ fn walk(
             offset: at as u64,
             len,
             synced_seq: header.synced_seq,
+            is_closed: header.closed.is_some(),
             records,
         });
         info.last_seq = seq;

@@ -6,9 +6,10 @@
 //! off before it is removed. `recovery` decides what follows from a block; each start writes the file anew.
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use super::format::{u16_at, u32_at, u64_at};
+use super::lazy_file::LazyFile;
 use super::segment;
 use crate::vfs::{OpenMode, SharedVfs, VfsFile};
 use crate::{ErrorKind, LogError, StoreId};
@@ -47,9 +48,8 @@ pub(super) enum Found {
 /// The open file.
 #[derive(Debug)]
 pub(super) struct Manifest {
-    path: PathBuf,
     store: StoreId,
-    file: Box<dyn VfsFile>,
+    pub(super) file: LazyFile,
     contents: Contents,
 }
 
@@ -226,9 +226,8 @@ impl Manifest {
         vfs.sync_dir(dir).map_err(|error| failed(error).latched())?;
         let file = vfs.open(&path, OpenMode::ReadWrite).map_err(failed)?;
         Ok(Self {
-            path,
             store,
-            file,
+            file: LazyFile::new(vfs, path, Some(file)),
             contents,
         })
     }
@@ -250,14 +249,23 @@ impl Manifest {
             .map_err(failed)?;
         file.sync_data().map_err(failed)?;
         let mut manifest = Self {
-            path: path.clone(),
             store,
-            file,
+            file: LazyFile::new(vfs, path, Some(file)),
             contents: found,
         };
         manifest.write(contents)?;
         manifest.write(contents)?;
         Ok(manifest)
+    }
+
+    /// Takes over a file that is known to be synced.
+    pub(super) fn resume(vfs: &SharedVfs, dir: &Path, store: StoreId, contents: Contents) -> Self {
+        let file = LazyFile::new(vfs, dir.join("MANIFEST"), None);
+        Self {
+            store,
+            file,
+            contents,
+        }
     }
 
     /// Names a new newest segment.
@@ -286,13 +294,11 @@ impl Manifest {
     fn write(&mut self, mut contents: Contents) -> Result<(), LogError> {
         contents.generation = self.contents.generation + 1;
         let at = contents.generation % 2 * BLOCK as u64;
-        let failed = |error| LogError::io("cannot write the manifest", &self.path, error);
-        self.file
-            .write_all_at(&encode(self.store, &contents), at)
+        let (file, path) = self.file.get()?;
+        let failed = |error| LogError::io("cannot write the manifest", path, error);
+        file.write_all_at(&encode(self.store, &contents), at)
             .map_err(failed)?;
-        self.file
-            .sync_data()
-            .map_err(|error| failed(error).latched())?;
+        file.sync_data().map_err(|error| failed(error).latched())?;
         self.contents = contents;
         Ok(())
     }

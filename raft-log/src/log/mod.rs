@@ -6,6 +6,7 @@
 mod append;
 #[doc(hidden)]
 pub mod check;
+mod closed;
 mod deferral;
 mod footer;
 mod format;
@@ -17,6 +18,7 @@ mod handle;
 mod index;
 #[doc(hidden)]
 pub mod inspect;
+mod lazy_file;
 mod manifest;
 mod options;
 mod read;
@@ -44,6 +46,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 #[doc(hidden)]
+pub use closed::Barrier;
+#[doc(hidden)]
 pub use deferral::EagerSyncs;
 pub use format::FORMAT_VERSION;
 pub use handle::Log;
@@ -54,6 +58,7 @@ use crate::testing::{Bug, bug};
 use crate::vfs::{SharedVfs, VfsFile, VfsLock};
 use crate::worker::Worker;
 use crate::{ErrorKind, GroupId, LogError, Record, WriteBatch};
+use closed::Ending;
 use deferral::Deferral;
 use footer::{FOOTER, FOOTER_GAP};
 use format::{BATCH_HEADER, BodyEncoder, CHECKPOINT_MAX, SEGMENT_DATA, SEGMENT_ID_MAX};
@@ -122,6 +127,9 @@ struct Core {
     ready: Option<u64>,
     /// That file has zeros up to here, and is only allocated after that.
     ready_filled: u64,
+    /// No such file is prepared before the segment is used beyond this offset. Most runs of a short program never need one.
+    unprepared_until: Option<u64>,
+    ending: Ending,
     /// The offset up to which the current segment had large syncs.
     large_until: u64,
     segment_limit: u64,
@@ -146,7 +154,16 @@ impl Core {
         Seal {
             index: footer::index_of(&self.groups, self.segment),
             end: self.offset,
+            frees_rest: false,
         }
+    }
+
+    /// Queues an empty batch, which the caller has found room for.
+    fn push_mark(&mut self) {
+        let mark = Item::plain(self.next_seq, self.offset, BodyEncoder::default(), false);
+        self.queue.push(mark);
+        self.next_seq += 1;
+        self.offset += BATCH_HEADER as u64;
     }
 
     /// True when the newest batch is synced and nothing on disk says so.
@@ -225,6 +242,7 @@ impl Shared {
         if !is_append {
             core.check(batch.records())?;
         }
+        core.supersede_closed();
         let is_deferrable = waiting == Entries::Deferrable
             && (is_append || bug(Bug::DeferEveryRecord))
             && batch
@@ -286,6 +304,7 @@ impl Shared {
             created,
             ended,
             is_deferrable,
+            closed: None,
         });
         core.offset += len;
         core.next_seq += 1;
@@ -333,7 +352,7 @@ impl Shared {
         assert!(core.segment < SEGMENT_ID_MAX, "no store lives that long");
         let zeros = core.wants_zeros();
         core.segment += 1;
-        (core.size, core.large_until) = (size, 0);
+        (core.size, core.large_until, core.unprepared_until) = (size, 0, None);
         core.offset = SEGMENT_DATA + (BATCH_HEADER + body.bytes.len()) as u64;
         let seq = core.next_seq - 1;
         core.queue.push(Item::Rotate {

@@ -218,6 +218,11 @@ pub fn exists(vfs: &dyn Vfs, dir: &Path) -> Result<bool, LogError> {
     }
 }
 
+/// Whether a renewal has left a new log beside `dir`.
+pub(super) fn is_pending(vfs: &dyn Vfs, dir: &Path) -> Result<bool, LogError> {
+    Names::of(dir).map_or(Ok(false), |names| is_there(vfs, &names.renewed))
+}
+
 /// Ends a renewal that was cut short between its last two renames: the new log gets the name that nobody has.
 pub(super) fn finish(vfs: &dyn Vfs, dir: &Path) -> Result<(), LogError> {
     match Names::of(dir) {

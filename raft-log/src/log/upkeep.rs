@@ -7,11 +7,10 @@ use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use super::footer::{FOOTER, FOOTER_GAP};
-use super::format::{BATCH_HEADER, BodyEncoder};
+use super::format::BATCH_HEADER;
 use super::segment::Prepared;
 use super::size::{segment_bytes_min, segment_size, smallest_size};
 use super::state::Thread;
-use super::writer::Item;
 use super::writer::Writer;
 use super::{Core, Shared, segment};
 use crate::testing::{Bug, bug};
@@ -23,7 +22,7 @@ const FULL_RETRY: Duration = Duration::from_secs(1);
 /// How long nothing must have been submitted before the newest batch is marked as synced.
 const IDLE: Duration = Duration::from_millis(50);
 /// The space that a closed log keeps, so that the next start can make a segment on a full disk. A log of shorter segments keeps none.
-const KEPT_BYTES: u64 = 256 << 10;
+pub(super) const KEPT_BYTES: u64 = 256 << 10;
 /// The same in checkpoints, if that is more. A start writes one, and about as much again when every group holds an election.
 const KEPT_CHECKPOINTS: u64 = 16;
 
@@ -264,6 +263,9 @@ impl Shared {
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
         let mut core = self.core();
+        if core.unprepared_until.is_some() {
+            return;
+        }
         let checkpoint = core.groups.weight();
         // New groups can outgrow the file.
         let serves = |file: &&mut Prepared| core.is_rotating() || file.size >= 2 * checkpoint;
@@ -342,11 +344,15 @@ impl Shared {
         if core.busy || !core.queue.is_empty() || !core.unproven() || !core.fits(len, 0, 0) {
             return Ok(false);
         }
-        let mark = Item::plain(core.next_seq, core.offset, BodyEncoder::default(), false);
-        core.queue.push(mark);
-        core.next_seq += 1;
-        core.offset += len;
+        core.push_mark();
+        let is_small = core.unprepared_until.is_some() && core.files.len() == 1;
         drop(core);
+        if is_small {
+            // An idle log does not need these descriptors.
+            let mut writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
+            writer.manifest.file.release();
+            writer.votes.file.release();
+        }
         self.flush()
     }
 
@@ -411,8 +417,9 @@ impl Shared {
             return None;
         }
         let is_offer_due = core.ready.is_none() && !core.is_rotating();
-        let rotated = (self.next.ready.try_lock())
-            .is_ok_and(|ready| ready.is_none() || is_offer_due || core.is_fill_due());
+        let rotated = core.unprepared_until.is_none()
+            && (self.next.ready.try_lock())
+                .is_ok_and(|ready| ready.is_none() || is_offer_due || core.is_fill_due());
         let idle = core.busy || core.queue.is_empty();
         // Space comes back without anybody saying so.
         let retry = timers

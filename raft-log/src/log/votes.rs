@@ -4,10 +4,10 @@
 //! the two. A group has two blocks, written in turn. The writer calls this; `recovery` merges it with the log.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 
 use super::format::{u32_at, u64_at, vote_of};
-use crate::vfs::{OpenMode, SharedVfs, VfsFile};
+use super::lazy_file::LazyFile;
+use crate::vfs::{OpenMode, SharedVfs};
 use crate::{GroupId, LogError, NodeId, StoreId, Term};
 
 pub(super) const BLOCK: usize = 4096;
@@ -42,6 +42,9 @@ pub(super) struct Slots {
     pub(super) orphans: Vec<u64>,
     /// The damaged blocks that could not be read, by offset.
     unreadable: Vec<(u64, std::io::Error)>,
+    /// As in [`Votes`].
+    places: BTreeMap<GroupId, (u64, u64)>,
+    pairs: u64,
 }
 
 impl Slots {
@@ -84,12 +87,18 @@ impl Slots {
     /// Takes the two blocks of the pair at an offset: `None` for one that cannot be read.
     pub(super) fn take(&mut self, store: StoreId, at: u64, pair: [Option<&[u8]>; 2]) {
         let (before, mut owner) = (self.damaged.len(), None);
+        let number = at / (2 * BLOCK as u64);
+        self.pairs = number + 1;
         for (half, block) in pair.into_iter().enumerate() {
             if block.is_some_and(|block| block.iter().all(|byte| *byte == 0)) {
                 continue;
             }
-            match block.and_then(|block| decode(store, block)) {
-                Some(slot) => {
+            match block.and_then(|block| Some((decode(store, block)?, u64_at(block, 32)))) {
+                Some((slot, sequence)) => {
+                    // The next write goes to the other block. A new file numbers its blocks 0 and 1, and later writes count from 1.
+                    let writes = sequence.saturating_add(u64::from(sequence % 2 == half as u64));
+                    let place = self.places.entry(slot.group).or_default();
+                    *place = (number, writes.max(place.1));
                     owner = Some(slot.group);
                     self.slots.push(slot);
                 }
@@ -106,9 +115,8 @@ impl Slots {
 
 #[derive(Debug)]
 pub(super) struct Votes {
-    path: PathBuf,
     store: StoreId,
-    file: Box<dyn VfsFile>,
+    pub(super) file: LazyFile,
     /// Number of each group's pair of blocks, and how often it was written.
     places: BTreeMap<GroupId, (u64, u64)>,
     /// Pairs in the file; the next new one lies behind them.
@@ -249,9 +257,8 @@ impl Votes {
         vfs.sync_dir(dir).map_err(|error| failed(error).latched())?;
         let file = vfs.open(&path, OpenMode::ReadWrite).map_err(failed)?;
         Ok(Self {
-            path,
             store,
-            file,
+            file: LazyFile::new(vfs, path, Some(file)),
             places,
             pairs: slots.len() as u64,
         })
@@ -311,11 +318,28 @@ impl Votes {
         }
         vfs.sync_dir(dir).map_err(|error| failed(error).latched())?;
         Ok(Self {
-            path,
             store,
-            file,
+            file: LazyFile::new(vfs, path, Some(file)),
             places,
             pairs: end,
+        })
+    }
+
+    /// Takes over a file that is known to be synced. `None` unless it is undamaged, and has these slots. Without any it may be missing.
+    pub(super) fn resume(
+        vfs: &SharedVfs,
+        dir: &std::path::Path,
+        store: StoreId,
+        found: Slots,
+        slots: &[Slot],
+    ) -> Option<Self> {
+        let has = |slot: &Slot| found.of(slot.group, slot.creation).contains(slot);
+        let is_whole = found.damaged.is_empty() && !slots.is_empty() && slots.iter().all(has);
+        is_whole.then(|| Self {
+            store,
+            file: LazyFile::new(vfs, dir.join("votes"), None),
+            places: found.places,
+            pairs: found.pairs,
         })
     }
 
@@ -327,23 +351,23 @@ impl Votes {
     /// Empties and syncs the slots of groups whose end is synced: a later life of the same id must not find them. A crash
     /// meanwhile may leave any of them, which nobody asks for while the group is not there.
     pub(super) fn clear(&mut self, groups: &[GroupId]) -> Result<(), LogError> {
+        let (file, path) = self.file.get()?;
         for group in groups {
             let Some(place) = self.places.get_mut(group) else {
                 continue;
             };
             place.1 = 0;
             let at = place.0 * 2 * BLOCK as u64;
-            self.file
-                .write_all_at(&[EMPTY, EMPTY].concat(), at)
-                .map_err(|error| LogError::io("cannot empty a vote slot", &self.path, error))?;
+            file.write_all_at(&[EMPTY, EMPTY].concat(), at)
+                .map_err(|error| LogError::io("cannot empty a vote slot", path, error))?;
         }
-        self.file
-            .sync_data()
-            .map_err(|error| LogError::io("cannot sync a vote slot", &self.path, error).latched())
+        file.sync_data()
+            .map_err(|error| LogError::io("cannot sync a vote slot", path, error).latched())
     }
 
     /// Writes and syncs the slots of groups whose term or vote changed.
     pub(super) fn write(&mut self, slots: &[Slot]) -> Result<(), LogError> {
+        let (file, path) = self.file.get()?;
         for slot in slots {
             let place = self.places.entry(slot.group).or_insert_with(|| {
                 self.pairs += 1;
@@ -356,13 +380,11 @@ impl Votes {
                 // Both at once, so that a full disk does not get in the way of the second vote.
                 bytes.extend_from_slice(&EMPTY);
             }
-            self.file
-                .write_all_at(&bytes, block * BLOCK as u64)
-                .map_err(|error| LogError::io("cannot write a vote slot", &self.path, error))?;
+            file.write_all_at(&bytes, block * BLOCK as u64)
+                .map_err(|error| LogError::io("cannot write a vote slot", path, error))?;
         }
-        self.file.sync_data().map_err(|error| {
-            LogError::io("cannot sync a vote slot", &self.path, error).latched()
-        })?;
+        file.sync_data()
+            .map_err(|error| LogError::io("cannot sync a vote slot", path, error).latched())?;
         // Only now: what a full disk has cut short is written again in the same place, and not beside it.
         for slot in slots {
             if let Some(place) = self.places.get_mut(&slot.group) {

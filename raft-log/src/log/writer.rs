@@ -39,6 +39,8 @@ pub(super) enum Item {
         ended: Vec<GroupId>,
         /// Its ticket may complete before a sync.
         is_deferrable: bool,
+        /// The stamp of the record `Closed`, if it is that.
+        closed: Option<u32>,
     },
     /// Go on in a new segment, whose checkpoint sums up everything up to `seq`.
     Rotate {
@@ -68,7 +70,17 @@ impl Item {
             created: Vec::new(),
             ended: Vec::new(),
             is_deferrable,
+            closed: None,
         }
+    }
+
+    /// The record `Closed` of the last run, which may exist only in the kernel's cache.
+    pub(super) fn closed(seq: u64, offset: u64, stamp: u32) -> Self {
+        let mut item = Self::plain(seq, offset, BodyEncoder::default(), false);
+        if let Self::Batch { closed, .. } = &mut item {
+            *closed = Some(stamp);
+        }
+        item
     }
 
     /// Whether it touches only the current segment, and claims nothing about earlier batches.
@@ -83,6 +95,8 @@ pub(super) struct Seal {
     pub(super) index: Vec<u8>,
     /// Where the segment's last batch ends.
     pub(super) end: u64,
+    /// The segment ends early, and gives its unused space back.
+    pub(super) frees_rest: bool,
 }
 
 /// The file that is ready to become the next segment; filled in the background.
@@ -160,6 +174,7 @@ pub(super) fn header(
         body_crc: 0,
         zeros: 0,
         defers: false,
+        closed: None,
         crc: 0,
     }
 }
@@ -195,6 +210,7 @@ impl Writer {
         let (proven, mut is_deferred) = (self.proof(), self.defers && self.has_announced);
         self.buffer.clear();
         let salt = salt(self.store, self.segment);
+        let mut resumes = false;
         for item in &self.backlog {
             let Item::Batch {
                 seq,
@@ -205,10 +221,16 @@ impl Writer {
                 created,
                 ended,
                 is_deferrable,
+                closed,
             } = item
             else {
                 break;
             };
+            // No vote slot changes before `Closed` is superseded.
+            if resumes && !item.is_plain() {
+                break;
+            }
+            resumes |= closed.is_some();
             // The end of a group's earlier life must be synced before its slots are emptied, and they must be empty before
             // the new one begins: so that batch is the first of its write. Also after a life that never voted, which would
             // find the slot of the new one if the write is lost.
@@ -244,7 +266,8 @@ impl Writer {
                 &mut self.buffer,
                 salt,
                 BatchHeader {
-                    defers: self.defers,
+                    defers: self.defers && closed.is_none(),
+                    closed: *closed,
                     ..header(*seq, *offset, synced, *records, chain)
                 },
                 body,
@@ -259,6 +282,10 @@ impl Writer {
         let end = at + self.buffer.len() as u64;
         // On NFS a write may report, and so consume, the failure of an earlier one. So nothing may be unsynced while an error is ignored.
         let is_synced = self.synced.seq() == self.written_seq;
+        if resumes {
+            // The close gave most of the unused space back. Without space the log soon fails to prepare a segment, and reports that.
+            let _ = self.file.allocate(self.size);
+        }
         if end > self.filled && !is_deferred && is_synced && self.buffer.len() < SMALL_WRITE_BYTES {
             self.filled = segment::fill_ahead(&*self.file, end, self.size).unwrap_or(u64::MAX);
         }
@@ -302,6 +329,33 @@ impl Writer {
         self.write_buffer(offset)?;
         self.bytes += self.buffer.len() as u64;
         (self.chain, self.written_seq) = (chain, seq);
+        Ok(())
+    }
+
+    /// Ends the log with the record `Closed`, after all batches are synced. If it is lost, the next open only takes longer.
+    pub(super) fn write_closed(&mut self, offset: u64, stamp: u32) -> Result<(), LogError> {
+        assert!(self.backlog.is_empty() && self.synced.seq() == self.written_seq);
+        let header = BatchHeader {
+            closed: Some(stamp),
+            ..header(
+                self.written_seq + 1,
+                offset,
+                self.written_seq,
+                0,
+                self.chain,
+            )
+        };
+        self.buffer.clear();
+        frame(
+            &mut self.buffer,
+            salt(self.store, self.segment),
+            header,
+            &[],
+        );
+        self.write_buffer(offset)?;
+        // It also proves the last batch, so that damage to that one is told from a torn write.
+        self.file
+            .start_writeback(offset, offset + BATCH_HEADER as u64);
         Ok(())
     }
 
@@ -357,6 +411,9 @@ impl Writer {
             .map_err(|error| LogError::io("cannot sync a footer", &path, error).latched())?;
         self.syncs += 1;
         self.proven_seq = self.written_seq;
+        if seal.frees_rest {
+            let _ = self.file.discard_zeros(seal.end, start);
+        }
         Ok(())
     }
 

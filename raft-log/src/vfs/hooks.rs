@@ -4,7 +4,7 @@ use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::{OpenMode, Vfs, VfsFile, VfsLock};
+use super::{OpenMode, Origin, Vfs, VfsFile, VfsLock};
 
 /// Makes a type a [`Vfs`] on top of another one. A hook replaces its call, and forwards it by default.
 ///
@@ -174,6 +174,10 @@ impl<H: Hooks> VfsFile for HookedFile<H> {
 
     fn has_name(&self) -> io::Result<bool> {
         self.file.has_name()
+    }
+
+    fn origin(&self) -> Option<Origin> {
+        self.file.origin()
     }
 }
 

@@ -127,6 +127,18 @@ pub trait Vfs: fmt::Debug + Send + Sync + 'static {
 /// A lock that is held for as long as the value lives.
 pub trait VfsLock: fmt::Debug + Send + Sync {}
 
+/// The attributes of a file that no copy keeps. Times are nanoseconds since 1970.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Origin {
+    /// Its inode number.
+    pub inode: u64,
+    /// Its birth time, or 0 if that is unknown.
+    pub born: u64,
+    /// The last change of its content or attributes.
+    pub changed: u64,
+}
+
 /// An open file.
 #[expect(
     clippy::len_without_is_empty,
@@ -177,6 +189,12 @@ pub trait VfsFile: fmt::Debug + Send + Sync {
     /// always answer `false`.
     fn has_name(&self) -> io::Result<bool> {
         Ok(false)
+    }
+
+    /// What tells the file from its copies. `None` if the file system cannot say.
+    #[doc(hidden)]
+    fn origin(&self) -> Option<Origin> {
+        None
     }
 
     /// Reads exactly `buf.len()` bytes; `UnexpectedEof` when the file is shorter.

@@ -22,14 +22,14 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use rustix::fs::{AtFlags, CWD, Dir, FileType, Mode, OFlags, Stat, StatVfs};
 use rustix::io::retry_on_intr;
 
 use super::os::{self, cannot_have_changed, parent_of};
 use super::tracked::{self, Attributes, Seen, Tracked};
-use super::{OpenMode, SharedVfs, Vfs, VfsFile, VfsLock};
+use super::{OpenMode, Origin, SharedVfs, Vfs, VfsFile, VfsLock};
 use crate::sort::ColdSort;
 
 /// Called after each successful [`VfsFile::sync_data`] with the time that it took, on the thread
@@ -559,6 +559,20 @@ impl VfsFile for RealFile {
 
     fn has_name(&self) -> io::Result<bool> {
         Ok(self.file.metadata()?.nlink() > 0)
+    }
+
+    fn origin(&self) -> Option<Origin> {
+        let found = self.file.metadata().ok()?;
+        let born = found
+            .created()
+            .ok()
+            .and_then(|at| at.duration_since(UNIX_EPOCH).ok());
+        Some(Origin {
+            inode: found.ino(),
+            born: born.unwrap_or_default().as_nanos() as u64,
+            changed: (i128::from(found.ctime()) * 1_000_000_000 + i128::from(found.ctime_nsec()))
+                as u64,
+        })
     }
 
     #[cfg(target_os = "linux")]

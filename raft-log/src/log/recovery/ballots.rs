@@ -3,7 +3,7 @@
 
 use super::super::LogOptions;
 use super::super::index::Groups;
-use super::super::votes::{self, Slot};
+use super::super::votes::{self, Slot, Slots};
 use super::RecoveryReport;
 use super::table::{self, Ballot, Trust};
 use crate::vfs::SharedVfs;
@@ -11,6 +11,8 @@ use crate::{ErrorKind, GroupId, Incarnation, LogError, Record};
 
 /// What follows from the slots.
 pub(super) struct Merged {
+    /// What the file holds.
+    pub(super) found: Slots,
     /// The slots to write.
     pub(super) slots: Vec<Slot>,
     /// The hard states and incarnations that the log does not have yet.
@@ -91,5 +93,9 @@ pub(super) fn merge(
         }
     }
     report.vote_blocks_replaced = read.damaged.len();
-    Ok(Merged { slots, changed })
+    Ok(Merged {
+        found: read,
+        slots,
+        changed,
+    })
 }

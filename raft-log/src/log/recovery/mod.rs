@@ -1,13 +1,14 @@
 //! Opens what a crash left: surveys the files, reads the segments, judges what does not verify, and starts a new
 //! segment.
 //!
-//! Old segments are never written to by a later run. Every open makes a new one, whose checkpoint sums up what is
+//! Except after a clean close (`resume`), old segments are never written to by a later run. Every other open makes a new one, whose checkpoint sums up what is
 //! proven to be synced and which holds copies of the batches that are not; what older files hold from there on is
 //! superseded. A last segment with little in it is copied as a whole and removed, so that starts do not fill the disk
 //! with segments that are hardly used. What decides is in `table`; nothing is changed before everything is decided.
 
 mod ballots;
 mod report;
+mod resume;
 mod room;
 mod runs;
 mod scan;
@@ -24,16 +25,17 @@ use super::index::Groups;
 use super::manifest::Manifest;
 use super::segment::segment_path;
 use super::size::segment_bytes_min;
-use super::votes::{Slot, Votes};
+use super::votes::{Slot, Slots, Votes};
 use super::writer::{frame, header};
 use crate::vfs::{OpenMode, SharedVfs, VfsFile};
 use crate::{ErrorKind, GroupId, LogError, Record};
 pub use report::RecoveryReport;
+pub(super) use resume::resume;
 use room::Idle;
 pub(super) use room::recover;
 pub(super) use runs::{Run, runs};
+use scan::{Closed, Load, Scan, Unproven, replay};
 pub(super) use scan::{Cut, load};
-use scan::{Scan, Unproven, replay};
 pub(super) use survey::read_header;
 use survey::{Survey, survey};
 
@@ -67,6 +69,10 @@ pub(super) struct Plan {
     pub(super) groups: Groups,
     /// The vote slots to write.
     slots: Vec<Slot>,
+    /// Those in the file.
+    found_slots: Slots,
+    /// The record `Closed`, if it is the last batch.
+    closed: Option<Closed>,
     /// What is left behind.
     pub(super) cut: Option<Cut>,
     next: NextSegment,
@@ -99,6 +105,16 @@ pub(super) fn judge(vfs: &SharedVfs, options: &LogOptions) -> Result<Plan, LogEr
 
 /// As [`judge`]; a small last segment is taken over only if `take_over` says so.
 fn judge_with(vfs: &SharedVfs, options: &LogOptions, take_over: bool) -> Result<Plan, LogError> {
+    judge_loaded(vfs, options, take_over, load)
+}
+
+/// The same with another way to read a segment.
+fn judge_loaded(
+    vfs: &SharedVfs,
+    options: &LogOptions,
+    take_over: bool,
+    load: Load,
+) -> Result<Plan, LogError> {
     let mut report = RecoveryReport::default();
     let survey = survey(vfs, options, &mut report)?;
     let headers = &survey.headers;
@@ -115,6 +131,7 @@ fn judge_with(vfs: &SharedVfs, options: &LogOptions, take_over: bool) -> Result<
         take_over_max: take_over.then(|| segment_bytes_min(options) / 2),
         taken_over: None,
         idle: None,
+        closed: None,
         lenient: false,
         broken: None,
         report: &mut report,
@@ -140,6 +157,7 @@ fn judge_with(vfs: &SharedVfs, options: &LogOptions, take_over: bool) -> Result<
         cut,
         taken_over,
         idle,
+        closed,
         ..
     } = scan;
     // Marks carry nothing; what they proved is taken in.
@@ -165,6 +183,8 @@ fn judge_with(vfs: &SharedVfs, options: &LogOptions, take_over: bool) -> Result<
         files,
         groups,
         slots: merged.slots,
+        found_slots: merged.found,
+        closed,
         cut,
         next,
         idle,

@@ -6,7 +6,7 @@
 
 use super::super::LogOptions;
 use super::super::footer::{FOOTER, FOOTER_GAP};
-use super::super::format::{SEGMENT_DATA, SegmentHeader};
+use super::super::format::{BATCH_HEADER, SEGMENT_DATA, SegmentHeader};
 use super::super::manifest::{Contents, Manifest};
 use super::super::segment::{Prepared, first_zeros, prepare, segment_path};
 use super::super::size::{segment_size, smallest_size};
@@ -152,6 +152,7 @@ fn make(
         next,
         idle,
         mut report,
+        ..
     } = plan;
     let dir = &options.dir;
     // The higher ones first, so that what a crash leaves of them is still a chain.
@@ -261,6 +262,7 @@ fn wait_for_space(
         groups,
         slots,
         next,
+        closed,
         mut report,
         ..
     } = plan;
@@ -285,6 +287,13 @@ fn wait_for_space(
     let failed = |error| LogError::io("cannot read a segment", &path, error);
     let file = vfs.open(&path, OpenMode::ReadWrite).map_err(failed)?;
     let size = file.len().map_err(failed)?;
+    if let Some(closed) = closed {
+        // No new segment supersedes it, and the owner may now change its other files. The manifest has taken over its proof.
+        let erased = file
+            .write_all_at(&[0; BATCH_HEADER], closed.offset)
+            .and_then(|()| file.sync_data());
+        erased.map_err(|error| LogError::io("cannot write a segment", &path, error))?;
+    }
     report.notes.push(format!(
         "opened read-only, because {} has no space for another segment",
         dir.display()

@@ -106,6 +106,7 @@ impl Run {
             take_over_max: None,
             taken_over: None,
             idle: None,
+            closed: None,
             lenient: true,
             broken: None,
             report: &mut report,

@@ -49,6 +49,16 @@ pub(super) struct Unproven {
     pub(super) body: Vec<u8>,
 }
 
+/// The record `Closed` at the end of a log.
+#[derive(Clone, Copy)]
+pub(super) struct Closed {
+    pub(super) seq: u64,
+    pub(super) offset: u64,
+    pub(super) stamp: u32,
+    /// The rest of the file is zeros.
+    pub(super) is_last_write: bool,
+}
+
 /// A batch that verified: its sequence, where it lies, its header and its body.
 type Pending<'a> = (u64, usize, BatchHeader, &'a [u8]);
 
@@ -76,6 +86,7 @@ pub(super) struct Scan<'a> {
     pub(super) taken_over: Option<u64>,
     /// The zeros at the end of the last segment.
     pub(super) idle: Option<Idle>,
+    pub(super) closed: Option<Closed>,
     /// For a salvage: take everything that verifies, synced or not, and go on to the first batch that does not.
     pub(super) lenient: bool,
     /// Where a lenient scan met what should be there and is not.
@@ -115,6 +126,39 @@ pub(in super::super) fn load(
 ) -> Result<Segment, LogError> {
     let (segment, damage) = load_any_length(vfs, options, header)?;
     damage.map_or(Ok(segment), Err)
+}
+
+pub(super) type Load = fn(&SharedVfs, &LogOptions, SegmentHeader) -> Result<Segment, LogError>;
+
+/// As [`load`], but takes no memory for most of the zeros at the end, whose page faults would dominate a short run. Any failed read is an error.
+pub(super) fn load_used(
+    vfs: &SharedVfs,
+    options: &LogOptions,
+    header: SegmentHeader,
+) -> Result<Segment, LogError> {
+    const CHUNK: usize = 32 << 10;
+    let path = segment_path(&options.dir, header.id);
+    let failed = |error| LogError::io("cannot read a segment", &path, error);
+    let file: Arc<dyn VfsFile> = Arc::from(vfs.open(&path, OpenMode::Read).map_err(failed)?);
+    let len = file.len().map_err(failed)?;
+    wrong_length(&path, &header, len).map_or(Ok(()), Err)?;
+    let (mut data, mut buffer, len) = (Vec::new(), vec![0; CHUNK], len as usize);
+    for at in (0..len).step_by(CHUNK) {
+        let chunk = &mut buffer[..CHUNK.min(len - at)];
+        file.read_exact_at(chunk, at as u64).map_err(failed)?;
+        if !format::is_zero(chunk) {
+            data.resize(at, 0);
+            data.extend_from_slice(chunk);
+        }
+    }
+    // Zeros show where the log ends.
+    data.resize(len.min(data.len() + SEGMENT_DATA as usize), 0);
+    Ok(Segment {
+        header,
+        file,
+        data,
+        io_error: None,
+    })
 }
 
 /// As [`load`], but returns a wrong length beside the segment. It ignores appended bytes, and reads missing ones as zeros.
@@ -259,7 +303,7 @@ impl Scan<'_> {
             // It was written after these batches were synced.
             self.proven = self.proven.max(footer.last_seq);
         }
-        let (mut pending, mut is_deferred) = (Vec::new(), false);
+        let (mut pending, mut is_deferred) = (Vec::<Pending<'_>>::new(), false);
         loop {
             let checkpoint = at == SEGMENT_DATA as usize;
             if !checkpoint && stop.is_some_and(|stop| expected >= stop) {
@@ -292,6 +336,15 @@ impl Scan<'_> {
         let small = self.take_over_max.is_some_and(|max| used <= max) && self.cut.is_none();
         if stop.is_none() && !self.lenient {
             self.idle = idle_behind(segment, at);
+            self.closed = pending.last().and_then(|(seq, offset, header, body)| {
+                Some(Closed {
+                    seq: *seq,
+                    offset: *offset as u64,
+                    stamp: header.closed.filter(|_| body.is_empty())?,
+                    is_last_write: segment.io_error.is_none()
+                        && format::is_zero(&segment.data[at..]),
+                })
+            });
         }
         let proven = match stop {
             _ if self.lenient => u64::MAX,
@@ -445,8 +498,7 @@ fn idle_behind(segment: &Segment, at: usize) -> Option<Idle> {
     let end = footer::batches_end(&segment.data, segment.header.salt()) / block * block;
     let from = at.next_multiple_of(block);
     let zeros = segment.data.get(from..end)?;
-    let idle =
-        segment.io_error.is_none() && !zeros.is_empty() && zeros.iter().all(|byte| *byte == 0);
+    let idle = segment.io_error.is_none() && !zeros.is_empty() && format::is_zero(zeros);
     idle.then_some(Idle {
         segment: segment.header.id,
         from: from as u64,

@@ -101,6 +101,8 @@ fn apply(names: &mut Names, change: &DirChange) {
 #[derive(Clone, Debug, Default)]
 pub(super) struct File {
     pub(super) image: FileImage,
+    /// Stands for the time of its last change.
+    pub(super) writes: u64,
     /// Handles of this generation.
     handles: usize,
 }

@@ -79,7 +79,7 @@ use file::SECTOR;
 pub use lying::{Lie, LyingFs};
 pub use rng::Rng;
 
-use super::{OpenMode, SharedVfs, Vfs, VfsFile, VfsLock};
+use super::{OpenMode, Origin, SharedVfs, Vfs, VfsFile, VfsLock};
 
 /// What a crash takes with it. Either way locks end and open files are dead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -302,6 +302,7 @@ impl SimFs {
             Some(_) => disk.find_file(path)?,
         };
         disk.file_mut(id).image = FileImage::durable(content);
+        disk.file_mut(id).writes += 1;
         disk.sync_dir(path.parent().unwrap_or(path))
     }
 
@@ -514,6 +515,7 @@ impl VfsFile for SimFile {
                 part = &part[..cut_short(offset, part.len(), &mut disk.rng)];
             }
             disk.file_mut(self.id).image.write(part, offset);
+            disk.file_mut(self.id).writes += 1;
             if fits < buf.len() {
                 Err(io::ErrorKind::StorageFull.into())
             } else {
@@ -524,6 +526,15 @@ impl VfsFile for SimFile {
 
     fn len(&self) -> io::Result<u64> {
         Ok(self.disk()?.file_mut(self.id).image.content().len() as u64)
+    }
+
+    fn origin(&self) -> Option<Origin> {
+        let changed = self.disk().ok()?.file_mut(self.id).writes;
+        Some(Origin {
+            inode: self.id,
+            born: 0,
+            changed,
+        })
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {

@@ -291,6 +291,11 @@ pub trait Engine: Send + Sync + 'static {
     /// Bytes in its cache, and in memory on their way to the disk.
     fn memory_bytes(&self) -> u64;
 
+    /// The part of those bytes that waits for a flush, or an upper bound.
+    fn unflushed_bytes(&self) -> u64 {
+        self.memory_bytes()
+    }
+
     /// Asks that the space of what was removed is given back, in the background: tables with garbage are rewritten. An
     /// engine that gives space back at once has nothing to do.
     fn request_reclaim(&self) -> Result<(), EngineError>;

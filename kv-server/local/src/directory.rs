@@ -5,6 +5,9 @@
 //! 3. The snapshots are compared with the log.
 //! 4. The engine is opened. One of an older format is migrated. A damaged one is rebuilt if the log and the snapshots have everything.
 //!
+//! A lone database has two shorter ways. After a clean close its log proves that all files are synced, so the open only reads them. A new
+//! directory has nothing to lose, so it is synced once, at the end.
+//!
 //! A driver then opens the keyspaces, and replays the entries that the engine lacks.
 
 use std::io;
@@ -23,21 +26,25 @@ use flotilla_machine::{InlineTasks, TaskThread, Tasks};
 use raft_log::log::renewal;
 use raft_log::snapshot::SnapshotStore;
 use raft_log::vfs::real::{SyncObserver, is_open_to_others};
-use raft_log::vfs::{RealFs, SharedVfs, VfsLock};
-use raft_log::{Log, LogError, LogOptions, NodeId};
+use raft_log::vfs::{OpenMode, RealFs, SharedVfs, VfsLock};
+use raft_log::{Log, LogError, LogOptions, NodeId, StoreId};
 use tracing::warn;
 
 use crate::config::{Config, DATA_GROUP, Observers, log_budget, log_options};
 use crate::error::NodeError;
-use crate::files::directory::{Disks, check_attached, is_needed, pin_contents, reserve};
+use crate::files::creation::{self, Creation};
+use crate::files::directory::{
+    Disks, check_attached, is_needed, pin_contents, reserve, sync_contents,
+};
 use crate::files::identity::Identity;
 use crate::files::overlay::Overlay;
-use crate::files::owner::{Member, check_lone, identify};
+use crate::files::owner::{Member, check_lone, draw, identify};
 use crate::files::snapshots::open_snapshots;
 use crate::files::write_ahead::WriteAhead;
 use crate::files::{engine, history, vacancy};
 use crate::health::events::Events;
 use crate::health::sync_times::Counters;
+use crate::membership::levels::Level;
 use crate::membership::peers::{PeerBook, known_members};
 use crate::quota::SharedDirectory;
 use crate::recovery::repair;
@@ -86,6 +93,7 @@ pub struct DataDir {
     pub(crate) memory: Shares,
     pub(crate) event_budget: Arc<EventBudget>,
     pub(crate) opened: Instant,
+    pub(crate) opening: Opening,
     /// The newest run that `IDENTITY` has recorded.
     boot: AtomicU64,
     write_ahead: WriteAhead,
@@ -93,6 +101,16 @@ pub struct DataDir {
     tracked: Option<RealFs>,
     /// The last field, so that a failed open unlocks the directory after it has closed the files.
     lock: Mutex<Option<Box<dyn VfsLock>>>,
+}
+
+/// How a directory was opened.
+pub(crate) enum Opening {
+    /// Its files were written again, or one by one if it is new.
+    Recovered,
+    /// It was closed cleanly, and the open has changed nothing. This run continues the last one.
+    Resumed,
+    /// It is new, and counts from [`DataDir::record_boot`] on.
+    Created(Creation),
 }
 
 /// What an earlier attempt of this start has found.
@@ -139,8 +157,8 @@ impl DataDir {
     ) -> Result<Arc<Self>, NodeError> {
         let counters = Arc::<Counters>::default();
         let observers = observed(observers, &counters);
-        let start = Start::lock_directory(config, member, attempt, observers.sync)?;
-        let log = start.open_log()?;
+        let (start, resumed) = Start::lock_directory(config, member, attempt, observers.sync)?;
+        let log = resumed.map_or_else(|| start.open_log(), Ok)?;
         if member.is_none() && log.groups().into_iter().any(is_range) {
             return Err(NodeError::NeedsNode {
                 dir: start.config.data_dir.clone(),
@@ -155,9 +173,10 @@ impl DataDir {
             engine.compress_tables();
         }
         let log = start.reach_engine(log, &Survey::of(engine.as_ref())?)?;
+        start.write_ahead.follow(&log);
         let (vfs, dir, memory) = (&start.vfs, &start.config.data_dir, config.shares());
         if !config.in_memory && config.simulated.is_none() {
-            pin_contents(&start.disk, dir)?;
+            pin_contents(&start.disk, dir, member.is_none())?;
         }
         let stored = match config.history {
             Some(_) => Some(start.retention),
@@ -179,12 +198,14 @@ impl DataDir {
                 None => Arc::new(TaskThread::default()),
             },
             space: Arc::default(),
-            events: Arc::new(Events::open(vfs, dir)),
+            // Nothing depends on them, so they need not follow the log.
+            events: Arc::new(Events::open(&start.log_vfs, dir)),
             event_budget: memory.event_budget(),
             opened: now(),
             member: start.identity.member,
             boot: start.identity.boot.into(),
             tracked: config.writes_real_files().then_some(start.disk),
+            opening: start.opening,
             config: start.config,
             identity: start.identity,
             peers: start.peers,
@@ -210,15 +231,22 @@ impl DataDir {
         if boot < self.next_boot() {
             return Ok(());
         }
-        let dir = &self.config.data_dir;
-        Identity {
-            boot,
-            ..self.identity.clone()
+        let (dir, identity) = (&self.config.data_dir, self.identity.clone());
+        let identity = Identity { boot, ..identity };
+        match &self.opening {
+            Opening::Created(creation) if creation.is_unfinished() => {
+                creation.finish(&self.vfs, dir, &identity)?
+            }
+            _ => identity.write(self.vfs.as_ref(), dir)?,
         }
-        .write(self.vfs.as_ref(), dir)?;
         self.boot.store(boot, Relaxed);
+        self.record_history()
+    }
+
+    /// Records the history that the program has asked for, if that has changed.
+    pub(crate) fn record_history(&self) -> Result<(), NodeError> {
         (self.config.history).map_or(Ok(()), |wish| {
-            wish.note(&self.vfs, dir, self.saved_retention)
+            wish.note(&self.vfs, &self.config.data_dir, self.saved_retention)
         })
     }
 
@@ -227,7 +255,6 @@ impl DataDir {
         let Some(interval) = self.config.deferred_syncs() else {
             return Ok(());
         };
-        self.write_ahead.follow(&self.log);
         // The range directory reserves timestamps, which must never be used twice.
         self.log.defer_syncs(interval, MAP_GROUP)
     }
@@ -279,9 +306,28 @@ impl DataDir {
 
     /// Closes the log and unlocks the directory, after the driver has stopped and closed the engine with this result. Returns the first error.
     pub fn close(&self, stopped: Result<(), NodeError>) -> Result<(), NodeError> {
-        let log = self.log.close().map_err(NodeError::Log);
+        self.unlock(stopped, self.log.close())
+    }
+
+    /// The same for a lone database. After a run without any failure, the next open need not write.
+    pub(crate) fn close_cleanly(&self, stopped: Result<(), NodeError>) -> Result<(), NodeError> {
+        // No change of `PEERS` is in flight.
+        let peers = self.peers.lock();
+        let log = match stopped.is_ok() && self.write_ahead.is_clean() {
+            true => self.log.close_cleanly(),
+            false => self.log.close(),
+        };
+        drop(peers);
+        self.unlock(stopped, log)
+    }
+
+    fn unlock(
+        &self,
+        stopped: Result<(), NodeError>,
+        log: Result<(), LogError>,
+    ) -> Result<(), NodeError> {
         let ended = stopped
-            .and(log)
+            .and(log.map_err(NodeError::Log))
             .and(self.peers.check_synced().map_err(NodeError::Identity));
         match &ended {
             Ok(()) => self.events.note("stop", "stopped"),
@@ -289,7 +335,9 @@ impl DataDir {
                 .events
                 .note("stop", format!("stopped after an error: {error}")),
         }
-        self.events.write();
+        if ended.is_err() || !self.log.is_untouched() {
+            self.events.write();
+        }
         *self.lock.lock().unwrap_or_else(PoisonError::into_inner) = None;
         ended
     }
@@ -302,6 +350,7 @@ struct Start {
     for_log: LogOptions,
     identity: Identity,
     peers: Arc<PeerBook>,
+    opening: Opening,
     lock: Box<dyn VfsLock>,
     vfs: SharedVfs,
     /// The same without `write_ahead`.
@@ -312,13 +361,13 @@ struct Start {
 }
 
 impl Start {
-    /// Phase 1: locks the directory, and reads or creates its identity.
+    /// Phase 1: locks the directory, and reads or creates its identity. It also returns the log if that could be resumed.
     fn lock_directory(
         config: &Config,
         member: Option<&dyn Member>,
         attempt: Attempt,
         observe_sync: SyncObserver,
-    ) -> Result<Self, NodeError> {
+    ) -> Result<(Self, Option<Log>), NodeError> {
         let custom = config.disk.as_ref().filter(|_| !config.read_only);
         let custom = custom.map(|disk| disk(Arc::clone(&observe_sync)));
         let in_memory = config
@@ -340,10 +389,14 @@ impl Start {
         // The working directory, and the symbolic links on the way, may be gone while the node runs.
         let given = &config.data_dir;
         let not_found = |error| NodeError::io("cannot find", given, error);
-        let dir = vfs.absolute(given).map_err(not_found)?;
-        vacancy::create(&vfs, &dir)?;
-        let dir = &match vfs.canonical(&dir) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => dir,
+        let named = vfs.absolute(given).map_err(not_found)?;
+        let may_resume =
+            member.is_none() && vfs.open(&named.join("IDENTITY"), OpenMode::Read).is_ok();
+        if !may_resume {
+            vacancy::create(&vfs, &named)?;
+        }
+        let dir = &match vfs.canonical(&named) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => named.clone(),
             resolved => resolved.map_err(not_found)?,
         };
         match disk.pinned(dir) {
@@ -379,24 +432,55 @@ impl Start {
                 dir.display()
             );
         }
+        if !config.read_only {
+            creation::recover(&vfs, dir)?;
+        }
         match member {
             Some(member) => member.finish_recovery(&vfs, dir)?,
             None => check_lone(&vfs, dir)?,
         }
-        if config.stays_alone() && known_members(&vfs, dir)? > 1 {
+        if member.is_some() && config.stays_alone() && known_members(&vfs, dir)? > 1 {
             return Err(NodeError::NotAlone { dir: dir.clone() });
         }
-        let retention = config
-            .history
-            .map_or(Ok(Retention::All), |wish| wish.settle(&vfs, dir))?;
-        let write_ahead = WriteAhead::new(config.deferred_syncs().is_some());
-        let (log_vfs, vfs) = (Arc::clone(&vfs), write_ahead.wrap(vfs));
+        let is_lone_writer = member.is_none() && !config.read_only && !config.in_memory;
+        let creation = (is_lone_writer && !may_resume).then(|| Creation::begin(&vfs, dir));
+        let creation = creation.transpose()?.flatten();
+        let log_vfs = creation.iter().fold(vfs, |vfs, it| it.wrap(vfs));
+        let retention =
+            (config.history).map_or(Ok(Retention::All), |wish| wish.settle(&log_vfs, dir))?;
+        let write_ahead = WriteAhead::new(is_lone_writer || config.deferred_syncs().is_some());
+        let vfs = write_ahead.wrap(Arc::clone(&log_vfs));
         let config = Config {
             data_dir: dir.clone(),
             ..config.clone()
         };
-        let (identity, peers) = identify(&vfs, &config, member)?;
-        vacancy::finish_forming(&vfs, dir)?;
+        let resumed = may_resume
+            .then(|| resume(&config, &vfs, &log_vfs))
+            .flatten();
+        let (opening, (identity, peers), log) = match (resumed, creation) {
+            (Some((owner, log)), _) => {
+                write_ahead.follow(&log);
+                (Opening::Resumed, owner, Some(log))
+            }
+            (None, Some(creation)) => {
+                vacancy::check_free(&vfs, dir)?;
+                (
+                    Opening::Created(creation),
+                    draw(&vfs, &config, Level::NEWEST)?,
+                    None,
+                )
+            }
+            (None, None) => {
+                if is_lone_writer {
+                    // It may be a copy, or have been moved.
+                    vacancy::create(&vfs, &named)?;
+                    sync_contents(&vfs, dir)?;
+                }
+                let owner = identify(&vfs, &config, member)?;
+                vacancy::finish_forming(&vfs, dir)?;
+                (Opening::Recovered, owner, None)
+            }
+        };
         let peers = Arc::new(peers);
         if peers.ids().len() > 1 {
             crate::files::salvaged::refuse_member(vfs.as_ref(), dir)?;
@@ -408,37 +492,31 @@ impl Start {
                     .to_owned(),
             ));
         }
-        let mut for_log = log_options(&config, identity.store, config.shares().log);
-        if config.stays_alone() {
-            // Twice what a closed log keeps for a start on a full disk.
-            for_log.segment_bytes_min = 512 << 10;
-        }
-        if config.simulated.is_some() {
-            (for_log.segment_bytes_min, for_log.segment_bytes_max) = (16 << 10, 16 << 10);
-            for_log.io = raft_log::IoMode::Inline;
-        }
-        Ok(Self {
-            for_log,
+        let start = Self {
+            for_log: options_of_log(&config, identity.store),
             config,
             retention,
             identity,
             peers,
+            opening,
             lock,
             vfs,
             log_vfs,
             write_ahead,
             disk,
-        })
+        };
+        Ok((start, log))
     }
 
     fn disks(&self) -> Disks {
+        let engine: SharedVfs = match &self.opening {
+            _ if self.config.in_memory => Arc::clone(&self.log_vfs),
+            Opening::Created(creation) => creation.wrap(Arc::new(self.disk.clone())),
+            Opening::Recovered | Opening::Resumed => Arc::new(self.disk.clone()),
+        };
         Disks {
             vfs: Arc::clone(&self.vfs),
-            engine: match self.config.in_memory {
-                true => Arc::clone(&self.log_vfs),
-                false => Arc::new(self.disk.clone()),
-            },
-            write_ahead: self.write_ahead.clone(),
+            engine: self.write_ahead.wrap(engine),
         }
     }
 
@@ -480,6 +558,7 @@ impl Start {
         }
         let for_engine = LsmOptions {
             observe_flush,
+            is_durable: matches!(self.opening, Opening::Resumed),
             ..config.shares().engine()
         };
         match config.read_only {
@@ -515,6 +594,31 @@ impl Start {
             false => Ok(()),
         }
     }
+}
+
+fn options_of_log(config: &Config, store: StoreId) -> LogOptions {
+    let mut options = log_options(config, store, config.shares().log);
+    if config.stays_alone() {
+        // Twice what a closed log keeps for a start on a full disk.
+        options.segment_bytes_min = 512 << 10;
+    }
+    if config.simulated.is_some() {
+        (options.segment_bytes_min, options.segment_bytes_max) = (16 << 10, 16 << 10);
+        options.io = raft_log::IoMode::Inline;
+    }
+    options
+}
+
+/// Reads the owner and the log of a directory that was closed cleanly. In any other case the recovery repairs it, or says what is wrong.
+fn resume(
+    config: &Config,
+    vfs: &SharedVfs,
+    log_vfs: &SharedVfs,
+) -> Option<((Identity, PeerBook), Log)> {
+    let identity = Identity::read(vfs.as_ref(), &config.data_dir).ok()??;
+    let peers = PeerBook::resume(vfs, &config.data_dir).ok()??;
+    let log = Log::resume(Arc::clone(log_vfs), options_of_log(config, identity.store))?;
+    Some(((identity, peers), log))
 }
 
 /// Lets the rules of health see how long the disk takes, too.

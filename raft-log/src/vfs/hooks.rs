@@ -95,6 +95,10 @@ impl<H: Hooks> Vfs for H {
         self.on_create_dir_all(path)
     }
 
+    fn create_dir(&self, path: &Path) -> io::Result<()> {
+        self.inner().create_dir(path)
+    }
+
     fn list(&self, path: &Path) -> io::Result<Vec<String>> {
         self.inner().list(path)
     }

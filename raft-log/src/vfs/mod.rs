@@ -76,6 +76,12 @@ pub trait Vfs: fmt::Debug + Send + Sync + 'static {
     /// Creates a directory and its missing parents, and syncs the parent of each one that it made.
     fn create_dir_all(&self, path: &Path) -> io::Result<()>;
 
+    /// Creates a directory in an existing one. Its name need not be durable before a sync of that one.
+    #[doc(hidden)]
+    fn create_dir(&self, path: &Path) -> io::Result<()> {
+        self.create_dir_all(path)
+    }
+
     /// The names in a directory, sorted. A missing directory is `NotFound`.
     fn list(&self, path: &Path) -> io::Result<Vec<String>>;
 

@@ -158,6 +158,12 @@ impl RealFs {
         Ok(())
     }
 
+    /// Tracks a directory as it tracks a closed file, without a descriptor. The owner never renames or removes it.
+    #[doc(hidden)]
+    pub fn track_directory(&self, dir: &Path) {
+        self.track(dir);
+    }
+
     /// A pinned directory or a tracked file that another program has taken away, and how. `None` also if that cannot be determined.
     #[doc(hidden)]
     #[must_use]
@@ -368,13 +374,17 @@ impl Vfs for RealFs {
                 Some(parent) => parent,
                 None => Arc::new(self.open_dir(parent_of(dir))?),
             };
-            let (above, rest) = self.resolve(dir);
-            match rustix::fs::mkdirat(above, rest, Mode::RWXU).map_err(io::Error::from) {
+            match self.create_dir(dir) {
                 Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
                 _ => sync_names(&parent)?,
             }
         }
         Ok(())
+    }
+
+    fn create_dir(&self, path: &Path) -> io::Result<()> {
+        let (above, rest) = self.resolve(path);
+        Ok(rustix::fs::mkdirat(above, rest, Mode::RWXU)?)
     }
 
     fn list(&self, path: &Path) -> io::Result<Vec<String>> {

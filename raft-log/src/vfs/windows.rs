@@ -112,6 +112,9 @@ impl RealFs {
     }
 
     #[doc(hidden)]
+    pub fn track_directory(&self, _: &Path) {}
+
+    #[doc(hidden)]
     pub fn track_existing(&self) -> io::Result<()> {
         Ok(())
     }

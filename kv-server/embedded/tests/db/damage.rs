@@ -228,6 +228,9 @@ fn filled(kind: Kind, more: impl FnOnce(&Db)) -> (tempfile::TempDir, PathBuf) {
         append(&dir, Op::RegisterKeyspace(datacenter));
     }
     let db = Db::open(&dir).unwrap();
+    // A close would leave a shorter run to the log.
+    db.put("padding", vec![0; 130 << 10]).unwrap();
+    db.delete("padding").unwrap();
     for version in ["first", "second"] {
         kind.put(&db, &Vec::from_iter(0..KEYS), version).unwrap();
     }

@@ -83,8 +83,12 @@ fn handle_leaves_a_directory_unchanged_that_replaces_one_of_its_subdirectories()
 
 /// A database with a table of an earlier run, whose log has prepared its next segment.
 fn reopened(dir: &Path, options: flotilla::Options) -> Db {
-    Db::open(dir).unwrap().put("count", "0").unwrap();
+    Db::open(dir)
+        .unwrap()
+        .put("count", vec![0; 150_000])
+        .unwrap();
     let db = options.open(dir).unwrap();
+    db.put("count", vec![0; 70_000]).unwrap();
     let deadline = Instant::now() + Duration::from_secs(30);
     while !fs::metadata(dir.join("log/next.tmp")).is_ok_and(|file| file.len() > 0) {
         assert!(Instant::now() < deadline, "no segment is prepared");

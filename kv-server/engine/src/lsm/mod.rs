@@ -489,6 +489,10 @@ impl Engine for LsmEngine {
         self.shared.files.cache.bytes() + self.shared.lock().memtable_bytes()
     }
 
+    fn unflushed_bytes(&self) -> u64 {
+        self.shared.lock().memtable_bytes()
+    }
+
     fn request_reclaim(&self) -> Result<(), EngineError> {
         let mut state = self.shared.lock();
         state.check()?;

@@ -18,11 +18,16 @@ use super::maintain::{Keep, PROBE_TICKS};
 use super::queue::{Command, Queue, Successor};
 use super::{Failure, Local, LocalReplica, NEVER, OnFailure, State, locked};
 use crate::config::{Config, DATA_GROUP, Observers};
-use crate::directory::DataDir;
+use crate::directory::{DataDir, Opening};
 use crate::error::NodeError;
 use crate::files::engine::{is_restorable, replay_failed};
 use crate::keyspace::Undriven;
 use crate::membership::bootstrap::{GroupBootstrap, registration};
+
+/// A close leaves at most this many entries to the next replay.
+const TAIL_ENTRIES_MAX: u64 = 128;
+/// It leaves none if their rows take more bytes, or if this run has logged more.
+const TAIL_BYTES_MAX: u64 = 128 << 10;
 
 impl Local {
     /// Opens a directory, and replays what its engine lacks. `on_failure` is called once if the database stops after an error.
@@ -71,8 +76,16 @@ impl Local {
         keyspaces
             .iter()
             .try_for_each(|keyspace| self.check(keyspace))?;
-        dir.record_boot(dir.next_boot())?;
+        match dir.opening {
+            Opening::Recovered => dir.record_boot(dir.next_boot())?,
+            Opening::Resumed => dir.record_history()?,
+            Opening::Created(_) => {}
+        }
         self.add(&mut state, keyspaces)?;
+        if let Opening::Created(_) = dir.opening {
+            // The first term shares the syncs of the creation.
+            dir.record_boot(dir.next_boot())?;
+        }
         if let HostError::Damaged(cause) = state.groups[&DATA_GROUP].published.obstacle()
             && !dir.config.read_only
             && is_restorable(&dir.log, &dir.snapshots)?
@@ -117,7 +130,7 @@ impl Local {
     /// Starts a term in these keyspaces, and replays them.
     ///
     /// An earlier run may have lost entries that somebody has copied, or this directory may be an older copy. In a new term, no entry of this
-    /// run passes for one of those.
+    /// run passes for one of those. Neither can have happened to a directory that was resumed, so it continues its own terms.
     fn add(&self, state: &mut State, keyspaces: Vec<Undriven>) -> Result<(), NodeError> {
         let (dir, mut batch, mut groups) = (&self.dir, WriteBatch::new(), Vec::new());
         for (machine, keyspace) in keyspaces {
@@ -125,6 +138,13 @@ impl Local {
                 keyspace.group,
                 dir.log.group(keyspace.group).expect("it was checked"),
             );
+            if matches!(dir.opening, Opening::Resumed)
+                && (info.hard_state.term, info.hard_state.vote)
+                    == (info.last_term, Some(dir.member))
+            {
+                groups.push(Group::new(self, machine, keyspace, info.last_term));
+                continue;
+            }
             let term = Term(info.hard_state.term.max(info.last_term).0 + 1);
             let (index, kind, payload) = (info.last_index.next(), EntryKind::Normal, Bytes::new());
             batch.push(
@@ -146,7 +166,9 @@ impl Local {
             );
             groups.push(Group::new(self, machine, keyspace, term));
         }
-        dir.log.write(batch)?;
+        if !batch.is_empty() {
+            dir.log.write(batch)?;
+        }
         for mut group in groups {
             let mut replay = || -> Result<(), Failure> {
                 while group.replay(dir)? {
@@ -277,7 +299,7 @@ impl Local {
         locked(&self.on_failure).take();
     }
 
-    /// Commits what waits, makes the engine durable, and unlocks the directory.
+    /// Commits what waits, flushes the engine unless it lacks only a few entries, and unlocks the directory.
     ///
     /// # Errors
     /// The first failure of this run, or one of the close. All acknowledged writes are in the log.
@@ -321,7 +343,11 @@ impl Local {
         .for_each(Command::answer);
         // A file may have been deleted since the last check.
         let attached = dir.check_attached().map_err(NodeError::Host);
-        let engine = dir.engine.close().map_err(NodeError::Engine);
+        let engine = match state.is_running && self.has_short_tail(&state) {
+            true => dir.engine.close_without_flush(),
+            false => dir.engine.close(),
+        };
+        let engine = engine.map_err(NodeError::Engine);
         let failure =
             (self.failure.get().cloned()).map_or(Ok(()), |cause| Err(NodeError::Host(cause)));
         if state.is_running && !dir.config.read_only {
@@ -337,7 +363,22 @@ impl Local {
                 tracing::warn!(%error, "cannot compact the log at shutdown; the next run compacts it");
             }
         }
-        dir.close(failure.and(attached).and(engine))
+        dir.close_cleanly(failure.and(attached).and(engine))
+    }
+
+    /// Whether the next open replays what the engine lacks sooner than a flush would write it.
+    fn has_short_tail(&self, state: &State) -> bool {
+        let (dir, machines) = (&self.dir, state.groups.values().map(|group| &group.machine));
+        let entries: u64 = machines
+            .map(|it| it.applied().index.0.saturating_sub(it.durable_index().0))
+            .sum();
+        entries <= TAIL_ENTRIES_MAX
+            && dir
+                .engine
+                .unflushed_bytes()
+                .max(dir.log.stats().bytes_written)
+                <= TAIL_BYTES_MAX
+            && dir.log.entry_bytes() <= dir.log_budget()
     }
 }
 

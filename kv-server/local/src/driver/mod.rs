@@ -16,6 +16,8 @@ mod group;
 mod life;
 mod maintain;
 mod queue;
+#[cfg(test)]
+mod reopen_tests;
 mod replica;
 #[cfg(test)]
 mod tests;

@@ -1,31 +1,27 @@
 //! Binds a node to the data directory that it opened, whatever happens to the directory's name.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use flotilla_engine::lsm::RESERVE;
 use raft_log::vfs::{OpenMode, RealFs, SharedVfs, Vfs, VfsFile};
 
 use crate::error::NodeError;
+use crate::files::vacancy::names;
 
 /// The file systems of a data directory.
 pub struct Disks {
     /// For all but the engine's files. It reports its syncs as the log's, and may be slowed down on purpose.
     pub(crate) vfs: SharedVfs,
     pub(crate) engine: SharedVfs,
-    pub(crate) write_ahead: crate::files::write_ahead::WriteAhead,
 }
 
 impl Disks {
     /// For a command that ends soon, and so resolves paths by name.
     pub fn unpinned(vfs: &SharedVfs) -> Self {
         let (vfs, engine) = (Arc::clone(vfs), Arc::new(RealFs::new()));
-        Self {
-            vfs,
-            engine,
-            write_ahead: Default::default(),
-        }
+        Self { vfs, engine }
     }
 }
 
@@ -69,10 +65,49 @@ pub(crate) fn is_needed(path: &Path) -> bool {
     }
 }
 
+/// Syncs the files that the store needs, and their directories. Nobody has synced those of a copy.
+pub(crate) fn sync_contents(vfs: &SharedVfs, dir: &Path) -> Result<(), NodeError> {
+    sync_below(vfs, dir, Path::new(""))
+}
+
+fn sync_below(vfs: &SharedVfs, top: &Path, below: &Path) -> Result<(), NodeError> {
+    use io::ErrorKind::{IsADirectory, NotFound, PermissionDenied};
+    let dir = top
+        .components()
+        .chain(below.components())
+        .collect::<PathBuf>();
+    let names = names(vfs, &dir)?;
+    for name in names.iter().filter(|name| is_needed(&below.join(name))) {
+        let path = dir.join(name);
+        match name.as_str() {
+            "LOCK" | "next.tmp" | RESERVE => {}
+            _ if ["log", "engine", "4", "snap"].contains(&name.as_str())
+                || name.starts_with("group-") =>
+            {
+                sync_below(vfs, top, &below.join(name))?;
+            }
+            _ => match vfs.open(&path, OpenMode::ReadWrite) {
+                // Whoever needs it reports that.
+                Err(error)
+                    if matches!(error.kind(), IsADirectory | NotFound | PermissionDenied) => {}
+                file => (file.and_then(|file| file.sync_data()))
+                    .map_err(|error| NodeError::io("cannot sync", &path, error))?,
+            },
+        }
+    }
+    match names.is_empty() {
+        true => Ok(()),
+        false => sync_dir(vfs, &dir),
+    }
+}
+
 /// Binds the node to its subdirectories and files too. A start may replace them until it has opened the log, the snapshots and the engine.
-pub(crate) fn pin_contents(disk: &RealFs, dir: &Path) -> Result<(), NodeError> {
+/// A lone database keeps no descriptor for the two that get none of its data, but still notices their replacement.
+pub(crate) fn pin_contents(disk: &RealFs, dir: &Path, is_lone: bool) -> Result<(), NodeError> {
     let all = ["log", "engine/4", "engine", "snap"].map(|name| dir.join(name));
-    (disk.pin_subdirectories(&all))
+    let (pinned, tracked) = all.split_at(if is_lone { 2 } else { all.len() });
+    tracked.iter().for_each(|dir| disk.track_directory(dir));
+    (disk.pin_subdirectories(pinned))
         .and_then(|()| disk.track_existing())
         .map_err(|error| NodeError::io("cannot open a subdirectory of", dir, error))
 }

@@ -189,12 +189,7 @@ fn open_lsm(disks: &Disks, data_dir: &Path, options: LsmOptions) -> Result<LsmEn
     let mut claim =
         || raise_format(disks.vfs.as_ref(), data_dir, FORMAT_ENGINE).map_err(claim_failed);
     let dir = data_dir.join("engine");
-    let engine = LsmEngine::open_in(
-        disks.write_ahead.wrap(Arc::clone(&disks.engine)),
-        &dir,
-        options,
-        &mut claim,
-    )?;
+    let engine = LsmEngine::open_in(Arc::clone(&disks.engine), &dir, options, &mut claim)?;
     // An engine of format 4 needs no migration, and `LsmEngine::open` migrates one without a claim.
     claim()?;
     Ok(engine)

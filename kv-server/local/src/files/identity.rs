@@ -1,6 +1,6 @@
 //! Who a data directory is: the file `IDENTITY`.
 //!
-//! Every start writes it again after verifying it, because what was merely readable may not be on disk.
+//! Unless the directory was closed cleanly, a start writes it again after verifying it, because what was merely readable may not be on disk.
 //!
 //! Its first line has the format of the whole directory. It is raised before the directory holds anything that an older version would
 //! misread: see [`raise_format`].
@@ -134,7 +134,7 @@ impl Identity {
         text::write(vfs, dir, FILE_NAME, &self.encode(format))
     }
 
-    fn encode(&self, format: u32) -> String {
+    pub(super) fn encode(&self, format: u32) -> String {
         let lines = format!(
             "store {:016x}\ncluster {:016x}\nmember {:016x}\nname {}\nboot {:016x}\n",
             self.store.0,
@@ -146,7 +146,7 @@ impl Identity {
         text::seal_as(KIND, format, &lines)
     }
 
-    fn decode(content: &[u8], path: &Path) -> Result<Self, IdentityError> {
+    pub(super) fn decode(content: &[u8], path: &Path) -> Result<Self, IdentityError> {
         let (_, lines) = text::unseal_to(FORMAT_VERSION, content, KIND, path)?;
         let damaged = |detail: String| text::damaged(path, detail);
         let field = |name: &str| {
@@ -184,10 +184,10 @@ pub(crate) fn read_format(vfs: &dyn Vfs, dir: &Path) -> Result<Option<u32>, Iden
 
 /// Gives a data directory at least this format, durably: versions that would misread it refuse it from then on.
 pub(crate) fn raise_format(vfs: &dyn Vfs, dir: &Path, wanted: u32) -> Result<(), IdentityError> {
-    match (read_format(vfs, dir)?, Identity::read(vfs, dir)?) {
-        (Some(format), Some(identity)) if format < wanted => identity.write_as(vfs, dir, wanted),
-        _ => Ok(()),
+    if read_format(vfs, dir)?.is_none_or(|format| format >= wanted) {
+        return Ok(());
     }
+    Identity::read(vfs, dir)?.map_or(Ok(()), |identity| identity.write_as(vfs, dir, wanted))
 }
 
 #[cfg(test)]

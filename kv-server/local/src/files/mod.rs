@@ -1,5 +1,6 @@
 //! The files of a data directory: who owns it, its small text files, and how the engine and the snapshots are opened.
 
+pub(crate) mod creation;
 pub mod directory;
 pub mod engine;
 pub mod history;

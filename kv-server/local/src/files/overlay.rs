@@ -507,6 +507,11 @@ impl VfsFile for Handle {
     fn sync_data(&self) -> io::Result<()> {
         Ok(())
     }
+
+    fn origin(&self) -> Option<raft_log::vfs::Origin> {
+        let content = self.reading();
+        (content.base.as_ref().filter(|_| content.pages.is_empty()))?.origin()
+    }
 }
 
 #[cfg(test)]

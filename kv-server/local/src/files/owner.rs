@@ -11,6 +11,7 @@ use crate::error::NodeError;
 use crate::files::identity::Identity;
 use crate::files::{text, vacancy};
 use crate::membership::initial::InitialMember;
+use crate::membership::levels::Level;
 use crate::membership::peers::{PeerBook, check_alone};
 use crate::support::random::random_u64;
 
@@ -84,21 +85,29 @@ pub fn identify(
             if let Some(joined) = member.and_then(|member| member.join(vfs)) {
                 return joined;
             }
-            let first = config
-                .initial
-                .first(&config.name, &config.peer_urls, &config.initial_token)
-                .map_err(NodeError::Initial)?;
-            let peers = PeerBook::create(vfs, dir, &first.members)?;
-            let identity = Identity {
-                store: StoreId(random_u64()?),
-                cluster: first.cluster,
-                member: first.me,
-                name: config.name.clone(),
-                boot: 0,
-            };
-            (identity, peers)
+            draw(vfs, config, Level::default())?
         }
     };
     identity.write(vfs.as_ref(), dir)?;
+    Ok((identity, peers))
+}
+
+/// Draws the identity of a member that founds its cluster, and writes only `PEERS`.
+pub(crate) fn draw(
+    vfs: &SharedVfs,
+    config: &Config,
+    level: Level,
+) -> Result<(Identity, PeerBook), NodeError> {
+    let first = (config.initial)
+        .first(&config.name, &config.peer_urls, &config.initial_token)
+        .map_err(NodeError::Initial)?;
+    let peers = PeerBook::create_at(vfs, &config.data_dir, &first.members, level)?;
+    let identity = Identity {
+        store: StoreId(random_u64()?),
+        cluster: first.cluster,
+        member: first.me,
+        name: config.name.clone(),
+        boot: 0,
+    };
     Ok((identity, peers))
 }

@@ -14,6 +14,8 @@ use crate::files::other_stores::{has, library};
 
 /// Exists while a restore writes into a directory that existed before.
 pub(crate) const RESTORING: &str = "RESTORING";
+/// Exists while the library creates the directory.
+pub(super) const CREATING: &str = "CREATING";
 /// Exists while a server waits to form or join a cluster.
 pub const FORMING: &str = "FORMING";
 /// The start of the name of a folder with the data of a member that has left its cluster.
@@ -21,7 +23,8 @@ pub const LEFT: &str = "left-";
 const IDENTITY: &str = "IDENTITY";
 
 /// Names that need no warning: what a failed first start leaves behind, and what a new file system has.
-const EXPECTED: [&str; 12] = [
+const EXPECTED: [&str; 13] = [
+    CREATING,
     "EVENTS",
     FORMING,
     "FORMING.tmp",
@@ -61,7 +64,7 @@ const POSTGRESQL: Program = Program {
 const COPY_ROWS: &str = "copy the rows; see docs/manual/switch.md";
 
 /// The names in a directory. A path that is missing or is a file has none.
-fn names(vfs: &SharedVfs, dir: &Path) -> Result<Vec<String>, NodeError> {
+pub(super) fn names(vfs: &SharedVfs, dir: &Path) -> Result<Vec<String>, NodeError> {
     match vfs.list(dir) {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
             Ok(Vec::new())

@@ -2,12 +2,12 @@
 //! restart.
 //!
 //! Each event is a line of JSON. A file that is full becomes `EVENTS.old`, in the place of the one before. Nothing is synced, and a file
-//! that cannot be written is left as it is: its loss harms nobody.
+//! that cannot be written is left as it is: its loss harms nobody. The files are read only when somebody asks for earlier events.
 
 use std::collections::VecDeque;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use raft_log::vfs::{OpenMode, SharedVfs, VfsFile};
@@ -102,8 +102,8 @@ pub struct Events {
     vfs: SharedVfs,
     dir: PathBuf,
     state: Mutex<State>,
-    /// The latest backup of each keyspace.
-    pub backups: Backups,
+    /// Set once the events of earlier runs are in memory.
+    backups: OnceLock<Backups>,
     /// Held while a file is written, so that no other thread has to wait for the disk.
     file: Mutex<Option<(Box<dyn VfsFile>, u64)>>,
 }
@@ -115,28 +115,43 @@ struct State {
     count: u64,
     /// Lines that are in no file yet.
     unwritten: String,
+    /// The lines that this run has added to the files.
+    written: usize,
 }
 
 impl Events {
     /// Those of a data directory, with what earlier runs left there.
     pub fn open(vfs: &SharedVfs, dir: &Path) -> Self {
-        let mut kept = VecDeque::new();
-        for name in [OLD, FILE] {
-            let text = read(vfs, &dir.join(name)).unwrap_or_default();
-            kept.extend(text.lines().filter_map(Event::read));
-        }
-        let backups = Backups::of_events(kept.iter());
-        kept.drain(..kept.len().saturating_sub(KEPT));
         Self {
-            backups,
+            backups: OnceLock::new(),
             vfs: SharedVfs::clone(vfs),
             dir: dir.to_owned(),
-            state: Mutex::new(State {
-                kept,
-                ..State::default()
-            }),
+            state: Mutex::default(),
             file: Mutex::new(None),
         }
+    }
+
+    /// The latest backup of each keyspace. The first call reads the events of earlier runs.
+    pub fn backups(&self) -> &Backups {
+        self.backups.get_or_init(|| {
+            let _no_writes = self.file.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut all = VecDeque::new();
+            for name in [OLD, FILE] {
+                let text = read(&self.vfs, &self.dir.join(name)).unwrap_or_default();
+                all.extend(text.lines().filter_map(Event::read));
+            }
+            let mut state = self.state();
+            // Those of this run are in memory, with their exact times.
+            all.truncate(
+                all.len()
+                    .saturating_sub(state.written.min(state.kept.len())),
+            );
+            all.append(&mut state.kept);
+            let backups = Backups::of_events(all.iter());
+            all.drain(..all.len().saturating_sub(KEPT));
+            state.kept = all;
+            backups
+        })
     }
 
     /// Notes something that happened now. It does not wait for the disk.
@@ -172,6 +187,7 @@ impl Events {
 
     /// Those that are younger than a moment, the oldest first.
     pub fn since(&self, moment: SystemTime) -> Vec<Event> {
+        self.backups();
         let state = self.state();
         let young = state.kept.iter().filter(|event| event.at > moment);
         young.cloned().collect()
@@ -179,7 +195,7 @@ impl Events {
 
     /// Records that a client has read a whole backup of the keyspace with this label.
     pub fn backup_read(&self, label: &str) {
-        self.note(backups::EVENT, self.backups.complete(label));
+        self.note(backups::EVENT, self.backups().complete(label));
     }
 
     /// The same for the keyspace of a group. `registry` is the default keyspace.
@@ -207,6 +223,8 @@ impl Events {
             // Opened anew next time: somebody may have removed it, or made room.
             *file = None;
             tracing::debug!(%error, "cannot write the events file");
+        } else {
+            self.state().written += lines.lines().count();
         }
     }
 
@@ -339,8 +357,8 @@ mod tests {
                 .iter()
                 .all(|event| event.kind == "alert")
         );
-        assert!(again.backups.of("dc1 (Consul)").at.is_some());
-        assert_eq!(again.backups.of(backups::DEFAULT).at, None);
+        assert!(again.backups().of("dc1 (Consul)").at.is_some());
+        assert_eq!(again.backups().of(backups::DEFAULT).at, None);
     }
 
     #[test]

@@ -155,7 +155,7 @@ impl Monitor {
     /// All that is known at this moment.
     #[must_use]
     pub fn sample(&self) -> Sample {
-        let (mut sample, backups) = (self.source.sample(), &self.events.backups);
+        let (mut sample, backups) = (self.source.sample(), self.events.backups());
         let labels = backups.labels(&self.store);
         backups.fill(&mut sample, &labels);
         sample.figures = self

@@ -120,6 +120,16 @@ impl PeerBook {
         dir: &Path,
         members: &[InitialMember],
     ) -> Result<Self, IdentityError> {
+        Self::create_at(vfs, dir, members, Level::default())
+    }
+
+    /// The same with a level that all members are known to have.
+    pub(crate) fn create_at(
+        vfs: &SharedVfs,
+        dir: &Path,
+        members: &[InitialMember],
+        level: Level,
+    ) -> Result<Self, IdentityError> {
         let peer = |member: &InitialMember| {
             let peer = Peer {
                 name: member.name.clone(),
@@ -130,6 +140,7 @@ impl PeerBook {
         };
         let content = Content {
             peers: members.iter().map(peer).collect(),
+            level,
             ..Content::default()
         };
         Self::begin(vfs, dir, content)
@@ -149,11 +160,7 @@ impl PeerBook {
             ..Peer::default()
         };
         let voters = vec![member.id];
-        let path = dir.join(FILE_NAME);
-        let known = match text::read(vfs.as_ref(), &path, FILE_BYTES_MAX)? {
-            Some(known) => decode(&known, &path)?,
-            None => Content::default(),
-        };
+        let known = read(vfs, dir)?.unwrap_or_default();
         // The other groups keep creation and kind, too.
         overflow::set_first(vfs.as_ref(), dir, &Membership::of_voters([member.id]))?;
         let alone = |(group, beginning): (GroupId, GroupBootstrap)| {
@@ -175,24 +182,29 @@ impl PeerBook {
     /// Opens the book of a data directory, and writes it again: what was merely readable may not be on disk. None when
     /// there is none.
     pub fn open(vfs: &SharedVfs, dir: &Path) -> Result<Option<Self>, IdentityError> {
-        let path = dir.join(FILE_NAME);
-        let Some(content) = text::read(vfs.as_ref(), &path, FILE_BYTES_MAX)? else {
-            return Ok(None);
-        };
-        Self::begin(vfs, dir, decode(&content, &path)?).map(Some)
+        (read(vfs, dir)?.map(|content| Self::begin(vfs, dir, content))).transpose()
+    }
+
+    /// The same for a file that is known to be synced.
+    pub(crate) fn resume(vfs: &SharedVfs, dir: &Path) -> Result<Option<Self>, IdentityError> {
+        Ok(read(vfs, dir)?.map(|content| Self::of(vfs, dir, content)))
     }
 
     /// Writes a book with this content, durably.
     pub fn begin(vfs: &SharedVfs, dir: &Path, content: Content) -> Result<Self, IdentityError> {
         text::write(vfs.as_ref(), dir, FILE_NAME, &encode(&content))?;
-        Ok(Self {
+        Ok(Self::of(vfs, dir, content))
+    }
+
+    fn of(vfs: &SharedVfs, dir: &Path, content: Content) -> Self {
+        Self {
             vfs: SharedVfs::clone(vfs),
             dir: dir.to_owned(),
             content: Mutex::new(content),
             told: Mutex::default(),
             on_failed_sync: OnceLock::new(),
             failed_sync: OnceLock::new(),
-        })
+        }
     }
 
     /// The data directory.
@@ -419,20 +431,18 @@ pub fn lines(vfs: &SharedVfs, dir: &Path) -> Result<Vec<String>, IdentityError> 
 /// # Errors
 /// The book cannot be read, or is damaged.
 pub fn known_members(vfs: &SharedVfs, dir: &Path) -> Result<usize, IdentityError> {
+    Ok(read(vfs, dir)?.map_or(1, |content| content.peers.len()))
+}
+
+fn read(vfs: &SharedVfs, dir: &Path) -> Result<Option<Content>, IdentityError> {
     let path = dir.join(FILE_NAME);
-    match text::read(vfs.as_ref(), &path, FILE_BYTES_MAX)? {
-        Some(content) => Ok(decode(&content, &path)?.peers.len()),
-        None => Ok(1),
-    }
+    let content = text::read(vfs.as_ref(), &path, FILE_BYTES_MAX)?;
+    content.map(|content| decode(&content, &path)).transpose()
 }
 
 /// Refuses a directory with peers, ranges or Consul datacenters.
 pub(crate) fn check_alone(vfs: &SharedVfs, dir: &Path) -> Result<(), NodeError> {
-    let path = dir.join(FILE_NAME);
-    let Some(content) = text::read(vfs.as_ref(), &path, FILE_BYTES_MAX)? else {
-        return Ok(());
-    };
-    let (content, dir) = (decode(&content, &path)?, dir.to_owned());
+    let (content, dir) = (read(vfs, dir)?.unwrap_or_default(), dir.to_owned());
     if content.peers.len() > 1 {
         return Err(NodeError::NotAlone { dir });
     }

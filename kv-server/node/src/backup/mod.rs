@@ -206,7 +206,7 @@ impl Backups {
             };
             match label {
                 Some(label) if report.is_quiet => {
-                    drop(self.context.events.backups.complete(&label))
+                    drop(self.context.events.backups().complete(&label))
                 }
                 Some(label) => self.context.events.backup_read(&label),
                 None => {}

@@ -309,7 +309,7 @@ impl Cluster for NodeView {
             return Vec::new();
         };
         let own = backups::label_of_group(&self.state.members, *group);
-        let mut labels = events.backups.labels(&self.state.members);
+        let mut labels = events.backups().labels(&self.state.members);
         labels.retain(|label| Some(label) != own.as_ref());
         labels
             .iter()

@@ -242,7 +242,7 @@ fn run_groups(
     let handle = host.handle();
 
     let sharding = ranges.start(&handle, Duration::from_millis(config.election_ms));
-    events.backups.list_ranged_by(sharding.names());
+    events.backups().list_ranged_by(sharding.names());
     calls.serve(sharding.clone());
     // From here on whatever fails ends what runs.
     let running = Running {

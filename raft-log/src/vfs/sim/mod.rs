@@ -397,6 +397,10 @@ impl Vfs for SimFs {
         Ok(())
     }
 
+    fn create_dir(&self, path: &Path) -> io::Result<()> {
+        self.disk().operate(|disk| disk.make_dir(path))
+    }
+
     fn list(&self, path: &Path) -> io::Result<Vec<String>> {
         let disk = self.disk();
         disk.check_up()?;

@@ -326,6 +326,9 @@ impl Local {
                 .turn(locked(&self.state), |state| self.commit_queued(state))
                 .is_some()
         {}
+        // The end of the watches asks for maintenance, which is not worth a thread any more.
+        (locked(&self.published).values())
+            .for_each(|it| it.wants_upkeep.store(true, Ordering::Release));
         for keyspace in &keyspaces {
             keyspace.close_watches();
             keyspace.store.close();

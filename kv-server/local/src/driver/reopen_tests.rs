@@ -246,6 +246,28 @@ mod real {
     }
 
     #[test]
+    fn creation_with_an_identity_is_completed_and_one_without_starts_again() {
+        let root = tempfile::tempdir().unwrap();
+        let (dir, marker) = (root.path(), root.path().join("CREATING"));
+        let local = open_with(&config(dir)).unwrap();
+        let (empty, written) = (revision(&local), put(&local, 200_000).unwrap());
+        local.close().unwrap();
+        fs::rename(dir.join("IDENTITY"), dir.join("elsewhere")).unwrap();
+        // A lost identity is no interrupted creation.
+        assert!(open_with(&config(dir)).is_err());
+        fs::rename(dir.join("elsewhere"), dir.join("IDENTITY")).unwrap();
+        for expected in [written, empty] {
+            fs::rename(dir.join("IDENTITY"), &marker).unwrap();
+            if expected == empty {
+                fs::write(&marker, "").unwrap();
+            }
+            let local = open_with(&config(dir)).unwrap();
+            assert!(revision(&local) == expected && !marker.exists());
+            local.close().unwrap();
+        }
+    }
+
+    #[test]
     fn reading_run_changes_no_file_and_only_a_long_tail_is_flushed() {
         let root = tempfile::tempdir().unwrap();
         let dir = root.path().canonicalize().unwrap().join("db");

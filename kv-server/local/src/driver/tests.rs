@@ -111,7 +111,11 @@ fn run(fs: &SimFs, engine: &MemoryEngine) -> usize {
 }
 
 fn check_after_crash(fs: &SimFs, engine: &MemoryEngine, acknowledged: usize, case: u64) {
-    let engine = engine.crash(case as usize % (engine.unpersisted() + 1));
+    let engine = match fs.file_len("/data/IDENTITY") {
+        Ok(_) => engine.crash(case as usize % (engine.unpersisted() + 1)),
+        // The open removes the files of an interrupted creation, and this engine has none.
+        Err(_) => MemoryEngine::new(),
+    };
     let local = open(fs, &engine).unwrap_or_else(|error| panic!("case {case}: {error}"));
     let found: Vec<_> = (0..12).map(|key| has(&local, group_of(key), key)).collect();
     let count = found.iter().take_while(|found| **found).count();

@@ -288,7 +288,7 @@ pub trait Engine: Send + Sync + 'static {
     /// returns all of it.
     fn data_bytes_without(&self, excluded: RangeInclusive<u8>) -> u64;
 
-    /// Bytes in its cache, and in memory on their way to the disk.
+    /// Bytes in its cache, in memory on their way to the disk, and in memory for old snapshots.
     fn memory_bytes(&self) -> u64;
 
     /// The part of those bytes that waits for a flush, or an upper bound.

@@ -195,6 +195,8 @@ pub(super) struct Cache {
     /// For the cache and the memtables together.
     budget: u64,
     memtable_bytes: AtomicU64,
+    /// Of flushed memtables that readers still hold.
+    pinned_bytes: AtomicU64,
     page_bytes: AtomicU64,
     section_bytes: AtomicU64,
     /// The bytes that gets have missed while the cache was full, and their points.
@@ -209,6 +211,7 @@ impl Cache {
         Self {
             budget,
             memtable_bytes: AtomicU64::new(0),
+            pinned_bytes: AtomicU64::new(0),
             page_bytes: AtomicU64::new(0),
             section_bytes: AtomicU64::new(0),
             missed_bytes: AtomicU64::new(0),
@@ -224,7 +227,21 @@ impl Cache {
 
     pub(super) fn limit(&self) -> u64 {
         self.budget
-            .saturating_sub(self.memtable_bytes.load(Relaxed))
+            .saturating_sub(self.memtable_bytes.load(Relaxed) + self.pinned_bytes())
+    }
+
+    pub(super) fn pinned_bytes(&self) -> u64 {
+        self.pinned_bytes.load(Relaxed)
+    }
+
+    /// Counts a flushed memtable until [`Cache::unpin`], and evicts what it displaces.
+    pub(super) fn pin(&self, bytes: u64) {
+        self.pinned_bytes.fetch_add(bytes, Relaxed);
+        self.evict(&mut lock(&self.rings));
+    }
+
+    pub(super) fn unpin(&self, bytes: u64) {
+        self.pinned_bytes.fetch_sub(bytes, Relaxed);
     }
 
     /// The bytes that memtables can take before they evict sections, if at most `wanted` bytes of those matter.

@@ -16,9 +16,9 @@ use crate::expiry::Floors;
 /// A copier reads at most so many times the limit of its output.
 const INPUT_PER_OUTPUT_MAX: u64 = 8;
 /// The most that one call reads, apart from its last row.
-const STEP_BYTES_MAX: u64 = 256 << 10;
+pub(super) const STEP_BYTES_MAX: u64 = 256 << 10;
 /// What a row counts beside its key and value.
-const ROW_BYTES: u64 = 16;
+pub(super) const ROW_BYTES: u64 = 16;
 
 /// The purpose of a copier.
 pub(super) enum Purpose {

@@ -5,9 +5,9 @@
 //! snapshot, and rows need no sequence numbers. Small batches share a list: until then they are in the `tail`.
 
 use std::cmp::Ordering;
-use std::ops::Range;
-use std::sync::Arc;
+use std::ops::{Deref, Range};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 
 use bytes::{Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64;
@@ -17,6 +17,7 @@ use super::files::Files;
 use super::filter::GrowingFilter;
 use super::keys::compare;
 use super::tail::{Place, TAIL_ROWS, Tail};
+use super::tree::Run;
 use crate::encoded::{Encoded, HEADER_BYTES, decode_row};
 
 /// What a row costs beside its bytes: a slot in a list, and half of one in the list that a merge of lists replaces.
@@ -44,7 +45,29 @@ pub(super) struct Slot {
 }
 
 /// Sorted by key, with one slot for each key.
-pub(super) type List = Arc<Vec<Slot>>;
+pub(super) struct Sorted {
+    slots: Vec<Slot>,
+    /// A copy of its rows on disk, for readers that hold the list long after its flush.
+    pub(super) spilled: OnceLock<Arc<Run>>,
+}
+
+pub(super) type List = Arc<Sorted>;
+
+impl Sorted {
+    fn new(slots: Vec<Slot>) -> List {
+        let spilled = OnceLock::new();
+        Arc::new(Self { slots, spilled })
+    }
+}
+
+impl Deref for Sorted {
+    type Target = [Slot];
+
+    #[inline]
+    fn deref(&self) -> &[Slot] {
+        &self.slots
+    }
+}
 
 /// What all clones of a memtable share.
 pub(super) struct Rows {
@@ -53,6 +76,16 @@ pub(super) struct Rows {
     /// What scans have lost here, as in an extent.
     debt: AtomicU64,
     pub(super) files: Arc<Files>,
+    /// The number of memtables before it since the open. None for one that stays empty.
+    pub(super) number: Option<u64>,
+    /// The bytes that the cache counts for it, because readers hold it after its flush.
+    pinned_bytes: AtomicU64,
+}
+
+impl Drop for Rows {
+    fn drop(&mut self) {
+        self.files.cache.unpin(*self.pinned_bytes.get_mut());
+    }
 }
 
 impl Rows {
@@ -159,6 +192,50 @@ pub(super) struct Memtable {
 }
 
 impl Memtable {
+    fn new(files: &Arc<Files>, spaces: Spaces, number: Option<u64>) -> Self {
+        let keys = files.options.memtable_bytes.min(1 << 30) / TYPICAL_ROW_BYTES;
+        let rows = Rows {
+            batches: boxcar::Vec::new(),
+            filter: GrowingFilter::new(number.map_or(0, |_| keys as usize)),
+            debt: AtomicU64::new(0),
+            files: Arc::clone(files),
+            number,
+            pinned_bytes: AtomicU64::new(0),
+        };
+        Self {
+            rows: Arc::new(rows),
+            spaces: Arc::new(spaces),
+            lists: Vec::new(),
+            batches: 0,
+            bytes: 0,
+        }
+    }
+
+    /// One that never has rows.
+    pub(super) fn empty(files: &Arc<Files>) -> Self {
+        Self::new(files, Spaces::default(), None)
+    }
+
+    /// Counts a flushed memtable in the cache's budget until its last reader drops it. Idempotent.
+    pub(super) fn pin(&self) {
+        if self.rows.pinned_bytes.swap(self.bytes, Relaxed) == 0 {
+            self.rows.files.cache.pin(self.bytes);
+        }
+    }
+
+    /// The newest first.
+    pub(super) fn lists(&self) -> impl Iterator<Item = &List> {
+        self.lists.iter().rev().map(|(list, _)| list)
+    }
+
+    /// The rows of one list, for the worker.
+    pub(super) fn only(&self, list: Option<List>) -> Self {
+        Self {
+            lists: Vec::from_iter(list.map(|list| (list, u64::MAX))),
+            ..self.clone()
+        }
+    }
+
     /// Whether scans have lost as much time here as a flush costs.
     pub(super) fn is_paid(&self) -> bool {
         self.rows.debt.load(Relaxed) >= self.rows.price()
@@ -236,20 +313,17 @@ impl Memtable {
             });
         let (mut list, mut copy) = (slots.collect(), self.clone());
         self.rows.sort(&mut list);
-        copy.lists.push((Arc::new(list), view));
+        copy.lists.push((Sorted::new(list), view));
         copy
     }
 
     /// The same rows in one list, for a flush.
     pub(super) fn merged(&self) -> Self {
         let mut all = Vec::new();
-        for (list, _) in self.lists.iter().rev() {
+        for list in self.lists() {
             all = self.rows.merge(list, &all);
         }
-        Self {
-            lists: Vec::from_iter((!all.is_empty()).then(|| (Arc::new(all), u64::MAX))),
-            ..self.clone()
-        }
+        self.only((!all.is_empty()).then(|| Sorted::new(all)))
     }
 }
 
@@ -276,25 +350,12 @@ pub(super) struct Active {
 
 impl Active {
     pub(super) fn new(files: &Arc<Files>) -> Self {
-        Self::with(files, Spaces::default())
+        Self::with(Memtable::new(files, Spaces::default(), Some(0)))
     }
 
-    fn with(files: &Arc<Files>, spaces: Spaces) -> Self {
-        let keys = files.options.memtable_bytes.min(1 << 30) / TYPICAL_ROW_BYTES;
-        let rows = Rows {
-            batches: boxcar::Vec::new(),
-            filter: GrowingFilter::new(keys as usize),
-            debt: AtomicU64::new(0),
-            files: Arc::clone(files),
-        };
+    fn with(memtable: Memtable) -> Self {
         Self {
-            memtable: Memtable {
-                rows: Arc::new(rows),
-                spaces: Arc::new(spaces),
-                lists: Vec::new(),
-                batches: 0,
-                bytes: 0,
-            },
+            memtable,
             tail: Arc::default(),
             pending: Vec::new(),
             pending_batches: 0,
@@ -311,8 +372,9 @@ impl Active {
     /// Starts an empty memtable, and returns the former one. `view` is the number of the next view.
     pub(super) fn seal(&mut self, view: u64) -> Memtable {
         self.fold(view);
-        let next = Self::with(&self.memtable.rows.files, self.lesson.spaces());
-        std::mem::replace(self, next).memtable
+        let Rows { files, number, .. } = &*self.memtable.rows;
+        let next = Memtable::new(files, self.lesson.spaces(), number.map(|it| it + 1));
+        std::mem::replace(self, Self::with(next)).memtable
     }
 
     /// Decides whether the next batch joins the tail.
@@ -431,6 +493,6 @@ impl Active {
                 .count();
             self.relearned_at = self.rows;
         }
-        memtable.lists.push((Arc::new(list), view));
+        memtable.lists.push((Sorted::new(list), view));
     }
 }

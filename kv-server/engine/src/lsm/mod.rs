@@ -10,7 +10,7 @@
 //! |---|---|
 //! | `page`, `compression`, `filter`, `section`, `table`, `output` | the format of tables; reading and writing them |
 //! | `tree`, `history`, `manifest`, `directory` | runs and extents; their commit; the open and the migration |
-//! | `memtable`, `tail`, `view`, `lookups`, `cursor`, `notes`, `cache` | reads |
+//! | `memtable`, `tail`, `view`, `held`, `lookups`, `cursor`, `notes`, `cache` | reads |
 //! | `staged` | batches that do not fit into memory |
 //! | `worker`, `thread`, `planner`, `sample`, `pacing`, `copy`, `reaper`, `space`, `reserve` | background work |
 //!
@@ -27,8 +27,8 @@
 //!
 //! # What it does not do
 //!
-//! It verifies a page when it reads it, not at the open. It does not bound how long a snapshot is held: one keeps its memtables in memory and
-//! its tables on disk. A snapshot that outlives its engine removes no file, and fails once the next engine has removed its tables.
+//! It verifies a page when it reads it, not at the open. It does not bound how long a snapshot is held, or the disk space that it keeps.
+//! A snapshot that outlives its engine removes no file, and fails once the next engine has removed its tables.
 
 mod bugs;
 mod cache;
@@ -43,6 +43,7 @@ mod files;
 mod filter;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
+mod held;
 mod history;
 pub mod inspect;
 mod keys;
@@ -93,6 +94,7 @@ pub use self::reserve::RESERVE;
 
 use self::directory::{Claim, FORMAT};
 use self::files::{Files, lock};
+use self::held::HeldSnapshot;
 use self::shared::{Phase, SEALED_MAX, Shared, State, disk_full};
 use self::thread::Thread;
 use self::tree::{Extent, extents};
@@ -416,12 +418,12 @@ impl Engine for LsmEngine {
     }
 
     fn snapshot(&self) -> Arc<dyn Snapshot> {
-        Arc::new(self.shared.snapshot(None).0)
+        HeldSnapshot::new(self.shared.snapshot(None).0)
     }
 
     fn snapshot_of(&self, group: GroupId) -> (Arc<dyn Snapshot>, Option<Bytes>) {
         let (snapshot, record) = self.shared.snapshot(Some(group));
-        (Arc::new(snapshot), record)
+        (HeldSnapshot::new(snapshot), record)
     }
 
     fn marks(&self) -> Vec<Mark> {
@@ -486,7 +488,8 @@ impl Engine for LsmEngine {
     }
 
     fn memory_bytes(&self) -> u64 {
-        self.shared.files.cache.bytes() + self.shared.lock().memtable_bytes()
+        let cache = &self.shared.files.cache;
+        cache.bytes() + cache.pinned_bytes() + self.shared.lock().memtable_bytes()
     }
 
     fn unflushed_bytes(&self) -> u64 {

@@ -243,8 +243,8 @@ impl TableWriter {
         Ok(())
     }
 
-    /// Completes and syncs the file.
-    fn finish(mut self, files: &Arc<Files>) -> Result<Vec<Arc<Extent>>, EngineError> {
+    /// Completes the file.
+    fn finish(mut self, files: &Arc<Files>, syncs: bool) -> Result<Vec<Arc<Extent>>, EngineError> {
         let to = successor(self.page.last_key().expect("a table starts with a row"));
         self.finish_page();
         self.finish_section();
@@ -262,7 +262,7 @@ impl TableWriter {
         let written = self.file.write_all_at(&self.buffer, self.written);
         written.map_err(failed("write", &self.path))?;
         self.written = self.len();
-        if !bug(Bug::TableNotSynced) {
+        if syncs && !bug(Bug::TableNotSynced) {
             self.file.sync_data().map_err(failed("sync", &self.path))?;
         }
         self.size.bytes = self.written;
@@ -295,6 +295,8 @@ pub(super) struct Output {
     finished: Vec<Arc<Extent>>,
     finished_bytes: u64,
     pub(super) created: Vec<u64>,
+    /// False for tables that no state will name.
+    pub(super) syncs: bool,
 }
 
 impl Output {
@@ -305,6 +307,7 @@ impl Output {
             finished: Vec::new(),
             finished_bytes: 0,
             created: Vec::new(),
+            syncs: true,
         }
     }
 
@@ -395,7 +398,7 @@ impl Output {
 
     fn finish_table(&mut self) -> Result<(), EngineError> {
         if let Some(table) = self.table.take() {
-            for extent in table.finish(&self.files)? {
+            for extent in table.finish(&self.files, self.syncs)? {
                 self.finished_bytes += extent.size.bytes;
                 self.finished.push(extent);
             }
@@ -406,7 +409,7 @@ impl Output {
     /// Makes all tables and their names durable, and returns them in order.
     pub(super) fn finish(&mut self) -> Result<Vec<Arc<Extent>>, EngineError> {
         self.finish_table()?;
-        if !self.finished.is_empty() && !bug(Bug::DirectoryNotSynced) {
+        if self.syncs && !self.finished.is_empty() && !bug(Bug::DirectoryNotSynced) {
             sync_dir(&*self.files.vfs, &self.files.dir)?;
         }
         Ok(std::mem::take(&mut self.finished))

@@ -1,4 +1,4 @@
-//! Copies the pairs of an interval out of a view, from either end.
+//! Copies the pairs of an interval out of a snapshot, from either end.
 //!
 //! Neighbouring pairs are copied together into one buffer, which each of them keeps alive. The first buffers hold few pairs, so that a reader
 //! of one pair reads no further.
@@ -8,8 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::cursor::Cursor;
-use super::view::View;
+use super::held::{HeldCursor, HeldSnapshot};
 use crate::{EngineError, Pair};
 
 /// The limits of one buffer.
@@ -20,7 +19,7 @@ const SHARED_BYTES_MAX: usize = BUFFER_BYTES / 4;
 
 /// It ends after an error.
 pub(super) struct Pairs {
-    view: Arc<View>,
+    snapshot: Arc<HeldSnapshot>,
     /// Inclusive, and exclusive.
     from: Vec<u8>,
     to: Option<Vec<u8>>,
@@ -30,7 +29,7 @@ pub(super) struct Pairs {
 }
 
 struct End {
-    cursor: Cursor,
+    cursor: HeldCursor,
     buffer: Bytes,
     /// Where each key and each value in the buffer ends, and which of these pairs are left.
     ends: [(u16, u16); BUFFER_PAIRS],
@@ -93,10 +92,10 @@ impl End {
 }
 
 impl Pairs {
-    pub(super) fn new(view: Arc<View>, from: Bound<&[u8]>, to: Bound<&[u8]>) -> Self {
+    pub(super) fn new(snapshot: Arc<HeldSnapshot>, from: Bound<&[u8]>, to: Bound<&[u8]>) -> Self {
         let after = |key: &[u8]| [key, &[0]].concat();
         Self {
-            view,
+            snapshot,
             from: match from {
                 Bound::Included(key) => key.to_vec(),
                 Bound::Excluded(key) => after(key),
@@ -124,7 +123,7 @@ impl Pairs {
         };
         let own = own.get_or_insert_with(|| {
             Box::new(End {
-                cursor: (self.view).cursor(&self.from, self.to.as_deref(), is_backward),
+                cursor: (self.snapshot).held_cursor(&self.from, self.to.as_deref(), is_backward),
                 buffer: Bytes::new(),
                 ends: [(0, 0); BUFFER_PAIRS],
                 left: 0..0,

@@ -11,7 +11,7 @@ use std::time::Duration;
 use raft_log::vfs::{OpenMode, SHORTEN_PAUSE, VfsFile, shorten};
 
 use super::files::{Files, TABLE_SUFFIX, lock};
-use super::memtable::Rows;
+use super::memtable::Memtable;
 
 /// How long the reaper waits for the readers of a flushed memtable. After that the last reader frees it.
 const MEMTABLE_WAIT: Duration = Duration::from_millis(50);
@@ -23,7 +23,7 @@ const SHORTENING_MAX: usize = 16;
 #[derive(Default)]
 pub(super) struct Reaper {
     /// The reaper drops these last, so that no short read or write spends milliseconds on it. Each has the time of its flush.
-    pub(super) memtables: Vec<(Arc<Rows>, Duration)>,
+    pub(super) memtables: Vec<(Memtable, Duration)>,
     /// Files that nobody reads.
     pub(super) paths: Vec<PathBuf>,
     shortening: VecDeque<Box<dyn VfsFile>>,
@@ -41,8 +41,13 @@ impl Reaper {
         now: Duration,
         is_needed: bool,
     ) -> Option<Duration> {
-        (self.memtables)
-            .retain(|(rows, since)| Arc::strong_count(rows) > 1 && now < *since + MEMTABLE_WAIT);
+        self.memtables.retain(|(memtable, since)| {
+            let is_held = Arc::strong_count(&memtable.rows) > 1;
+            if is_held {
+                memtable.pin();
+            }
+            is_held && now < *since + MEMTABLE_WAIT
+        });
         let unread = std::mem::take(&mut *lock(&files.unread));
         (self.paths).extend(unread.into_iter().map(|id| files.path(id, TABLE_SUFFIX)));
         if now >= self.retry_at {

@@ -1,6 +1,5 @@
 //! What readers see: the memtables and the runs as of one batch.
 
-use std::ops::Bound;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
 
@@ -12,14 +11,13 @@ use super::cursor::Cursor;
 use super::history;
 use super::keys::compare;
 use super::lookups;
-use super::memtable::Memtable;
+use super::memtable::{List, Memtable};
 use super::notes::NoteGuard;
-use super::pairs::Pairs;
 use super::run_cursor::Scope;
 use super::section::touch;
 use super::tail::Tail;
 use super::tree::{Extent, Run, Runs};
-use crate::{EngineError, PairIter, Seeker, Snapshot};
+use crate::{EngineError, Seeker};
 
 /// What a get loses to the filter of a newer run, in bytes that a merge handles in the same time.
 const PROBE_COST: u64 = 128;
@@ -83,6 +81,28 @@ impl Base {
 impl View {
     fn memtables(&self) -> impl DoubleEndedIterator<Item = &Memtable> {
         std::iter::once(&self.active).chain(&self.base.sealed)
+    }
+
+    /// The same rows without memtables, for a view whose rows are all in lists. Until each list has a copy on disk, the error is one that
+    /// lacks it, and a memtable of only that list.
+    pub(super) fn spilled(&self) -> Result<Self, (List, Memtable)> {
+        let mut runs = Vec::new();
+        for memtable in self.memtables() {
+            for list in memtable.lists() {
+                let missing = || (Arc::clone(list), memtable.only(Some(Arc::clone(list))));
+                runs.push(Arc::clone(list.spilled.get().ok_or_else(missing)?));
+            }
+        }
+        runs.extend_from_slice(&self.base.runs);
+        Ok(Self {
+            number: self.number,
+            active: Memtable::empty(&self.active.rows.files),
+            tail: Arc::default(),
+            base: Arc::new(Base {
+                is_partial: self.base.is_partial,
+                ..Base::new(Vec::new(), runs)
+            }),
+        })
     }
 
     /// The newest row of a key in the memtables.
@@ -174,9 +194,10 @@ impl View {
     }
 }
 
+/// A view with a fixed number of rows in its tail.
 pub(super) struct LsmSnapshot {
-    view: Arc<View>,
-    tail_rows: usize,
+    pub(super) view: Arc<View>,
+    pub(super) tail_rows: usize,
     /// A view with those rows in a list, once a read has needed it.
     sorted: OnceLock<Arc<View>>,
 }
@@ -216,39 +237,26 @@ impl LsmSnapshot {
             })
         })
     }
-}
 
-impl Snapshot for LsmSnapshot {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        self.view.get(self.tail_rows, key)
-    }
-
-    fn without_history(&self, from: &[u8], to: &[u8], until: u64) -> Option<Arc<dyn Snapshot>> {
+    /// See [`Snapshot::without_history`](crate::Snapshot::without_history).
+    pub(super) fn without_history(&self, from: &[u8], to: &[u8], until: u64) -> Option<Self> {
         let base = &self.view.base;
         let needed = (from < to).then(|| history::needed(&base.runs, from, to, until))??;
         let base = Base {
             is_partial: true,
             ..Base::new(base.sealed.clone(), base.runs[..needed].to_vec())
         };
-        Some(Arc::new(Self {
+        Some(Self {
             view: Arc::new(View {
                 base: Arc::new(base),
                 ..View::clone(&self.view)
             }),
             tail_rows: self.tail_rows,
             sorted: OnceLock::new(),
-        }))
+        })
     }
 
-    fn range(&self, from: Bound<&[u8]>, to: Bound<&[u8]>) -> PairIter<'static> {
-        Box::new(Pairs::new(Arc::clone(self.sorted()), from, to))
-    }
-
-    fn get_with(&self, key: &[u8], see: &mut dyn FnMut(&[u8])) -> Result<bool, EngineError> {
-        self.view.get_with(self.tail_rows, key, see)
-    }
-
-    fn get_many(
+    pub(super) fn get_many(
         &self,
         keys: &[&[u8]],
         see: &mut dyn FnMut(usize, &[u8]),
@@ -258,14 +266,10 @@ impl Snapshot for LsmSnapshot {
         lookups::get_many(&mut view.memtables(), runs, keys, see)
     }
 
-    fn cursor(&self, from: &[u8], to: &[u8], is_backward: bool) -> Box<dyn crate::Cursor> {
-        Box::new(self.sorted().cursor(from, Some(to), is_backward))
-    }
-
-    fn seeker(&self, from: &[u8], to: &[u8]) -> Box<dyn Seeker + '_> {
+    pub(super) fn seeker(&self, from: &[u8], to: &[u8]) -> Box<dyn Seeker> {
         let view = self.sorted();
         Box::new(LsmSeeker {
-            view,
+            view: Arc::clone(view),
             cursor: view.cursor(from, Some(to), false),
             debt: 0,
             gets: 0,
@@ -274,8 +278,8 @@ impl Snapshot for LsmSnapshot {
 }
 
 /// A cursor finds a key in its current page several times faster than a get. For a distant key it is slower, because it uses no filters.
-struct LsmSeeker<'a> {
-    view: &'a View,
+struct LsmSeeker {
+    view: Arc<View>,
     cursor: Cursor,
     /// Grows with each source that leaves its page, and shrinks with each key.
     debt: usize,
@@ -283,13 +287,13 @@ struct LsmSeeker<'a> {
     gets: usize,
 }
 
-impl LsmSeeker<'_> {
+impl LsmSeeker {
     const JUMP_DEBT: usize = 2;
     const DEBT_MAX: usize = 12;
     const GETS: usize = if cfg!(test) { 3 } else { 128 };
 }
 
-impl Seeker for LsmSeeker<'_> {
+impl Seeker for LsmSeeker {
     fn get(&mut self, key: &[u8], see: &mut dyn FnMut(&[u8])) -> Result<bool, EngineError> {
         if self.gets > 0 {
             self.gets -= 1;
@@ -310,11 +314,5 @@ impl Seeker for LsmSeeker<'_> {
     ) -> Result<bool, EngineError> {
         self.cursor.seek(from)?;
         self.cursor.visit_below(to, see)
-    }
-}
-
-impl crate::Cursor for Cursor {
-    fn visit(&mut self, see: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<bool, EngineError> {
-        Self::visit(self, see)
     }
 }

@@ -6,6 +6,7 @@ use raft_log::vfs::sim::Rng;
 
 use super::*;
 use crate::Change;
+use crate::lsm::held::HeldCursor;
 use crate::lsm::view::View;
 
 /// The jobs of one period of measurement.
@@ -215,8 +216,8 @@ fn check_seed(seed: u64) {
                 *(if is_backward { &mut from } else { &mut to }) =
                     key(queue, rng.below(4 * nth + 1));
             }
-            let mut cursor = view.cursor(&from, Some(&to), is_backward);
-            let found = conformance::visit(&mut cursor, 3);
+            let cursor = view.cursor(&from, Some(&to), is_backward);
+            let found = conformance::visit(&mut HeldCursor::OfTables(cursor), 3);
             let mut expected = model.range(from..to);
             let expected = std::iter::from_fn(|| match is_backward {
                 true => expected.next_back(),

@@ -8,6 +8,7 @@
 
 mod merge;
 mod save;
+mod spill;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -16,6 +17,7 @@ use std::time::Duration;
 
 use self::merge::{Merging, Reclaim};
 use self::save::Save;
+use self::spill::Spill;
 use super::copy::Copier;
 use super::directory::{Opened, remove_legacy};
 use super::files::{Files, MANIFEST_SUFFIX, TABLE_SUFFIX};
@@ -70,6 +72,7 @@ pub(super) struct Worker {
     next_id: u64,
     save: Option<Save>,
     merging: Option<Merging>,
+    spill: Spill,
     commit: Option<Commit>,
     reclaim: Option<Reclaim>,
     /// The number of reclaim requests that have ended a pause.
@@ -123,6 +126,7 @@ impl Worker {
             next_id,
             save: None,
             merging: None,
+            spill: Spill::default(),
             commit: None,
             reclaim: None,
             hurried: 0,
@@ -170,6 +174,7 @@ impl Worker {
     pub(super) fn clean_up(&mut self) {
         self.discard_save();
         self.discard_merging();
+        self.discard_spill();
         self.reaper.step(&self.files, Duration::MAX / 2, true);
         if self.burst.is_on && self.shared.lock().memtable_bytes() == 0 {
             self.reserve.fit(self.named.file_bytes, false);
@@ -210,6 +215,10 @@ impl Worker {
             }
             return Ok(Stepped::Idle(earliest([save_at, space_at])));
         }
+        // This comes before the next flush, so writers cannot add memtables faster than readers give them up.
+        let Stepped::Idle(spill_at) = self.step_spill(now) else {
+            return Ok(Stepped::Worked);
+        };
         let is_registered = self.files.floor_of.get().is_some();
         if let Some(marks) = self.new_marks.take_if(|_| is_registered) {
             self.files.floors.store(self.floors_with(&marks));
@@ -244,7 +253,9 @@ impl Worker {
             }
             return Ok(Stepped::Worked);
         }
-        Ok(Stepped::Idle(earliest([save_at, merge_at, space_at])))
+        Ok(Stepped::Idle(earliest([
+            save_at, merge_at, space_at, spill_at,
+        ])))
     }
 
     /// Removes unused files, and releases or restores the reserve. Returns when to look again.
@@ -372,7 +383,8 @@ impl Worker {
         if let Some((sealed, _)) = &commit.saved {
             state.sealed.pop_front();
             state.flushed_count += 1;
-            (self.reaper.memtables).push((Arc::clone(&sealed.memtable.rows), clock()));
+            self.spill.flushed_at = clock();
+            (self.reaper.memtables).push((sealed.memtable.clone(), self.spill.flushed_at));
             state
                 .durable
                 .extend(sealed.marks.values().map(|mark| (mark.group, mark.index)));

@@ -9,6 +9,7 @@
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
+use std::ptr;
 
 use bytes::Bytes;
 
@@ -49,12 +50,13 @@ impl Digest {
         self.0[2].to_be_bytes().ends_with(&[CUT])
     }
 
-    /// True only if its key sorts before the other. It looks at the first two words, with a single comparison.
+    /// True only if its key sorts before the other. It has no branch.
     #[inline]
     pub(super) fn is_clearly_below(self, other: Self) -> bool {
         let high = |digest: Self| u128::from(digest.0[0]) << 64 | u128::from(digest.0[1]);
         // `NONE` becomes the greatest number on the left, and stays the least on the right.
-        high(self).wrapping_sub(1) < high(other).saturating_sub(1)
+        let carry = u128::from(self.0[2] < other.0[2]);
+        high(self).wrapping_sub(1) < high(other).saturating_sub(1) + carry
     }
 
     /// How the keys sort; none if the two do not tell.
@@ -148,7 +150,10 @@ impl Lesson {
             .entry(space)
             .or_insert_with(|| (Bytes::copy_from_slice(first), len));
         *longest = len.max(*longest);
-        shared.truncate(common(shared, first).min(common(shared, last)));
+        // All keys between two that have the prefix have it too.
+        if strip(first, shared).is_err() || !(ptr::eq(first, last) || strip(last, shared).is_ok()) {
+            shared.truncate(common(shared, first).min(common(shared, last)));
+        }
     }
 
     /// What digests are made with from now on.
@@ -209,6 +214,7 @@ mod tests {
                 assert!(a < b || !left.is_clearly_below(right), "{a:?} {b:?}");
                 if let Some(order) = left.order(right) {
                     assert_eq!(order, a.cmp(&b), "{a:?} {b:?} {spaces:?}");
+                    assert_eq!(left.is_clearly_below(right), order.is_lt());
                     told += 1;
                 }
                 if let Some(order) = left.order(spaces.bound(&b)) {

@@ -9,6 +9,7 @@ use super::files::Buffer;
 use super::memtable::Memtable;
 use super::page::Page;
 use super::section::Probed;
+use super::tail::Tail;
 use super::tree::{Extent, Run, Runs};
 use crate::EngineError;
 
@@ -23,9 +24,10 @@ struct Wanted<'a> {
 
 type See<'a> = &'a mut dyn FnMut(usize, &[u8]);
 
-/// The sources are ordered from the newest to the oldest.
+/// The sources are ordered from the newest to the oldest. The first memtable has so many rows of the tail.
 pub(super) fn get_many(
     memtables: &mut dyn Iterator<Item = &Memtable>,
+    (tail, mut tail_rows): (&Tail, usize),
     runs: &Runs,
     keys: &[&[u8]],
     see: See<'_>,
@@ -39,13 +41,14 @@ pub(super) fn get_many(
     let mut wanted: Vec<_> = wanted.collect();
     wanted.sort_unstable_by_key(|one| one.key);
     for memtable in memtables {
+        let tail = (tail, std::mem::take(&mut tail_rows));
         for one in &mut wanted {
             one.is_hit = memtable.may_contain(one.hash);
         }
         wanted.retain(|one| {
             let row = one
                 .is_hit
-                .then(|| memtable.get(one.key, one.hash))
+                .then(|| memtable.get_below(tail, one.key, one.hash))
                 .flatten();
             if let Some(Some(value)) = row {
                 see(one.nth, value);

@@ -261,9 +261,9 @@ impl LsmSnapshot {
         keys: &[&[u8]],
         see: &mut dyn FnMut(usize, &[u8]),
     ) -> Result<(), EngineError> {
-        let view = self.sorted();
+        let (view, tail) = (&self.view, (&*self.view.tail, self.tail_rows));
         let runs = (view.base).runs_from(keys.iter().min().copied().unwrap_or_default());
-        lookups::get_many(&mut view.memtables(), runs, keys, see)
+        lookups::get_many(&mut view.memtables(), tail, runs, keys, see)
     }
 
     pub(super) fn seeker(&self, from: &[u8], to: &[u8]) -> Box<dyn Seeker> {

@@ -43,7 +43,7 @@ pub struct KeyReaders {
 
 impl KeyReaders {
     /// Readers whose threads have this name. They start with the first slow read or large batch.
-    pub fn start(name: &str) -> io::Result<Self> {
+    pub fn start(name: &'static str) -> io::Result<Self> {
         Ok(Self {
             threads: Some(ScanPool::start(name, THREADS, QUEUED_MAX)?),
             took: Arc::new(Took {

@@ -1,44 +1,34 @@
 //! Threads for reads that may take long, so that an RPC thread never waits for the engine to walk a range.
 //!
 //! The queue has a bound; a read that finds it full is refused, and the client may try again, or it runs on the thread that asks.
-//! Threads start when there is work for them, and end when there was none for a while.
+//! Each thread is a [`Worker`], so an idle pool has none.
 
 use std::collections::VecDeque;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::thread::{Builder, JoinHandle};
-use std::time::Duration;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use raft_log::worker::Worker;
 
 use crate::Error;
 use crate::reply;
 
 type Job = Box<dyn FnOnce() + Send>;
 
-/// How long a thread waits for work before it ends.
-const IDLE: Duration = Duration::from_secs(10);
-
 /// A few threads and a bounded queue. Dropping it finishes what is queued.
 pub struct ScanPool(Arc<Shared>);
 
 struct Shared {
-    name: String,
-    threads_max: usize,
+    name: &'static str,
+    workers: Vec<Worker>,
     queued_max: usize,
     state: Mutex<State>,
-    work: Condvar,
 }
 
-#[derive(Default)]
 struct State {
     queue: VecDeque<Job>,
-    /// Threads that run, and those of them that wait for work.
-    running: usize,
-    idle: usize,
-    /// Threads that were started, for their names.
-    started: usize,
-    /// Of those that run, and of some that have ended.
-    handles: Vec<JoinHandle<()>>,
+    /// The positions of the workers without a job. The last one had one most recently, so its thread is the most likely to exist.
+    idle: Vec<usize>,
     is_closed: bool,
 }
 
@@ -47,17 +37,20 @@ impl ScanPool {
     ///
     /// # Errors
     /// None today: no thread is started yet.
-    pub fn start(name: &str, threads: usize, queued_max: usize) -> io::Result<Self> {
+    pub fn start(name: &'static str, threads: usize, queued_max: usize) -> io::Result<Self> {
         assert!(
             threads > 0 && queued_max > 0,
             "a pool without threads or queue serves nobody"
         );
         Ok(Self(Arc::new(Shared {
-            name: name.to_owned(),
-            threads_max: threads,
+            name,
+            workers: (0..threads).map(|_| Worker::new(name)).collect(),
             queued_max,
-            state: Mutex::default(),
-            work: Condvar::new(),
+            state: Mutex::new(State {
+                queue: VecDeque::new(),
+                idle: (0..threads).collect(),
+                is_closed: false,
+            }),
         })))
     }
 
@@ -102,14 +95,10 @@ impl ScanPool {
 
     /// Finishes what is queued, and takes nothing more.
     pub fn close(&self) {
-        let mut state = self.0.lock();
-        state.is_closed = true;
-        let handles = std::mem::take(&mut state.handles);
-        drop(state);
-        self.0.work.notify_all();
-        for thread in handles {
-            drop(thread.join());
-        }
+        self.0.lock().is_closed = true;
+        self.0.workers.iter().for_each(Worker::stop);
+        // A worker may have stopped before its first job.
+        drop(self.0.run_queued());
     }
 }
 
@@ -128,63 +117,45 @@ enum Refused {
 }
 
 impl Shared {
-    /// Queues a job, and starts a thread for it when all are busy.
+    /// Queues a job, and wakes an idle worker for it.
     fn push(self: &Arc<Self>, job: Job) -> Result<(), Refused> {
         let mut state = self.lock();
         if state.is_closed || state.queue.len() >= self.queued_max {
             return Err(Refused::Full(job));
         }
-        state.queue.push_back(job);
-        if state.queue.len() <= state.idle {
-            self.work.notify_one();
-        } else if state.running < self.threads_max {
-            let shared = Arc::clone(self);
-            let thread = Builder::new().name(format!("{}-{}", self.name, state.started));
-            match thread.spawn(move || shared.run()) {
-                Ok(thread) => {
-                    state.handles.retain(|thread| !thread.is_finished());
-                    state.handles.push(thread);
-                    state.running += 1;
-                    state.started += 1;
+        if let Some(nth) = state.idle.pop() {
+            let start = || {
+                let shared = Arc::clone(self);
+                move || {
+                    shared.run_queued().idle.push(nth);
+                    None
                 }
-                // The others come to it.
-                Err(_) if state.running > 0 => {}
-                Err(error) => {
+            };
+            if let Err(error) = self.workers[nth].wake(start) {
+                state.idle.push(nth);
+                // Otherwise the busy ones come to it.
+                if state.idle.len() == self.workers.len() {
                     tracing::warn!(%error, name = self.name, "no thread can be started for a read");
-                    let job = state.queue.pop_back();
-                    return Err(Refused::NoThread(job.expect("it was just queued")));
+                    return Err(Refused::NoThread(job));
                 }
             }
         }
+        state.queue.push_back(job);
         Ok(())
     }
 
-    /// A thread of the pool.
-    fn run(&self) {
+    /// Runs jobs until the queue is empty, and returns its lock.
+    fn run_queued(&self) -> MutexGuard<'_, State> {
         let mut state = self.lock();
-        loop {
-            if let Some(job) = state.queue.pop_front() {
-                drop(state);
-                // A read changes nothing, so its panic costs its own answer only.
-                if catch_unwind(AssertUnwindSafe(job)).is_err() {
-                    tracing::error!("a read panicked");
-                }
-                state = self.lock();
-                continue;
+        while let Some(job) = state.queue.pop_front() {
+            drop(state);
+            // A read changes nothing, so its panic costs its own answer only.
+            if catch_unwind(AssertUnwindSafe(job)).is_err() {
+                tracing::error!("a read panicked");
             }
-            if state.is_closed {
-                break;
-            }
-            state.idle += 1;
-            let waited = self.work.wait_timeout(state, IDLE);
-            let (woken, waited) = waited.unwrap_or_else(PoisonError::into_inner);
-            state = woken;
-            state.idle -= 1;
-            if waited.timed_out() && state.queue.is_empty() {
-                break;
-            }
+            state = self.lock();
         }
-        state.running -= 1;
+        state
     }
 
     /// No job runs under the lock, so nothing panics there.
@@ -225,18 +196,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn threads_start_with_the_work_for_them_and_one_serves_reads_that_follow_each_other() {
+    fn threads_start_with_work_and_end_without_it() {
         let pool = ScanPool::start("flotilla-scan", 4, 8).unwrap();
-        assert_eq!(pool.0.lock().running, 0);
+        // The function of each thread holds a reference.
+        let threads = || Arc::strong_count(&pool.0) - 1;
+        assert_eq!(threads(), 0);
         for _ in 0..20 {
             let (done, ended) = channel();
             assert!(pool.try_begin(move || done.send(()).unwrap()));
             ended.recv().unwrap();
-            while pool.0.lock().idle == 0 {
+            while pool.0.lock().idle.len() < 4 {
                 thread::yield_now();
             }
+            assert_eq!(pool.0.lock().idle, [0, 1, 2, 3]);
         }
-        assert_eq!(pool.0.lock().running, 1);
+        while threads() > 0 {
+            thread::yield_now();
+        }
         // All of these end only together.
         let all = Arc::new(std::sync::Barrier::new(5));
         for _ in 0..4 {
@@ -247,7 +223,7 @@ mod tests {
         }
         all.wait();
         pool.close();
-        assert_eq!(pool.0.lock().running, 0);
+        assert_eq!(threads(), 0);
         assert!(!pool.try_begin(|| ()));
     }
 

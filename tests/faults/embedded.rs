@@ -57,13 +57,10 @@ fn options(variant: &str) -> Options {
 fn sync(db: &Db, revision: i64) -> bool {
     match revision % (2 * CYCLE) {
         2 => db.sync().unwrap(),
-        5 => drop(
-            db.watch_from(.., revision)
-                .unwrap()
-                .next()
-                .unwrap()
-                .unwrap(),
-        ),
+        5 => match db.watch_from(.., revision).unwrap().next().unwrap() {
+            Err(error) if error.kind() == ErrorKind::Compacted => return false,
+            changes => drop(changes.unwrap()),
+        },
         7 => assert_eq!(db.backup(Vec::new()).unwrap(), revision),
         20 => db.shrink().unwrap(),
         _ => return false,

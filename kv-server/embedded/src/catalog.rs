@@ -189,10 +189,10 @@ impl Db {
         }
         // This frees the values, in case the quota or the disk would refuse the put.
         self.compact_all()?;
-        let kept = self
-            .history(.., self.store().revision())
-            .next()
-            .transpose()?;
+        let kept = match self.history(.., self.store().revision()).next() {
+            Some(Err(error)) if error.kind() == ErrorKind::Compacted => None,
+            kept => kept.transpose()?,
+        };
         let mut kept = kept.iter().flat_map(|revision| &revision.changes);
         if kept.any(|change| change.key() != DROPPED) {
             let put = || unless_full(self.put(DROPPED, ""));

@@ -96,7 +96,10 @@ impl Db {
             }
         }
         let claim = match self.keyspace_parts().admit(proposal.demand)? {
-            true => Some(self.store().claim_space_for(&proposal.command)?),
+            true => {
+                let forgets = self.store().forgets(&**self.hub());
+                Some(self.store().claim_space_for(&proposal.command, forgets)?)
+            }
             false => None,
         };
         Ok((payload, claim))

@@ -32,6 +32,9 @@ pub(crate) trait Driver: Send + Sync {
     /// Whether no other member has a replica, and so none can write.
     fn is_alone(&self) -> bool;
 
+    /// Waits until no command that forgets is on its way. Only the lone driver has such commands.
+    fn await_forgetting(&self) {}
+
     /// Compacts the log as far as the engine has persisted.
     fn shrink_log(&self) -> Result<(), HostError>;
 }
@@ -57,6 +60,10 @@ impl Driver for Lone {
 
     fn is_alone(&self) -> bool {
         true
+    }
+
+    fn await_forgetting(&self) {
+        self.0.await_commit();
     }
 
     fn shrink_log(&self) -> Result<(), HostError> {

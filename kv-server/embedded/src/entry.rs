@@ -13,11 +13,15 @@ pub struct Entry {
     pub key: Bytes,
     /// Its value.
     pub value: Bytes,
-    /// The revision that created the key.
+    /// The revision that created the key. For the row of a map, see [`Entry::version`].
     pub created: i64,
     /// The revision that wrote this value.
     pub changed: i64,
     /// How often it was written since it was created: 1 for a new key.
+    ///
+    /// A write that keeps no history does not read the row of a map that it replaces. It writes the row as a new one, with version 1 and
+    /// `created` equal to `changed`. That happens under [`Keep::None`](crate::Keep::None) while the database has no watch, and is neither
+    /// served nor in a cluster. To tell whether a row has changed, compare `changed`. The numbers of plain keys are always exact.
     pub version: i64,
     /// The id of the lease that it ends with; 0 for none. A key with a deadline has a negative number here: see [`Entry::deadline`].
     pub lease: i64,

@@ -14,7 +14,7 @@ impl Db {
     ///
     /// It compacts the history of this keyspace that [`Options::history`](crate::Options::history) does not keep, rewrites the tables of
     /// all keyspaces that hold removed data, and drops the log's old entries. Call [`Db::compact`] first to remove more history. An open
-    /// snapshot keeps its tables on disk, and what the newest write replaced or deleted stays until the next write.
+    /// snapshot keeps its tables on disk, and with a history, what the newest write replaced or deleted stays until the next write.
     ///
     /// Afterwards the log cannot rebuild damaged tables, and the next [`Db::backup_all`] may have to save a full copy.
     ///

@@ -33,7 +33,7 @@ pub struct Stats {
 }
 
 impl Db {
-    /// Numbers about this database.
+    /// Numbers about this database. It reads all keys, and may read their values.
     ///
     /// ```
     /// # let dir = tempfile::tempdir().unwrap();
@@ -53,12 +53,15 @@ impl Db {
         let (disk_bytes, memory_bytes) =
             (shared.data.engine.disk_bytes(), shared.data.memory_bytes());
         let oldest_snapshot = shared.snapshots.longest();
-        let size = self.keyspace_parts().quota.size();
+        let bytes = match self.store().counted_bytes() {
+            Some(bytes) => bytes,
+            None => self.store().count_bytes()?.1,
+        };
         Ok(Stats {
             revision: self.store().revision(),
             compacted: self.store().compact_revision().max(0),
             keys: self.raw().count(..)?,
-            bytes: size.in_use,
+            bytes,
             history_bytes: self.store().history_size(u64::MAX),
             disk_bytes,
             memory_bytes,

@@ -108,8 +108,11 @@ impl Db {
 
     fn start_watch(&self, filter: Filter, revision: Option<i64>) -> Result<Watch> {
         let hub = Arc::clone(self.hub());
-        // From here on, compactions leave history for the watch. So the revision is read afterwards.
+        // From here on, commands and compactions leave history for the watch. So the revision is read afterwards.
         let signal = hub.subscribe();
+        if self.keeps_no_history() {
+            self.keyspace_parts().driver().await_forgetting();
+        }
         self.fresh()?;
         let revision = revision.unwrap_or_else(|| self.store().revision() + 1);
         Ok(Watch {

@@ -94,6 +94,9 @@ impl DataDir {
         }
         machine.read_keys_with(Arc::clone(&self.ahead));
         let limit = self.config.upkeep.quota_bytes;
+        if limit > 0 {
+            machine.count_bytes()?;
+        }
         let quota = Quota::new(
             Arc::clone(&store),
             self.directory.clone(),

@@ -62,14 +62,13 @@ impl SharedDirectory {
         Some((free, self.vfs.capacity(&self.path).ok()?))
     }
 
-    /// The bytes of all keys and their history. Ranges count by the engine's size, which includes deleted data.
+    /// The bytes of all keys and their history. Ranges and blind writes count by the engine's size, which includes deleted data.
     pub fn data_bytes(&self) -> u64 {
         let stores = self.stores.lock().unwrap_or_else(PoisonError::into_inner);
-        let linear = stores
-            .iter()
-            .filter_map(Weak::upgrade)
-            .map(|store| store.bytes())
-            .sum();
+        let linear = stores.iter().filter_map(Weak::upgrade);
+        let Some(linear) = linear.map(|store| store.counted_bytes()).sum() else {
+            return self.engine.data_bytes();
+        };
         match self.has_ranges.load(Ordering::Relaxed) {
             true => self.engine.data_bytes().max(linear),
             false => linear,

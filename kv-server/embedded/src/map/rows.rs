@@ -140,7 +140,7 @@ impl<K: Ordered, V: Codec> Rows<'_, K, V> {
         Ok(self.raw.read(|source| source.entry(&key.0))?.flatten())
     }
 
-    /// The number of rows. The first call on a large map may have to count its keys.
+    /// The number of rows. It takes time in proportion to them.
     #[doc = example!("assert_eq!(seats.len()?, 2);")]
     pub fn len(&self) -> Result<u64> {
         self.raw.len()
@@ -312,7 +312,7 @@ impl<K: Ordered, V: Codec> RowsMut<'_, K, V> {
         })
     }
 
-    /// Deletes the rows of a range of keys. The commit takes time in proportion to their number, because the history records each.
+    /// Deletes the rows of a range of keys. The commit takes time in proportion to their number.
     #[doc = example!(r#"seats.delete_range(.."B")?;"#, "assert_eq!(seats.len()?, 1);")]
     pub fn delete_range(&self, keys: impl MapRange<K>) -> Result<()> {
         self.raw.delete_keys(keys_of(&self.raw, keys)?)

@@ -5,7 +5,10 @@ use std::time::{Duration, Instant};
 use flotilla::{Db, ErrorKind, Spread};
 
 fn open(interval: Duration) -> Db {
-    Db::options().sync_every(interval).open_temporary().unwrap()
+    super::with_history()
+        .sync_every(interval)
+        .open_temporary()
+        .unwrap()
 }
 
 fn syncs(db: &Db) -> u64 {

@@ -11,7 +11,7 @@ const HOUR: Duration = Duration::from_secs(3_600);
 
 #[test]
 fn key_expires_after_its_deadline_unless_it_is_overwritten() {
-    let db = Db::temporary().unwrap();
+    let db = super::with_history().open_temporary().unwrap();
     let end = SystemTime::now() + Duration::from_millis(600);
     db.put_until("late", "", end + HOUR).unwrap();
     let mut batch = Batch::new();

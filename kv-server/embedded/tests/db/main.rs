@@ -19,6 +19,7 @@ mod deferred;
 #[cfg(unix)]
 mod directories;
 mod expiry;
+mod forgetting;
 #[cfg(feature = "sharding")]
 mod hand_over;
 mod history;

@@ -165,7 +165,7 @@ fn leased_key_outlives_its_ttl_in_a_reader() {
     let before = all(&reader);
 
     // A lease that starts later serves as the clock.
-    let clock = Db::temporary().unwrap();
+    let clock = super::with_history().open_temporary().unwrap();
     if let Ok(revision) = put_leased(&clock) {
         let mut watch = clock.watch_from(.., revision + 1).unwrap();
         watch.next_within(Duration::from_secs(60)).unwrap().unwrap();

@@ -118,7 +118,7 @@ fn watch_of_a_new_database_from_its_beginning_waits() {
 /// The library reads such a deletion in several steps.
 #[test]
 fn deletion_of_20_000_keys_arrives_whole_and_in_order() {
-    let db = Db::temporary().unwrap();
+    let db = super::with_history().open_temporary().unwrap();
     let keys: Vec<_> = (0..20_000).map(|n| format!("n/{n:06}")).collect();
     let mut batch = Batch::new();
     for key in &keys {

@@ -306,7 +306,8 @@ impl Feed {
                 }
                 self.fetched = Some((place, chunk));
             }
-            Err(Error::Compacted) => self.lose(place, floor),
+            // The floor's own revision may have kept no events.
+            Err(Error::Compacted) => self.lose(place, floor.max(from + 1)),
             Err(error) => self.failed = Some(error.into()),
         }
     }

@@ -14,10 +14,10 @@ use bytes::Bytes;
 
 use super::read::Read;
 use crate::state::codec::{
-    Keys, REVISION, RevisionChange, Superseded, VERSION_BYTES, version_key_bytes,
+    Keys, Meta, Past, REVISION, RevisionChange, Superseded, VERSION_BYTES, version_key_bytes,
 };
 use crate::state::expiry::{Expiry, deleted_at, first_record, superseded_at};
-use crate::state::live::is_inline;
+use crate::state::live::is_short;
 use crate::state::revisions::{Record, is_large, part_of};
 use crate::state::spill::{KEY_COST, Spill};
 use crate::state::types::EventKind;
@@ -65,6 +65,8 @@ impl Step {
 #[derive(Clone, Copy)]
 pub(crate) struct Compactor {
     pub(crate) floor: i64,
+    /// The floor's own record and tombstones go too.
+    pub(crate) drops_floor: bool,
     /// The floor of the last walk that was finished.
     former: i64,
     /// Records that end before it are gone.
@@ -76,9 +78,11 @@ pub(crate) struct Compactor {
 impl Compactor {
     /// A walk that goes on where another one towards a lower floor is. It begins where records may be left: a look over those that
     /// were removed not long ago takes as long as over as many that are there.
-    pub(crate) fn new(former: i64, floor: i64, running: Option<&Self>) -> Self {
+    pub(crate) fn new(meta: &Meta, running: Option<&Self>) -> Self {
+        let former = meta.compact_finished;
         Self {
-            floor,
+            floor: meta.compact,
+            drops_floor: meta.past == Past::Dropping,
             former,
             is_at_large: false,
             next: running.map_or(former, |running| running.next.max(former)),
@@ -132,7 +136,7 @@ impl Compactor {
                     spill.take(&mut step.changes)?;
                 }
             }
-            match (last >= self.floor, part) {
+            match (!self.drops(last), part) {
                 (true, None) => break,
                 (true, Some(_)) => continue,
                 (false, _) => {}
@@ -143,9 +147,17 @@ impl Compactor {
             }
             (self.next, step.expired) = (last + 1, deleted_at(last));
         }
-        step.expired = superseded_at(self.floor);
+        step.expired = match self.drops_floor {
+            true => deleted_at(self.floor),
+            false => superseded_at(self.floor),
+        };
         step.finished = true;
         Ok(step)
+    }
+
+    /// Whether the record and the tombstones of a revision go.
+    fn drops(&self, revision: i64) -> bool {
+        revision < self.floor + i64::from(self.drops_floor)
     }
 
     /// What goes because of a change at or below the floor.
@@ -159,11 +171,12 @@ impl Compactor {
         if let Some(old) = change.superseded
             && revision > self.former
         {
-            let has_header = is_inline(old.bytes);
+            // The long value of a map may have one too.
+            let has_header = is_short(old.bytes);
             step.remove_version(keys, &change.key, old, expires && has_header);
         }
         let is_tombstone = change.kind == EventKind::Delete;
-        if is_tombstone && revision >= self.former && revision < self.floor {
+        if is_tombstone && revision >= self.former && self.drops(revision) {
             let bytes = VERSION_BYTES as u32;
             step.remove_version(keys, &change.key, Superseded { revision, bytes }, expires);
         }

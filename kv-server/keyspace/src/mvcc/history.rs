@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::read::{Fail, Read};
 use crate::Error;
-use crate::state::codec::{REVISION, RevisionChange};
+use crate::state::codec::{Past, REVISION, RevisionChange};
 use crate::state::opened::Opened;
 use crate::state::revisions::{Record, is_large, part_key, part_of};
 use crate::state::spill::RESPONSE_BYTES_MAX;
@@ -68,7 +68,7 @@ impl Store {
     /// is any.
     ///
     /// # Errors
-    /// [`Error::Compacted`] when `from` is below the compaction floor; the floor itself is allowed.
+    /// [`Error::Compacted`] when `from` is below the compaction floor; the floor itself is allowed if it has kept its events.
     pub fn history(&self, from: i64, bytes_max: usize) -> Result<History, Error> {
         let opened = self.open().map_err(Fail::Engine)?;
         Ok(read(&opened, from, bytes_max, false)?)
@@ -102,7 +102,7 @@ impl Store {
         wanted: &mut dyn FnMut(&Bytes) -> bool,
     ) -> Result<Excerpt, Error> {
         let opened = self.open().map_err(Fail::Engine)?;
-        if skip == 0 || from < opened.meta.compact {
+        if skip == 0 || is_compacted(&opened, from).map_err(Fail::Engine)? {
             let history = read(&opened, from, bytes_max, true)?;
             if history.next > from || from > opened.meta.revision {
                 return Ok(Excerpt {
@@ -178,6 +178,24 @@ impl Store {
     }
 }
 
+/// Whether the events of a revision are gone. The floor has none if its command forgot, or if a restore or a salvage has set it.
+fn is_compacted(opened: &Opened, revision: i64) -> Result<bool, EngineError> {
+    let (meta, keys) = (&opened.meta, opened.keys);
+    // The first revision has no events.
+    if revision != meta.compact || revision <= 1 {
+        return Ok(revision < meta.compact);
+    }
+    if meta.past != Past::Kept {
+        return Ok(true);
+    }
+    let mut records = (opened.snapshot).scan(&keys.revision(revision), &keys.end(REVISION));
+    let Some((_, record)) = records.next().transpose()? else {
+        return Ok(true);
+    };
+    let first = Record::of(record)?.next()?;
+    Ok(first.is_none_or(|(first, _)| first > revision))
+}
+
 /// Whole revisions. With `stops_at_large` it ends before a large one, even if that is the first.
 fn read(
     opened: &Opened,
@@ -186,7 +204,7 @@ fn read(
     stops_at_large: bool,
 ) -> Result<History, Fail> {
     let (meta, keys) = (&opened.meta, opened.keys);
-    if from < meta.compact {
+    if is_compacted(opened, from)? {
         return Err(Error::Compacted.into());
     }
     let (mut found, mut bytes) = (Vec::<RevisionEvents>::new(), 0);

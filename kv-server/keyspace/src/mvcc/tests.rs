@@ -9,6 +9,7 @@ mod counts;
 mod entries;
 mod expiry;
 mod flat;
+mod forgetting;
 mod import;
 mod large;
 mod library;

@@ -1,6 +1,7 @@
 //! The keys of etcd's clients: how commands change them, with their leases and their history. Used by the state machine only.
 
 mod library;
+mod rows;
 
 use std::cell::OnceCell;
 use std::sync::Arc;
@@ -19,20 +20,16 @@ use crate::mvcc::cache::counting::Found;
 use crate::mvcc::cache::counts::{Counts, Note};
 use crate::state::batch::Batch;
 use crate::state::buffer::RowBuffer;
-use crate::state::codec::{self, LIVE, Latest, Meta, PREFIX, REVISION, Superseded, VERSION_BYTES};
-use crate::state::expiry::put_deletion;
-use crate::state::live::{self, INLINE_BYTES_MAX, Live};
+use crate::state::codec::{Meta, Superseded};
+use crate::state::live::Live;
 use crate::state::log_entry::Action;
 use crate::state::lookups::Stored;
-use crate::state::retention::history_bytes;
-use crate::state::revisions::part_key;
-use crate::state::spill::{KEY_COST, Spill};
 use crate::state::store::Store;
 use crate::state::tables::Tables;
 use crate::state::tables::deadlines::deadline_of_id;
 use crate::state::tables::lock::changes_keys;
 use crate::state::tally::{Counted, Seen};
-use crate::state::types::{CommandResult, Event, EventKind, RevisionEvents};
+use crate::state::types::{CommandResult, Event, RevisionEvents};
 use flotilla_engine::EngineError;
 use flotilla_proto::command::{Caller, LeaseExpire, LeaseGrant, command::Op};
 use flotilla_proto::etcdserverpb::{
@@ -44,6 +41,8 @@ use flotilla_proto::mvccpb::KeyValue;
 
 /// Keys that a deletion reads at a time.
 const DELETED_AT_ONCE: usize = if cfg!(test) { 3 } else { 256 };
+/// It reads fewer if their values have this many bytes.
+const DELETED_BYTES_AT_ONCE: usize = 1 << 20;
 
 /// A batch that is ready for the engine, and what it did to keys.
 pub(crate) struct Written {
@@ -58,6 +57,8 @@ pub(crate) struct Written {
     pub(crate) history_bytes: u64,
     /// A revision record is in parts. `notes` and `revisions` then lack events.
     pub(crate) has_parts: bool,
+    /// Set if a revision has forgotten, with the same effect. It is the cost of the keys that such revisions have deleted.
+    pub(crate) forgot: Option<usize>,
     pub(crate) cost: usize,
     /// The new compaction floor, if it moved.
     pub(crate) compacted: Option<i64>,
@@ -99,6 +100,11 @@ pub(crate) struct Writer<'a> {
     /// The events of the revision in progress that are in parts already.
     parted: u32,
     has_parts: bool,
+    /// The changes of the revision in progress.
+    changes: u32,
+    /// The command in progress keeps no history.
+    forgets: bool,
+    forgot: Option<usize>,
     /// The cost of the rows that a large command has in memory.
     held: usize,
     /// Of the response in progress.
@@ -136,6 +142,9 @@ impl<'a> Writer<'a> {
             compacted: None,
             parted: 0,
             has_parts: false,
+            changes: 0,
+            forgets: false,
+            forgot: None,
             held: 0,
             response_bytes: 0,
             counters: Counted::default(),
@@ -159,6 +168,7 @@ impl<'a> Writer<'a> {
             history_bytes: self.history_bytes,
             compacted: self.compacted,
             has_parts: self.has_parts,
+            forgot: self.forgot,
             cost: self.batch.spent.get(),
             counted: self.counters,
         }
@@ -166,56 +176,6 @@ impl<'a> Writer<'a> {
 }
 
 impl Writer<'_> {
-    #[inline]
-    fn record_revisions(&mut self) {
-        if let Some(last) = self.revisions.last() {
-            let rows = &mut self.batch.rows;
-            let slot = rows.changes.put_with(
-                |out| {
-                    rows.keys
-                        .put_key(out, REVISION, &last.revision.to_be_bytes())
-                },
-                |out| codec::put_revisions(out, &self.revisions, &self.superseded),
-            );
-            self.batch.meta.grow(slot.bytes());
-        }
-    }
-
-    /// Turns all events in memory into rows: a record of the complete revisions, and a part of the one in progress.
-    #[cold]
-    fn record_part(&mut self) {
-        self.record_revisions();
-        let (revision, sub) = (self.next(), self.sub());
-        let events = std::mem::take(&mut self.events);
-        let superseded = &self.superseded[self.superseded.len() - events.len()..];
-        let part = Arc::new(RevisionEvents { revision, events });
-        let mut record = BytesMut::new();
-        codec::put_revisions(&mut record, &[part], superseded);
-        let key = part_key(self.batch.rows.keys, revision, self.parted);
-        self.batch.add(key, record.freeze());
-        (self.parted, self.has_parts) = (sub, true);
-        self.revisions.clear();
-        self.superseded.clear();
-        // The counts are of no use without the notes.
-        self.notes.clear();
-        self.counts = OnceCell::from(None);
-    }
-
-    /// Counts a change of a large command, and moves its rows to disk when they are many.
-    fn hold(&mut self, spill: &Spill) -> Result<(), EngineError> {
-        let kv = &self.events.last().expect("a key has changed").kv;
-        let old = self.superseded.last().copied().flatten();
-        let retired = old.map_or(0, |old| INLINE_BYTES_MAX.min(old.bytes as usize));
-        // The key is in up to four rows, its event and its record.
-        self.held += KEY_COST + 6 * kv.key.len() + 2 * kv.value.len() + retired;
-        if spill.is_due(self.held) {
-            self.record_part();
-            self.held = 0;
-            spill.take_rows(&mut self.batch.rows.changes)?;
-        }
-        Ok(())
-    }
-
     /// Charges a command to the batch before it is executed. False if it does not fit.
     #[inline]
     pub(crate) fn charge(&self, action: &Action, caller: Option<&Caller>) -> bool {
@@ -301,57 +261,7 @@ impl Writer<'_> {
 
     /// The newest revision, the one in progress included.
     fn newest(&self) -> i64 {
-        self.batch.meta.revision + i64::from(self.sub() > 0)
-    }
-
-    fn sub(&self) -> u32 {
-        u32::try_from(self.parted as usize + self.events.len()).unwrap_or(u32::MAX)
-    }
-
-    fn event(
-        &mut self,
-        kind: EventKind,
-        kv: KeyValue,
-        before: Option<Latest>,
-    ) -> Result<(), EngineError> {
-        let superseded = before.map(Latest::superseded);
-        if before.is_some() {
-            self.store.note_change(&kv.key, kv.mod_revision);
-        }
-        self.history_bytes += history_bytes(&kv.key, superseded);
-        self.superseded.push(superseded);
-        if self.events.is_empty() {
-            // Most revisions have one, and many of them are kept for watchers.
-            self.events.reserve_exact(1);
-        }
-        self.events.push(Event { kind, kv });
-        self.batch.spill.map_or(Ok(()), |spill| self.hold(spill))
-    }
-
-    fn note(&mut self, key: &Bytes, lives: bool) {
-        if !self.has_parts {
-            let key = key.clone();
-            self.notes.push(Note { key, lives });
-        }
-    }
-
-    /// Closes the revision in progress, if anything changed.
-    fn end_revision(&mut self) {
-        if self.parted > 0 {
-            if !self.events.is_empty() {
-                self.record_part();
-            }
-            self.parted = 0;
-            self.batch.meta.revision += 1;
-        } else if !self.events.is_empty() {
-            self.batch.meta.revision += 1;
-            let mut events = std::mem::take(&mut self.events);
-            events.shrink_to_fit();
-            self.revisions.push(Arc::new(RevisionEvents {
-                revision: self.batch.meta.revision,
-                events,
-            }));
-        }
+        self.batch.meta.revision + i64::from(self.changes > 0)
     }
 
     #[inline]
@@ -452,7 +362,6 @@ impl Writer<'_> {
         request: PutRequest,
         former: Option<Live>,
     ) -> Result<PutResponse, Fail> {
-        self.counters.add(Seen::Put, 1);
         let PutRequest {
             key,
             mut value,
@@ -461,103 +370,24 @@ impl Writer<'_> {
             ignore_value,
             ignore_lease,
         } = request;
-        let keys = self.batch.rows.keys;
-        let before = former.as_ref().map(|former| former.latest);
         let mut previous: Option<KeyValue> = None;
-        if let Some(former) = former {
-            let before = former.latest;
-            self.batch.retire(&key, &former)?;
+        if let Some(former) = &former {
             if prev_kv || ignore_value {
-                previous = Some(self.view().current(key.clone(), former)?);
+                previous = Some(self.view().current(key.clone(), former.clone())?);
             }
             if ignore_lease {
-                lease = before.lease;
+                lease = former.latest.lease;
             }
             if let (true, Some(previous)) = (ignore_value, &previous) {
                 value = previous.value.clone();
             }
-            if before.lease != 0 && before.lease != lease {
-                self.batch.remove(keys.lease_key(before.lease, &key), 0);
-            }
         }
-        let modified = self.next();
-        let latest = Latest {
-            modified,
-            created: before.map_or(modified, |before| before.created),
-            version: before.map_or(1, |before| before.version + 1),
-            lease,
-            bytes: codec::version_bytes(&value),
-        };
-        let (sub, rows) = (self.sub(), &mut self.batch.rows.changes);
-        let inline = (value.len() <= INLINE_BYTES_MAX).then_some((sub, &value[..]));
-        if inline.is_none() {
-            // With space for the rows that follow, so that they do not double the buffer of a huge value.
-            rows.reserve(value.len() + value.len() / 16);
-            rows.put_with(
-                |out| keys.put_version(out, &key, modified),
-                |out| codec::put_version_record(out, latest, sub, &value),
-            );
-        }
-        rows.put_with(
-            |out| keys.put_key(out, LIVE, &key),
-            |out| live::put(out, latest, inline),
-        );
-        // The quota counts the canonical rows.
-        let added = before.map_or(PREFIX + key.len() + Latest::BYTES, |_| 0);
-        (self.batch.meta).grow(codec::version_key_bytes(&key) + latest.bytes as usize + added);
-        if lease != 0 && before.is_none_or(|before| before.lease != lease) {
-            self.batch.add(keys.lease_key(lease, &key), Bytes::new());
-        }
-        if before.is_none() {
-            self.note(&key, true);
-        }
-        let kv = KeyValue {
-            key,
-            create_revision: latest.created,
-            mod_revision: modified,
-            version: latest.version,
-            value,
-            lease,
-        };
-        self.event(EventKind::Put, kv, before)?;
+        let latest = self.put_row((&key, &value), lease, former.as_ref())?;
+        self.record_put(latest, former.as_ref(), key.len(), || (key, value))?;
         Ok(PutResponse {
-            header: header(modified),
+            header: header(latest.modified),
             prev_kv: previous.filter(|kv| prev_kv && self.respond(std::slice::from_ref(kv))),
         })
-    }
-
-    fn delete(&mut self, key: &[u8], former: &Live) -> Result<(), EngineError> {
-        // The event must not keep a whole command or a value in memory, which the hub does not count.
-        if self.deleted_keys.capacity() < key.len() {
-            self.deleted_keys = BytesMut::with_capacity(key.len() + 64 * self.events.len().min(64));
-        }
-        self.deleted_keys.extend_from_slice(key);
-        let key = self.deleted_keys.split().freeze();
-        self.batch.retire(&key, former)?;
-        let latest = former.latest;
-        let modified = self.next();
-        let (keys, sub) = (self.batch.rows.keys, self.sub());
-        let (rows, meta) = (&mut self.batch.rows.changes, &mut self.batch.meta);
-        rows.put_with(
-            |out| keys.put_version(out, &key, modified),
-            |out| match meta.expiry {
-                Some(_) => put_deletion(out, modified, sub),
-                None => codec::put_tombstone(out, sub),
-            },
-        );
-        rows.delete_with(|out| keys.put_key(out, LIVE, &key));
-        meta.grow(codec::version_key_bytes(&key) + VERSION_BYTES);
-        meta.shrink(PREFIX + key.len() + Latest::BYTES);
-        if latest.lease != 0 {
-            self.batch.remove(keys.lease_key(latest.lease, &key), 0);
-        }
-        self.note(&key, false);
-        let kv = KeyValue {
-            key,
-            mod_revision: modified,
-            ..KeyValue::default()
-        };
-        self.event(EventKind::Delete, kv, Some(latest))
     }
 
     fn delete_range(
@@ -570,7 +400,7 @@ impl Writer<'_> {
         if request.range_end.is_empty() && !request.prev_kv {
             let former = self.batch.live(&request.key, stored)?;
             if let Some(former) = &former {
-                self.delete(&request.key, former)?;
+                self.delete(&request.key, Some(former))?;
             }
             return Ok(DeleteRangeResponse {
                 header: header(self.newest()),
@@ -589,9 +419,17 @@ impl Writer<'_> {
     ) -> Result<DeleteRangeResponse, Fail> {
         let (mut from, mut deleted, mut prev_kvs) = (request.key.clone(), 0, Vec::new());
         loop {
-            let rows = self.view().live_rows(&from, &request.range_end);
-            let rows = rows.take(DELETED_AT_ONCE).collect::<Result<Vec<_>, _>>()?;
-            let next = rows.get(DELETED_AT_ONCE - 1).map(|(key, _)| behind(key));
+            let (mut rows, mut bytes, mut next) = (Vec::new(), 0, None);
+            for row in self.view().live_rows(&from, &request.range_end) {
+                let (key, former) = row?;
+                bytes += former.inline_bytes();
+                let is_last = rows.len() + 1 == DELETED_AT_ONCE || bytes > DELETED_BYTES_AT_ONCE;
+                next = (is_last && !request.range_end.is_empty()).then(|| behind(&key));
+                rows.push((key, former));
+                if is_last {
+                    break;
+                }
+            }
             for (key, former) in rows {
                 if spares_own && former.latest.modified == self.next() {
                     continue;
@@ -605,7 +443,7 @@ impl Writer<'_> {
                         false => prev_kvs = Vec::new(),
                     }
                 }
-                self.delete(&key, &former)?;
+                self.delete(&key, Some(&former))?;
                 deleted += 1;
             }
             let Some(next) = next else { break };
@@ -678,9 +516,7 @@ impl Writer<'_> {
         let succeeded = path.next().expect("one decision per transaction");
         let mut ops = if succeeded { txn.success } else { txn.failure }.into_iter();
         let (mut responses, mut lookups) = (Vec::with_capacity(ops.len()), self.batch.lookups());
-        if self.events.is_empty() && self.batch.spill.is_none() {
-            self.events.reserve_exact(ops.len());
-        }
+        self.expect_changes(ops.len());
         while !ops.as_slice().is_empty() {
             let stored = lookups.next(&mut ops.as_slice().iter().map(changed_key));
             let request = ops.next().and_then(|op| op.request);
@@ -750,7 +586,7 @@ impl Writer<'_> {
             for key in keys {
                 if let Some(former) = self.view().live(&key)? {
                     self.counters.add(Seen::Delete, 1);
-                    self.delete(&key, &former)?;
+                    self.delete(&key, Some(&former))?;
                 }
             }
         }

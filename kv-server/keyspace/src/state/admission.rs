@@ -223,10 +223,12 @@ fn visit_targets<'a>(op: &'a Op, see: &mut dyn FnMut(Target<'a>)) {
 fn costs<'a>(
     opened: &'a Opened,
     target: Target<'_>,
+    forgets: bool,
 ) -> Box<dyn Iterator<Item = Result<u64, EngineError>> + 'a> {
     let (view, keys) = (opened.view(), opened.keys);
-    let cost = |key: &[u8], inline: Option<(u32, Bytes)>| {
-        delete_cost(key.len(), inline.map_or(0, |(_, value)| value.len()))
+    let cost = move |key: &[u8], inline: Option<(u32, Bytes)>| {
+        let copied = inline.filter(|_| !forgets);
+        delete_cost(key.len(), copied.map_or(0, |(_, value)| value.len()))
     };
     match target {
         Target::Range(delete) => {
@@ -302,14 +304,19 @@ impl Store {
     /// Reads the keys that a logged command deletes, and returns about the disk space that it needs. None if that cannot be told.
     pub(crate) fn space_for(&self, payload: Bytes) -> Option<u64> {
         let (written, opened) = (3 * payload.len() as u64, self.open().ok()?);
+        let Proposed {
+            action, forgets, ..
+        } = Proposed::decode(payload).ok()?;
         let mut deleted = 0;
-        for op in Proposed::decode(payload).ok()?.action.into_parts() {
+        for op in action.into_parts() {
             let mut targets = Vec::new();
             visit_targets(&op, &mut |target| targets.push(target));
             if let Op::LeaseExpire(expire) = &op {
                 targets.extend(expire.items.iter().map(|item| Target::Lease(item.id)));
             }
-            let all = targets.into_iter().flat_map(|one| costs(&opened, one));
+            let all = targets
+                .into_iter()
+                .flat_map(|one| costs(&opened, one, forgets));
             deleted += all.sum::<Result<u64, _>>().ok()?;
         }
         // The keys that the end of a session rewrites are no target.
@@ -344,25 +351,28 @@ impl Store {
         if demand.deletes == 0 {
             return Ok(self.claims().start());
         }
-        self.claim_for_deletes(std::iter::once(op))
+        self.claim_for_deletes(std::iter::once(op), false)
     }
 
-    /// As `Self::claim_space`, for an encoded command of an etcd keyspace. It decodes a large one in parts.
+    /// As `Self::claim_space`, for an encoded command of an etcd keyspace. It decodes a large one in parts. One that
+    /// `forgets` copies no values.
     ///
     /// # Errors
     /// The same.
-    pub fn claim_space_for(&self, command: &Bytes) -> Result<SpaceClaim, Error> {
+    pub fn claim_space_for(&self, command: &Bytes, forgets: bool) -> Result<SpaceClaim, Error> {
         let command = Proposed::decode(command.clone()).map_err(Error::Internal)?;
         let commit = match command.action {
             Action::Txn(TxnOp::Commit(commit), _) if commit.pieces > 0 => commit,
-            action => return self.claim_for_deletes(action.into_parts()),
+            action => return self.claim_for_deletes(action.into_parts(), forgets),
         };
         // An overwrite costs as much history as a deletion. If a row is unreadable, the commit reports it.
         let opened = self.open().map_err(Fail::Engine)?;
         let rows = canonical::rows(&opened.snapshot, opened.keys, 0, DRAFT).map_while(Result::ok);
         let written = rows.map(|(row, _)| deletion(row.slice(DRAFT_PREFIX..), Bytes::new()));
-        let claim =
-            self.claim_for_deletes(commit_parts(commit).chain(written.map(Op::DeleteRange)));
+        let claim = self.claim_for_deletes(
+            commit_parts(commit).chain(written.map(Op::DeleteRange)),
+            forgets,
+        );
         claim.map_err(|error| match error {
             Error::Full(_) => no_room_for_draft(self.room_for_deletes().1),
             error => error,
@@ -372,6 +382,7 @@ impl Store {
     fn claim_for_deletes(
         &self,
         parts: impl Iterator<Item = impl std::borrow::Borrow<Op>>,
+        forgets: bool,
     ) -> Result<SpaceClaim, Error> {
         let opened = self.open().map_err(Fail::Engine)?;
         let (room, is_of_peer) = self.room_for_deletes();
@@ -383,7 +394,7 @@ impl Store {
             visit_targets(op, &mut |target| targets.push(target));
             for cost in targets
                 .into_iter()
-                .flat_map(|target| costs(&opened, target))
+                .flat_map(|target| costs(&opened, target, forgets))
             {
                 if !claim.grow(cost.map_err(Fail::Engine)?, room) {
                     return Err(Error::Full(self.refusal(op, fitting, is_of_peer)));

@@ -57,6 +57,8 @@ pub(crate) struct Batch<'a> {
     pub(crate) is_cut: bool,
     /// Its entries are not durable yet, so it fails instead of writing ahead.
     pub(crate) is_prepared: bool,
+    /// Somebody needs [`Meta::bytes`], so it must not write blindly.
+    pub(crate) counts_bytes: bool,
     /// Set for a large command, which has the batch to itself.
     pub(crate) spill: Option<&'a Spill>,
     pub(crate) limits: &'a Limits,
@@ -90,6 +92,7 @@ impl<'a> Batch<'a> {
             meta,
             is_cut: false,
             is_prepared: false,
+            counts_bytes: true,
             spill: None,
             limits,
             spent: Cell::new(0),
@@ -159,6 +162,15 @@ impl<'a> Batch<'a> {
             .extract(&std::mem::take(&mut self.retired));
         (self.retired_bytes, self.snapshot) = (0, OnceCell::new());
         ahead.write(self.engine, None)
+    }
+
+    /// Removes the version of a live row, for a change that keeps no history.
+    pub(crate) fn drop_version(&mut self, key: &[u8], former: &Live) {
+        let (keys, latest) = (self.rows.keys, former.latest);
+        if former.inline.is_none() {
+            (self.rows.changes).delete_with(|out| keys.put_version(out, key, latest.modified));
+        }
+        (self.meta).shrink(version_key_bytes(key) + latest.bytes as usize);
     }
 
     /// Starts the lookups of many live rows. Those in the engine do not change before the batch ends.

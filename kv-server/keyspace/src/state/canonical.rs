@@ -15,7 +15,7 @@ use super::codec::{
 };
 use super::draft::{DraftKeys, Lock};
 use super::expiry;
-use super::live::{self, Live, is_inline};
+use super::live::{self, Live, is_inline, is_short};
 use crate::mvcc::read::{Pairs, Read};
 use flotilla_engine::{Change, Engine, EngineBatch, EngineError, Pair, Trouble};
 
@@ -119,11 +119,11 @@ impl Installer {
             }
             let last = std::mem::replace(&mut self.last, at.clone());
             if !codec::are_of_one_key(&at, &last) && !codec::is_tombstone(&record)? {
-                let (latest, row) = live_row(modified, record.clone())?;
+                let (latest, row) = live_row(&key, modified, record.clone())?;
                 let implied = hash(&key, &latest.encode(&mut BytesMut::new()));
                 self.checksum = self.checksum.wrapping_add(implied);
                 changes.insert(keys.live(&key), Change::Put(row));
-                if is_inline(latest.bytes) {
+                if is_inline(&key, latest.bytes) {
                     return Ok(());
                 }
             }
@@ -146,7 +146,11 @@ impl Installer {
 }
 
 /// The metadata and the live row for the record of a newest version.
-fn live_row(modified: i64, record: Bytes) -> Result<(Latest, Bytes), EngineError> {
+pub(super) fn live_row(
+    key: &[u8],
+    modified: i64,
+    record: Bytes,
+) -> Result<(Latest, Bytes), EngineError> {
     let version = Version::decode(record)?;
     let latest = Latest {
         modified,
@@ -155,7 +159,7 @@ fn live_row(modified: i64, record: Bytes) -> Result<(Latest, Bytes), EngineError
         lease: version.lease,
         bytes: codec::version_bytes(&version.value),
     };
-    let inline = is_inline(latest.bytes).then_some((version.sub, &version.value[..]));
+    let inline = is_inline(key, latest.bytes).then_some((version.sub, &version.value[..]));
     Ok((latest, live::encode(&mut BytesMut::new(), latest, inline)))
 }
 
@@ -172,10 +176,10 @@ pub(crate) fn convert(engine: &dyn Engine, keys: Keys) -> Result<(), EngineError
                 &at[PREFIX..],
                 Latest::decode(Bytes::copy_from_slice(record))?,
             );
-            let row = if is_inline(latest.bytes) {
+            let row = if is_short(latest.bytes) {
                 let version = keys.version(key, latest.modified);
                 let record = Read::get(&snapshot, &version)?;
-                let found = record.map(|record| live_row(latest.modified, record));
+                let found = record.map(|record| live_row(key, latest.modified, record));
                 let (_, row) = (found.transpose()?.filter(|found| found.0 == latest))
                     .ok_or_else(|| damaged("a live key has no matching version record"))?;
                 changes.insert(version, Change::Delete);

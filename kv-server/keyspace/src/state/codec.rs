@@ -43,7 +43,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use flotilla_machine::Membership;
 use raft_log::{GroupId, Index, NodeId};
 
-pub(crate) use super::meta::{ConsulMeta, Meta};
+pub(crate) use super::meta::{ConsulMeta, Meta, Past};
 use super::types::{EventKind, LeaseInfo, RevisionEvents};
 use crate::consul::end_of_prefix;
 use flotilla_engine::EngineError;

@@ -5,6 +5,7 @@
 
 mod compute;
 mod large;
+mod maps;
 mod snapshots;
 
 use std::fmt;
@@ -19,9 +20,11 @@ use raft_log::{Entry, Index};
 
 use self::compute::Computed;
 use self::large::Large;
+use self::maps::Inlining;
+use super::admission::reclaim_if_short;
 use super::batch::Batch;
 use super::canonical;
-use super::codec::{Keys, Meta, damaged};
+use super::codec::{Keys, Meta, Past, damaged};
 use super::damage;
 use super::expiry::Expiry;
 use super::install::{Install, Sweep};
@@ -47,6 +50,7 @@ use crate::mvcc::write::{Spare, Writer, Written, recycle};
 use crate::state::tables::table::Audience;
 use crate::testing::{Bug, bug};
 use crate::upkeep::AutoCompaction;
+use flotilla_engine::lsm::BulkRead;
 use flotilla_engine::{Engine, EngineError};
 use flotilla_proto::command::KeyspaceKind;
 
@@ -57,6 +61,8 @@ pub(crate) const INSTALL_STEP_BYTES: usize = 1 << 20;
 const ROOM_BYTES_MAX: usize = 1 << 20;
 /// What a small put makes beside what it brings.
 const ROOM_BYTES_EACH: usize = 192;
+/// After a forgetting deletion of this cost, the free space is measured.
+const MEASURED_DELETION_COST: usize = 64 * KEY_COST;
 /// The most removals of a compaction step that has to keep up with writes.
 const COMPACTION_STEP_MAX: usize = 8_192;
 
@@ -81,6 +87,9 @@ pub struct LinearMachine {
     /// The keys that have changed since the last step of a running compaction. The next step is at least as large.
     compaction_debt: usize,
     compactor: Option<Compactor>,
+    /// See [`Self::count_bytes`].
+    counts_bytes: bool,
+    inlining: Inlining,
     install: Option<Install>,
     install_step_bytes: usize,
     sweep: Option<Sweep>,
@@ -146,7 +155,8 @@ impl LinearMachine {
         }
         canonical::convert(engine.as_ref(), keys)?;
         let snapshot = engine.snapshot();
-        if meta.bytes.is_none() {
+        // Otherwise a blind write may have dropped the count.
+        if meta.bytes.is_none() && !meta.has_inline_maps {
             meta.bytes = Some(size::walk(&snapshot, keys, meta.expired())?);
         }
         if kind == KeyspaceKind::Etcd && kinds::register_floors(engine.as_ref()) {
@@ -178,6 +188,8 @@ impl LinearMachine {
             trimmer: Trimmer::default(),
             compaction_debt: 0,
             compactor: None,
+            counts_bytes: false,
+            inlining: Inlining::Unasked,
             install: None,
             install_step_bytes: INSTALL_STEP_BYTES,
             sweep,
@@ -192,6 +204,25 @@ impl LinearMachine {
         };
         machine.schedule();
         Ok((machine, store))
+    }
+
+    /// Makes [`Store::bytes`] exact from now on, for a quota or a server: no write is blind any more. If one was, this reads all rows.
+    ///
+    /// # Errors
+    /// The engine's. After damage in a table the size only stays unknown.
+    pub fn count_bytes(&mut self) -> Result<(), EngineError> {
+        self.counts_bytes = true;
+        if self.meta.bytes.is_none() {
+            let _bulk = BulkRead::start();
+            match size::walk(&self.engine.snapshot(), self.keys, self.meta.expired()) {
+                Err(error) if error.is_table_damage() => {
+                    tracing::warn!(%error, "cannot count the bytes of a keyspace; the size of the engine's files counts instead");
+                }
+                bytes => self.meta.bytes = Some(bytes?),
+            }
+            self.audience.store.publish(&self.meta);
+        }
+        Ok(())
     }
 
     /// Names who hears what became of forwarded commands.
@@ -236,11 +267,7 @@ impl LinearMachine {
     fn schedule(&mut self) {
         // A job finishes the walk that it belongs to first.
         if self.meta.compact > self.meta.compact_finished && self.large.compaction.is_none() {
-            self.compactor = Some(Compactor::new(
-                self.meta.compact_finished,
-                self.meta.compact,
-                self.compactor.as_ref(),
-            ));
+            self.compactor = Some(Compactor::new(&self.meta, self.compactor.as_ref()));
         }
     }
 
@@ -286,11 +313,14 @@ impl LinearMachine {
             expiry.floor = expiry.floor.max(step.expired);
         }
         if step.finished {
-            self.meta.compact_finished = compactor.floor;
+            self.meta.compact_finished = self.meta.compact_finished.max(compactor.floor);
+            if compactor.drops_floor && compactor.floor == self.meta.revision {
+                self.meta.past = Past::Gone;
+            }
         }
         self.meta.shrink(step.bytes);
         rows.write(self.engine.as_ref(), self.meta.mark(self.options.group))?;
-        super::admission::reclaim_if_short(self.engine.as_ref(), step.finished);
+        reclaim_if_short(self.engine.as_ref(), step.finished);
         self.audience.store.publish(&self.meta);
         Ok(step.finished)
     }
@@ -323,6 +353,20 @@ impl LinearMachine {
         Prepared::new(&self.meta, written, outputs, self.options.group)
     }
 
+    /// Starts a batch whose keys and records will take about `room` bytes.
+    #[inline(always)]
+    fn writer(&mut self, room: usize, is_prepared: bool) -> Writer<'_> {
+        let (engine, meta) = (self.engine.as_ref(), self.meta.clone());
+        let mut batch = Batch::new(engine, &self.readers, self.keys, meta, &self.large.limits);
+        (batch.is_prepared, batch.counts_bytes) = (is_prepared, self.counts_bytes);
+        Writer::new(
+            batch,
+            &mut self.tables,
+            &self.audience.store,
+            (room, &mut self.spare),
+        )
+    }
+
     /// Executes entries in one engine batch, up to the first that asks for a cut of the state, or as many as its budget allows. It also
     /// returns the places of outputs that other members asked for.
     fn execute(
@@ -332,40 +376,13 @@ impl LinearMachine {
         outputs: &mut Vec<CommandOutput>,
         is_prepared: bool,
     ) -> Result<(Written, Vec<(Origin, usize)>), ApplyError> {
-        let (engine, meta) = (self.engine.as_ref(), self.meta.clone());
-        let mut batch = Batch::new(engine, &self.readers, self.keys, meta, &self.large.limits);
-        batch.is_prepared = is_prepared;
-        let (tables, store) = (&mut self.tables, &self.audience.store);
-        let room = room_bytes(entries.as_slice());
-        let mut writer = Writer::new(batch, tables, store, (room, &mut self.spare));
+        let bytes = entries.as_slice().iter().map(|entry| entry.bytes);
+        let mut writer = self.writer(room_bytes(bytes), is_prepared);
         let mut forwarded = Vec::new();
         for entry in entries {
-            assert_eq!(
-                entry.index,
-                writer.batch.meta.index.next(),
-                "entries are applied in order"
-            );
-            let mut duplicates = None;
-            if let Content::Command(command) = &entry.content {
-                if !writer.charge(&command.action, command.caller.as_ref()) {
-                    break;
-                }
-                // Consul's commands may exceed the budget while they run.
-                if command.origin.is_some() && writer.tables.consul.is_kept() {
-                    duplicates = Some(writer.tables.duplicates.clone());
-                }
-            }
-            let before = (writer.batch.meta.index, writer.batch.meta.term);
-            (writer.batch.meta.index, writer.batch.meta.term) = (entry.index, entry.term);
-            let applied = apply_entry(&mut writer, entry, membership);
-            if writer.batch.is_exceeded.get() {
-                (writer.batch.meta.index, writer.batch.meta.term) = before;
-                if let Some(duplicates) = duplicates {
-                    writer.tables.duplicates = duplicates;
-                }
+            let Some((output, origin)) = apply_if_fits(&mut writer, entry, membership)? else {
                 break;
-            }
-            let (output, origin) = applied?;
+            };
             forwarded.extend(origin.map(|origin| (origin, outputs.len())));
             outputs.push(output);
             if writer.batch.is_cut {
@@ -431,6 +448,7 @@ impl LinearMachine {
             superseded,
             history_bytes,
             has_parts,
+            forgot,
             cost: _,
             compacted,
             counted,
@@ -441,21 +459,22 @@ impl LinearMachine {
         }
         self.audience.store.counters().add_all(&counted);
         // Where history is kept, compaction gives the space back.
-        let shrinks = meta.consul.is_some() && meta.bytes < self.meta.bytes;
+        let dropped = forgot.unwrap_or(0);
+        let shrinks = dropped > 0 || (meta.consul.is_some() && meta.bytes < self.meta.bytes);
         let first = self.meta.revision + 1;
         self.meta = meta;
         let (store, engine) = (&self.audience.store, &self.engine);
         if shrinks && engine.out_of_space() {
             // As at the end of a compaction.
             let _ = engine.request_reclaim();
+        } else if dropped >= MEASURED_DELETION_COST {
+            reclaim_if_short(engine.as_ref(), true);
         }
-        let index = self.meta.index;
-        if has_parts {
-            store.counting().forget();
+        let (index, counting) = (self.meta.index, store.counting());
+        match has_parts || forgot.is_some() {
+            true => counting.forget(),
+            false => counting.applied(index, &revisions, &notes, self.keys, || engine.snapshot()),
         }
-        store
-            .counting()
-            .applied(index, &revisions, &notes, self.keys, || engine.snapshot());
         if let Some(outcomes) = &self.outcomes {
             for (origin, output) in forwarded {
                 outcomes.applied(self.options.group, origin, &outputs[*output]);
@@ -470,10 +489,10 @@ impl LinearMachine {
         self.forget_backlog();
         store.publish(&self.meta);
         let events = &self.audience.sinks.events;
-        if has_parts {
-            self.publish_spilled(first)?;
-        } else if skips_events(store, &**events) {
+        if forgot.is_some() || skips_events(store, &**events) {
             events.jumped(self.meta.revision);
+        } else if has_parts {
+            self.publish_spilled(first)?;
         } else if !revisions.is_empty() {
             events.publish(&revisions);
         }
@@ -506,11 +525,41 @@ fn decode(entries: &[Entry]) -> Result<Vec<Decoded>, ApplyError> {
     Ok(decoded)
 }
 
-/// About what entries take for the keys and records of their changes.
-fn room_bytes(entries: &[Decoded]) -> usize {
-    let bytes = |entry: &Decoded| 3 * entry.bytes + ROOM_BYTES_EACH;
-    let bytes = entries.iter().map(bytes).sum::<usize>();
-    bytes.min(ROOM_BYTES_MAX)
+/// About what entries of these lengths take for the keys and records of their changes.
+fn room_bytes(payloads: impl Iterator<Item = usize>) -> usize {
+    let bytes = payloads.map(|bytes| 3 * bytes + ROOM_BYTES_EACH);
+    bytes.sum::<usize>().min(ROOM_BYTES_MAX)
+}
+
+/// Adds the next entry to a batch. `None` if it exceeds the budget, and has changed nothing.
+#[inline(always)]
+fn apply_if_fits(
+    writer: &mut Writer<'_>,
+    entry: Decoded,
+    membership: Option<&Membership>,
+) -> Result<Option<(CommandOutput, Option<Origin>)>, ApplyError> {
+    let before = (writer.batch.meta.index, writer.batch.meta.term);
+    assert_eq!(entry.index, before.0.next(), "entries are applied in order");
+    let mut duplicates = None;
+    if let Content::Command(command) = &entry.content {
+        if !writer.charge(&command.action, command.caller.as_ref()) {
+            return Ok(None);
+        }
+        // Consul's commands may exceed the budget while they run.
+        if command.origin.is_some() && writer.tables.consul.is_kept() {
+            duplicates = Some(writer.tables.duplicates.clone());
+        }
+    }
+    (writer.batch.meta.index, writer.batch.meta.term) = (entry.index, entry.term);
+    let applied = apply_entry(writer, entry, membership);
+    if writer.batch.is_exceeded.get() {
+        (writer.batch.meta.index, writer.batch.meta.term) = before;
+        if let Some(duplicates) = duplicates {
+            writer.tables.duplicates = duplicates;
+        }
+        return Ok(None);
+    }
+    applied.map(Some)
 }
 
 /// The output of an entry, and who forwarded it, when somebody did and it took effect.
@@ -523,6 +572,7 @@ fn apply_entry(
     let Proposed {
         origin,
         caller,
+        forgets,
         action,
     } = match entry.content {
         Content::Nothing => {
@@ -548,6 +598,7 @@ fn apply_entry(
             return Ok(nothing);
         }
     }
+    writer.start_command(forgets && action.can_forget());
     if bug(Bug::ApplyTwice) {
         drop(writer.execute(action.clone(), caller.as_ref(), entry.index));
     }
@@ -671,7 +722,11 @@ impl StateMachine for LinearMachine {
         if context.tick < self.upkeep_from || !may_write {
             return;
         }
-        if let Err(error) = self.compact_step().and_then(|()| self.sweep_step()) {
+        if let Err(error) = self
+            .compact_step()
+            .and_then(|()| self.sweep_step())
+            .and_then(|()| self.inlining_step())
+        {
             let what = "compacted history or a replaced state";
             match damage::postpone(self.engine.as_ref(), error, what, context.tick) {
                 Ok(tick) => self.upkeep_from = tick,
@@ -700,7 +755,7 @@ impl StateMachine for LinearMachine {
         }
         let lease = self.audience.sinks.leases.next_deadline();
         let lease = lease.map(|at| at.saturating_add(self.large.lease_lag));
-        let works = self.compactor.is_some() || self.sweep.is_some();
+        let works = self.compactor.is_some() || self.sweep.is_some() || self.inlining.is_running();
         let next = works.then_some(self.upkeep_from.max(self.last_tick + 1));
         let trim = self
             .trimmer

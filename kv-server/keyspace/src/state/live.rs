@@ -1,7 +1,8 @@
 //! The row of a live key: the numbers of its newest version, and the value unless that is long.
 //!
 //! A get is one lookup, and a range passes live keys only. A change moves the version that it supersedes into the version table. A long value
-//! is stored there from the start, so that overwrites do not copy it and counts do not read it.
+//! is stored there from the start, so that overwrites do not copy it and counts do not read it. The row of a map is the exception: it has a
+//! value of any length, so that a write can replace it without reading it.
 //!
 //! ```text
 //! length of the numbers, plus 128 if the value is apart | varints | value
@@ -14,7 +15,7 @@ use prost::encoding::encode_varint;
 use super::codec::{self, Latest, VERSION_BYTES, damaged};
 use flotilla_engine::EngineError;
 
-/// A longer value is stored apart. This is part of the format: compaction tells by the length whether a version expires.
+/// A longer value is stored apart, unless it belongs to a map. This is part of the format: compaction removes longer versions one by one.
 pub(crate) const INLINE_BYTES_MAX: usize = 1 << 10;
 const APART: u8 = 128;
 const HEADER_BYTES_MAX: usize = 1 + 5 * 10;
@@ -27,9 +28,30 @@ pub(crate) struct Live {
     pub(crate) inline: Option<(u32, Bytes)>,
 }
 
-/// Whether the value of a version whose record has so many bytes is stored with its key.
-pub(crate) fn is_inline(record_bytes: u32) -> bool {
+/// Whether the value of a version whose record has so many bytes is stored with any key.
+pub(crate) fn is_short(record_bytes: u32) -> bool {
     record_bytes as usize <= VERSION_BYTES + INLINE_BYTES_MAX
+}
+
+/// Whether a write stores that value with this key.
+#[inline]
+pub(crate) fn is_inline(key: &[u8], record_bytes: u32) -> bool {
+    is_short(record_bytes) || is_map_row(key)
+}
+
+/// The keys of the library's maps start with this. A map's descriptor has no further `/`.
+pub const MAP_ROOT: &str = ".m/";
+
+/// Whether a key lies below the descriptor of a map, which need not exist.
+#[inline]
+pub(crate) fn is_map_row(key: &[u8]) -> bool {
+    (key.strip_prefix(MAP_ROOT.as_bytes())).is_some_and(|rest| rest.contains(&b'/'))
+}
+
+/// Whether a key has the form of a map's descriptor.
+#[inline]
+pub(crate) fn is_descriptor(key: &[u8]) -> bool {
+    key.starts_with(MAP_ROOT.as_bytes()) && !is_map_row(key)
 }
 
 /// A value for tests. A text of two bytes grows to the longest inline value, and a longer one to a value that is stored apart.
@@ -149,6 +171,11 @@ impl Live {
         record.advance(record.len() - (latest.bytes as usize - VERSION_BYTES));
         let inline = Some((sub, record));
         Ok(Self { latest, inline })
+    }
+
+    /// The length of its value, unless that is apart.
+    pub(crate) fn inline_bytes(&self) -> usize {
+        self.inline.as_ref().map_or(0, |(_, value)| value.len())
     }
 
     /// Its record for the version table, in a piece of `room`; none if it is there already.

@@ -3,7 +3,7 @@
 //! Two messages may stand before a command: which member passed it on, and for which client. They are written one by one, since
 //! each is added by another part of the program. As a whole the bytes are one message, and are read as such.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use flotilla_machine::ApplyError;
 use flotilla_machine::Membership;
 use flotilla_machine::Origin;
@@ -13,13 +13,28 @@ use raft_log::{NodeId, Term};
 
 use super::flat_txn::{self, FlatTxn, split_field};
 use super::old_roles;
+use super::tables::lock::changes_keys;
 use super::txn_entry::{Summary, commit_parts, deletion};
 use crate::auth::sql::Change;
 use flotilla_proto::command::command::TxnOp;
 use flotilla_proto::command::{
     self, Called, Caller, Command, Forwarded, MemberChange, command::Op,
 };
-use flotilla_proto::etcdserverpb::{LeaseRevokeRequest, PutRequest};
+use flotilla_proto::etcdserverpb::{
+    LeaseRevokeRequest, PutRequest, RequestOp, request_op::Request,
+};
+
+/// The field `forgets` of a command.
+const FORGETS: [u8; 3] = [0xd0, 0x01, 0x01];
+
+/// Puts the bit `forgets` in front of an encoded command.
+#[inline]
+pub(crate) fn forgetting(payload: &[u8]) -> Bytes {
+    let mut out = Vec::with_capacity(FORGETS.len() + payload.len());
+    out.extend_from_slice(&FORGETS);
+    out.extend_from_slice(payload);
+    out.into()
+}
 
 /// Puts the caller in front of an encoded command.
 #[must_use]
@@ -122,6 +137,8 @@ pub(crate) struct Proposed {
     pub(crate) origin: Option<Origin>,
     /// The client that asked for it, if it was known by name or might have been.
     pub(crate) caller: Option<Caller>,
+    /// It keeps no history, if [`Action::can_forget`].
+    pub(crate) forgets: bool,
     pub(crate) action: Action,
 }
 
@@ -135,6 +152,25 @@ pub(crate) enum Action {
 }
 
 impl Action {
+    /// Whether it may make a revision, and reads no older one.
+    #[inline]
+    pub(crate) fn can_forget(&self) -> bool {
+        let is_write = |op: &RequestOp| {
+            matches!(
+                op.request,
+                Some(Request::RequestPut(_) | Request::RequestDeleteRange(_))
+            )
+        };
+        match self {
+            Self::Op(Op::Txn(txn)) => txn.success.iter().chain(&txn.failure).all(is_write),
+            Self::Op(op) => changes_keys(op),
+            Self::FlatTxn(_)
+            | Self::Txn(TxnOp::Commit(_) | TxnOp::Rests(_) | TxnOp::Expire(_), _) => true,
+            Self::Txn(TxnOp::Begin(_) | TxnOp::Piece(_) | TxnOp::Discard(_), _)
+            | Self::Roles(_) => false,
+        }
+    }
+
     /// Commands of a bounded size that together name the same keys. They are for inspection, and not for execution. A draft counts as
     /// all keys, and the keys of an `Expire` are missing.
     pub(crate) fn into_parts(self) -> Box<dyn Iterator<Item = Op>> {
@@ -191,12 +227,17 @@ fn plain_put(payload: &Bytes) -> Option<Op> {
 
 impl Proposed {
     /// Decodes the payload of an entry, or says what is wrong with it.
-    pub(crate) fn decode(payload: Bytes) -> Result<Self, String> {
+    pub(crate) fn decode(mut payload: Bytes) -> Result<Self, String> {
+        let starts_forgetting = payload.starts_with(&FORGETS);
+        if starts_forgetting {
+            payload.advance(FORGETS.len());
+        }
         if let Some(op) = plain_put(&payload) {
             let (origin, caller, action) = (None, None, Action::Op(op));
             return Ok(Self {
                 origin,
                 caller,
+                forgets: starts_forgetting,
                 action,
             });
         }
@@ -210,6 +251,7 @@ impl Proposed {
             op,
             txn_op,
             roles,
+            forgets,
         } = Command::decode(payload).map_err(|error| error.to_string())?;
         let origin = origin.map(|origin| Origin {
             member: NodeId(origin.member),
@@ -233,6 +275,7 @@ impl Proposed {
         Ok(Self {
             origin,
             caller,
+            forgets: forgets || starts_forgetting,
             action,
         })
     }
@@ -259,29 +302,39 @@ pub(crate) struct Decoded {
 impl Decoded {
     /// Decodes an entry. An error stops the member: it cannot know what the others make of that entry.
     pub(crate) fn of(entry: &Entry) -> Result<Self, ApplyError> {
-        let content = content(entry).map_err(|what| {
-            let index = entry.index;
+        Self::new((entry.index, entry.term), entry.kind, &entry.payload)
+    }
+
+    /// The same from its parts.
+    #[inline]
+    pub(crate) fn new(
+        (index, term): (Index, Term),
+        kind: EntryKind,
+        payload: &Bytes,
+    ) -> Result<Self, ApplyError> {
+        let content = content(kind, payload).map_err(|what| {
             let text = format!("entry {index} is not a command that this version supports: {what}");
             ApplyError(text.into())
         })?;
         Ok(Self {
-            index: entry.index,
-            term: entry.term,
-            bytes: entry.payload.len(),
+            index,
+            term,
+            bytes: payload.len(),
             content,
         })
     }
 }
 
-fn content(entry: &Entry) -> Result<Content, String> {
-    if entry.kind == EntryKind::Config {
-        let context = Membership::context(&entry.payload).map_err(|error| error.to_string())?;
+#[inline]
+fn content(kind: EntryKind, payload: &Bytes) -> Result<Content, String> {
+    if kind == EntryKind::Config {
+        let context = Membership::context(payload).map_err(|error| error.to_string())?;
         let change = MemberChange::decode(context).map_err(|error| error.to_string())?;
         Ok(Content::Members(change))
-    } else if entry.payload.is_empty() {
+    } else if payload.is_empty() {
         Ok(Content::Nothing)
     } else {
-        Proposed::decode(entry.payload.clone()).map(Content::Command)
+        Proposed::decode(payload.clone()).map(Content::Command)
     }
 }
 
@@ -313,6 +366,15 @@ mod tests {
             }
         }
         assert!(accepted > 500);
+    }
+
+    #[test]
+    fn bit_forgets_means_the_same_at_either_end_of_a_command() {
+        let bare = Bytes::from_static(b"\x0a\x06\x0a\x01k\x12\x01v");
+        let command = Command::decode(forgetting(&bare)).unwrap();
+        for payload in [forgetting(&bare), command.encode_to_vec().into()] {
+            assert!(Proposed::decode(payload).unwrap().forgets);
+        }
     }
 
     #[test]
@@ -375,6 +437,7 @@ mod tests {
                 Ok(Proposed {
                     origin,
                     caller,
+                    forgets: false,
                     action
                 })
             );

@@ -17,7 +17,9 @@ use flotilla_engine::{Engine, Snapshot};
 /// Fewer keys are looked up one by one.
 const KEYS_MIN: usize = if cfg!(test) { 2 } else { 16 };
 const CHUNK_KEYS: usize = if cfg!(test) { 2 } else { 48 };
-/// The keys that are looked up ahead. A live row has little more than 1 KiB.
+/// A longer row, which only a map has, is not kept. The caller reads it again.
+const ROW_BYTES_MAX: usize = 4 << 10;
+/// The keys that are looked up ahead.
 const WINDOW_KEYS: usize = if cfg!(test) { 9 } else { 2_048 };
 /// So many lookups take longer than waking a thread.
 const KEYS_PER_THREAD: usize = if cfg!(test) { 4 } else { 192 };
@@ -61,6 +63,10 @@ impl Window {
             }
         }
         let see = &mut |nth: usize, record: &[u8]| {
+            if record.len() > ROW_BYTES_MAX {
+                found[places[nth]] = Stored::Unknown;
+                return;
+            }
             let start = records.len();
             if start == 0 {
                 records.reserve(count * (record.len().min(1 << 10) + 8));

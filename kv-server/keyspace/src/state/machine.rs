@@ -56,7 +56,8 @@ impl KvStateMachine {
         options: KvOptions,
         sinks: Sinks,
     ) -> Result<(Self, Arc<Store>), EngineError> {
-        let (machine, store) = LinearMachine::open(kind, engine, options, sinks)?;
+        let (mut machine, store) = LinearMachine::open(kind, engine, options, sinks)?;
+        machine.count_bytes()?;
         Ok((Self::Linear(Box::new(machine)), store))
     }
 

@@ -4,7 +4,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use flotilla_machine::Membership;
 use raft_log::{GroupId, Index, Term};
 
-use super::codec::{FORMAT, Fields, put_membership};
+use super::codec::{FORMAT, Fields, damaged, put_membership};
 use super::expiry::Expiry;
 use flotilla_engine::{EngineError, Mark};
 use flotilla_proto::command::KeyspaceKind;
@@ -31,6 +31,19 @@ impl ConsulMeta {
     };
 }
 
+/// The history that a member has of an etcd keyspace.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Past {
+    /// The newest revision has kept its history, or nothing is known.
+    #[default]
+    Kept,
+    /// The newest revision has forgotten, but older versions may be left. A deletion without a tombstone would uncover them, so forgetting
+    /// commands still write tombstones and revision records. The compaction removes those of the floor too.
+    Dropping,
+    /// There is no revision record, and no version other than the long values of live keys.
+    Gone,
+}
+
 /// Where a keyspace stands; written with every batch, as the record of the group's mark.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Meta {
@@ -44,18 +57,25 @@ pub(crate) struct Meta {
     pub(crate) creation: u64,
     pub(crate) generation: u32,
     pub(crate) membership: Option<(Index, Membership)>,
-    /// What the keyspace takes, see `size.rs`; none in a snapshot, and in records from before it was counted.
+    /// What the keyspace takes, see `size.rs`; none in a snapshot, after a blind write, and in records from before it was counted.
     pub(crate) bytes: Option<u64>,
     /// Of Consul's kind alone.
     pub(crate) consul: Option<ConsulMeta>,
     /// Of etcd's kind alone, if its engine lets rows expire.
     pub(crate) expiry: Option<Expiry>,
+    pub(crate) past: Past,
+    /// No row of a map has its value apart, as formats up to 11 stored the long ones.
+    pub(crate) has_inline_maps: bool,
 }
 
 /// The size of a keyspace that is not counted, where something follows it.
 const NOT_COUNTED: u64 = u64::MAX;
 /// The length tells an [`Expiry`] from a [`ConsulMeta`].
 const EXPIRY_BYTES: usize = 16;
+/// The flags in the last byte, which exists only if one of them is set. All other optional fields have even lengths.
+const DROPPING: u8 = 1;
+const GONE: u8 = 2;
+const INLINE_MAPS: u8 = 4;
 
 impl Meta {
     /// That of a keyspace before its first batch.
@@ -72,6 +92,20 @@ impl Meta {
             bytes: Some(0),
             consul: (kind == KeyspaceKind::Consul).then_some(ConsulMeta::FIRST),
             expiry: None,
+            past: Past::Kept,
+            has_inline_maps: false,
+        }
+    }
+
+    /// The same without the fields in which members may differ, apart from the progress of the compaction.
+    pub(crate) fn shared(&self) -> Self {
+        Self {
+            generation: 0,
+            bytes: None,
+            expiry: None,
+            past: Past::Kept,
+            has_inline_maps: false,
+            ..self.clone()
         }
     }
 
@@ -117,7 +151,13 @@ impl Meta {
         out.put_u64_le(self.creation);
         out.put_u32_le(self.generation);
         put_membership(&mut out, self.membership.as_ref());
-        let has_more = self.consul.is_some() || self.expiry.is_some();
+        let past = match self.past {
+            Past::Kept => 0,
+            Past::Dropping => DROPPING,
+            Past::Gone => GONE,
+        };
+        let flags = past | if self.has_inline_maps { INLINE_MAPS } else { 0 };
+        let has_more = self.consul.is_some() || self.expiry.is_some() || flags != 0;
         if let Some(bytes) = self.bytes.or(has_more.then_some(NOT_COUNTED)) {
             out.put_u64_le(bytes);
         }
@@ -130,6 +170,9 @@ impl Meta {
             out.put_u64_le(consul.gone);
             out.put_u64_le(consul.floor);
             out.put_u32_le(consul.filling);
+        }
+        if flags != 0 {
+            out.put_u8(flags);
         }
         out.freeze()
     }
@@ -148,8 +191,21 @@ impl Meta {
             bytes: None,
             consul: None,
             expiry: None,
+            past: Past::Kept,
+            has_inline_maps: false,
         };
         meta.membership = fields.membership()?;
+        if fields.data.len() % 2 == 1 {
+            let flags = fields.data[fields.data.len() - 1];
+            fields.data.truncate(fields.data.len() - 1);
+            meta.has_inline_maps = flags & INLINE_MAPS != 0;
+            meta.past = match flags & !INLINE_MAPS {
+                0 => Past::Kept,
+                DROPPING => Past::Dropping,
+                GONE => Past::Gone,
+                _ => return Err(damaged("a meta record has unknown flags")),
+            };
+        }
         if !fields.data.is_empty() {
             meta.bytes = Some(fields.u64()?).filter(|bytes| *bytes != NOT_COUNTED);
         }

@@ -19,6 +19,7 @@ pub(crate) mod expiry;
 pub(crate) mod flat_txn;
 pub(crate) mod full_disk;
 pub(crate) mod groups;
+mod inlining;
 pub(crate) mod install;
 mod job;
 pub(crate) mod kinds;

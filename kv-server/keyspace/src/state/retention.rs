@@ -105,7 +105,7 @@ impl Search {
         let state = store.open()?;
         let from = state.keys.revision(state.meta.compact + 1);
         let to = state.keys.with_rest(REVISION, &self.before);
-        if from >= to || self.left >= store.bytes() {
+        if from >= to || state.meta.bytes.is_some_and(|all| self.left >= all) {
             return Ok(Some(0));
         }
         let rows = (state.snapshot).range(Bound::Included(&from), Bound::Excluded(&to));
@@ -176,7 +176,10 @@ impl Store {
         if let Err(error) = count() {
             tracing::warn!(%error, "cannot measure all history");
         }
-        sums.iter().map(|sum| sum.1).sum::<u64>().min(self.bytes())
+        sums.iter()
+            .map(|sum| sum.1)
+            .sum::<u64>()
+            .min(self.counted_bytes().unwrap_or(u64::MAX))
     }
 
     /// The revision to compact to, if there is history beyond the retention. A limit in bytes costs a read of the retained revision records.

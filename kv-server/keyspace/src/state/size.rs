@@ -2,7 +2,8 @@
 //!
 //! The writer counts as it goes, and the figure is part of the meta record, so it is right after every crash and costs no
 //! look at anything. A member's own figure: it falls as compaction removes what it may. What a member's administrator
-//! writes (users, roles, alarms, members) is not counted.
+//! writes (users, roles, alarms, members) is not counted. A blind write does not know what it replaces, so it drops the count, unless
+//! [`LinearMachine::count_bytes`](super::linear::LinearMachine::count_bytes) forbids such writes.
 
 use bytes::Bytes;
 

@@ -123,13 +123,7 @@ pub(crate) struct Pairs<'a> {
 impl<'a> Pairs<'a> {
     /// Writes the header and the meta record.
     pub(crate) fn begin(meta: &Meta, out: &'a mut dyn io::Write) -> io::Result<Self> {
-        let meta = Meta {
-            generation: 0,
-            bytes: None,
-            expiry: None,
-            ..meta.clone()
-        };
-        Self::begin_with(&meta.encode(), out)
+        Self::begin_with(&meta.shared().encode(), out)
     }
 
     /// Writes the header and a record that says where the state stands.

@@ -63,10 +63,7 @@ impl StateCut {
         let mut hash = Fnv::default();
         let logical = Meta {
             compact_finished: 0,
-            generation: 0,
-            bytes: None,
-            expiry: None,
-            ..meta.clone()
+            ..meta.shared()
         };
         hash.add(&logical.encode());
         for_each_version(&self.0, meta.revision, meta.compact, |key, record| {

@@ -20,7 +20,7 @@ use super::options::KvOptions;
 use super::size;
 use super::snapshot::{Generation, KvCut};
 use super::tally::{Counters, Tally};
-use super::types::{KeyspaceTable, LeaseInfo, LeaseNews, MemberTable};
+use super::types::{EventSink, KeyspaceTable, LeaseInfo, LeaseNews, MemberTable};
 use super::write_lock::WriteLock;
 use crate::Error;
 use crate::auth::AuthState;
@@ -33,6 +33,7 @@ use flotilla_proto::etcdserverpb::{AlarmMember, AlarmType};
 
 /// How often a reader that counts looks again whether there are counts of what it reads.
 const COUNTS_TRIES: usize = 8;
+const UNCOUNTED: u64 = u64::MAX;
 
 /// How much history a keyspace keeps while this member leads it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,7 +60,10 @@ pub struct Store {
     revision: AtomicI64,
     compact: AtomicI64,
     compact_finished: AtomicI64,
+    /// [`UNCOUNTED`] after a blind write.
     bytes: AtomicU64,
+    /// See [`Self::allow_forgetting`].
+    may_forget: AtomicBool,
     leases: RwLock<BTreeMap<i64, LeaseInfo>>,
     members: RwLock<Arc<MemberTable>>,
     keyspaces: RwLock<Arc<KeyspaceTable>>,
@@ -126,7 +130,8 @@ impl Store {
             revision: AtomicI64::new(meta.revision),
             compact: AtomicI64::new(meta.compact),
             compact_finished: AtomicI64::new(meta.compact_finished),
-            bytes: AtomicU64::new(meta.bytes.unwrap_or(0)),
+            bytes: AtomicU64::new(meta.bytes.unwrap_or(UNCOUNTED)),
+            may_forget: AtomicBool::new(false),
             large_writes: Arc::default(),
             leases: RwLock::default(),
             members: RwLock::default(),
@@ -147,7 +152,7 @@ impl Store {
             deadline_ms: u64::MAX.into(),
             has_had_deadlines: AtomicBool::new(false),
             hidden_until_ms: AtomicU64::new(0),
-            descriptors_changed: AtomicI64::new(0),
+            descriptors_changed: AtomicI64::new(meta.revision),
             history_sums: Default::default(),
             sweeps: Arc::default(),
             upkeep_wanted: RwLock::default(),
@@ -165,6 +170,19 @@ impl Store {
     #[must_use]
     pub fn retention(&self) -> Retention {
         self.retention.get().copied().unwrap_or(Retention::All)
+    }
+
+    /// Lets [`LinearMachine::compute`](super::linear::LinearMachine::compute) give commands the bit `forgets`. Only a driver without
+    /// peers or clients may allow that, once it has recorded the protocol level of the bit.
+    pub fn allow_forgetting(&self, is_allowed: bool) {
+        self.may_forget.store(is_allowed, Ordering::Release);
+    }
+
+    /// Whether a command that is computed now keeps no history.
+    #[inline]
+    #[must_use]
+    pub fn forgets(&self, events: &dyn EventSink) -> bool {
+        self.may_forget.load(Ordering::Acquire) && !events.has_watchers()
     }
 
     /// Omits the responses to the operations of large transactions, which take far more memory than their entries. A caller of
@@ -211,8 +229,7 @@ impl Store {
     /// Precedes the change of a key that exists.
     #[inline]
     pub(crate) fn note_change(&self, key: &[u8], revision: i64) {
-        let name = key.strip_prefix(crate::txn::MAP_ROOT.as_bytes());
-        if name.is_some_and(|name| !name.contains(&b'/')) {
+        if super::live::is_descriptor(key) {
             (self.descriptors_changed).fetch_max(revision, Ordering::AcqRel);
         }
     }
@@ -295,7 +312,8 @@ impl Store {
         self.compact.store(meta.compact, Ordering::Release);
         self.compact_finished
             .store(meta.compact_finished, Ordering::Release);
-        self.bytes.store(meta.bytes.unwrap_or(0), Ordering::Release);
+        self.bytes
+            .store(meta.bytes.unwrap_or(UNCOUNTED), Ordering::Release);
         self.revision.store(meta.revision, Ordering::Release);
     }
 
@@ -450,13 +468,20 @@ impl Store {
         self.compact.load(Ordering::Acquire)
     }
 
-    /// Bytes that keys with their history, and leases, take on this member: keys and records of the engine.
+    /// Bytes that keys with their history, and leases, take on this member: keys and records of the engine. `None` after a blind write.
     #[must_use]
-    pub fn bytes(&self) -> u64 {
-        self.bytes.load(Ordering::Acquire)
+    pub fn counted_bytes(&self) -> Option<u64> {
+        Some(self.bytes.load(Ordering::Acquire)).filter(|bytes| *bytes != UNCOUNTED)
     }
 
-    /// The same as the meta record has it, and as a walk over everything finds it in the same view.
+    /// The same, or else the size of the whole engine.
+    #[must_use]
+    pub fn bytes(&self) -> u64 {
+        self.counted_bytes()
+            .unwrap_or_else(|| self.engine.data_bytes())
+    }
+
+    /// The same as the meta record has it, and as a walk over everything finds it in the same view. Without a count, both are the latter.
     ///
     /// # Errors
     /// An internal error when the engine fails.
@@ -464,7 +489,7 @@ impl Store {
         let opened = self.open().map_err(Fail::Engine)?;
         let walked = size::walk(&opened.snapshot, opened.keys, opened.meta.expired())
             .map_err(Fail::Engine)?;
-        Ok((opened.meta.bytes.unwrap_or(0), walked))
+        Ok((opened.meta.bytes.unwrap_or(walked), walked))
     }
 
     /// The revision up to which compaction has removed what it may.

@@ -169,6 +169,7 @@ pub(crate) fn is_undone(undone: &[u32], piece: u32) -> bool {
 pub(crate) struct Summary {
     /// Writes and spans.
     pub(crate) items: usize,
+    pub(crate) writes: usize,
     pub(crate) has_puts: bool,
     pub(crate) has_leases: bool,
     pub(crate) has_deadlines: bool,
@@ -200,6 +201,7 @@ impl Summary {
             }
             last = key;
             summary.items += 1;
+            summary.writes += 1;
             summary.has_puts |= put.is_some();
             summary.has_leases |= matches!(put, Some((_, Life::Lease(_))));
             summary.has_deadlines |= matches!(put, Some((_, Life::Until(_))));

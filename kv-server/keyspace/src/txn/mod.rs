@@ -19,6 +19,7 @@ mod tree;
 mod view;
 
 pub use crate::state::draft::Lock;
+pub use crate::state::live::MAP_ROOT;
 pub use crate::state::tables::deadlines::deadline_of_id;
 pub use crate::state::tables::lock::changes_keys;
 pub use crate::state::txn_entry::{Life, Put, Span, put_span, put_write};
@@ -30,8 +31,6 @@ pub use spans::Spans;
 pub use transaction::{Savepoint, Transaction};
 pub use view::View;
 
-/// The keys of the library's maps start with this. A map's descriptor has no further `/`.
-pub const MAP_ROOT: &str = ".m/";
 /// The descriptor that a salvage gives a map in place of a lost one. The map opens with any types, and its next put records them.
 pub const LOST_DESCRIPTOR: &str = "flotilla-map unknown";
 

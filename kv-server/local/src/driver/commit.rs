@@ -89,6 +89,11 @@ impl Local {
         })
     }
 
+    /// Waits for the batch that is being committed, if there is one.
+    pub fn await_commit(&self) {
+        drop(locked(&self.state));
+    }
+
     /// Waits for the outcome, and commits the queue whenever the lock is free.
     fn commit_in_queue(&self, group: GroupId, payload: Bytes) -> Outcome {
         let (sender, mut outcome) = reply::channel();

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use flotilla_keyspace::mvcc::{CommandOutput, LinearMachine};
+use flotilla_keyspace::mvcc::{CommandOutput, LinearMachine, Retention};
 use flotilla_keyspace::upkeep::QuotaWatch;
 use flotilla_machine::{HostError, Membership, Pause, StateMachine, TICK_MS, TickContext};
 use flotilla_proto::command::Command;
@@ -16,6 +16,7 @@ use super::{Failure, Local, NEVER, locked, queue};
 use crate::chores::Chores;
 use crate::directory::DataDir;
 use crate::keyspace::Keyspace;
+use crate::membership::levels::Level;
 use crate::quota::no_space;
 
 /// The most entries, and about the most bytes, that a replay applies at once.
@@ -23,6 +24,8 @@ const REPLAY_ENTRIES_MAX: u64 = 512;
 const REPLAY_BYTES_MAX: usize = 1 << 20;
 /// The ticks between two checks of a quota, or two attempts to end an abandoned transaction.
 const CHECK_TICKS: u64 = 500 / TICK_MS;
+/// The ticks between two attempts to record the level that forgetting commands need.
+const LEVEL_TICKS: u64 = 5_000 / TICK_MS;
 /// The ticks between two checks whether the disk has space again.
 pub(super) const POLL_TICKS: u64 = 100 / TICK_MS;
 
@@ -62,6 +65,8 @@ pub(super) struct Group {
     /// The ticks at which there is work: any, and that beside the state machine's.
     pub(super) due: u64,
     upkeep_at: u64,
+    /// The tick from which a write records the level that forgetting commands need.
+    level_at: u64,
     /// The entries that wait are too long to be moved in the log.
     pub(super) is_unmovable: bool,
 }
@@ -81,6 +86,9 @@ impl Group {
             stuck: Mutex::default(),
             wants_upkeep: false.into(),
         });
+        let keeps_none = store.retention() == Retention::Bytes(0) && !local.dir.is_frozen();
+        let has_level = local.dir.peers.level() >= Level::SAFE_DEFAULTS;
+        store.allow_forgetting(keeps_none && has_level);
         let replica = Arc::new(LocalReplica::new(local, &published).own());
         let chores = (!local.dir.is_frozen()).then(|| Chores::new(replica, store));
         Self {
@@ -91,8 +99,23 @@ impl Group {
             ticked: 0,
             due: 0,
             upkeep_at: 0,
+            level_at: if keeps_none && !has_level { 0 } else { NEVER },
             is_unmovable: false,
         }
+    }
+
+    /// Lets commands forget from now on. A member that joins later must understand the bit in their entries.
+    #[cold]
+    fn record_level(&mut self, local: &Local) -> Result<(), Failure> {
+        let peers = &local.dir.peers;
+        if let Err(error) = peers.adopt_level(Level::SAFE_DEFAULTS) {
+            tracing::warn!(%error, "cannot record the protocol level; writes are slower until a retry succeeds");
+            self.level_at = self.ticked + LEVEL_TICKS;
+            return Ok(peers.check_synced()?);
+        }
+        self.level_at = NEVER;
+        self.published.keyspace.store.allow_forgetting(true);
+        Ok(())
     }
 
     /// Computes commands, and at least the first. False if several have met an error, after which they must be discarded.
@@ -104,6 +127,9 @@ impl Group {
         entries: &mut Vec<Entry>,
         outputs: &mut Vec<CommandOutput>,
     ) -> Result<bool, Failure> {
+        if self.level_at <= self.ticked {
+            self.record_level(local)?;
+        }
         let (term, logged) = (self.published.term, entries.len());
         let error = match self.machine.compute(term, commands, entries, outputs) {
             Ok(()) if !outputs.is_empty() => return Ok(true),

@@ -284,6 +284,7 @@ impl Local {
             let groups = std::mem::take(&mut state.groups).into_iter();
             let undriven = groups.map(|(id, mut group)| {
                 group.machine.restart_ticks();
+                group.published.keyspace.store.allow_forgetting(false);
                 (id, (group.machine, group.published.keyspace.clone()))
             });
             Ok(Ok(undriven.collect()))

@@ -89,6 +89,7 @@ impl NodeContext {
     /// Joins the state machine of a keyspace to its Raft group.
     pub(crate) fn join(&self, (mut machine, local): Undriven) -> Result<Opened, NodeError> {
         let group = local.group;
+        machine.count_bytes()?;
         if local.kind == KeyspaceKind::Etcd && self.retention.is_none() && !self.is_frozen() {
             machine.compact_on_schedule(
                 self.config.upkeep.auto_compaction,

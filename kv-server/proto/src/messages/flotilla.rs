@@ -4,6 +4,10 @@ pub struct Command {
     /// A change of SQL roles: an encoded `auth::sql::Change` of the keyspace.
     #[prost(bytes = "bytes", optional, tag = "25")]
     pub roles: ::core::option::Option<::prost::bytes::Bytes>,
+    /// The command keeps no history: it raises the compaction floor to its revision, and writes each row of a map as a new key. In a `Commit`,
+    /// the deletion of such a row counts as a change even if the row does not exist. It needs the protocol level `SAFE_DEFAULTS`.
+    #[prost(bool, tag = "26")]
+    pub forgets: bool,
     /// Members write these in front of the other fields, as `Called` and `Forwarded`.
     #[prost(message, optional, tag = "14")]
     pub caller: ::core::option::Option<Caller>,

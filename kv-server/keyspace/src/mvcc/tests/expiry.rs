@@ -43,7 +43,7 @@ fn expiring(map: Arc<MapEngine>) -> Rig {
 }
 
 /// Drops the expired rows that `goes` selects, and returns their number.
-fn merge(rig: &Rig, mut goes: impl FnMut() -> bool) -> usize {
+pub(super) fn merge(rig: &Rig, mut goes: impl FnMut() -> bool) -> usize {
     let (tree, mark) = &mut *rig.engine.0.lock().unwrap();
     let floors = mark.as_ref().map(floor_of).unwrap_or_default();
     let before = tree.len();

@@ -500,8 +500,10 @@ fn restored_content_has_new_members_and_nothing_of_the_old_ones() {
     rig.one(put("b", "4")).unwrap();
     assert_eq!(rig.store.revision(), 1_007);
     assert_eq!(rig.read("b", 1_006).unwrap().unwrap(), "3");
+    let history = rig.store.history(1_006, 1 << 20);
+    assert_eq!(history.err(), Some(Error::Compacted), "it has no events");
     assert_eq!(
-        rig.store.history(1_006, 1 << 20).unwrap().revisions.len(),
+        rig.store.history(1_007, 1 << 20).unwrap().revisions.len(),
         1
     );
 }

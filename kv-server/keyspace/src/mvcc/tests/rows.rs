@@ -33,17 +33,17 @@ pub(super) fn content(rig: &Rig) -> Vec<u8> {
     content
 }
 
-fn stored(rig: &Rig) -> (Arc<Tree>, Option<Mark>) {
+pub(super) fn stored(rig: &Rig) -> (Arc<Tree>, Option<Mark>) {
     rig.engine.0.lock().unwrap().clone()
 }
 
-fn engine_with(tree: Tree, mark: Option<Mark>) -> Arc<MapEngine> {
+pub(super) fn engine_with(tree: Tree, mark: Option<Mark>) -> Arc<MapEngine> {
     let state = Mutex::new((Arc::new(tree), mark));
     Arc::new(MapEngine(state, Mutex::default(), AtomicBool::default()))
 }
 
 /// The rows as an earlier release stored them.
-fn canonical_rows(rig: &Rig) -> Tree {
+pub(super) fn canonical_rows(rig: &Rig) -> Tree {
     let snapshot = rig.engine.snapshot();
     let rows = TABLES
         .iter()

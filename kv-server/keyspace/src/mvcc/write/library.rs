@@ -12,12 +12,12 @@ use crate::mvcc::check::KEY_BYTES_MAX;
 use crate::mvcc::read::{Fail, Read, behind, continue_if, header, live_bounds};
 use crate::state::draft::{self, DRAFT_PREFIX, DraftKeys, Lock};
 use crate::state::flat_txn::FlatTxn;
-use crate::state::live::{self, Live};
+use crate::state::live::{self, Live, is_map_row};
 use crate::state::lookups::Stored;
 use crate::state::tables::deadlines::{self, id_of_deadline};
 use crate::state::tally::Seen;
 use crate::state::txn_entry::{
-    Life, PART_WRITES, Put, Span, Summary, deletion, is_undone, spans, writes,
+    Life, PART_WRITES, Span, Summary, deletion, is_undone, put_write, spans, take_write, writes,
 };
 use crate::state::types::CommandResult;
 use flotilla_engine::EngineError;
@@ -31,7 +31,8 @@ const PART_BYTES: usize = 1 << 20;
 /// More than the numbers in a draft's row take, with the row of the lock that follows it.
 const ROW_ROOM: usize = 256;
 
-type Part = Vec<(Bytes, Put<Bytes>)>;
+/// An encoded list of writes, and their number.
+type Part<'a> = (&'a Bytes, usize);
 
 /// A command that the alarms treat alike. They only ask whether it has a put.
 fn like(has_puts: bool) -> Op {
@@ -215,11 +216,11 @@ impl Writer<'_> {
             return Err(Error::Conflict.into());
         }
         if summary.has_leases || draft.is_some_and(|draft| draft.has_leases) {
-            self.for_each_part(commit, draft, &mut |writer, part| {
-                let is_gone = |(_, put): &(Bytes, Put<Bytes>)| {
-                    matches!(put, Some((_, Life::Lease(id))) if !writer.tables.leases.contains(*id))
-                };
-                match part.iter().any(is_gone)  {
+            self.for_each_part((commit, summary), draft, &mut |writer, (list, _)| {
+                let is_gone = |id| !writer.tables.leases.contains(id);
+                match writes(list)
+                    .any(|(_, put)| matches!(put, Some((_, Life::Lease(id))) if is_gone(id)))
+                {
                     true => Err(Error::LeaseNotFound.into()),
                     false => Ok(()),
                 }
@@ -227,7 +228,7 @@ impl Writer<'_> {
         }
         self.counters.add(Seen::Txn, 1);
         let is_first = self.batch.rows.changes.is_empty();
-        self.for_each_part(commit, draft, &mut |writer, part| {
+        self.for_each_part((commit, summary), draft, &mut |writer, part| {
             writer.write_part(part, is_first)
         })?;
         for span in spans(&commit.deleted) {
@@ -254,7 +255,12 @@ impl Writer<'_> {
             // A salvage may replay the log with fewer revisions, which must not fail all later transactions.
             return Ok(newest <= commit.revision);
         }
+        // Only a lone database logs commits that forget, and only those whose conditions held.
+        let has_same_maps = self.forgets && self.store.descriptors_changed() <= commit.revision;
         for read in spans(&commit.keys) {
+            if has_same_maps && read.number != 0 && live::is_descriptor(&read.from) {
+                continue;
+            }
             let changed = view.latest(&read.from)?.map_or(0, |latest| latest.modified);
             if changed.cast_unsigned() != read.number {
                 return Ok(false);
@@ -278,45 +284,34 @@ impl Writer<'_> {
     /// Passes the writes of a commit to `each`, in the order of their keys.
     fn for_each_part(
         &mut self,
-        commit: &Commit,
+        (commit, summary): (&Commit, Summary),
         draft: Option<Lock>,
-        each: &mut dyn FnMut(&mut Self, Part) -> Result<(), Fail>,
+        each: &mut dyn FnMut(&mut Self, Part<'_>) -> Result<(), Fail>,
     ) -> Result<(), Fail> {
         let Some(draft) = draft else {
-            let list = &commit.writes;
-            let mut all = writes(list).map(|(key, put)| {
-                let put = put.map(|(value, life)| (list.slice_ref(value), life));
-                (list.slice_ref(key), put)
-            });
-            loop {
-                let part: Part = all.by_ref().take(PART_WRITES).collect();
-                if part.is_empty() {
-                    return Ok(());
-                }
-                each(self, part)?;
-            }
+            return each(self, (&commit.writes, summary.writes));
         };
         let deleted: Vec<_> = spans(&commit.deleted).collect();
         let mut next = Some(Bytes::new());
         while let Some(from) = next {
-            let part;
-            (part, next) = self.read_part(draft, &from, (&commit.undone, &deleted))?;
-            each(self, part)?;
+            let (list, count);
+            (list, count, next) = self.read_part(draft, &from, (&commit.undone, &deleted))?;
+            each(self, (&list, count))?;
         }
         Ok(())
     }
 
-    /// The next writes of a draft that count, and the key to continue from. Each part has its own snapshot of the engine, because one for
+    /// The next writes of a draft that count, their number, and the key to continue from. Each part has its own snapshot of the engine, because one for
     /// the whole commit would keep memtables and replaced tables alive.
     fn read_part(
         &self,
         draft: Lock,
         from: &[u8],
         (undone, deleted): (&[u32], &[Span]),
-    ) -> Result<(Part, Option<Bytes>), EngineError> {
+    ) -> Result<(Bytes, usize, Option<Bytes>), EngineError> {
         let keys = DraftKeys(self.batch.rows.keys, draft.index);
         let ((from, to), stored) = (keys.bounds(from, None), self.batch.stored());
-        let (mut bytes, mut found, mut next) = (Vec::new(), Vec::new(), None);
+        let (mut list, mut count, mut next) = (Vec::new(), 0, None);
         stored.visit(&from, &to, &mut |row, record| {
             let key = &row[DRAFT_PREFIX..];
             let older = keys.follow(&stored, (key, record), undone)?;
@@ -328,42 +323,41 @@ impl Writer<'_> {
             if let Some((piece, put)) = draft::newest(record, undone)?
                 && u64::from(piece) >= first_piece
             {
-                let (start, value) = (bytes.len(), put.map_or(&[][..], |put| put.0));
-                bytes.extend_from_slice(key);
-                bytes.extend_from_slice(value);
-                found.push((start, start + key.len(), bytes.len(), put.map(|put| put.1)));
+                put_write(&mut list, key, put);
+                count += 1;
             }
-            if found.len() < PART_WRITES && bytes.len() < PART_BYTES {
+            if count < PART_WRITES && list.len() < PART_BYTES {
                 return Ok(ControlFlow::Continue(()));
             }
             next = Some(behind(key));
             Ok(ControlFlow::Break(()))
         })?;
-        let bytes = Bytes::from(bytes);
-        let part = found.into_iter().map(|(start, middle, end, life)| {
-            let put = life.map(|life| (bytes.slice(middle..end), life));
-            (bytes.slice(start..middle), put)
-        });
-        Ok((part.collect(), next))
+        Ok((list.into(), count, next))
     }
 
     /// A commit writes each key once. So if it `is_first` in its batch, the engine has the former rows.
-    fn write_part(&mut self, part: Part, is_first: bool) -> Result<(), Fail> {
-        if self.events.is_empty() && self.batch.spill.is_none() {
-            self.events.reserve_exact(part.len());
-        }
-        let (mut rest, mut lookups) = (part.into_iter(), self.batch.lookups());
-        while !rest.as_slice().is_empty() {
-            let stored = lookups.next(&mut rest.as_slice().iter().map(|(key, _)| Some(&key[..])));
-            let (key, put) = rest.next().expect("it is not empty");
+    fn write_part(&mut self, (list, count): Part<'_>, is_first: bool) -> Result<(), Fail> {
+        self.expect_changes(count);
+        let may_be_blind = self.may_write_blindly();
+        let is_blind = |key: &[u8]| may_be_blind && is_map_row(key);
+        let (mut rest, mut lookups) = (&list[..], self.batch.lookups());
+        for left in (1..=count).rev() {
+            let mut ahead = writes(rest).map(|(key, _)| Some(key).filter(|key| !is_blind(key)));
+            let stored = lookups.next(&mut (0..left).map(|_| ahead.next().flatten()));
+            let (key, put) = take_write(&mut rest).expect("the writes were counted");
             let former = match stored {
+                _ if is_blind(key) => {
+                    self.batch.meta.bytes = None;
+                    None
+                }
                 Stored::Known(record) if is_first => record.map(Live::decode).transpose()?,
-                stored => self.batch.live(&key, stored)?,
+                stored => self.batch.live(key, stored)?,
             };
             let Some((value, life)) = put else {
                 self.counters.add(Seen::Delete, 1);
-                if let Some(former) = former {
-                    self.delete(&key, &former)?;
+                // A member that writes blindly cannot tell whether the row exists.
+                if former.is_some() || (self.forgets && is_map_row(key)) {
+                    self.delete(key, former.as_ref())?;
                 }
                 continue;
             };
@@ -379,13 +373,9 @@ impl Writer<'_> {
                     id
                 }
             };
-            let put = PutRequest {
-                key,
-                value,
-                lease,
-                ..PutRequest::default()
-            };
-            self.put_checked(put, former)?;
+            let latest = self.put_row((key, value), lease, former.as_ref())?;
+            let pair = || (list.slice_ref(key), list.slice_ref(value));
+            self.record_put(latest, former.as_ref(), key.len(), pair)?;
         }
         Ok(())
     }
@@ -430,7 +420,7 @@ impl Writer<'_> {
                 && let Some(former) = self.view().live(&key)?
             {
                 self.counters.add(Seen::Delete, 1);
-                self.delete(&key, &former)?;
+                self.delete(&key, Some(&former))?;
             }
         }
         self.tables.deadlines.set(next, &mut self.batch);

@@ -3,6 +3,8 @@
 //! [`LinearMachine::compute`] makes a batch that nobody can read, and the entries for the commands that change something. The driver logs
 //! those, and then calls [`LinearMachine::publish`] or [`LinearMachine::discard`], before any other call. Applying the same entries gives the
 //! same state.
+//!
+//! Only these calls give a command the bit `forgets`, and only in its entry. So a command that moves to another driver never has it.
 
 use bytes::Bytes;
 use flotilla_engine::{Encoded, EngineError};
@@ -11,14 +13,12 @@ use flotilla_proto::command::command::Op;
 use raft_log::{Entry, EntryKind, Term};
 
 use super::large::Executed;
-use super::{LinearMachine, ROOM_BYTES_EACH, ROOM_BYTES_MAX, apply_entry, failed};
+use super::{LinearMachine, apply_if_fits, failed, room_bytes};
 use crate::Error;
-use crate::mvcc::cache::ahead::read_ahead;
-use crate::mvcc::write::{Writer, Written};
-use crate::state::batch::Batch;
+use crate::mvcc::write::Written;
 use crate::state::damage;
 use crate::state::job::Ready;
-use crate::state::log_entry::{Action, Content, Decoded, Proposed};
+use crate::state::log_entry::{Action, Content, Decoded, Proposed, forgetting};
 use crate::state::prepared::is_plain;
 use crate::state::types::CommandOutput;
 
@@ -45,6 +45,22 @@ fn changes_only_keys(entry: &Decoded) -> bool {
 }
 
 impl LinearMachine {
+    /// Whether the next commands keep no history.
+    #[inline]
+    fn forgets(&mut self) -> bool {
+        let forgets = (self.audience.store).forgets(&*self.audience.sinks.events);
+        if forgets {
+            self.want_inline_maps();
+        }
+        forgets
+    }
+
+    fn decode_commands(&self, commands: &[Bytes]) -> Vec<Decoded> {
+        let at = (self.meta.index, self.meta.term);
+        let decode = |payload| Decoded::new(at, EntryKind::Normal, payload).ok();
+        commands.iter().filter_map(decode).collect()
+    }
+
     /// Executes the first commands, as many as fit into one batch, and pushes an output for each. If it pushes none, the first one needs
     /// [`Self::compute_large`]. `entries` gets those that have to be logged.
     ///
@@ -57,54 +73,39 @@ impl LinearMachine {
         entries: &mut Vec<Entry>,
         outputs: &mut Vec<CommandOutput>,
     ) -> Result<(), ApplyError> {
-        let entry_at = |index, payload: &Bytes| Entry {
-            index,
-            term,
-            kind: EntryKind::Normal,
-            payload: payload.clone(),
-        };
-        if commands.len() > 1 {
-            let all = commands
-                .iter()
-                .map(|payload| Decoded::of(&entry_at(self.meta.index, payload)));
-            read_ahead(
-                &all.collect::<Result<Vec<_>, _>>()?,
-                &self.readers,
-                &self.engine,
-                self.keys,
-                self.meta.consul,
-            );
+        if commands.len() > 1 && self.readers.are_slow() {
+            self.read_ahead(&self.decode_commands(commands));
         }
-        let (engine, meta) = (self.engine.as_ref(), self.meta.clone());
-        let mut batch = Batch::new(engine, &self.readers, self.keys, meta, &self.large.limits);
-        batch.is_prepared = true;
-        let room = commands
-            .iter()
-            .map(|payload| 3 * payload.len() + ROOM_BYTES_EACH);
-        let room = room.sum::<usize>().min(ROOM_BYTES_MAX);
-        let mut writer = Writer::new(
-            batch,
-            &mut self.tables,
-            &self.audience.store,
-            (room, &mut self.spare),
-        );
+        let (may_forget, kind) = (self.forgets(), EntryKind::Normal);
+        let mut writer = self.writer(room_bytes(commands.iter().map(Bytes::len)), true);
         for payload in commands {
             let meta = &writer.batch.meta;
-            let (before, revision) = ((meta.index, meta.term), meta.revision);
-            let entry = entry_at(meta.index.next(), payload);
-            let decoded = Decoded::of(&entry)?;
-            if let Content::Command(command) = &decoded.content
-                && !writer.charge(&command.action, command.caller.as_ref())
-            {
-                break;
+            let (before, revision, index) =
+                ((meta.index, meta.term), meta.revision, meta.index.next());
+            let mut decoded = Decoded::new((index, term), kind, payload)?;
+            let (is_plain, mut forgets) = (changes_only_keys(&decoded), false);
+            if let Content::Command(command) = &mut decoded.content {
+                forgets = may_forget && command.action.can_forget();
+                command.forgets |= forgets;
             }
-            let is_plain = changes_only_keys(&decoded);
-            (writer.batch.meta.index, writer.batch.meta.term) = (entry.index, term);
-            let (output, _) = apply_entry(&mut writer, decoded, None)?;
+            let Some((output, _)) = apply_if_fits(&mut writer, decoded, None)? else {
+                break;
+            };
             let meta = &mut writer.batch.meta;
-            match meta.revision == revision && (is_plain || output.is_err()) {
-                true => (meta.index, meta.term) = before,
-                false => entries.push(entry),
+            if meta.revision == revision && (is_plain || output.is_err()) {
+                (meta.index, meta.term) = before;
+            } else {
+                let payload = if forgets {
+                    forgetting(payload)
+                } else {
+                    payload.clone()
+                };
+                entries.push(Entry {
+                    index,
+                    term,
+                    kind,
+                    payload,
+                });
             }
             outputs.push(output);
         }
@@ -129,7 +130,11 @@ impl LinearMachine {
         entries: &mut Vec<Entry>,
         pause: &dyn Fn() -> u64,
     ) -> Result<CommandOutput, ApplyError> {
-        let (index, kind, payload) = (self.meta.index.next(), EntryKind::Normal, payload.clone());
+        let (index, kind) = (self.meta.index.next(), EntryKind::Normal);
+        let payload = match self.forgets() {
+            true => forgetting(payload),
+            false => payload.clone(),
+        };
         let entry = Entry {
             index,
             term,
@@ -181,17 +186,7 @@ impl LinearMachine {
     /// The tables in memory cannot be loaded again, so the keyspace cannot continue.
     pub fn discard(&mut self, commands: &[Bytes]) -> Result<(), EngineError> {
         self.computed = None;
-        let (index, term, kind) = (self.meta.index, self.meta.term, EntryKind::Normal);
-        let decode = |payload: &Bytes| {
-            Decoded::of(&Entry {
-                index,
-                term,
-                kind,
-                payload: payload.clone(),
-            })
-            .ok()
-        };
-        let decoded: Vec<_> = commands.iter().filter_map(decode).collect();
+        let decoded = self.decode_commands(commands);
         self.tables.roll_back(&decoded, &self.audience.store)
     }
 

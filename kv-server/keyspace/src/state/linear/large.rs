@@ -172,14 +172,14 @@ impl LinearMachine {
         let (engine, readers) = (Arc::clone(&self.engine), Arc::clone(&self.readers));
         let (store, tables) = (Arc::clone(&self.audience.store), self.tables.clone());
         let (entry, keys, limits) = (entry.clone(), self.keys, self.large.limits);
-        let meta = self.meta.clone();
+        let (meta, counts_bytes) = (self.meta.clone(), self.counts_bytes);
         // Retries have no limit, so callers do not wait for them.
         let active = is_first_try.then(|| store.large_writes.start());
         Box::new(move |spill| {
             let _until_dropped = &active;
             let mut tables = tables.clone();
             let mut batch = Batch::new(engine.as_ref(), &readers, keys, meta.clone(), &limits);
-            batch.spill = Some(spill);
+            (batch.spill, batch.counts_bytes) = (Some(spill), counts_bytes);
             let mut writer = Writer::new(
                 batch,
                 &mut tables,

@@ -8,7 +8,7 @@ use flotilla_machine::ApplyError;
 use flotilla_machine::{Cut, SnapshotState};
 use raft_log::SnapshotRef;
 
-use super::LinearMachine;
+use super::{Inlining, LinearMachine};
 use crate::state::codec::DRAFT;
 use crate::state::draft::DraftKeys;
 use crate::state::install::{Install, Sweep};
@@ -26,7 +26,7 @@ impl LinearMachine {
         }
     }
 
-    fn write(&mut self, changes: BTreeMap<Bytes, Change>) -> Result<(), EngineError> {
+    pub(super) fn write(&mut self, changes: BTreeMap<Bytes, Change>) -> Result<(), EngineError> {
         let mark = Some(self.meta.mark(self.options.group));
         self.engine.write(EngineBatch { changes, mark })
     }
@@ -86,6 +86,7 @@ impl LinearMachine {
         let former_floor = self.meta.compact;
         self.meta = meta;
         (self.compactor, self.large.compaction) = (None, None);
+        self.inlining = Inlining::Unasked;
         self.schedule();
         self.sweep = Some(Sweep::new());
         if let Some(outcomes) = &self.outcomes {

@@ -30,6 +30,10 @@ impl Leases {
         self.known.contains_key(&id)
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.known.is_empty()
+    }
+
     /// True while there is a lease of this id, granted by the entry at this index.
     pub(crate) fn is_granted(&self, id: i64, granted_index: u64) -> bool {
         let lease = self.known.get(&id);

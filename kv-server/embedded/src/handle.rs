@@ -10,10 +10,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::Relaxed};
 
 use bytes::Bytes;
-use flotilla_keyspace::txn::{Commit, LOST_DESCRIPTOR, Put, Span, TxnOp, put_span, put_write};
+use flotilla_keyspace::txn::{LOST_DESCRIPTOR, Put, Span};
 
 use crate::keys::{Keys, prefix};
-use crate::proposal::{Proposal, Totals};
+use crate::proposal::Proposal;
 use crate::{Db, Entry, Error, ErrorKind, Result};
 
 pub(crate) const ROOT: &str = flotilla_keyspace::txn::MAP_ROOT;
@@ -213,16 +213,11 @@ pub(crate) fn commit(
     ranges: &[&Span],
     may_block: bool,
 ) -> Result<Proposal> {
-    // One buffer holds the three lists.
     let sizes = writes
         .iter()
         .map(|(key, put)| key.len() + put.map_or(0, |put| put.0.len()));
     let bytes = sizes.sum::<usize>();
     db.check_size(bytes)?;
-    let (mut lists, mut totals) = (
-        Vec::with_capacity(bytes + 4 * writes.len() + 64),
-        Totals::default(),
-    );
     let mut revision = maps.first().map_or(0, |map| map.valid_at.load(Relaxed));
     let may_ask =
         || may_block || db.keyspace_parts().is_alone() || db.shared().knows_layouts.load(Relaxed);
@@ -246,31 +241,12 @@ pub(crate) fn commit(
             db.shared().check()?;
             map.accept(db.store().get(&map.key)?.map(Entry::from))?;
         }
-        put_span(
-            &mut lists,
-            map.seen.load(Relaxed).cast_unsigned(),
-            &map.key,
-            &[],
-        );
         revision *= i64::from(map.valid_at.load(Relaxed) == revision);
     }
-    let keys_end = lists.len();
-    ranges.iter().for_each(|range| range.encode(&mut lists));
-    let deleted_bytes = lists.len() - keys_end;
-    for (key, put) in writes {
-        totals.add(key, *put)?;
-        put_write(&mut lists, key, *put);
-    }
-    let mut lists = Bytes::from(lists);
-    let commit = Commit {
-        revision,
-        keys: lists.split_to(keys_end),
-        deleted: lists.split_to(deleted_bytes),
-        writes: lists,
-        ..Commit::default()
-    };
-    let demand = totals.demand(&commit);
-    Ok(Proposal::of_txn(&TxnOp::Commit(commit), demand))
+    let keys = maps
+        .iter()
+        .map(|map| (&map.key[..], map.seen.load(Relaxed)));
+    Proposal::commit((revision, keys), ranges, (writes, bytes))
 }
 
 /// Whether a value is the descriptor of a map.

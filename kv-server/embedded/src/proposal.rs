@@ -1,10 +1,12 @@
 //! A command in the log's encoding, with what its admission needs to know.
 //!
-//! Puts and deletes are encoded straight from the caller's bytes. The result equals prost's encoding of the same `Command`.
+//! Puts, deletes and their commits are encoded straight from the caller's bytes. The result equals prost's encoding of the same `Command`.
 
 use bytes::Bytes;
 use flotilla_keyspace::mvcc::{Demand, KEY_BYTES_MAX, check_delete, check_put};
-use flotilla_keyspace::txn::{Commit, Life, Put, Transaction, TxnOp, changes_keys};
+use flotilla_keyspace::txn::{
+    COMMIT, Commit, Life, Put, Span, Transaction, TxnOp, changes_keys, put_span, put_write,
+};
 use flotilla_proto::command::{Command, command::Op};
 use flotilla_proto::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest};
 use prost::Message;
@@ -17,6 +19,11 @@ const TXN: u8 = 3;
 const COMPARE: u32 = 1;
 const SUCCESS: u8 = 2;
 const LEASE: u32 = 3;
+/// Those of `Commit`.
+const REVISION: u8 = 1;
+const KEYS: u8 = 3;
+const DELETED: u8 = 5;
+const WRITES: u8 = 6;
 /// Bytes that a command with a put takes on disk beside its encoding.
 const OPERATION_BYTES: usize = 64;
 
@@ -42,6 +49,28 @@ fn put_header(out: &mut Vec<u8>, field: u8, len: usize) {
         Ok(short @ ..128) => out.push(short),
         _ => encode_varint(len as u64, out),
     }
+}
+
+/// Appends a length, and the bytes that `fill` appends. They are moved unless their length takes as many bytes as `guess`.
+#[inline(always)]
+fn put_delimited(
+    out: &mut Vec<u8>,
+    guess: usize,
+    fill: impl FnOnce(&mut Vec<u8>) -> Result<()>,
+) -> Result<()> {
+    let (at, reserved) = (out.len(), encoded_len_varint(guess as u64));
+    out.extend_from_slice(&[0; 10]);
+    out.truncate(at + reserved);
+    fill(out)?;
+    let len = (out.len() - at - reserved) as u64;
+    if encoded_len_varint(len) != reserved {
+        out.splice(
+            at..at + reserved,
+            std::iter::repeat_n(0, encoded_len_varint(len)),
+        );
+    }
+    encode_varint(len, &mut &mut out[at..]);
+    Ok(())
 }
 
 impl<'a> Write<'a> {
@@ -156,14 +185,18 @@ impl Totals {
 
     /// The admission of a commit with these writes.
     pub(crate) fn demand(self, commit: &Commit) -> Demand {
+        self.demand_of(commit.writes.len(), !commit.deleted.is_empty())
+    }
+
+    fn demand_of(self, write_bytes: usize, deletes_many: bool) -> Demand {
         Demand {
             adds: if self.puts > 0 {
-                commit.writes.len() + OPERATION_BYTES
+                write_bytes + OPERATION_BYTES
             } else {
                 0
             },
-            deletes: self.deletes + usize::from(!commit.deleted.is_empty()),
-            deletes_many: !commit.deleted.is_empty(),
+            deletes: self.deletes + usize::from(deletes_many),
+            deletes_many,
         }
     }
 }
@@ -185,6 +218,58 @@ impl Proposal {
             demand,
             ..Self::default()
         }
+    }
+
+    /// A `Commit` in one buffer. `keys` must have these mod revisions, as they had at `revision`. `writes` ascend, and have `bytes` in their
+    /// keys and values.
+    #[inline]
+    pub(crate) fn commit<'a>(
+        (revision, keys): (i64, impl ExactSizeIterator<Item = (&'a [u8], i64)>),
+        ranges: &[&Span],
+        (writes, bytes): (&[(&[u8], Put<&[u8]>)], usize),
+    ) -> Result<Self> {
+        let (mut totals, mut write_bytes) = (Totals::default(), 0);
+        let (guess, keys_guess) = (bytes + 3 * writes.len(), 16 * keys.len());
+        let mut out = Vec::with_capacity(guess + writes.len() + keys_guess + 96);
+        out.extend_from_slice(&COMMIT);
+        put_delimited(&mut out, guess + keys_guess + 8, |out| {
+            if revision != 0 {
+                out.push(REVISION << 3);
+                encode_varint(revision.cast_unsigned(), out);
+            }
+            if keys_guess > 0 {
+                out.push(KEYS << 3 | 2);
+                put_delimited(out, keys_guess, |out| {
+                    keys.for_each(|(key, seen)| put_span(out, seen.cast_unsigned(), key, &[]));
+                    Ok(())
+                })?;
+            }
+            if !ranges.is_empty() {
+                out.push(DELETED << 3 | 2);
+                put_delimited(out, 0, |out| {
+                    ranges.iter().for_each(|range| range.encode(out));
+                    Ok(())
+                })?;
+            }
+            if writes.is_empty() {
+                return Ok(());
+            }
+            out.push(WRITES << 3 | 2);
+            put_delimited(out, guess, |out| {
+                let start = out.len();
+                for (key, put) in writes {
+                    totals.add(key, *put)?;
+                    put_write(out, key, *put);
+                }
+                write_bytes = out.len() - start;
+                Ok(())
+            })
+        })?;
+        Ok(Self {
+            command: out.into(),
+            demand: totals.demand_of(write_bytes, !ranges.is_empty()),
+            ..Self::default()
+        })
     }
 
     pub(crate) fn unlimited(self) -> Self {
@@ -241,6 +326,40 @@ mod tests {
     use flotilla_proto::etcdserverpb::{RequestOp, TxnRequest, request_op::Request};
 
     use super::*;
+
+    #[test]
+    fn commits_of_all_lengths_are_encoded_as_by_prost() {
+        for len in (0..200).chain(16_300..16_400) {
+            let (long, revision) = (vec![7; 1 + len], (len % 3 * len) as i64);
+            let range = Span {
+                from: long.clone().into(),
+                ..Span::default()
+            };
+            let keys = &[(&long[..], 300)][..len % 2];
+            let ranges = &[&range][..usize::from(len % 5 == 0)];
+            let writes = &[
+                (&b"a"[..], Some((&long[..], Life::Unlimited))),
+                (b"b", None),
+            ][..len % 7 % 3];
+            let mut lists = [Vec::new(), Vec::new(), Vec::new()];
+            keys.iter()
+                .for_each(|(key, _)| put_span(&mut lists[0], 300, key, &[]));
+            ranges.iter().for_each(|range| range.encode(&mut lists[1]));
+            writes
+                .iter()
+                .for_each(|(key, put)| put_write(&mut lists[2], key, *put));
+            let ours = Proposal::commit((revision, keys.iter().copied()), ranges, (writes, len));
+            let [keys, deleted, writes] = lists.map(Bytes::from);
+            let commit = Commit {
+                revision,
+                keys,
+                deleted,
+                writes,
+                ..Commit::default()
+            };
+            assert_eq!(ours.unwrap().command, TxnOp::Commit(commit).to_bytes());
+        }
+    }
 
     #[test]
     fn writes_of_all_lengths_are_encoded_as_by_prost() {

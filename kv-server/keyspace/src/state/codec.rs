@@ -525,7 +525,8 @@ impl Fields {
 }
 
 /// The newest membership, with the index of its entry.
-pub(crate) fn put_membership(out: &mut BytesMut, membership: Option<&(Index, Membership)>) {
+#[inline]
+pub(crate) fn put_membership(out: &mut impl BufMut, membership: Option<&(Index, Membership)>) {
     out.put_u8(u8::from(membership.is_some()));
     let Some((index, membership)) = membership else {
         return;

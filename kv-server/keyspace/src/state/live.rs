@@ -10,7 +10,6 @@
 //! ```
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use prost::encoding::encode_varint;
 
 use super::codec::{self, Latest, VERSION_BYTES, damaged};
 use flotilla_engine::EngineError;
@@ -91,6 +90,16 @@ pub(super) fn varint(bytes: &mut &[u8]) -> Option<u64> {
     None
 }
 
+/// Faster than prost's encoder.
+#[inline(always)]
+pub(super) fn put_varint(out: &mut impl BufMut, mut number: u64) {
+    while number >= 128 {
+        out.put_slice(&[number as u8 | 128]);
+        number >>= 7;
+    }
+    out.put_slice(&[number as u8]);
+}
+
 /// The value in a record; none if it is apart.
 #[inline]
 pub(crate) fn inline_value(record: &[u8]) -> Result<Option<&[u8]>, EngineError> {
@@ -151,7 +160,7 @@ pub(crate) fn put(room: &mut BytesMut, latest: Latest, inline: Option<(u32, &[u8
         latest.lease,
         last.into(),
     ] {
-        encode_varint(number.cast_unsigned(), &mut rest);
+        put_varint(&mut rest, number.cast_unsigned());
     }
     let len = HEADER_BYTES_MAX - rest.len();
     header[0] = (len - 1) as u8 | if inline.is_some() { 0 } else { APART };

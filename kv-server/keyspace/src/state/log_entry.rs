@@ -3,11 +3,12 @@
 //! Two messages may stand before a command: which member passed it on, and for which client. They are written one by one, since
 //! each is added by another part of the program. As a whole the bytes are one message, and are read as such.
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
 use flotilla_machine::ApplyError;
 use flotilla_machine::Membership;
 use flotilla_machine::Origin;
 use prost::Message;
+use prost::encoding::decode_varint;
 use raft_log::{Entry, EntryKind, Index};
 use raft_log::{NodeId, Term};
 
@@ -18,7 +19,7 @@ use super::txn_entry::{Summary, commit_parts, deletion};
 use crate::auth::sql::Change;
 use flotilla_proto::command::command::TxnOp;
 use flotilla_proto::command::{
-    self, Called, Caller, Command, Forwarded, MemberChange, command::Op,
+    self, Called, Caller, Command, Commit, Forwarded, MemberChange, command::Op,
 };
 use flotilla_proto::etcdserverpb::{
     LeaseRevokeRequest, PutRequest, RequestOp, request_op::Request,
@@ -26,6 +27,8 @@ use flotilla_proto::etcdserverpb::{
 
 /// The field `forgets` of a command.
 const FORGETS: [u8; 3] = [0xd0, 0x01, 0x01];
+/// The tag of its field `commit`.
+pub const COMMIT: [u8; 2] = [0x9a, 0x01];
 
 /// Puts the bit `forgets` in front of an encoded command.
 #[inline]
@@ -211,7 +214,8 @@ fn split_flat_txn(payload: &Bytes) -> Option<(Bytes, FlatTxn)> {
     Some((payload.slice(..payload.len() - command.len()), txn))
 }
 
-/// Decodes the most frequent command, a put with only a key and a value, without prost's general loop.
+/// Decodes one of the two most frequent commands without prost's general loop: a put with only a key and a value.
+#[inline]
 fn plain_put(payload: &Bytes) -> Option<Op> {
     let (put, after_put) = split_field(payload, 1)?;
     let (key, rest) = split_field(put, 1)?;
@@ -225,25 +229,67 @@ fn plain_put(payload: &Bytes) -> Option<Op> {
     })
 }
 
+/// The same for the other one: a commit that writes keys, and has read only single keys, if any.
+#[inline]
+fn plain_commit(payload: &Bytes) -> Option<Commit> {
+    let mut rest = payload.strip_prefix(&COMMIT)?;
+    if decode_varint(&mut rest).ok()? != rest.len() as u64 {
+        return None;
+    }
+    let mut revision = 0;
+    if let Some(number) = rest.strip_prefix(&[1 << 3]) {
+        rest = number;
+        revision = decode_varint(&mut rest).ok()?.cast_signed();
+    }
+    let after_flag = rest.strip_prefix(&[2 << 3, 1]);
+    let (reads_all, rest) = (after_flag.is_some(), after_flag.unwrap_or(rest));
+    let (keys, rest) = split_field(rest, 3).unwrap_or((&[], rest));
+    let (writes, rest) = split_field(rest, 6)?;
+    rest.is_empty().then(|| Commit {
+        revision,
+        reads_all,
+        keys: payload.slice_ref(keys),
+        writes: payload.slice_ref(writes),
+        ..Commit::default()
+    })
+}
+
 impl Proposed {
     /// Decodes the payload of an entry, or says what is wrong with it.
-    pub(crate) fn decode(mut payload: Bytes) -> Result<Self, String> {
-        let starts_forgetting = payload.starts_with(&FORGETS);
-        if starts_forgetting {
-            payload.advance(FORGETS.len());
-        }
-        if let Some(op) = plain_put(&payload) {
-            let (origin, caller, action) = (None, None, Action::Op(op));
-            return Ok(Self {
-                origin,
-                caller,
-                forgets: starts_forgetting,
+    #[inline]
+    pub(crate) fn decode(payload: Bytes) -> Result<Self, String> {
+        Self::of(&payload)
+    }
+
+    #[inline(always)]
+    fn of(payload: &Bytes) -> Result<Self, String> {
+        let commit = || {
+            let commit = TxnOp::Commit(plain_commit(payload)?);
+            Summary::of(&commit).map(|summary| Action::Txn(commit, summary))
+        };
+        match commit().or_else(|| plain_put(payload).map(Action::Op)) {
+            Some(action) => Ok(Self {
+                origin: None,
+                caller: None,
+                forgets: false,
                 action,
+            }),
+            None => Self::of_any(payload),
+        }
+    }
+
+    #[inline(never)]
+    fn of_any(payload: &Bytes) -> Result<Self, String> {
+        if payload.starts_with(&FORGETS) && !payload[FORGETS.len()..].starts_with(&FORGETS) {
+            let command = Self::of(&payload.slice(FORGETS.len()..))?;
+            return Ok(Self {
+                forgets: true,
+                ..command
             });
         }
-        let (payload, flat) = match split_flat_txn(&payload) {
+        let (payload, flat) = match split_flat_txn(payload) {
             Some((before, txn)) => (before, Some(Action::FlatTxn(txn))),
-            None => (payload, None),
+            None => (payload.clone(), None),
         };
         let Command {
             origin,
@@ -275,7 +321,7 @@ impl Proposed {
         Ok(Self {
             origin,
             caller,
-            forgets: forgets || starts_forgetting,
+            forgets,
             action,
         })
     }
@@ -334,7 +380,7 @@ fn content(kind: EntryKind, payload: &Bytes) -> Result<Content, String> {
     } else if payload.is_empty() {
         Ok(Content::Nothing)
     } else {
-        Proposed::decode(payload.clone()).map(Content::Command)
+        Proposed::of(payload).map(Content::Command)
     }
 }
 
@@ -366,6 +412,32 @@ mod tests {
             }
         }
         assert!(accepted > 500);
+    }
+
+    #[test]
+    fn plain_commit_agrees_with_prost_after_any_change_of_one_byte() {
+        let commit = Commit {
+            revision: 300,
+            reads_all: true,
+            keys: "keys".into(),
+            writes: "writes".into(),
+            ..Commit::default()
+        };
+        let (valid, mut accepted) = (TxnOp::Commit(commit).to_bytes(), 0);
+        for (at, byte) in (0..valid.len()).flat_map(|at| (0..=255).map(move |byte| (at, byte))) {
+            let payload = Bytes::from([&valid[..at], &[byte], &valid[at + 1..]].concat());
+            if let txn_op @ Some(_) = plain_commit(&payload).map(TxnOp::Commit) {
+                assert_eq!(
+                    Command::decode(payload),
+                    Ok(Command {
+                        txn_op,
+                        ..Command::default()
+                    })
+                );
+                accepted += 1;
+            }
+        }
+        assert!(accepted > 2_500);
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! The record of a group's mark in the engine.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes};
 use flotilla_machine::Membership;
 use raft_log::{GroupId, Index, Term};
 
@@ -141,15 +141,18 @@ impl Meta {
     }
 
     pub(crate) fn encode(&self) -> Bytes {
-        let mut out = BytesMut::with_capacity(128);
-        out.put_u8(FORMAT);
-        out.put_u64_le(self.index.0);
-        out.put_u64_le(self.term.0);
+        // Each batch has a mark, and a slice is much faster to write to than a buffer that grows.
+        let mut head = [FORMAT; 53];
+        let mut rest = &mut head[1..];
+        rest.put_u64_le(self.index.0);
+        rest.put_u64_le(self.term.0);
         for number in [self.revision, self.compact, self.compact_finished] {
-            out.put_i64_le(number);
+            rest.put_i64_le(number);
         }
-        out.put_u64_le(self.creation);
-        out.put_u32_le(self.generation);
+        rest.put_u64_le(self.creation);
+        rest.put_u32_le(self.generation);
+        let mut out = Vec::with_capacity(128);
+        out.put_slice(&head);
         put_membership(&mut out, self.membership.as_ref());
         let past = match self.past {
             Past::Kept => 0,
@@ -174,7 +177,7 @@ impl Meta {
         if flags != 0 {
             out.put_u8(flags);
         }
-        out.freeze()
+        out.into()
     }
 
     pub(crate) fn decode(record: Bytes) -> Result<Self, EngineError> {

@@ -10,9 +10,8 @@
 //! ```
 
 use bytes::{BufMut, Bytes};
-use prost::encoding::encode_varint;
 
-use super::live::varint;
+use super::live::{put_varint, varint};
 use crate::mvcc::check::KEY_BYTES_MAX;
 use flotilla_proto::command::command::{Op, TxnOp};
 use flotilla_proto::command::{Begin, Commit, Piece};
@@ -45,9 +44,9 @@ pub(crate) fn put_change(out: &mut impl BufMut, put: Put<&[u8]>) {
         Some((value, Life::Lease(id))) => (value, 2, Some(id.cast_unsigned())),
         Some((value, Life::Until(ms))) => (value, 3, Some(ms)),
     };
-    encode_varint((value.len() as u64) << 2 | kind, out);
+    put_varint(out, (value.len() as u64) << 2 | kind);
     if let Some(number) = number {
-        encode_varint(number, out);
+        put_varint(out, number);
     }
     out.put_slice(value);
 }
@@ -70,7 +69,7 @@ pub(crate) fn take_change<'a>(bytes: &mut &'a [u8]) -> Option<Put<&'a [u8]>> {
 
 #[inline]
 pub(crate) fn put_key(out: &mut Vec<u8>, key: &[u8]) {
-    encode_varint(key.len() as u64, out);
+    put_varint(out, key.len() as u64);
     out.extend_from_slice(key);
 }
 
@@ -122,9 +121,9 @@ impl Span {
         self.to.as_deref().is_none_or(|to| key < to)
     }
 
-    /// Whether no key can lie in it. Keys are not empty, so none is below a zero byte.
+    /// Whether no key can lie in it.
     pub(crate) fn is_empty(&self) -> bool {
-        !self.reaches(&self.from) || !self.reaches(&[0])
+        is_empty_span(&self.from, self.to.as_deref())
     }
 
     /// Its first key and its end as etcd's requests have them. It must not be empty.
@@ -135,8 +134,7 @@ impl Span {
     }
 
     fn take(list: &Bytes, rest: &mut &[u8]) -> Option<Self> {
-        let number = varint(rest)?;
-        let (from, to) = (take_key(rest)?, take_key(rest)?);
+        let (number, from, to) = take_span(rest)?;
         Some(Self {
             from: list.slice_ref(from),
             to: (!to.is_empty()).then(|| list.slice_ref(to)),
@@ -145,15 +143,28 @@ impl Span {
     }
 }
 
+/// Whether no key can lie in a span. Keys are not empty, so none is below a zero byte.
+#[inline]
+fn is_empty_span(from: &[u8], to: Option<&[u8]>) -> bool {
+    to.is_some_and(|to| to <= from || matches!(to, [] | [0]))
+}
+
+/// Reverses [`put_span`].
+#[inline]
+pub(crate) fn take_span<'a>(bytes: &mut &'a [u8]) -> Option<(u64, &'a [u8], &'a [u8])> {
+    Some((varint(bytes)?, take_key(bytes)?, take_key(bytes)?))
+}
+
 /// Appends a span. An empty `to` means that it has no end.
 #[inline]
 pub fn put_span(out: &mut Vec<u8>, number: u64, from: &[u8], to: &[u8]) {
-    encode_varint(number, out);
+    put_varint(out, number);
     put_key(out, from);
     put_key(out, to);
 }
 
 /// The spans of a list that [`Summary::of`] has accepted.
+#[inline]
 pub(crate) fn spans(list: &Bytes) -> impl Iterator<Item = Span> {
     let mut rest = &list[..];
     std::iter::from_fn(move || Span::take(list, &mut rest))
@@ -185,7 +196,10 @@ impl Summary {
                 for list in [&commit.keys, &commit.ranges, &commit.deleted] {
                     let mut rest = &list[..];
                     while !rest.is_empty() {
-                        Span::take(list, &mut rest).filter(|span| !span.is_empty())?;
+                        let (_, from, to) = take_span(&mut rest)?;
+                        if is_empty_span(from, Some(to).filter(|to| !to.is_empty())) {
+                            return None;
+                        }
                         summary.items += 1;
                     }
                 }

@@ -20,6 +20,7 @@ mod view;
 
 pub use crate::state::draft::Lock;
 pub use crate::state::live::MAP_ROOT;
+pub use crate::state::log_entry::COMMIT;
 pub use crate::state::tables::deadlines::deadline_of_id;
 pub use crate::state::tables::lock::changes_keys;
 pub use crate::state::txn_entry::{Life, Put, Span, put_span, put_write};

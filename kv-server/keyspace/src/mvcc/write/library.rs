@@ -17,7 +17,8 @@ use crate::state::lookups::Stored;
 use crate::state::tables::deadlines::{self, id_of_deadline};
 use crate::state::tally::Seen;
 use crate::state::txn_entry::{
-    Life, PART_WRITES, Span, Summary, deletion, is_undone, put_write, spans, take_write, writes,
+    Life, PART_WRITES, Span, Summary, deletion, is_undone, put_write, spans, take_span, take_write,
+    writes,
 };
 use crate::state::types::CommandResult;
 use flotilla_engine::EngineError;
@@ -257,12 +258,13 @@ impl Writer<'_> {
         }
         // Only a lone database logs commits that forget, and only those whose conditions held.
         let has_same_maps = self.forgets && self.store.descriptors_changed() <= commit.revision;
-        for read in spans(&commit.keys) {
-            if has_same_maps && read.number != 0 && live::is_descriptor(&read.from) {
+        let mut keys = &commit.keys[..];
+        while let Some((seen, key, _)) = take_span(&mut keys) {
+            if has_same_maps && seen != 0 && live::is_descriptor(key) {
                 continue;
             }
-            let changed = view.latest(&read.from)?.map_or(0, |latest| latest.modified);
-            if changed.cast_unsigned() != read.number {
+            let changed = view.latest(key)?.map_or(0, |latest| latest.modified);
+            if changed.cast_unsigned() != seen {
                 return Ok(false);
             }
         }

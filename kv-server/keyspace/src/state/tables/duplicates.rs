@@ -152,6 +152,9 @@ impl Table for Duplicates {
     }
 
     fn flush(&mut self, rows: &mut Rows) {
+        if self.changed.is_empty() {
+            return;
+        }
         for member in std::mem::take(&mut self.changed) {
             let key = rows.keys.duplicate(member);
             match self.rows.get(&member) {

@@ -5,7 +5,7 @@ use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use flotilla_keyspace::mvcc::{CommandOutput, CommandResult, SpaceClaim};
+use flotilla_keyspace::mvcc::{CommandOutput, CommandResult, SpaceClaim, set_forgets};
 use flotilla_keyspace::txn::{Claim, Guard, WriteLock};
 use flotilla_keyspace::{Error as Refusal, reply};
 use flotilla_local::membership::levels::Level;
@@ -196,7 +196,7 @@ impl Db {
             is_ordered: batch.is_some(),
             gated: (batch.filter(|_| order.needs_gate()))
                 .map(|batch| (Arc::clone(&order.gate), batch.touched())),
-            payload,
+            payload: set_forgets(&payload, false),
             _claim: claim,
             sender,
         };

@@ -17,7 +17,8 @@ const SCANS_QUEUED_MAX: usize = 64;
 
 /// The calls of a driver beyond those of a [`Replica`].
 pub(crate) trait Driver: Send + Sync {
-    /// Runs a command on this thread as far as it can, and waits for its outcome.
+    /// Runs a command on this thread as far as it can, and waits for its outcome. Only here may a command start with the bit `forgets`,
+    /// which the driver keeps or removes.
     fn commit(&self, payload: Bytes) -> Result<CommandOutput, HostError>;
 
     /// As [`Replica::propose`], but it fails instead of passing the command to another leader.

@@ -4,7 +4,7 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use flotilla_keyspace::mvcc::{CommandOutput, KvStateMachine};
+use flotilla_keyspace::mvcc::{CommandOutput, KvStateMachine, set_forgets};
 use flotilla_keyspace::reply;
 use flotilla_machine::{HostError, Reply};
 use flotilla_node::{Front, GroupReplica, KeyspaceKind, Node, WantedKeyspace};
@@ -30,7 +30,7 @@ struct Hosted {
 
 impl Driver for Hosted {
     fn commit(&self, payload: Bytes) -> std::result::Result<CommandOutput, HostError> {
-        self.proposer.propose(self.replica.group, payload)
+        (self.proposer).propose(self.replica.group, set_forgets(&payload, false))
     }
 
     fn propose_here(&self, payload: Bytes, reply: Reply<CommandOutput>) {

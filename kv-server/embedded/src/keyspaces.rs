@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use flotilla_keyspace::auth::Access;
-use flotilla_keyspace::mvcc::{self, Cause, Demand, KEYSPACES_MAX, Store};
+use flotilla_keyspace::mvcc::{self, Cause, Demand, FORGETS, KEYSPACES_MAX, Store};
 use flotilla_keyspace::watch::WatchHub;
 use flotilla_keyspace::{LocalKeyspace, LocalState, Replica};
 use flotilla_local::membership::bootstrap::cluster_of;
@@ -147,7 +147,15 @@ impl Keyspace {
     /// An encoded command as the log has it.
     pub(crate) fn with_caller(&self, command: &Bytes) -> Bytes {
         match self.root().and_then(|root| root.caller()) {
-            Some(root) => [&mvcc::call(root, &())[..], command].concat().into(),
+            Some(root) => {
+                let bit = if command.starts_with(&FORGETS) {
+                    FORGETS.len()
+                } else {
+                    0
+                };
+                let (bit, rest) = command.split_at(bit);
+                [bit, &mvcc::call(root, &()), rest].concat().into()
+            }
             None => command.clone(),
         }
     }

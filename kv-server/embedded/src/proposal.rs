@@ -3,7 +3,7 @@
 //! Puts, deletes and their commits are encoded straight from the caller's bytes. The result equals prost's encoding of the same `Command`.
 
 use bytes::Bytes;
-use flotilla_keyspace::mvcc::{Demand, KEY_BYTES_MAX, check_delete, check_put};
+use flotilla_keyspace::mvcc::{Demand, FORGETS, KEY_BYTES_MAX, check_delete, check_put};
 use flotilla_keyspace::txn::{
     COMMIT, Commit, Life, Put, Span, Transaction, TxnOp, changes_keys, put_span, put_write,
 };
@@ -39,6 +39,14 @@ pub(crate) struct Write<'a> {
 
 fn field_bytes(len: usize) -> usize {
     1 + encoded_len_varint(len as u64) + len
+}
+
+/// Starts a command that writes keys, with space for so many more bytes.
+#[inline]
+fn start_command(bytes: usize) -> Vec<u8> {
+    let mut out = Vec::with_capacity(FORGETS.len() + bytes);
+    out.extend_from_slice(&FORGETS);
+    out
 }
 
 /// Starts a length-delimited field.
@@ -138,7 +146,7 @@ impl<'a> Write<'a> {
 
 #[derive(Default)]
 pub(crate) struct Proposal {
-    /// An encoded `Command`.
+    /// An encoded `Command`. One that writes keys starts with [`FORGETS`], so that the lone driver need not copy it to add that bit.
     pub(crate) command: Bytes,
     pub(crate) demand: Demand,
     /// It changes no key, so it does not take the write lock.
@@ -213,8 +221,13 @@ impl Proposal {
     }
 
     pub(crate) fn of_txn(op: &TxnOp, demand: Demand) -> Self {
+        let mut out = match op {
+            TxnOp::Commit(_) => start_command(op.encoded_len()),
+            _ => Vec::with_capacity(op.encoded_len()),
+        };
+        op.encode(&mut out);
         Self {
-            command: op.to_bytes(),
+            command: out.into(),
             demand,
             ..Self::default()
         }
@@ -230,7 +243,7 @@ impl Proposal {
     ) -> Result<Self> {
         let (mut totals, mut write_bytes) = (Totals::default(), 0);
         let (guess, keys_guess) = (bytes + 3 * writes.len(), 16 * keys.len());
-        let mut out = Vec::with_capacity(guess + writes.len() + keys_guess + 96);
+        let mut out = start_command(guess + writes.len() + keys_guess + 96);
         out.extend_from_slice(&COMMIT);
         put_delimited(&mut out, guess + keys_guess + 8, |out| {
             if revision != 0 {
@@ -281,7 +294,7 @@ impl Proposal {
 
     pub(crate) fn single(write: Write<'_>) -> Result<Self> {
         let mut proposal = Self::default();
-        let mut out = Vec::with_capacity(proposal.count(write)?);
+        let mut out = start_command(proposal.count(write)?);
         write.encode(write.field(), &mut out);
         proposal.command = out.into();
         Ok(proposal)
@@ -294,7 +307,7 @@ impl Proposal {
         for write in writes {
             bytes += field_bytes(proposal.count(*write)?);
         }
-        let mut out = Vec::with_capacity(field_bytes(bytes));
+        let mut out = start_command(field_bytes(bytes));
         put_header(&mut out, TXN, bytes);
         message::encode_repeated(COMPARE, compares, &mut out);
         for is_put in [true, false] {
@@ -357,7 +370,10 @@ mod tests {
                 writes,
                 ..Commit::default()
             };
-            assert_eq!(ours.unwrap().command, TxnOp::Commit(commit).to_bytes());
+            assert_eq!(
+                ours.unwrap().command,
+                [&FORGETS, &TxnOp::Commit(commit).to_bytes()[..]].concat()
+            );
         }
     }
 
@@ -411,7 +427,10 @@ mod tests {
                     }),
                 ),
             ] {
-                assert_eq!(ours.unwrap().command, Command::from(op).encode_to_vec());
+                assert_eq!(
+                    ours.unwrap().command,
+                    [&FORGETS, &Command::from(op).encode_to_vec()[..]].concat()
+                );
             }
         }
     }

@@ -598,6 +598,8 @@ fn salvage_of_a_lost_long_value_does_not_return_the_older_one() {
 #[test]
 fn lease_expiry_and_compaction_on_lost_pages_stop_nothing_else() {
     let (_root, dir) = filled(Kind::Etcd, |db| {
+        // Writes have revision records only while a watch is open.
+        let _watch = db.watch(..).unwrap();
         // Its revision record gets a page of its own, with others before the system tables.
         for name in ["compacted", "later"] {
             db.put(name.repeat(1_000), "").unwrap();

@@ -40,7 +40,7 @@ pub use crate::state::full_disk::passes_full_disk;
 pub use crate::state::kinds::describe_entry;
 pub use crate::state::linear::LinearMachine;
 pub use crate::state::log_entry::change_roles;
-pub use crate::state::log_entry::{call, stamp};
+pub use crate::state::log_entry::{FORGETS, call, set_forgets, stamp};
 #[cfg(feature = "full")]
 pub use crate::state::machine::KvStateMachine;
 pub use crate::state::new_cluster::NewCluster;

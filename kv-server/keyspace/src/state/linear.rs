@@ -342,7 +342,9 @@ impl LinearMachine {
             return None;
         }
         let decoded = decode(entries).ok()?;
-        if !decoded.iter().all(is_plain) {
+        // Such a batch could not follow a step of the compaction, whose floor it moves.
+        let forgets = |entry: &Decoded| matches!(&entry.content, Content::Command(command) if command.forgets);
+        if !decoded.iter().all(is_plain) || decoded.iter().any(forgets) {
             return None;
         }
         self.read_ahead(&decoded);

@@ -26,17 +26,19 @@ use flotilla_proto::etcdserverpb::{
 };
 
 /// The field `forgets` of a command.
-const FORGETS: [u8; 3] = [0xd0, 0x01, 0x01];
+pub const FORGETS: [u8; 3] = [0xd0, 0x01, 0x01];
 /// The tag of its field `commit`.
 pub const COMMIT: [u8; 2] = [0x9a, 0x01];
 
-/// Puts the bit `forgets` in front of an encoded command.
+/// An encoded command with or without [`FORGETS`] in front. It is copied only if that has to be added.
 #[inline]
-pub(crate) fn forgetting(payload: &[u8]) -> Bytes {
-    let mut out = Vec::with_capacity(FORGETS.len() + payload.len());
-    out.extend_from_slice(&FORGETS);
-    out.extend_from_slice(payload);
-    out.into()
+#[must_use]
+pub fn set_forgets(payload: &Bytes, forgets: bool) -> Bytes {
+    match (payload.starts_with(&FORGETS), forgets) {
+        (true, false) => payload.slice(FORGETS.len()..),
+        (false, true) => [&FORGETS[..], payload].concat().into(),
+        _ => payload.clone(),
+    }
 }
 
 /// Puts the caller in front of an encoded command.
@@ -214,10 +216,11 @@ fn split_flat_txn(payload: &Bytes) -> Option<(Bytes, FlatTxn)> {
     Some((payload.slice(..payload.len() - command.len()), txn))
 }
 
-/// Decodes one of the two most frequent commands without prost's general loop: a put with only a key and a value.
+/// Decodes one of the two most frequent commands without prost's general loop: a put with only a key and a value. `command` is a
+/// part of `payload`.
 #[inline]
-fn plain_put(payload: &Bytes) -> Option<Op> {
-    let (put, after_put) = split_field(payload, 1)?;
+fn plain_put(payload: &Bytes, command: &[u8]) -> Option<Op> {
+    let (put, after_put) = split_field(command, 1)?;
     let (key, rest) = split_field(put, 1)?;
     let (value, after_value) = split_field(rest, 2)?;
     (after_put.is_empty() && after_value.is_empty()).then(|| {
@@ -231,8 +234,8 @@ fn plain_put(payload: &Bytes) -> Option<Op> {
 
 /// The same for the other one: a commit that writes keys, and has read only single keys, if any.
 #[inline]
-fn plain_commit(payload: &Bytes) -> Option<Commit> {
-    let mut rest = payload.strip_prefix(&COMMIT)?;
+fn plain_commit(payload: &Bytes, command: &[u8]) -> Option<Commit> {
+    let mut rest = command.strip_prefix(&COMMIT)?;
     if decode_varint(&mut rest).ok()? != rest.len() as u64 {
         return None;
     }
@@ -263,33 +266,28 @@ impl Proposed {
 
     #[inline(always)]
     fn of(payload: &Bytes) -> Result<Self, String> {
+        let after_bit = payload.strip_prefix(&FORGETS);
+        let (forgets, command) = (after_bit.is_some(), after_bit.unwrap_or(payload));
         let commit = || {
-            let commit = TxnOp::Commit(plain_commit(payload)?);
+            let commit = TxnOp::Commit(plain_commit(payload, command)?);
             Summary::of(&commit).map(|summary| Action::Txn(commit, summary))
         };
-        match commit().or_else(|| plain_put(payload).map(Action::Op)) {
+        match commit().or_else(|| plain_put(payload, command).map(Action::Op)) {
             Some(action) => Ok(Self {
                 origin: None,
                 caller: None,
-                forgets: false,
+                forgets,
                 action,
             }),
-            None => Self::of_any(payload),
+            None => Self::of_any(payload.slice_ref(command), forgets),
         }
     }
 
     #[inline(never)]
-    fn of_any(payload: &Bytes) -> Result<Self, String> {
-        if payload.starts_with(&FORGETS) && !payload[FORGETS.len()..].starts_with(&FORGETS) {
-            let command = Self::of(&payload.slice(FORGETS.len()..))?;
-            return Ok(Self {
-                forgets: true,
-                ..command
-            });
-        }
-        let (payload, flat) = match split_flat_txn(payload) {
+    fn of_any(payload: Bytes, has_bit: bool) -> Result<Self, String> {
+        let (payload, flat) = match split_flat_txn(&payload) {
             Some((before, txn)) => (before, Some(Action::FlatTxn(txn))),
-            None => (payload.clone(), None),
+            None => (payload, None),
         };
         let Command {
             origin,
@@ -321,7 +319,7 @@ impl Proposed {
         Ok(Self {
             origin,
             caller,
-            forgets,
+            forgets: forgets || has_bit,
             action,
         })
     }
@@ -399,7 +397,7 @@ mod tests {
             for (at, byte) in (0..valid.len()).flat_map(|at| (0..=255).map(move |byte| (at, byte)))
             {
                 let payload = Bytes::from([&valid[..at], &[byte], &valid[at + 1..]].concat());
-                if let op @ Some(_) = plain_put(&payload) {
+                if let op @ Some(_) = plain_put(&payload, &payload) {
                     assert_eq!(
                         Command::decode(payload),
                         Ok(Command {
@@ -426,7 +424,7 @@ mod tests {
         let (valid, mut accepted) = (TxnOp::Commit(commit).to_bytes(), 0);
         for (at, byte) in (0..valid.len()).flat_map(|at| (0..=255).map(move |byte| (at, byte))) {
             let payload = Bytes::from([&valid[..at], &[byte], &valid[at + 1..]].concat());
-            if let txn_op @ Some(_) = plain_commit(&payload).map(TxnOp::Commit) {
+            if let txn_op @ Some(_) = plain_commit(&payload, &payload).map(TxnOp::Commit) {
                 assert_eq!(
                     Command::decode(payload),
                     Ok(Command {
@@ -443,8 +441,9 @@ mod tests {
     #[test]
     fn bit_forgets_means_the_same_at_either_end_of_a_command() {
         let bare = Bytes::from_static(b"\x0a\x06\x0a\x01k\x12\x01v");
-        let command = Command::decode(forgetting(&bare)).unwrap();
-        for payload in [forgetting(&bare), command.encode_to_vec().into()] {
+        let command = Command::decode(set_forgets(&bare, true)).unwrap();
+        assert_eq!(set_forgets(&set_forgets(&bare, true), false), bare);
+        for payload in [set_forgets(&bare, true), command.encode_to_vec().into()] {
             assert!(Proposed::decode(payload).unwrap().forgets);
         }
     }

@@ -17,7 +17,6 @@ use flotilla_proto::command::command::TxnOp;
 pub(super) fn is_plain(entry: &Decoded) -> bool {
     let Content::Command(Proposed {
         origin: None,
-        forgets: false,
         action,
         ..
     }) = &entry.content

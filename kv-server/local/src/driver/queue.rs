@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
 use std::thread::Thread;
 
 use bytes::Bytes;
-use flotilla_keyspace::mvcc::CommandOutput;
+use flotilla_keyspace::mvcc::{CommandOutput, set_forgets};
 use flotilla_machine::{HostError, Reply};
 use raft_log::GroupId;
 
@@ -70,7 +70,7 @@ impl Command {
     fn forward(self, successor: &Successor) {
         successor(
             self.group,
-            self.payload,
+            set_forgets(&self.payload, false),
             self.reply.unwrap_or_else(|| Box::new(drop)),
         );
     }

@@ -252,8 +252,9 @@ fn commands_during_a_hand_over_reach_the_successor_in_their_order() {
         sender.send(payload).unwrap();
         reply(Err(HostError::Timeout));
     }));
+    let forgetting = flotilla_keyspace::mvcc::set_forgets(&put(2, 1, 0), true);
     assert_eq!(
-        local.commit(DATA_GROUP, put(2, 1, 0)).unwrap_err(),
+        local.commit(DATA_GROUP, forgetting).unwrap_err(),
         HostError::Timeout
     );
     assert!(forwarded.try_iter().eq((0..3).map(|key| put(key, 1, 0))));

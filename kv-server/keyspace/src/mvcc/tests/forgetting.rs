@@ -265,7 +265,9 @@ fn check(seed: u64) -> bool {
             Ordering::Relaxed,
         );
         let lists = (0..rng.random_range(1..4)).map(|_| random_commands(rng, &lone_one.store));
-        let mut commands = &lists.collect::<Vec<_>>().concat()[..];
+        let lists = lists.collect::<Vec<_>>().concat().into_iter();
+        let lists = lists.map(|command| set_forgets(&command, rng.random()));
+        let mut commands = &lists.collect::<Vec<_>>()[..];
         while !commands.is_empty() {
             let (entries, outputs) = commit_some(&mut lone_one, commands);
             commands = &commands[outputs.len()..];
@@ -358,7 +360,8 @@ fn forgetting_deletion_after_a_watch_uncovers_no_version_and_all_history_goes() 
     let mut rig = lone(Arc::default());
     rig.heard.1.store(true, Ordering::Relaxed);
     for value in ["1", "2"] {
-        let (entries, _) = commit_some(&mut rig, &[commit(&[(".m/a/1", Some(value))])]);
+        let offered = set_forgets(&commit(&[(".m/a/1", Some(value))]), true);
+        let (entries, _) = commit_some(&mut rig, &[offered]);
         assert!(
             !Proposed::decode(entries[0].payload.clone())
                 .unwrap()

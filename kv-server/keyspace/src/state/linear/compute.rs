@@ -4,7 +4,7 @@
 //! those, and then calls [`LinearMachine::publish`] or [`LinearMachine::discard`], before any other call. Applying the same entries gives the
 //! same state.
 //!
-//! Only these calls give a command the bit `forgets`, and only in its entry. So a command that moves to another driver never has it.
+//! These calls decide whether a command's entry has the bit `forgets`. A proposer puts the bit in front of a command only to spare them a copy.
 
 use bytes::Bytes;
 use flotilla_engine::{Encoded, EngineError};
@@ -18,7 +18,7 @@ use crate::Error;
 use crate::mvcc::write::Written;
 use crate::state::damage;
 use crate::state::job::Ready;
-use crate::state::log_entry::{Action, Content, Decoded, Proposed, forgetting};
+use crate::state::log_entry::{Action, Content, Decoded, Proposed, set_forgets};
 use crate::state::prepared::is_plain;
 use crate::state::types::CommandOutput;
 
@@ -86,7 +86,7 @@ impl LinearMachine {
             let (is_plain, mut forgets) = (changes_only_keys(&decoded), false);
             if let Content::Command(command) = &mut decoded.content {
                 forgets = may_forget && command.action.can_forget();
-                command.forgets |= forgets;
+                command.forgets = forgets;
             }
             let Some((output, _)) = apply_if_fits(&mut writer, decoded, None)? else {
                 break;
@@ -95,11 +95,7 @@ impl LinearMachine {
             if meta.revision == revision && (is_plain || output.is_err()) {
                 (meta.index, meta.term) = before;
             } else {
-                let payload = if forgets {
-                    forgetting(payload)
-                } else {
-                    payload.clone()
-                };
+                let payload = set_forgets(payload, forgets);
                 entries.push(Entry {
                     index,
                     term,
@@ -131,10 +127,7 @@ impl LinearMachine {
         pause: &dyn Fn() -> u64,
     ) -> Result<CommandOutput, ApplyError> {
         let (index, kind) = (self.meta.index.next(), EntryKind::Normal);
-        let payload = match self.forgets() {
-            true => forgetting(payload),
-            false => payload.clone(),
-        };
+        let payload = set_forgets(payload, self.forgets());
         let entry = Entry {
             index,
             term,

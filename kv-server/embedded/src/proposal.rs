@@ -5,12 +5,13 @@
 use bytes::Bytes;
 use flotilla_keyspace::mvcc::{Demand, FORGETS, KEY_BYTES_MAX, check_delete, check_put};
 use flotilla_keyspace::txn::{
-    COMMIT, Commit, Life, Put, Span, Transaction, TxnOp, changes_keys, put_span, put_write,
+    COMMIT, Commit, Life, Put, Span, Transaction, TxnOp, changes_keys, put_span, put_varint,
+    put_write,
 };
 use flotilla_proto::command::{Command, command::Op};
 use flotilla_proto::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest};
 use prost::Message;
-use prost::encoding::{encode_varint, encoded_len_varint, int64, message};
+use prost::encoding::{encoded_len_varint, int64, message};
 
 use crate::Result;
 
@@ -53,10 +54,7 @@ fn start_command(bytes: usize) -> Vec<u8> {
 #[inline]
 fn put_header(out: &mut Vec<u8>, field: u8, len: usize) {
     out.push(field << 3 | 2);
-    match u8::try_from(len) {
-        Ok(short @ ..128) => out.push(short),
-        _ => encode_varint(len as u64, out),
-    }
+    put_varint(out, len as u64);
 }
 
 /// Appends a length, and the bytes that `fill` appends. They are moved unless their length takes as many bytes as `guess`.
@@ -66,9 +64,9 @@ fn put_delimited(
     guess: usize,
     fill: impl FnOnce(&mut Vec<u8>) -> Result<()>,
 ) -> Result<()> {
-    let (at, reserved) = (out.len(), encoded_len_varint(guess as u64));
-    out.extend_from_slice(&[0; 10]);
-    out.truncate(at + reserved);
+    let at = out.len();
+    put_varint(out, guess as u64);
+    let reserved = out.len() - at;
     fill(out)?;
     let len = (out.len() - at - reserved) as u64;
     if encoded_len_varint(len) != reserved {
@@ -77,7 +75,7 @@ fn put_delimited(
             std::iter::repeat_n(0, encoded_len_varint(len)),
         );
     }
-    encode_varint(len, &mut &mut out[at..]);
+    put_varint(&mut &mut out[at..], len);
     Ok(())
 }
 
@@ -248,7 +246,7 @@ impl Proposal {
         put_delimited(&mut out, guess + keys_guess + 8, |out| {
             if revision != 0 {
                 out.push(REVISION << 3);
-                encode_varint(revision.cast_unsigned(), out);
+                put_varint(out, revision.cast_unsigned());
             }
             if keys_guess > 0 {
                 out.push(KEYS << 3 | 2);

@@ -505,12 +505,13 @@ impl LinearMachine {
         if let (true, Some(checks)) = (is_cut, &self.checks) {
             checks.cut(StateCut::open(&self.audience.store)?);
         }
-        self.spare = Spare {
-            changes: changes.recycle(),
-            notes: recycle(notes),
-            revisions: recycle(revisions),
-            superseded: recycle(superseded),
-        };
+        // A computed batch has returned its buffer already.
+        if !changes.is_empty() {
+            self.spare.changes = changes.recycle();
+        }
+        self.spare.notes = recycle(notes);
+        self.spare.revisions = recycle(revisions);
+        self.spare.superseded = recycle(superseded);
         Ok(())
     }
 }

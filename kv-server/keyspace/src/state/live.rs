@@ -90,9 +90,9 @@ pub(super) fn varint(bytes: &mut &[u8]) -> Option<u64> {
     None
 }
 
-/// Faster than prost's encoder.
+/// Appends a varint, faster than prost's encoder does.
 #[inline(always)]
-pub(super) fn put_varint(out: &mut impl BufMut, mut number: u64) {
+pub fn put_varint(out: &mut impl BufMut, mut number: u64) {
     while number >= 128 {
         out.put_slice(&[number as u8 | 128]);
         number >>= 7;

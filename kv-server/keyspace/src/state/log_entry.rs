@@ -25,6 +25,8 @@ use flotilla_proto::etcdserverpb::{
     LeaseRevokeRequest, PutRequest, RequestOp, request_op::Request,
 };
 
+const MALFORMED: &str = "its transaction is malformed";
+
 /// The field `forgets` of a command.
 pub const FORGETS: [u8; 3] = [0xd0, 0x01, 0x01];
 /// The tag of its field `commit`.
@@ -233,7 +235,7 @@ fn plain_put(payload: &Bytes, command: &[u8]) -> Option<Op> {
 }
 
 /// The same for the other one: a commit that writes keys, and has read only single keys, if any.
-#[inline]
+#[inline(always)]
 fn plain_commit(payload: &Bytes, command: &[u8]) -> Option<Commit> {
     let mut rest = command.strip_prefix(&COMMIT)?;
     if decode_varint(&mut rest).ok()? != rest.len() as u64 {
@@ -268,19 +270,21 @@ impl Proposed {
     fn of(payload: &Bytes) -> Result<Self, String> {
         let after_bit = payload.strip_prefix(&FORGETS);
         let (forgets, command) = (after_bit.is_some(), after_bit.unwrap_or(payload));
-        let commit = || {
-            let commit = TxnOp::Commit(plain_commit(payload, command)?);
-            Summary::of(&commit).map(|summary| Action::Txn(commit, summary))
+        let action = if let Some(commit) = plain_commit(payload, command) {
+            let commit = TxnOp::Commit(commit);
+            let summary = Summary::of(&commit).ok_or(MALFORMED)?;
+            Action::Txn(commit, summary)
+        } else if let Some(put) = plain_put(payload, command) {
+            Action::Op(put)
+        } else {
+            return Self::of_any(payload.slice_ref(command), forgets);
         };
-        match commit().or_else(|| plain_put(payload, command).map(Action::Op)) {
-            Some(action) => Ok(Self {
-                origin: None,
-                caller: None,
-                forgets,
-                action,
-            }),
-            None => Self::of_any(payload.slice_ref(command), forgets),
-        }
+        Ok(Self {
+            origin: None,
+            caller: None,
+            forgets,
+            action,
+        })
     }
 
     #[inline(never)]
@@ -305,7 +309,7 @@ impl Proposed {
         });
         let action = match (txn_op, roles, op) {
             (Some(txn), ..) => {
-                let summary = Summary::of(&txn).ok_or("its transaction is malformed")?;
+                let summary = Summary::of(&txn).ok_or(MALFORMED)?;
                 Action::Txn(txn, summary)
             }
             (_, Some(roles), _) => {
@@ -350,7 +354,7 @@ impl Decoded {
     }
 
     /// The same from its parts.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn new(
         (index, term): (Index, Term),
         kind: EntryKind,
@@ -369,7 +373,7 @@ impl Decoded {
     }
 }
 
-#[inline]
+#[inline(always)]
 fn content(kind: EntryKind, payload: &Bytes) -> Result<Content, String> {
     if kind == EntryKind::Config {
         let context = Membership::context(payload).map_err(|error| error.to_string())?;

@@ -52,7 +52,7 @@ pub(crate) fn put_change(out: &mut impl BufMut, put: Put<&[u8]>) {
 }
 
 /// Takes a change off the front. The outer `None` means that it is malformed.
-#[inline]
+#[inline(always)]
 pub(crate) fn take_change<'a>(bytes: &mut &'a [u8]) -> Option<Put<&'a [u8]>> {
     let head = varint(bytes)?;
     let life = match head & 3 {
@@ -150,7 +150,7 @@ fn is_empty_span(from: &[u8], to: Option<&[u8]>) -> bool {
 }
 
 /// Reverses [`put_span`].
-#[inline]
+#[inline(always)]
 pub(crate) fn take_span<'a>(bytes: &mut &'a [u8]) -> Option<(u64, &'a [u8], &'a [u8])> {
     Some((varint(bytes)?, take_key(bytes)?, take_key(bytes)?))
 }
@@ -167,7 +167,7 @@ pub fn put_span(out: &mut Vec<u8>, number: u64, from: &[u8], to: &[u8]) {
 #[inline]
 pub(crate) fn spans(list: &Bytes) -> impl Iterator<Item = Span> {
     let mut rest = &list[..];
-    std::iter::from_fn(move || Span::take(list, &mut rest))
+    std::iter::from_fn(move || (!rest.is_empty()).then(|| Span::take(list, &mut rest))?)
 }
 
 /// Whether a piece lies in one of the intervals of [`Commit::undone`].

@@ -19,7 +19,7 @@ mod tree;
 mod view;
 
 pub use crate::state::draft::Lock;
-pub use crate::state::live::MAP_ROOT;
+pub use crate::state::live::{MAP_ROOT, put_varint};
 pub use crate::state::log_entry::COMMIT;
 pub use crate::state::tables::deadlines::deadline_of_id;
 pub use crate::state::tables::lock::changes_keys;

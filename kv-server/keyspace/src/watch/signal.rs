@@ -46,6 +46,9 @@ impl<T: Copy> Source<T> {
         let mut state = locked(&self.0);
         change(&mut state.value);
         state.version += 1;
+        if state.waiting.is_empty() {
+            return;
+        }
         let waiting = take(&mut state.waiting);
         drop(state);
         waiting.into_values().for_each(Waker::wake);

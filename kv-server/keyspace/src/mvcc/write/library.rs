@@ -118,7 +118,9 @@ impl Writer<'_> {
 
     /// Checks the alarms and the caller. The library is always root.
     fn admit(&self, has_puts: bool, caller: Option<&Caller>) -> Result<(), Error> {
-        self.tables.alarms.check(&like(has_puts))?;
+        if !self.tables.alarms.is_empty() {
+            self.tables.alarms.check(&like(has_puts))?;
+        }
         match self.tables.auth.state() {
             auth if auth.is_enabled() => auth.check_root(caller.and_then(Identity::of).as_ref()),
             _ => Ok(()),

@@ -109,7 +109,7 @@ impl LinearMachine {
         if written.meta.index > self.meta.index {
             let rows = written.changes.encode().map_err(failed)?;
             // The log is about to copy the commands too.
-            written.changes = std::mem::take(&mut written.changes).recycle();
+            self.spare.changes = std::mem::take(&mut written.changes).recycle();
             self.computed = Some(Computed::Small(written, rows));
         }
         Ok(())

@@ -31,6 +31,10 @@ pub(crate) struct Alarms {
 }
 
 impl Alarms {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.rows.is_empty()
+    }
+
     /// All of them, those of one kind together, and whether a member raised each by itself.
     fn list(&self) -> Vec<(AlarmMember, bool)> {
         let rows = self.rows.iter();

@@ -137,6 +137,9 @@ impl Table for Auth {
     }
 
     fn publish(&mut self, audience: &Audience, _: Index) {
+        if self.news.is_empty() && !self.changed {
+            return;
+        }
         for news in std::mem::take(&mut self.news) {
             let Some(tokens) = &audience.tokens else {
                 continue;

@@ -6,27 +6,25 @@ use std::time::Duration;
 
 use flotilla::{Db, Keep, Map};
 
-/// Checks the median, because a write may also do the host's periodic work. On a busy machine the host's thread may do most writes, with
-/// five allocations fewer for the caller, so those do not count.
-fn assert_allocations(limit: u64, mut write: impl FnMut(u32)) {
+/// The median, because a write may also do the periodic maintenance.
+fn allocations(mut write: impl FnMut(u32)) -> u64 {
     let count = |n| allocation_counter::measure(|| write(n)).count_total;
-    let own = (0..100_000).map(count).filter(|count| count + 3 >= limit);
-    let mut counts: Vec<_> = own.take(500).collect();
-    assert_eq!(counts.len(), 500, "the caller does few writes itself");
+    let mut counts: Vec<_> = (0..500).map(count).collect();
     counts.sort_unstable();
-    assert!(counts[250] <= limit, "{}", counts[250]);
+    counts[250]
 }
 
 #[test]
 fn small_write_makes_few_allocations() {
-    // Without history, the hub keeps each revision's events for a watch that is just opening.
-    for (keep, for_hub) in [(Keep::Revisions(10_000), 0), (Keep::None, 1)] {
+    for (keep, limits) in [(Keep::None, [5, 5]), (Keep::Revisions(10_000), [7, 7])] {
         let db = Db::options().history(keep).sync_every(Duration::MAX);
         let db = db.open_temporary().unwrap();
         let rows = db.map(Map::<u32>::new("rows")).unwrap();
-        assert_allocations(9 + for_hub, |n| {
-            _ = db.put(n.to_be_bytes(), [7; 100]).unwrap()
-        });
-        assert_allocations(12 + for_hub, |n| rows.put(n, [7; 100]).unwrap());
+        let plain = allocations(|n| _ = db.put(n.to_be_bytes(), [7; 100]).unwrap());
+        let of_map = allocations(|n| rows.put(n, [7; 100]).unwrap());
+        assert!(
+            plain <= limits[0] && of_map <= limits[1],
+            "{keep:?}: {plain} and {of_map}"
+        );
     }
 }

@@ -225,6 +225,11 @@ impl WatchHub {
         self.announce(revision);
     }
 
+    /// Drops the revisions that are in memory, so that watches read them from the history.
+    pub fn evict_all(&self) {
+        self.shrink_to(0);
+    }
+
     /// The newest published revision.
     #[must_use]
     pub fn newest(&self) -> i64 {

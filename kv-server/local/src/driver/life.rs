@@ -174,6 +174,8 @@ impl Local {
                 while group.replay(dir)? {
                     group.tick(self, self.pause())?;
                 }
+                // The replayed events may be older than the compaction floor.
+                group.published.keyspace.hub.evict_all();
                 // The replay may have recorded the remaining times of leases.
                 group.published.keyspace.lessor.start();
                 group.tick(self, self.now())

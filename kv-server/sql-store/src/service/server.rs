@@ -254,6 +254,12 @@ impl Server {
         changes
     }
 
+    /// Whether a member has stalled for long enough to lose its epoch.
+    #[cfg(test)]
+    pub(super) fn is_obstructed(&self) -> bool {
+        (self.peers.values()).any(|peer| peer.obstruction > OBSTRUCTION_TICKS)
+    }
+
     /// Whether a session of another member waits for one of this member. Waiting for an advisory lock is normal, and does not count.
     fn blocks_others(&self, member: u64) -> bool {
         let mut others = self.peers.iter().filter(|(id, _)| **id != member);

@@ -185,7 +185,7 @@ fn run(seed: u64) -> Result<Run, &'static str> {
         let has_failed =
             (history.errors.iter()).any(|kind| !matches!(kind, Kind::Deadlock | Kind::LockTaken));
         require(
-            !has_failed || faults == Faults::Members,
+            !has_failed || faults == Faults::Members || world.was_obstructed,
             "a call failed although all members were in contact",
         )?;
     }
@@ -199,9 +199,12 @@ fn seeds() -> u64 {
 #[test]
 fn faults_lose_no_update_number_schema_change_or_notification() {
     let (mut commits, mut numbers, mut received, mut errors) = (0, 0, 0, Vec::new());
-    for seed in 0..seeds() {
+    let mut obstructed = 0;
+    // In seed 44, lost messages alone cost a member its locks.
+    for seed in (0..seeds()).chain([44]) {
         let run = run(seed).unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
         let (world, history) = (run.world.borrow(), run.history.borrow());
+        obstructed += u64::from(seed % 4 == 0 && world.was_obstructed);
         commits += world.attempts.iter().filter(|one| one.missing == 0).count();
         numbers += history.numbers.len();
         received += history
@@ -211,6 +214,10 @@ fn faults_lose_no_update_number_schema_change_or_notification() {
             .sum::<usize>();
         errors.extend(history.errors.iter().copied());
     }
+    assert!(
+        (1..=1 + seeds() / 16).contains(&obstructed),
+        "{obstructed} runs without cuts have revoked locks"
+    );
     let count = |kind| errors.iter().filter(|one| **one == kind).count();
     let [deadlocks, lost] = [Kind::Deadlock, Kind::LocksLost].map(count);
     println!(

@@ -85,6 +85,8 @@ pub(super) struct World {
     pub(super) faults: Faults,
     /// Sessions take no locks, so the loss of a member disconnects no listener elsewhere.
     pub(super) only_notifies: bool,
+    /// Lost messages have made a member keep others waiting for so long that the oracle revokes its locks.
+    pub(super) was_obstructed: bool,
     pub(super) members: Vec<Member>,
     pub(super) rows: BTreeMap<u64, EpochRow>,
     /// By epoch.
@@ -124,6 +126,7 @@ impl World {
             step: 0,
             faults,
             only_notifies: seed % 16 == 15,
+            was_obstructed: false,
             members: (0..MEMBERS).map(|id| Member::new(id, 0)).collect(),
             rows: BTreeMap::new(),
             buckets: BTreeMap::new(),
@@ -298,6 +301,7 @@ impl World {
                 self.schedule(Packet::Swap(change));
             }
         }
+        self.was_obstructed |= self.oracle().server.is_obstructed();
     }
 
     fn schedule(&mut self, packet: Packet) {

@@ -357,7 +357,7 @@ impl Local {
         let failure =
             (self.failure.get().cloned()).map_or(Ok(()), |cause| Err(NodeError::Host(cause)));
         if state.is_running && !dir.config.read_only {
-            let keep = if dir.log.entry_bytes() > dir.log_budget() {
+            let keep = if self.is_log_long(&state) {
                 Keep::Needed
             } else {
                 Keep::Whole

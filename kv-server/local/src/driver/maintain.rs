@@ -87,19 +87,25 @@ impl Local {
         Ok(())
     }
 
+    /// Whether the log is above its budget. A restart may need all of it to rebuild a keyspace that is stuck, which raises the budget.
+    pub(super) fn is_log_long(&self, state: &State) -> bool {
+        let is_stuck = (state.groups.values()).any(|group| !group.published.is_current());
+        self.dir.log.entry_bytes()
+            > if is_stuck {
+                LOG_BYTES
+            } else {
+                self.dir.log_budget()
+            }
+    }
+
     /// Bounds the log: asks the engine to persist, and compacts what it has. Returns the tick at which it has to look again.
     fn keep_log(&self, state: &mut State, now: u64) -> Result<u64, Failure> {
         let (log, engine) = (&self.dir.log, &self.dir.engine);
         let shortage = log.shortage();
         let is_full = shortage.is_some() || engine.out_of_space();
-        // A restart may need the whole log to rebuild a keyspace that is stuck.
-        let is_stuck = state
-            .groups
-            .values()
-            .any(|group| !group.published.is_current());
         let budget = self.dir.log_budget();
         log.limit_segments(budget.saturating_sub(SEGMENT_MARGIN_BYTES) / 2);
-        let is_long = log.entry_bytes() > if is_stuck { LOG_BYTES } else { budget };
+        let is_long = self.is_log_long(state);
         state.log.unchecked_bytes = 0;
         if is_long || state.log.waits || now >= state.log.regular_at {
             state.log.regular_at = now + REGULAR_TICKS;

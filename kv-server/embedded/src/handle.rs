@@ -246,7 +246,7 @@ pub(crate) fn commit(
     let keys = maps
         .iter()
         .map(|map| (&map.key[..], map.seen.load(Relaxed)));
-    Proposal::commit((revision, keys), ranges, (writes, bytes))
+    Proposal::commit((revision, keys), ranges, writes, bytes)
 }
 
 /// Whether a value is the descriptor of a map.

@@ -237,7 +237,8 @@ impl Proposal {
     pub(crate) fn commit<'a>(
         (revision, keys): (i64, impl ExactSizeIterator<Item = (&'a [u8], i64)>),
         ranges: &[&Span],
-        (writes, bytes): (&[(&[u8], Put<&[u8]>)], usize),
+        writes: &[(&[u8], Put<&[u8]>)],
+        bytes: usize,
     ) -> Result<Self> {
         let (mut totals, mut write_bytes) = (Totals::default(), 0);
         let (guess, keys_guess) = (bytes + 3 * writes.len(), 16 * keys.len());
@@ -359,7 +360,7 @@ mod tests {
             writes
                 .iter()
                 .for_each(|(key, put)| put_write(&mut lists[2], key, *put));
-            let ours = Proposal::commit((revision, keys.iter().copied()), ranges, (writes, len));
+            let ours = Proposal::commit((revision, keys.iter().copied()), ranges, writes, len);
             let [keys, deleted, writes] = lists.map(Bytes::from);
             let commit = Commit {
                 revision,

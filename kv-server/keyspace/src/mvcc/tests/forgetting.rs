@@ -242,7 +242,7 @@ fn check(seed: u64) -> bool {
     println!("seed {seed}");
     let rng = &mut StdRng::seed_from_u64(seed);
     let (first, expires) = (
-        if seed % 2 == 0 {
+        if seed.is_multiple_of(2) {
             Rig::new()
         } else {
             old_maps()
@@ -252,7 +252,7 @@ fn check(seed: u64) -> bool {
     // The reader compacts in step with the lone member, and the laggard seldom.
     let (mut lone_one, mut reader) = (lone(copy(&first, expires)), Rig::on(copy(&first, expires)));
     let (mut laggard, mut fs) = (Rig::on(copy(&first, true)), SimFs::new(seed));
-    let mut crasher = if seed % 2 == 0 {
+    let mut crasher = if seed.is_multiple_of(2) {
         on_disk(&fs)
     } else {
         install_on_disk(&fs, &first)

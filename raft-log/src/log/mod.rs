@@ -350,7 +350,8 @@ impl Shared {
         }
         let size = size(body.bytes.len() as u64);
         assert!(core.segment < SEGMENT_ID_MAX, "no store lives that long");
-        let zeros = core.wants_zeros();
+        // A run that has prepared no file yet gets here by a large batch, which must not wait for zeros.
+        let zeros = core.wants_zeros() && core.unprepared_until.is_none();
         core.segment += 1;
         (core.size, core.large_until, core.unprepared_until) = (size, 0, None);
         core.offset = SEGMENT_DATA + (BATCH_HEADER + body.bytes.len()) as u64;

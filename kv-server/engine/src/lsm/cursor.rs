@@ -12,7 +12,6 @@ use super::memtable::{List, Memtable, Rows, Slot};
 use super::notes::{DEAD_ROWS_NOTED, Note};
 use super::run_cursor::{RunCursor, Scope};
 use super::tree::Runs;
-use super::view::View;
 use crate::EngineError;
 
 /// What a scan loses to a further run, to a memtable's list and to a dead row, in bytes that a merge handles in the same time.
@@ -425,15 +424,15 @@ impl Cursor {
         (self.sources.iter()).any(|source| matches!(source.origin, Origin::List { .. }))
     }
 
-    /// A cursor that continues the visits of this one, in a view with the same rows.
-    pub(super) fn continued_in(&self, view: &View) -> Self {
+    /// A cursor that continues the visits of this one, which `open` makes from its bounds and direction.
+    pub(super) fn continued(&self, open: impl FnOnce(&[u8], Option<&[u8]>, bool) -> Self) -> Self {
         let (from, to) = (self.scope.from(), self.scope.to());
         let is_backward = self.scope.is_backward;
         match self.order.first().map(|first| &self.sources[*first].key) {
-            None => view.cursor(from, Some(from), is_backward),
-            Some(_) if !self.is_started => view.cursor(from, to, is_backward),
-            Some(last) if is_backward => view.cursor(from, Some(last), true),
-            Some(last) => view.cursor(&successor(last), to, false),
+            None => open(from, Some(from), is_backward),
+            Some(_) if !self.is_started => open(from, to, is_backward),
+            Some(last) if is_backward => open(from, Some(last), true),
+            Some(last) => open(&successor(last), to, false),
         }
     }
 

@@ -11,7 +11,6 @@ use arc_swap::ArcSwap;
 use raft_log::vfs::{SharedVfs, Vfs, never_began};
 
 use super::cache::Cache;
-use super::held::Holders;
 use super::notes::Notes;
 use super::options::LsmOptions;
 use super::table::Table;
@@ -72,7 +71,6 @@ pub(super) struct Files {
     pub(super) options: LsmOptions,
     pub(super) cache: Arc<Cache>,
     pub(super) notes: Notes,
-    pub(super) holders: Holders,
     /// The number of the newest view when the last flush began. No table has a row of a later view.
     pub(super) saved_view: AtomicU64,
     pub(super) floor_of: OnceLock<IntervalsOf>,
@@ -106,7 +104,6 @@ impl Files {
             cache: Arc::new(Cache::new(budget)),
             options,
             notes: Notes::new(),
-            holders: Holders::default(),
             saved_view: AtomicU64::new(0),
             floor_of: OnceLock::new(),
             floors: ArcSwap::default(),

@@ -43,12 +43,12 @@ struct Registered {
 }
 
 impl Holders {
-    fn register(view: &View, holder: Weak<dyn Holder>) {
+    fn register(&self, view: &View, holder: Weak<dyn Holder>) {
         let Some(memtable) = view.base.sealed.last().unwrap_or(&view.active).rows.number else {
             return;
         };
         let is_alive = |one: &Registered| one.holder.strong_count() > 0;
-        let mut all = lock(&view.active.rows.files.holders.0);
+        let mut all = lock(&self.0);
         // Most holders end before the next one starts.
         while all.pop_if(|last| !is_alive(last)).is_some() {}
         if all.len() == all.capacity() {
@@ -69,16 +69,18 @@ impl Holders {
 
 pub(super) struct HeldSnapshot {
     this: Weak<Self>,
+    holders: Arc<Holders>,
     current: RwLock<LsmSnapshot>,
 }
 
 impl HeldSnapshot {
-    pub(super) fn new(snapshot: LsmSnapshot) -> Arc<Self> {
+    pub(super) fn new(holders: &Arc<Holders>, snapshot: LsmSnapshot) -> Arc<Self> {
         let held = Arc::new_cyclic(|this| Self {
             this: Weak::clone(this),
+            holders: Arc::clone(holders),
             current: RwLock::new(snapshot),
         });
-        Holders::register(&held.read().view, held.this.clone());
+        holders.register(&held.read().view, held.this.clone());
         held
     }
 
@@ -100,7 +102,8 @@ impl HeldSnapshot {
             return HeldCursor::OfTables(cursor);
         }
         let held = Arc::new(Mutex::new((Arc::clone(view), cursor)));
-        Holders::register(view, Arc::<MovableCursor>::downgrade(&held));
+        self.holders
+            .register(view, Arc::<MovableCursor>::downgrade(&held));
         HeldCursor::OfMemtables(held)
     }
 }
@@ -147,7 +150,10 @@ impl Snapshot for HeldSnapshot {
     }
 
     fn without_history(&self, from: &[u8], to: &[u8], until: u64) -> Option<Arc<dyn Snapshot>> {
-        Some(Self::new(self.read().without_history(from, to, until)?))
+        Some(Self::new(
+            &self.holders,
+            self.read().without_history(from, to, until)?,
+        ))
     }
 
     fn seeker(&self, from: &[u8], to: &[u8]) -> Box<dyn Seeker + '_> {
@@ -194,7 +200,8 @@ impl Holder for MovableCursor {
             return false;
         };
         let old = exchange(&current.0).map(|view| {
-            let cursor = current.1.continued_in(&view);
+            let cursor =
+                (current.1).continued(|from, to, is_backward| view.cursor(from, to, is_backward));
             std::mem::replace(&mut *current, (view, cursor))
         });
         drop((current, old));

@@ -418,12 +418,12 @@ impl Engine for LsmEngine {
     }
 
     fn snapshot(&self) -> Arc<dyn Snapshot> {
-        HeldSnapshot::new(self.shared.snapshot(None).0)
+        HeldSnapshot::new(&self.shared.holders, self.shared.snapshot(None).0)
     }
 
     fn snapshot_of(&self, group: GroupId) -> (Arc<dyn Snapshot>, Option<Bytes>) {
         let (snapshot, record) = self.shared.snapshot(Some(group));
-        (HeldSnapshot::new(snapshot), record)
+        (HeldSnapshot::new(&self.shared.holders, snapshot), record)
     }
 
     fn marks(&self) -> Vec<Mark> {

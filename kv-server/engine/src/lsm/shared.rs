@@ -12,6 +12,7 @@ use bytes::Bytes;
 use raft_log::{GroupId, Index};
 
 use super::files::{Files, lock};
+use super::held::Holders;
 use super::manifest::{Contents, Marks};
 use super::memtable::{Active, Memtable};
 use super::reserve;
@@ -146,6 +147,7 @@ pub(super) fn disk_full(context: &str, text: impl Into<String>) -> EngineError {
 pub(super) struct Shared {
     pub(super) files: Arc<Files>,
     pub(super) view: ArcSwap<View>,
+    pub(super) holders: Arc<Holders>,
     /// The newest mark of each group. The writer holds this lock while it publishes the view of a batch with a mark.
     pub(super) marks: Mutex<Marks>,
     state: Mutex<State>,
@@ -196,6 +198,7 @@ impl Shared {
         Self {
             files: Arc::clone(files),
             view: ArcSwap::from_pointee(view),
+            holders: Arc::default(),
             marks: Mutex::new(contents.marks.clone()),
             state: Mutex::new(state),
             progress: Condvar::new(),

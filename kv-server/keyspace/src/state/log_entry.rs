@@ -14,7 +14,6 @@ use raft_log::{NodeId, Term};
 
 use super::flat_txn::{self, FlatTxn, split_field};
 use super::old_roles;
-use super::tables::lock::changes_keys;
 use super::txn_entry::{Summary, commit_parts, deletion};
 use crate::auth::sql::Change;
 use flotilla_proto::command::command::TxnOp;
@@ -156,6 +155,26 @@ pub(crate) enum Action {
     FlatTxn(FlatTxn),
     Txn(TxnOp, Summary),
     Roles(Change),
+}
+
+/// Whether a command can change the keys of an etcd keyspace, and so has to wait for the write lock. Renewals and logins must not wait.
+#[must_use]
+pub fn changes_keys(op: &Op) -> bool {
+    match op {
+        Op::Put(_) | Op::DeleteRange(_) | Op::Txn(_) | Op::LeaseRevoke(_) | Op::LeaseExpire(_) => {
+            true
+        }
+        Op::LeaseCheckpoint(_)
+        | Op::LeaseGrant(_)
+        | Op::Compact(_)
+        | Op::PublishMember(_)
+        | Op::UpdateMember(_)
+        | Op::SetAlarm(_)
+        | Op::CheckState(_)
+        | Op::Auth(_)
+        | Op::RegisterKeyspace(_)
+        | Op::Consul(_) => false,
+    }
 }
 
 impl Action {

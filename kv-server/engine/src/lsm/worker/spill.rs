@@ -89,7 +89,7 @@ impl Worker {
         let grace_end = Some(self.spill.flushed_at + GRACE).filter(|end| now < *end);
         let before = flushes - u64::from(grace_end.is_some());
         if std::mem::replace(&mut self.spill.taken_before, before) < before {
-            (self.spill.holders).extend(self.files.holders.take_before(before));
+            (self.spill.holders).extend(self.shared.holders.take_before(before));
             self.spill.retry.hurry();
         }
         if self.spill.holders.is_empty()

@@ -10,7 +10,6 @@ use crate::state::codec::{DRAFT, Keys, LOCK, Meta};
 use crate::state::draft::{DraftKeys, Lock};
 use flotilla_engine::EngineError;
 use flotilla_proto::command::Begin;
-use flotilla_proto::command::command::Op;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LockTable {
@@ -18,26 +17,6 @@ pub(crate) struct LockTable {
     is_changed: bool,
     /// The engine has rows of a draft that has ended.
     pub(crate) has_garbage: bool,
-}
-
-/// Whether a command can change the keys of an etcd keyspace, and so has to wait for the write lock. Renewals and logins must not wait.
-#[must_use]
-pub fn changes_keys(op: &Op) -> bool {
-    match op {
-        Op::Put(_) | Op::DeleteRange(_) | Op::Txn(_) | Op::LeaseRevoke(_) | Op::LeaseExpire(_) => {
-            true
-        }
-        Op::LeaseCheckpoint(_)
-        | Op::LeaseGrant(_)
-        | Op::Compact(_)
-        | Op::PublishMember(_)
-        | Op::UpdateMember(_)
-        | Op::SetAlarm(_)
-        | Op::CheckState(_)
-        | Op::Auth(_)
-        | Op::RegisterKeyspace(_)
-        | Op::Consul(_) => false,
-    }
 }
 
 impl LockTable {

@@ -92,7 +92,7 @@ impl Db {
     /// [`ErrorKind::Invalid`] for a name that a database cannot have, and [`ErrorKind::Missing`] if the directory is open read-only and
     /// lacks the database.
     pub fn sql(&self, database: &str) -> Result<Session> {
-        let shared = self.with_ranges()?;
+        let shared = with_stack(|| self.with_ranges())?;
         let engine = engine(&shared)?;
         let startup = Startup {
             user: "root",

@@ -96,8 +96,6 @@ mod tests {
     #[cfg(feature = "cluster")]
     #[test]
     fn writes_to_one_key_keep_their_order_while_the_leader_changes() {
-        use flotilla_keyspace::Replica as _;
-
         let dir = tempfile::tempdir().unwrap();
         let first = crate::Db::open(dir.path().join("first")).unwrap();
         let at = first.cluster().listen("http://127.0.0.1:0").unwrap();

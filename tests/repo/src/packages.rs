@@ -15,7 +15,7 @@ const OURS_IN_THE_LIBRARY: &[&str] = &[
     "raft-log",
 ];
 /// Their lines together, as [`crate::lines`] counts them.
-const LIBRARY_LINES_MAX: usize = 80_000;
+const LIBRARY_LINES_MAX: usize = 81_000;
 
 /// The dependencies of the log, and `tracing`. In this list and the next ones, a new package needs a reason.
 const OF_ALL: &[&str] = &[

@@ -458,6 +458,10 @@ impl Engine for SimEngine {
         self.inner().close()
     }
 
+    fn unflushed_bytes(&self) -> u64 {
+        self.inner().unflushed_bytes()
+    }
+
     fn close_without_flush(&self) -> Result<(), EngineError> {
         self.inner().close_without_flush()
     }

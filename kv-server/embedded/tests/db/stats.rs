@@ -56,7 +56,8 @@ fn compression_shrinks_the_tables_and_they_open_without_it() {
             .compression(compression)
             .open(dir.path())
             .unwrap();
-        for n in 0..100 {
+        // A close leaves fewer to the log.
+        for n in 0..200 {
             db.put(format!("k{n}"), value(n)).unwrap();
         }
         drop(db);

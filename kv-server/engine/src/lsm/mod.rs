@@ -493,7 +493,12 @@ impl Engine for LsmEngine {
     }
 
     fn unflushed_bytes(&self) -> u64 {
-        self.shared.lock().memtable_bytes()
+        let state = self.shared.lock();
+        // A sealed memtable may stand for staged tables of any size.
+        match state.sealed.is_empty() {
+            true => state.memtable_bytes(),
+            false => u64::MAX,
+        }
     }
 
     fn request_reclaim(&self) -> Result<(), EngineError> {

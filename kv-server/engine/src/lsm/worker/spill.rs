@@ -55,6 +55,8 @@ impl Copying {
         let run = Run::new(0, self.output.finish()?).expect("no list is empty");
         for extent in &run.extents {
             extent.table.is_unnamed.store(true, Relaxed);
+            // Its rows may be newer than the last flush, so no note of an empty gap may skip them.
+            extent.table.written.store(u64::MAX, Relaxed);
         }
         self.list.spilled.get_or_init(|| run);
         Ok(true)

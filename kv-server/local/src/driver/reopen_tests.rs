@@ -260,6 +260,19 @@ mod real {
             fs::rename(dir.join("IDENTITY"), &marker).unwrap();
             if expected == empty {
                 fs::write(&marker, "").unwrap();
+                // No creation writes a table, so somebody has copied it here.
+                let before = files(dir);
+                let refusal = open_with(&config(dir)).err().unwrap().to_string();
+                assert!(
+                    refusal.contains("has not written") && files(dir) == before,
+                    "{refusal}"
+                );
+                let is_later = |path: &Path| {
+                    path.extension()
+                        .is_some_and(|it| it == "tab" || it == "seg" || it == "edits")
+                };
+                (before.iter().filter(|it| is_later(&it.0)))
+                    .for_each(|it| fs::remove_file(&it.0).unwrap());
             }
             let local = open_with(&config(dir)).unwrap();
             assert!(revision(&local) == expected && !marker.exists());

@@ -23,6 +23,20 @@ use crate::files::vacancy::{CREATING, FORMING, RESTORING, names};
 /// What a creation writes beside the lock. Each directory comes before its parent.
 const FILES: [&str; 2] = ["HISTORY", "PEERS"];
 const DIRECTORIES: [&str; 4] = ["log", "snap", "engine/4", "engine"];
+/// The names in those directories, also with `.tmp`.
+const NAMES_BELOW: [&str; 11] = [
+    "0000000000000001.seg",
+    "LOCK",
+    "MANIFEST",
+    "next",
+    "votes",
+    "4",
+    "next-version",
+    "reserve",
+    "version",
+    "1.edits",
+    "ROOT",
+];
 
 /// A creation, and whether it still leaves out syncs.
 #[derive(Clone, Debug)]
@@ -82,6 +96,23 @@ fn publish(vfs: &SharedVfs, dir: &Path, identity: &[u8]) -> Result<(), NodeError
     sync_dir(vfs, dir)
 }
 
+/// Refuses a file that no creation writes: somebody may have added it, or copied a database here.
+fn check_own(vfs: &SharedVfs, dir: &Path) -> Result<(), NodeError> {
+    for below in DIRECTORIES.map(|name| dir.join(name)) {
+        let is_foreign = |name: &String| !NAMES_BELOW.contains(&name.trim_end_matches(".tmp"));
+        if let Some(name) = names(vfs, &below)?.into_iter().find(is_foreign) {
+            let remedy = "it has not written that file; move the file away, or complete the copy that it belongs to";
+            let error = io::Error::new(ErrorKind::AlreadyExists, remedy);
+            return Err(NodeError::io(
+                "cannot undo the interrupted creation of a database at",
+                &below.join(name),
+                error,
+            ));
+        }
+    }
+    Ok(())
+}
+
 /// Completes or undoes an interrupted creation in a locked directory, if there is one.
 pub(crate) fn recover(vfs: &SharedVfs, dir: &Path) -> Result<(), NodeError> {
     let marker = dir.join(CREATING);
@@ -96,6 +127,7 @@ pub(crate) fn recover(vfs: &SharedVfs, dir: &Path) -> Result<(), NodeError> {
         if Identity::decode(&content, &marker).is_ok() {
             return publish(vfs, dir, &content);
         }
+        check_own(vfs, dir)?;
         (FILES.iter()).try_for_each(|name| remove(vfs, &dir.join(name)))?;
         for below in DIRECTORIES.map(|name| dir.join(name)) {
             (names(vfs, &below)?.iter()).try_for_each(|name| remove(vfs, &below.join(name)))?;

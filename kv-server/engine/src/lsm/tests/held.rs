@@ -196,3 +196,31 @@ fn reader_inside_a_callback_delays_neither_flushes_nor_other_spills() {
     drop(snapshot);
     store.finish(checks);
 }
+
+#[test]
+fn note_of_a_gap_hides_no_later_row_of_a_snapshot_on_disk() {
+    for steps in 0..8 {
+        let store = Store::new();
+        let write = |changes: Vec<(Bytes, Change)>| {
+            let (changes, mark) = (changes.into_iter().collect(), None);
+            store.engine.write(EngineBatch { changes, mark }).unwrap();
+        };
+        let keys = || (0..40).map(|n| format!("a{n:02}"));
+        write(keys().map(|key| put(&key, "")).collect());
+        store.engine.persist().unwrap();
+        write(keys().map(|key| delete(&key)).collect());
+        // This row makes the memtable too large to keep.
+        write(vec![put("z", &"v".repeat(BUDGET as usize * 3 / 4))]);
+        store.engine.request_persist().unwrap();
+        // The scan and the put fall before, into and behind the flush.
+        (0..steps).for_each(|_| _ = store.engine.step(Duration::ZERO).unwrap());
+        let scan =
+            |snapshot: &dyn Snapshot| visit(&mut *snapshot.cursor(b"a", b"b", false), 1).len();
+        assert_eq!(scan(&*store.engine.snapshot()), 0);
+        write(vec![put("a20", "")]);
+        let snapshot = store.engine.snapshot();
+        settle(&store.engine, Duration::ZERO);
+        settle(&store.engine, Duration::from_secs(2));
+        assert_eq!(scan(&*snapshot), 1, "{steps} steps");
+    }
+}

@@ -264,6 +264,13 @@ impl Deadlines {
         (self.leases.values_mut()).for_each(|lease| lease.start_ms = Some(lease.recorded_ms()));
     }
 
+    /// Stops counting until the next term. No other member can lead before that, so the times at the start of this run stay valid.
+    pub(super) fn hand_over(&mut self) {
+        let starts = Vec::from_iter(self.leases.values().map(|lease| lease.start_ms));
+        self.lead(None);
+        (self.leases.values_mut().zip(starts)).for_each(|(lease, ms)| lease.start_ms = ms);
+    }
+
     pub(super) fn stop(&mut self, ran_ms: u64) -> Vec<Rest> {
         let rests = self.leases.values().filter_map(|lease| {
             // The table's clock is coarse and has a margin, which every short run would add again.

@@ -177,6 +177,11 @@ impl Lessor {
         self.lock().start();
     }
 
+    /// Precedes the move of the only member to another driver.
+    pub fn hand_over(&self) {
+        self.lock().hand_over();
+    }
+
     /// Stops counting for good, and returns the exact remaining time of each lease. `ran` is the time since [`Lessor::start`]. The caller
     /// must be the only member.
     #[must_use]

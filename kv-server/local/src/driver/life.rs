@@ -286,6 +286,7 @@ impl Local {
             let groups = std::mem::take(&mut state.groups).into_iter();
             let undriven = groups.map(|(id, mut group)| {
                 group.machine.restart_ticks();
+                group.published.keyspace.lessor.hand_over();
                 group.published.keyspace.store.allow_forgetting(false);
                 (id, (group.machine, group.published.keyspace.clone()))
             });

@@ -34,7 +34,9 @@ pub(crate) trait Driver: Send + Sync {
     fn is_alone(&self) -> bool;
 
     /// Waits until no command that forgets is on its way. Only the lone driver has such commands.
-    fn await_forgetting(&self) {}
+    fn await_forgetting(&self) -> Result<(), HostError> {
+        Ok(())
+    }
 
     /// Compacts the log as far as the engine has persisted.
     fn shrink_log(&self) -> Result<(), HostError>;
@@ -63,8 +65,8 @@ impl Driver for Lone {
         true
     }
 
-    fn await_forgetting(&self) {
-        self.0.await_commit();
+    fn await_forgetting(&self) -> Result<(), HostError> {
+        self.0.await_commit()
     }
 
     fn shrink_log(&self) -> Result<(), HostError> {

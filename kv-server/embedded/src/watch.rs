@@ -111,7 +111,7 @@ impl Db {
         // From here on, commands and compactions leave history for the watch. So the revision is read afterwards.
         let signal = hub.subscribe();
         if self.keeps_no_history() {
-            self.keyspace_parts().driver().await_forgetting();
+            self.keyspace_parts().driver().await_forgetting()?;
         }
         self.fresh()?;
         let revision = revision.unwrap_or_else(|| self.store().revision() + 1);

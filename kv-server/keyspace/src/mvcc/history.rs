@@ -8,6 +8,7 @@ use bytes::Bytes;
 use super::read::{Fail, Read};
 use crate::Error;
 use crate::state::codec::{Past, REVISION, RevisionChange};
+use crate::state::expiry::deleted_at;
 use crate::state::opened::Opened;
 use crate::state::revisions::{Record, is_large, part_key, part_of};
 use crate::state::spill::RESPONSE_BYTES_MAX;
@@ -185,7 +186,7 @@ fn is_compacted(opened: &Opened, revision: i64) -> Result<bool, EngineError> {
     if revision != meta.compact || revision <= 1 {
         return Ok(revision < meta.compact);
     }
-    if meta.past != Past::Kept {
+    if meta.past != Past::Kept || meta.expired() >= deleted_at(revision) {
         return Ok(true);
     }
     let mut records = (opened.snapshot).scan(&keys.revision(revision), &keys.end(REVISION));

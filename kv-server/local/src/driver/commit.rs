@@ -90,8 +90,11 @@ impl Local {
     }
 
     /// Waits for the batch that is being committed, if there is one.
-    pub fn await_commit(&self) {
-        drop(locked(&self.state));
+    ///
+    /// # Errors
+    /// That batch waits for disk space.
+    pub fn await_commit(&self) -> Result<(), HostError> {
+        (locked(&self.state).blocked.as_ref()).map_or(Ok(()), |_| Err(HostError::NoSpace))
     }
 
     /// Waits for the outcome, and commits the queue whenever the lock is free.

@@ -227,7 +227,7 @@ fn batch_that_waits_for_space_is_invisible_until_the_log_has_it() {
         local.commit(DATA_GROUP, put("short", 1, 0)).unwrap_err(),
         HostError::NoSpace
     );
-    assert!(local.release().is_err());
+    assert!(local.release().is_err() && local.await_commit().is_err());
 
     fs.set_capacity(None);
     local.dir.log.drive().unwrap();

@@ -95,11 +95,11 @@ impl Db {
                     .wait_for_room(adds, &|| self.shared().check())?;
             }
         }
-        let claim = match self.keyspace_parts().admit(proposal.demand)? {
-            true => {
-                let forgets = self.store().forgets(&**self.hub());
-                Some(self.store().claim_space_for(&proposal.command, forgets)?)
-            }
+        let (mut demand, forgets) = (proposal.demand, || self.store().forgets(&**self.hub()));
+        // The history of one row fits where that row did.
+        demand.deletes_many |= demand.map_rows > 1 && !forgets();
+        let claim = match self.keyspace_parts().admit(demand)? {
+            true => Some(self.store().claim_space_for(&proposal.command, forgets())?),
             false => None,
         };
         Ok((payload, claim))

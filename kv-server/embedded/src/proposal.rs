@@ -5,8 +5,8 @@
 use bytes::Bytes;
 use flotilla_keyspace::mvcc::{Demand, FORGETS, KEY_BYTES_MAX, check_delete, check_put};
 use flotilla_keyspace::txn::{
-    COMMIT, Commit, Life, Put, Span, Transaction, TxnOp, changes_keys, put_span, put_varint,
-    put_write,
+    COMMIT, Commit, Life, MAP_ROOT, Put, Span, Transaction, TxnOp, changes_keys, put_span,
+    put_varint, put_write,
 };
 use flotilla_proto::command::{Command, command::Op};
 use flotilla_proto::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest};
@@ -161,6 +161,7 @@ pub(crate) struct Totals {
     /// About the bytes that they add to the disk.
     pub(crate) stored_bytes: usize,
     pub(crate) has_deadlines: bool,
+    map_rows: usize,
 }
 
 impl Totals {
@@ -175,6 +176,7 @@ impl Totals {
         } else {
             &mut self.deletes
         }) += 1;
+        self.map_rows += usize::from(key.starts_with(MAP_ROOT.as_bytes()));
         self.has_deadlines |= matches!(put, Some((_, Life::Until(_))));
         Ok(())
     }
@@ -203,6 +205,7 @@ impl Totals {
             },
             deletes: self.deletes + usize::from(deletes_many),
             deletes_many,
+            map_rows: self.map_rows,
         }
     }
 }

@@ -18,6 +18,7 @@ use super::canonical;
 use super::claims::{FLOOR_BYTES, SHORT_BYTES, SpaceClaim, SpaceClaims};
 use super::codec::DRAFT;
 use super::draft::DRAFT_PREFIX;
+use super::live::is_map_row;
 use super::log_entry::{Action, Proposed};
 use super::opened::Opened;
 use super::store::Store;
@@ -60,6 +61,8 @@ pub struct Demand {
     pub deletes: usize,
     /// One of them may remove many keys.
     pub deletes_many: bool,
+    /// The rows of maps that it names. With history it copies their former values, of any length.
+    pub map_rows: usize,
 }
 
 impl Demand {
@@ -219,6 +222,23 @@ fn visit_targets<'a>(op: &'a Op, see: &mut dyn FnMut(Target<'a>)) {
     }
 }
 
+/// Replaces each put of a map's row by its deletion, which costs as much history. `found` tells whether there was one.
+fn as_deletions(mut op: Op, found: &mut bool) -> Op {
+    if let Op::Txn(txn) = &mut op {
+        for request in (txn.success.iter_mut()).filter_map(|one| one.request.as_mut()) {
+            if let Request::RequestPut(put) = request
+                && is_map_row(&put.key)
+            {
+                (*request, *found) = (
+                    Request::RequestDeleteRange(deletion(put.key.clone(), Bytes::new())),
+                    true,
+                );
+            }
+        }
+    }
+    op
+}
+
 /// The cost of each key of a target.
 fn costs<'a>(
     opened: &'a Opened,
@@ -363,7 +383,19 @@ impl Store {
         let command = Proposed::decode(command.clone()).map_err(Error::Internal)?;
         let commit = match command.action {
             Action::Txn(TxnOp::Commit(commit), _) if commit.pieces > 0 => commit,
-            action => return self.claim_for_deletes(action.into_parts(), forgets),
+            action if forgets => return self.claim_for_deletes(action.into_parts(), true),
+            action => {
+                let mut overwrites = false;
+                let parts = action
+                    .into_parts()
+                    .map(|op| as_deletions(op, &mut overwrites));
+                return match self.claim_for_deletes(parts, false) {
+                    Err(Error::Full(_)) if overwrites => {
+                        Err(no_room_for_draft(self.room_for_deletes().1))
+                    }
+                    claim => claim,
+                };
+            }
         };
         // An overwrite costs as much history as a deletion. If a row is unreadable, the commit reports it.
         let opened = self.open().map_err(Fail::Engine)?;

@@ -446,3 +446,23 @@ fn overwritten_row_of_a_map_outlives_its_former_lease_and_deadline() {
         assert_eq!(rig.read(".m/a/1", 0), Ok(Some(bytes("2"))));
     }
 }
+
+#[test]
+fn overwrites_and_deletions_of_long_rows_claim_the_space_of_their_history() {
+    let claims = Arc::<crate::mvcc::SpaceClaims>::default();
+    let mut rig = Rig::of(KeyspaceKind::Etcd, Arc::default(), KvOptions::default());
+    rig.store.share_space(&claims);
+    let (keys, long) = (
+        [0, 1, 2].map(|n| format!(".m/rows/{n}")),
+        "v".repeat(900_000),
+    );
+    assert!(is_map_row(keys[0].as_bytes()));
+    rig.apply(&keys.each_ref().map(|key| put(key, &long)));
+    claims.set_peers_free([(raft_log::NodeId(2), 0)].into());
+    for value in [Some("short"), None] {
+        let command = commit(&keys.each_ref().map(|key| (key.as_str(), value)));
+        let refusal = rig.store.claim_space_for(&command, false).unwrap_err();
+        assert!(matches!(refusal, Error::Full(_)), "{refusal}");
+        rig.store.claim_space_for(&command, true).unwrap();
+    }
+}

@@ -10,5 +10,7 @@ fn open_makes_few_syncs() {
     db.put("a", "1").unwrap();
     db.close().unwrap();
     let syncs = Db::open(&dir).unwrap().stats().unwrap().syncs;
-    assert!(syncs <= 11, "{syncs}");
+    // A hand-over rewrites the files that a node's start rewrites, holds an election, and prepares a segment.
+    let most = std::env::var_os("FLOTILLA_TEST_HOSTED").map_or(0, |_| 30);
+    assert!(syncs <= most, "{syncs}");
 }

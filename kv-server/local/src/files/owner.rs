@@ -26,8 +26,12 @@ pub trait Member {
     /// Whether the settings name a member whose cluster this one joins.
     fn has_join_url(&self) -> bool;
 
-    /// Asks an existing cluster for the identity of a new directory. `None` if the directory founds a cluster.
-    fn join(&self, vfs: &SharedVfs) -> Option<Result<(Identity, PeerBook), NodeError>>;
+    /// Asks an existing cluster for the identity of a new directory. `None` if the directory founds a cluster. `config` has the resolved path.
+    fn join(
+        &self,
+        vfs: &SharedVfs,
+        config: &Config,
+    ) -> Option<Result<(Identity, PeerBook), NodeError>>;
 }
 
 /// Refuses a directory that only a node can run.
@@ -82,7 +86,7 @@ pub fn identify(
         }
         None => {
             vacancy::check_free(vfs, dir)?;
-            if let Some(joined) = member.and_then(|member| member.join(vfs)) {
+            if let Some(joined) = member.and_then(|member| member.join(vfs, config)) {
                 return joined;
             }
             draw(vfs, config, Level::default())?

@@ -123,9 +123,17 @@ impl Member for NodeConfig {
         self.join.is_some()
     }
 
-    fn join(&self, vfs: &SharedVfs) -> Option<Result<(Identity, PeerBook), NodeError>> {
+    fn join(
+        &self,
+        vfs: &SharedVfs,
+        config: &flotilla_local::config::Config,
+    ) -> Option<Result<(Identity, PeerBook), NodeError>> {
         let joins = self.has_join_url() || self.initial_state == InitialState::Existing;
-        joins.then(|| net::join(vfs, self))
+        let resolved = || Self {
+            local: config.clone(),
+            ..self.clone()
+        };
+        joins.then(|| net::join(vfs, &resolved()))
     }
 }
 

@@ -252,8 +252,10 @@ fn command_whose_effect_does_not_fit_is_refused_and_changes_nothing() {
     let Some(disk) = SmallDisk::mount(32) else {
         return;
     };
-    let db = Db::open(disk.path().join("data")).unwrap();
-    assert!(!is_accepted(db.put("large", vec![0; 15 << 20])));
+    // Without history, these deletions would fit.
+    let options = Db::options().history(flotilla::Keep::All);
+    let db = options.open(disk.path().join("data")).unwrap();
+    assert!(!is_accepted(db.put("large", vec![0; (16 << 20) - 4_096])));
     let lease = db.lease(Duration::from_secs(3_600)).unwrap();
     let keys = 100
         * fill(|number| {

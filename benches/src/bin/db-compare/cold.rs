@@ -30,7 +30,7 @@ pub(crate) fn child(name: &str, dir: &Path, keys: u64) -> Result<(), Failure> {
         print!("{} ", (processor_time() - before) / 1e3 / count as f64);
         Ok::<_, Failure>(())
     };
-    let store = stores::open(name, dir, MEMORY)?;
+    let store = stores::open(stores::by_default(name), dir, MEMORY)?;
     let write = |count: u64, batch: usize, key: &dyn Fn(u64) -> u64| {
         (0..count).step_by(batch).try_for_each(|first| {
             store.write(

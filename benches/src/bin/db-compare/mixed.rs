@@ -185,7 +185,7 @@ fn prepare(
     keys: u64,
     mode: Mode,
 ) -> Result<Subject, Failure> {
-    let store = stores::open_as(name, &dir.join(name), MEMORY, mode)?;
+    let store = stores::open_as(stores::by_default(name), &dir.join(name), MEMORY, mode)?;
     let tables = (0..TABLES).take_while(|_| group.has_tables);
     let tables: Vec<_> = tables
         .map(|n| store.table(&format!("t{n}")))
@@ -306,7 +306,7 @@ pub(crate) fn tiny(options: &Options) -> Result<Table, Failure> {
             let dir = root
                 .path()
                 .join(format!("{name}-{}", number * u64::from(creates)));
-            let store = stores::open(name, &dir, MEMORY)?;
+            let store = stores::open(stores::by_default(name), &dir, MEMORY)?;
             let tables = (0..tables).map(|n| store.table(&format!("t{n}")));
             let tables = tables.collect::<Result<Vec<_>, _>>()?;
             match writes {

@@ -199,6 +199,11 @@ fn write_buffer_bytes(memory: u64) -> u64 {
     (memory / 4).min(64 << 20)
 }
 
+/// The name under which a database opens with its default history, which is none.
+pub(crate) fn by_default(name: &str) -> &str {
+    if name == OURS { NO_HISTORY } else { name }
+}
+
 /// Opens or creates one of [`NAMES`] with a budget of `memory` bytes.
 pub(crate) fn open(name: &str, dir: &Path, memory: u64) -> Result<Box<dyn Store>, Failure> {
     open_as(name, dir, memory, Mode::Usual)

@@ -7,13 +7,15 @@ use std::time::Duration;
 use benches::compare::Failure;
 use flotilla::{Batch, Db, Keep, Map, RowsMut, Txn};
 
-use super::{Change, Mode, NO_HISTORY, Store, Tally, digest, modified};
+use super::{Change, Mode, OURS, Store, Tally, digest, modified};
 
 pub(super) fn open(name: &str, dir: &Path, memory: u64, mode: Mode) -> Result<Db, Failure> {
     let options = Db::options().memory(memory);
-    let options = options.history(Keep::Revisions(10_000));
+    let options = match name {
+        OURS => options.history(Keep::Revisions(10_000)),
+        _ => options,
+    };
     let options = match mode {
-        Mode::Usual if name == NO_HISTORY => options.history(Keep::None),
         Mode::Usual => options,
         Mode::Unsynced => options.sync_every(Duration::from_secs(1)),
         Mode::Compressed => options.compression(true),

@@ -78,7 +78,9 @@ impl Worker {
         state.is_stopped = true;
         let thread = state.thread.take();
         drop(state);
-        self.0.changed.notify_one();
+        if thread.is_some() {
+            self.0.changed.notify_one();
+        }
         if let Some(thread) = thread.filter(|it| it.thread().id() != thread::current().id()) {
             // The panic hook has reported a panic.
             drop(thread.join());

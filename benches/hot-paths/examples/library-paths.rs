@@ -21,6 +21,21 @@ fn put(dir: &Path, count: u64) -> flotilla::Result<()> {
     db.close()
 }
 
+/// Reads and overwrites one row in each transaction.
+fn update(dir: &Path, count: u64) -> flotilla::Result<()> {
+    put(dir, KEYS)?;
+    let db = Options::default()
+        .sync_every(Duration::from_secs(60))
+        .open(dir)?;
+    (0..count).try_for_each(|at| {
+        db.update(|txn| {
+            let (rows, key) = (txn.map(ROWS)?, at * 97 % KEYS);
+            rows.put(key, rows.get(key)?.unwrap_or([0; 100]).map(|byte| !byte))
+        })
+    })?;
+    db.close()
+}
+
 /// Opens a small database, reads a row, and closes it.
 fn open(dir: &Path, count: u64) -> flotilla::Result<()> {
     put(dir, KEYS)?;
@@ -37,8 +52,12 @@ fn main() -> Result<(), Box<dyn Error>> {
         tempfile::tempdir()?,
     );
     match &arguments[..] {
-        [] => writeln!(io::stdout(), "library-put\nlibrary-open-calls")?,
+        [] => writeln!(
+            io::stdout(),
+            "library-put\nlibrary-update\nlibrary-open-calls"
+        )?,
         [path, count] if path == "library-put" => put(dir.path(), count.parse()?)?,
+        [path, count] if path == "library-update" => update(dir.path(), count.parse()?)?,
         [path, count] if path == "library-open-calls" => open(dir.path(), count.parse()?)?,
         _ => Err("usage: library-paths [PATH COUNT]; without arguments it lists the paths")?,
     }

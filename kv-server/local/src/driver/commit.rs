@@ -94,7 +94,10 @@ impl Local {
     /// # Errors
     /// That batch waits for disk space.
     pub fn await_commit(&self) -> Result<(), HostError> {
-        (locked(&self.state).blocked.as_ref()).map_or(Ok(()), |_| Err(HostError::NoSpace))
+        match self.turn(locked(&self.state), |state| Ok(state.blocked.is_some())) {
+            Some(true) => Err(HostError::NoSpace),
+            _ => Ok(()),
+        }
     }
 
     /// Waits for the outcome, and commits the queue whenever the lock is free.

@@ -49,7 +49,8 @@ const NEVER: u64 = u64::MAX;
 /// Runs the keyspaces of a directory that has no peers. End it with [`Local::close`].
 pub struct Local {
     this: Weak<Self>,
-    /// The commit lock.
+    /// The commit lock. A caller that finds it taken sleeps until the holder calls it, so each holder must release it through
+    /// [`Local::turn`], or queue a command of its own, or stop the database.
     state: Mutex<State>,
     queue: Queue,
     /// Commits for callers that do not wait, and maintains the database when nobody writes.

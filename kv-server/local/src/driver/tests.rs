@@ -294,3 +294,27 @@ fn waker_that_panics_stops_the_database() {
             .contains("of the program")
     );
 }
+
+#[test]
+fn every_holder_of_the_commit_lock_passes_it_on() {
+    let holders: [fn(&Local); 4] = [
+        |local| local.await_commit().unwrap(),
+        |local| local.shrink_log().unwrap(),
+        |local| _ = local.work(),
+        |local| _ = other(local).unwrap(),
+    ];
+    for (at, hold) in holders.into_iter().enumerate() {
+        let (fs, engine) = (SimFs::new(1), MemoryEngine::new());
+        let local = open(&fs, &engine).unwrap();
+        // It has found the lock taken, and has no thread that would look again.
+        let (sender, outcome) = channel();
+        let reply = Box::new(move |outcome| sender.send(outcome).unwrap());
+        local
+            .queue
+            .push(super::Command::new(DATA_GROUP, put("a", 1, 0), Some(reply)));
+        hold(&local);
+        let outcome = outcome.recv_timeout(std::time::Duration::from_secs(30));
+        assert!(matches!(outcome, Ok(Ok(Ok(_)))), "holder {at}: {outcome:?}");
+        local.close().unwrap();
+    }
+}

@@ -558,6 +558,7 @@ impl Start {
         }
         let for_engine = LsmOptions {
             observe_flush,
+            keeps_tables_open: !config.stays_alone(),
             is_durable: matches!(self.opening, Opening::Resumed),
             ..config.shares().engine()
         };

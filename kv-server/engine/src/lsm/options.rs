@@ -28,6 +28,8 @@ pub struct LsmOptions {
     pub table_bytes: u64,
     /// Table files kept open; default 512, or an eighth of the files that the process may have open if that is less; at least 8.
     pub open_files_max: usize,
+    /// Tables stay open when the worker's thread ends. A server needs that, because its clients can take every free descriptor. Default false.
+    pub keeps_tables_open: bool,
     /// The caller knows that all files of the engine are synced, also their names. The open then changes no file, unless it finds one
     /// missing or damaged. Default false. If it is wrongly true, a power loss may undo a state that the engine has reported as durable.
     pub is_durable: bool,
@@ -56,6 +58,7 @@ impl Default for LsmOptions {
             block_bytes: 4096,
             table_bytes: 8 * MIB,
             open_files_max: open_files_max(),
+            keeps_tables_open: false,
             is_durable: false,
             observe_flush: FlushObserver::default(),
         }

@@ -110,6 +110,8 @@ struct TableCloser(Arc<Shared>);
 
 impl Drop for TableCloser {
     fn drop(&mut self) {
-        self.0.files.close_all();
+        if !self.0.files.options.keeps_tables_open {
+            self.0.files.close_all();
+        }
     }
 }

@@ -216,3 +216,20 @@ fn thread_ends_beside_a_snapshot_and_returns_to_remove_its_tables() {
     drop(snapshot);
     wait_until(|| tables() == 1 && !has_thread(&engine));
 }
+
+#[test]
+fn engine_of_a_server_keeps_its_tables_open_when_the_thread_ends() {
+    let fs = closed(1);
+    let options = LsmOptions {
+        keeps_tables_open: true,
+        ..durable()
+    };
+    let counts = Arc::new(Counts::default());
+    let vfs = Arc::new(Counting(fs.shared(), Arc::clone(&counts)));
+    let engine = LsmEngine::open_in(vfs, Path::new(DIR), options, &mut || Ok(())).unwrap();
+    assert!(engine.get(b"a").unwrap().is_some());
+    engine.shared.files.signal.notify();
+    assert!(has_thread(&engine));
+    wait_until(|| !has_thread(&engine));
+    assert_eq!(counts.descriptors.load(Relaxed), 1);
+}

@@ -4,8 +4,8 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard, Weak};
-use std::time::Duration;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard, Weak};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use flotilla_sql_store::{DecodeFilter, Pending};
@@ -76,12 +76,16 @@ pub(super) struct Shared {
     pub(super) metering: Chore,
 }
 
+/// A read of the range directory can take seconds to fail, and holds up all who need the map. Routing waits this long before the next one.
+const FAILED_READ_PAUSE: Duration = Duration::from_secs(1);
+
 /// The last read of the range directory.
 #[derive(Default)]
 pub(super) struct Directory {
     map: RwLock<Option<Arc<Map>>>,
     is_stale: AtomicBool,
-    has_read_failed: AtomicBool,
+    /// The end of the last read, if that failed.
+    failed_at: Mutex<Option<Instant>>,
 }
 
 impl Directory {
@@ -171,13 +175,18 @@ impl Shared {
 
     /// The map for routing: an older one while the applied one cannot be read.
     pub(super) fn map(&self) -> Arc<Map> {
-        self.applied_map().unwrap_or_else(|error| {
+        self.read_map(FAILED_READ_PAUSE).unwrap_or_else(|error| {
             tracing::error!(%error, "cannot read the range directory");
             self.directory.last_read().clone().unwrap_or_default()
         })
     }
 
     pub(super) fn applied_map(&self) -> Result<Arc<Map>, StateError> {
+        self.read_map(Duration::ZERO)
+    }
+
+    /// Within `pause` after a failed read it returns the older map.
+    fn read_map(&self, pause: Duration) -> Result<Arc<Map>, StateError> {
         let known = self.directory.last_read();
         if let Some(known) = &*known
             && !self.directory.is_stale.load(Ordering::Acquire)
@@ -191,6 +200,11 @@ impl Shared {
             .map
             .write()
             .unwrap_or_else(PoisonError::into_inner);
+        let mut failed_at =
+            (self.directory.failed_at.lock()).unwrap_or_else(PoisonError::into_inner);
+        if failed_at.is_some_and(|at| self.runtime.since(at) < pause) {
+            return Ok(known.clone().unwrap_or_default());
+        }
         let is_old = self.directory.is_stale.swap(false, Ordering::AcqRel);
         if let Some(known) = known.as_ref().filter(|_| !is_old) {
             return Ok(Arc::clone(known));
@@ -207,13 +221,10 @@ impl Shared {
             }
         };
         // A failed read has consumed its changed keys, so only a whole read may follow it.
-        let has_failed = &self.directory.has_read_failed;
-        let base = known
-            .as_deref()
-            .filter(|_| !has_failed.load(Ordering::Relaxed));
+        let base = known.as_deref().filter(|_| failed_at.is_none());
         // A read that meets a damaged page turns its correction on.
         let read = read(base).or_else(|_| read(None));
-        has_failed.store(read.is_err(), Ordering::Relaxed);
+        *failed_at = read.is_err().then(|| self.runtime.now());
         let (map, touched) =
             read.inspect_err(|_| self.directory.is_stale.store(true, Ordering::Release))?;
         if touched.all {

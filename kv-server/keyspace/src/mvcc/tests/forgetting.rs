@@ -466,3 +466,17 @@ fn overwrites_and_deletions_of_long_rows_claim_the_space_of_their_history() {
         rig.store.claim_space_for(&command, true).unwrap();
     }
 }
+
+#[test]
+fn deletion_of_a_row_whose_key_is_too_long_to_exist_changes_nothing() {
+    let mut rig = on_disk(&SimFs::new(1));
+    commit_one(&mut rig, commit(&[(".m/rows/a", Some("1"))])).unwrap();
+    for (bytes, revisions) in [(32_000, 1), (32_001, 0), (70_000, 0)] {
+        let (key, before) = (
+            format!(".m/rows/{}", "\0".repeat(bytes - 8)),
+            rig.store.revision(),
+        );
+        commit_one(&mut rig, commit(&[(&key, None)])).unwrap();
+        assert_eq!(rig.store.revision(), before + revisions, "{bytes} bytes");
+    }
+}

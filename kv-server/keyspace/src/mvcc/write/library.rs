@@ -343,7 +343,9 @@ impl Writer<'_> {
     fn write_part(&mut self, (list, count): Part<'_>, is_first: bool) -> Result<(), Fail> {
         self.expect_changes(count);
         let may_be_blind = self.may_write_blindly();
-        let is_blind = |key: &[u8]| may_be_blind && is_map_row(key);
+        // Only a deletion can have a longer key, whose tombstone the engine could not store.
+        let may_be_row = |key: &[u8]| is_map_row(key) && key.len() <= KEY_BYTES_MAX;
+        let is_blind = |key: &[u8]| may_be_blind && may_be_row(key);
         let (mut rest, mut lookups) = (&list[..], self.batch.lookups());
         for left in (1..=count).rev() {
             let mut ahead = writes(rest).map(|(key, _)| Some(key).filter(|key| !is_blind(key)));
@@ -360,7 +362,7 @@ impl Writer<'_> {
             let Some((value, life)) = put else {
                 self.counters.add(Seen::Delete, 1);
                 // A member that writes blindly cannot tell whether the row exists.
-                if former.is_some() || (self.forgets && is_map_row(key)) {
+                if former.is_some() || (self.forgets && may_be_row(key)) {
                     self.delete(key, former.as_ref())?;
                 }
                 continue;

@@ -96,6 +96,10 @@ impl Range {
         while let Some(next) = self.machine.next_deadline() {
             assert!(next < 100_000, "the walk does not end");
             run_tasks();
+            // The walk waits for flushes, and this engine has no thread.
+            if self.engine.is_behind() {
+                self.engine.persist().unwrap();
+            }
             self.tick = next;
             let context = TickContext {
                 tick: self.tick,

@@ -21,15 +21,15 @@ fn put(dir: &Path, count: u64) -> flotilla::Result<()> {
     db.close()
 }
 
-/// Reads and overwrites one row in each transaction.
+/// Reads and overwrites one row in each transaction. It is always the same, so that a flush by the clock does not move the reads to tables.
 fn update(dir: &Path, count: u64) -> flotilla::Result<()> {
     put(dir, KEYS)?;
     let db = Options::default()
         .sync_every(Duration::from_secs(60))
         .open(dir)?;
-    (0..count).try_for_each(|at| {
+    (0..count).try_for_each(|_| {
         db.update(|txn| {
-            let (rows, key) = (txn.map(ROWS)?, at * 97 % KEYS);
+            let (rows, key) = (txn.map(ROWS)?, 0);
             rows.put(key, rows.get(key)?.unwrap_or([0; 100]).map(|byte| !byte))
         })
     })?;

@@ -24,6 +24,7 @@ mod handle;
 mod host;
 mod inbox;
 pub mod liveness;
+mod promise;
 mod proposer;
 pub mod ranged;
 mod rests;
@@ -62,7 +63,7 @@ pub use snapshots::{HOLD_TICKS, Pace, SnapshotSetup, snapshots_being_installed};
 pub use thread::Host;
 pub use transfer::{SnapshotTransfer, begin_receive};
 
-pub(crate) use flotilla_machine::Promise;
+pub(crate) use promise::Promise;
 
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]

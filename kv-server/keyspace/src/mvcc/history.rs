@@ -1,6 +1,5 @@
 //! Reads of former revisions: the events since one, and a key before a change. Used by watches.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -11,10 +10,8 @@ use crate::state::codec::{Past, REVISION, RevisionChange};
 use crate::state::expiry::deleted_at;
 use crate::state::opened::Opened;
 use crate::state::revisions::{Record, is_large, part_key, part_of};
-use crate::state::spill::RESPONSE_BYTES_MAX;
 use crate::state::store::Store;
 use crate::state::types::{Event, EventKind, RevisionEvents};
-use crate::watch::{Interests, KeyRange, Token};
 use flotilla_engine::EngineError;
 use flotilla_engine::lsm::BulkRead;
 use flotilla_proto::mvccpb::KeyValue;
@@ -30,12 +27,6 @@ pub struct History {
 
 /// The memory of an event, beside its key and value.
 const EVENT_BYTES: usize = 128;
-/// The deletions of one revision that a stream of watches holds at most. Its message takes as much again.
-const WATCHED_BYTES_MAX: usize = if cfg!(test) {
-    2_000
-} else {
-    RESPONSE_BYTES_MAX / 2
-};
 
 /// The longest log entry, and the least that a put takes in a transaction beside its key and value.
 const COMMAND_BYTES_MAX: usize = if cfg!(test) { 100_000 } else { 64 << 20 };
@@ -51,17 +42,6 @@ pub struct Excerpt {
     pub is_selection: bool,
     /// The position at which a large revision continues; zero if it is complete.
     pub rest: u32,
-}
-
-/// History for a set of watchers.
-#[derive(Clone, Debug)]
-pub enum Watched {
-    /// All events.
-    All(History),
-    /// The events of one large revision that these watchers want.
-    Selected(History),
-    /// These watchers want more events of the first revision than fit into memory.
-    TooMany(Vec<Token>),
 }
 
 impl Store {
@@ -95,7 +75,7 @@ impl Store {
     }
 
     /// Without `counts_puts`, puts count only if they exceed a command.
-    fn excerpt_of(
+    pub(super) fn excerpt_of(
         &self,
         (from, skip): (i64, u32),
         (bytes_max, selected_bytes_max): (usize, usize),
@@ -121,43 +101,6 @@ impl Store {
             wanted,
         )
         .map_err(Fail::Engine)?)
-    }
-
-    /// As [`Store::excerpt`], for watchers that need each revision as a whole.
-    pub fn watched(
-        &self,
-        from: i64,
-        bytes_max: usize,
-        watchers: &[(Token, KeyRange)],
-    ) -> Result<Watched, Error> {
-        let (mut index, mut counts) = (Interests::default(), BTreeMap::<Token, u64>::new());
-        let excerpt = self.excerpt_of(
-            (from, 0),
-            (bytes_max, WATCHED_BYTES_MAX),
-            false,
-            &mut |key| {
-                if index.is_empty() {
-                    watchers
-                        .iter()
-                        .for_each(|(token, range)| index.insert(range, *token));
-                }
-                let mut is_wanted = false;
-                index.matches(key, &mut |token| {
-                    is_wanted = true;
-                    *counts.entry(token).or_default() += 1;
-                });
-                is_wanted
-            },
-        )?;
-        if excerpt.rest > 0 {
-            let most = counts.values().max().copied().unwrap_or(0);
-            counts.retain(|_, count| *count > most / 2);
-            return Ok(Watched::TooMany(counts.into_keys().collect()));
-        }
-        Ok(match excerpt.is_selection {
-            true => Watched::Selected(excerpt.history),
-            false => Watched::All(excerpt.history),
-        })
     }
 
     /// The key as it was before the change at `mod_revision`; none when it was absent or is compacted.

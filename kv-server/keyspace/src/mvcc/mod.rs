@@ -22,6 +22,8 @@ pub(crate) mod read;
 mod response;
 pub(crate) mod salvage;
 pub(crate) mod walk;
+#[cfg(feature = "full")]
+mod watched;
 pub(crate) mod write;
 
 #[cfg(feature = "full")]
@@ -65,10 +67,11 @@ pub(crate) use check::may_put;
 pub use check::{KEY_BYTES_MAX, check_delete, check_put, check_range, check_txn};
 pub use entries::{Entries, StoreSnapshot};
 pub use footprint::Footprint;
-pub use history::History;
-pub use history::{Excerpt, Watched};
+pub use history::{Excerpt, History};
 #[cfg(feature = "full")]
 pub use list::Scan;
+#[cfg(feature = "full")]
+pub use watched::Watched;
 
 #[cfg(test)]
 mod tests;

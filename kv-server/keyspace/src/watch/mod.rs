@@ -6,8 +6,10 @@
 //! the store has it.
 
 mod budget;
+#[cfg(feature = "full")]
 mod follower;
 mod hub;
+#[cfg(feature = "full")]
 mod interests;
 mod key_range;
 mod signal;
@@ -15,8 +17,10 @@ mod signal;
 pub use budget::EventBudget;
 #[cfg(feature = "full")]
 pub(crate) use budget::Recent;
+#[cfg(feature = "full")]
 pub use follower::{Followed, Follower};
 pub use hub::{Logged, Signal, Tail, WatchHub};
+#[cfg(feature = "full")]
 pub use interests::{Interests, Token};
 pub use key_range::{End, KeyRange, Refused};
 #[cfg(feature = "full")]

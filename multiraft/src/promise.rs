@@ -6,14 +6,14 @@
 use crate::{HostError, Reply};
 
 /// A [`Reply`] that is called at the latest when it is dropped.
-pub struct Promise<T> {
+pub(crate) struct Promise<T> {
     reply: Option<Reply<T>>,
     is_under_way: bool,
 }
 
 impl<T> Promise<T> {
     /// For a request that has had no effect yet.
-    pub fn new(reply: Reply<T>) -> Self {
+    pub(crate) fn new(reply: Reply<T>) -> Self {
         Self {
             reply: Some(reply),
             is_under_way: false,
@@ -21,7 +21,7 @@ impl<T> Promise<T> {
     }
 
     /// Nobody waits for the answer.
-    pub fn to_nobody() -> Self {
+    pub(crate) fn to_nobody() -> Self {
         Self {
             reply: None,
             is_under_way: false,
@@ -30,12 +30,12 @@ impl<T> Promise<T> {
 
     /// Says whether the request may take effect though it has no answer: then the outcome is unknown when this is dropped. Else the
     /// answer is [`HostError::Stopped`].
-    pub fn set_under_way(&mut self, is_under_way: bool) {
+    pub(crate) fn set_under_way(&mut self, is_under_way: bool) {
         self.is_under_way = is_under_way;
     }
 
     /// Calls the reply.
-    pub fn answer(mut self, answer: Result<T, HostError>) {
+    pub(crate) fn answer(mut self, answer: Result<T, HostError>) {
         if let Some(reply) = self.reply.take() {
             reply(answer);
         }

@@ -1,5 +1,6 @@
 //! The write path of a [`Db`]: it admits a command, proposes it, and retries it where that is safe.
 
+use std::borrow::Cow;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
@@ -75,11 +76,12 @@ impl Db {
 
     /// A command as the log has it, if it may have so many bytes, and there is room for what it adds. With `may_block` it waits while
     /// room is being made.
-    pub(crate) fn payload(
+    #[inline]
+    pub(crate) fn payload<'a>(
         &self,
-        proposal: &Proposal,
+        proposal: &'a Proposal,
         may_block: bool,
-    ) -> Result<(Bytes, Option<SpaceClaim>)> {
+    ) -> Result<(Cow<'a, Bytes>, Option<SpaceClaim>)> {
         self.shared().check_writable()?;
         let payload = self.keyspace_parts().with_caller(&proposal.command);
         match proposal.is_unlimited {
@@ -157,7 +159,7 @@ impl Db {
         let mut may_retry_for_room = keyspace.makes_room();
         for _ in 0..ROLE_CHANGES_MAX {
             let (payload, _claim) = self.payload(proposal, true)?;
-            let (output, took) = timed(|| keyspace.driver().commit(payload));
+            let (output, took) = timed(|| keyspace.driver().commit(&payload));
             self.shared().data.counters.puts.observe(took);
             let explain = |error| match error {
                 // The host notices freed space only in its next turn.

@@ -19,7 +19,7 @@ const SCANS_QUEUED_MAX: usize = 64;
 pub(crate) trait Driver: Send + Sync {
     /// Runs a command on this thread as far as it can, and waits for its outcome. Only here may a command start with the bit `forgets`,
     /// which the driver keeps or removes.
-    fn commit(&self, payload: Bytes) -> Result<CommandOutput, HostError>;
+    fn commit(&self, payload: &Bytes) -> Result<CommandOutput, HostError>;
 
     /// As [`Replica::propose`], but it fails instead of passing the command to another leader.
     fn propose_here(&self, payload: Bytes, reply: Reply<CommandOutput>);
@@ -45,7 +45,7 @@ pub(crate) trait Driver: Send + Sync {
 pub(crate) struct Lone(pub(crate) Arc<Local>, pub(crate) LocalReplica);
 
 impl Driver for Lone {
-    fn commit(&self, payload: Bytes) -> Result<CommandOutput, HostError> {
+    fn commit(&self, payload: &Bytes) -> Result<CommandOutput, HostError> {
         self.0.commit(self.1.keyspace().group, payload)
     }
 

@@ -103,6 +103,11 @@ impl Handle {
             && self.seen.load(Relaxed) == other.seen.load(Relaxed)
     }
 
+    /// The key and the mod revision on which a write depends.
+    fn condition(&self) -> (&[u8], i64) {
+        (&self.key, self.seen.load(Relaxed))
+    }
+
     fn declared(&self) -> Descriptor<'_> {
         let (layout, types) = (self.layout.as_bytes(), self.types.as_bytes());
         Descriptor { layout, types }
@@ -216,8 +221,7 @@ pub(crate) fn commit(
     let sizes = writes
         .iter()
         .map(|(key, put)| key.len() + put.map_or(0, |put| put.0.len()));
-    let bytes = sizes.sum::<usize>();
-    db.check_size(bytes)?;
+    db.check_size(sizes.sum())?;
     let mut revision = maps.first().map_or(0, |map| map.valid_at.load(Relaxed));
     let may_ask =
         || may_block || db.keyspace_parts().is_alone() || db.shared().knows_layouts.load(Relaxed);
@@ -243,10 +247,15 @@ pub(crate) fn commit(
         }
         revision *= i64::from(map.valid_at.load(Relaxed) == revision);
     }
-    let keys = maps
-        .iter()
-        .map(|map| (&map.key[..], map.seen.load(Relaxed)));
-    Proposal::commit((revision, keys), ranges, writes, bytes)
+    let (one, many);
+    let keys: &[_] = if let [map] = maps {
+        one = [map.condition()];
+        &one
+    } else {
+        many = Vec::from_iter(maps.iter().map(|map| map.condition()));
+        &many
+    };
+    Proposal::commit((revision, keys), ranges, writes)
 }
 
 /// Whether a value is the descriptor of a map.

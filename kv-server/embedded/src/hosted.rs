@@ -29,8 +29,8 @@ struct Hosted {
 }
 
 impl Driver for Hosted {
-    fn commit(&self, payload: Bytes) -> std::result::Result<CommandOutput, HostError> {
-        (self.proposer).propose(self.replica.group, set_forgets(&payload, false))
+    fn commit(&self, payload: &Bytes) -> std::result::Result<CommandOutput, HostError> {
+        (self.proposer).propose(self.replica.group, set_forgets(payload, false))
     }
 
     fn propose_here(&self, payload: Bytes, reply: Reply<CommandOutput>) {

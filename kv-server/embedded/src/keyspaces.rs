@@ -1,5 +1,6 @@
 //! The databases of a directory: the default one, and those that are asked for by name.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -145,7 +146,7 @@ impl Keyspace {
     }
 
     /// An encoded command as the log has it.
-    pub(crate) fn with_caller(&self, command: &Bytes) -> Bytes {
+    pub(crate) fn with_caller<'a>(&self, command: &'a Bytes) -> Cow<'a, Bytes> {
         match self.root().and_then(|root| root.caller()) {
             Some(root) => {
                 let bit = if command.starts_with(&FORGETS) {
@@ -154,9 +155,9 @@ impl Keyspace {
                     0
                 };
                 let (bit, rest) = command.split_at(bit);
-                [bit, &mvcc::call(root, &()), rest].concat().into()
+                Cow::Owned([bit, &mvcc::call(root, &()), rest].concat().into())
             }
-            None => command.clone(),
+            None => Cow::Borrowed(command),
         }
     }
 
@@ -274,7 +275,7 @@ impl Keyspaces {
         let opened = shared.with_backend(|backend| match backend {
             Backend::Local(local, _) => {
                 if !default.store.keyspaces().contains_key(name) {
-                    let registered = local.commit(default.group, local.registration(name));
+                    let registered = local.commit(default.group, &local.registration(name));
                     registered.map_err(|error| shared.explain(error))??;
                 }
                 let replica = local.start_keyspace(&default.store.keyspaces()[name])?;

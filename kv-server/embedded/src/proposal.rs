@@ -6,7 +6,7 @@ use bytes::Bytes;
 use flotilla_keyspace::mvcc::{Demand, FORGETS, KEY_BYTES_MAX, check_delete, check_put};
 use flotilla_keyspace::txn::{
     COMMIT, Commit, Life, MAP_ROOT, Put, Span, Transaction, TxnOp, changes_keys, put_span,
-    put_varint, put_write,
+    put_varint, put_write, span_len, write_len,
 };
 use flotilla_proto::command::{Command, command::Op};
 use flotilla_proto::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest};
@@ -42,7 +42,7 @@ fn field_bytes(len: usize) -> usize {
     1 + encoded_len_varint(len as u64) + len
 }
 
-/// Starts a command that writes keys, with space for so many more bytes.
+/// Starts a command that writes keys, with space for so many more bytes. If they fill it, `Bytes` needs no second allocation.
 #[inline]
 fn start_command(bytes: usize) -> Vec<u8> {
     let mut out = Vec::with_capacity(FORGETS.len() + bytes);
@@ -55,28 +55,6 @@ fn start_command(bytes: usize) -> Vec<u8> {
 fn put_header(out: &mut Vec<u8>, field: u8, len: usize) {
     out.push(field << 3 | 2);
     put_varint(out, len as u64);
-}
-
-/// Appends a length, and the bytes that `fill` appends. They are moved unless their length takes as many bytes as `guess`.
-#[inline(always)]
-fn put_delimited(
-    out: &mut Vec<u8>,
-    guess: usize,
-    fill: impl FnOnce(&mut Vec<u8>) -> Result<()>,
-) -> Result<()> {
-    let at = out.len();
-    put_varint(out, guess as u64);
-    let reserved = out.len() - at;
-    fill(out)?;
-    let len = (out.len() - at - reserved) as u64;
-    if encoded_len_varint(len) != reserved {
-        out.splice(
-            at..at + reserved,
-            std::iter::repeat_n(0, encoded_len_varint(len)),
-        );
-    }
-    put_varint(&mut &mut out[at..], len);
-    Ok(())
 }
 
 impl<'a> Write<'a> {
@@ -234,52 +212,54 @@ impl Proposal {
         }
     }
 
-    /// A `Commit` in one buffer. `keys` must have these mod revisions, as they had at `revision`. `writes` ascend, and have `bytes` in their
-    /// keys and values.
+    /// A `Commit` in one buffer. `keys` must have these mod revisions, as they had at `revision`. `writes` ascend.
     #[inline]
-    pub(crate) fn commit<'a>(
-        (revision, keys): (i64, impl ExactSizeIterator<Item = (&'a [u8], i64)>),
+    pub(crate) fn commit(
+        (revision, keys): (i64, &[(&[u8], i64)]),
         ranges: &[&Span],
         writes: &[(&[u8], Put<&[u8]>)],
-        bytes: usize,
     ) -> Result<Self> {
-        let (mut totals, mut write_bytes) = (Totals::default(), 0);
-        let (guess, keys_guess) = (bytes + 3 * writes.len(), 16 * keys.len());
-        let mut out = start_command(guess + writes.len() + keys_guess + 96);
+        let (mut totals, mut write_bytes, mut deleted) = (Totals::default(), 0, Vec::new());
+        for (key, put) in writes {
+            totals.add(key, *put)?;
+            write_bytes += write_len(key, *put);
+        }
+        ranges.iter().for_each(|range| range.encode(&mut deleted));
+        let key_bytes = keys
+            .iter()
+            .map(|(key, seen)| span_len(seen.cast_unsigned(), key, &[]))
+            .sum();
+        let (revision, field) = (revision.cast_unsigned(), |len| {
+            if len > 0 { field_bytes(len) } else { 0 }
+        });
+        let revision_bytes = if revision > 0 {
+            1 + encoded_len_varint(revision)
+        } else {
+            0
+        };
+        let bytes = revision_bytes + field(key_bytes) + field(deleted.len()) + field(write_bytes);
+        let mut out = start_command(COMMIT.len() + encoded_len_varint(bytes as u64) + bytes);
         out.extend_from_slice(&COMMIT);
-        put_delimited(&mut out, guess + keys_guess + 8, |out| {
-            if revision != 0 {
-                out.push(REVISION << 3);
-                put_varint(out, revision.cast_unsigned());
-            }
-            if keys_guess > 0 {
-                out.push(KEYS << 3 | 2);
-                put_delimited(out, keys_guess, |out| {
-                    keys.for_each(|(key, seen)| put_span(out, seen.cast_unsigned(), key, &[]));
-                    Ok(())
-                })?;
-            }
-            if !ranges.is_empty() {
-                out.push(DELETED << 3 | 2);
-                put_delimited(out, 0, |out| {
-                    ranges.iter().for_each(|range| range.encode(out));
-                    Ok(())
-                })?;
-            }
-            if writes.is_empty() {
-                return Ok(());
-            }
-            out.push(WRITES << 3 | 2);
-            put_delimited(out, guess, |out| {
-                let start = out.len();
-                for (key, put) in writes {
-                    totals.add(key, *put)?;
-                    put_write(out, key, *put);
-                }
-                write_bytes = out.len() - start;
-                Ok(())
-            })
-        })?;
+        put_varint(&mut out, bytes as u64);
+        if revision > 0 {
+            out.push(REVISION << 3);
+            put_varint(&mut out, revision);
+        }
+        if key_bytes > 0 {
+            put_header(&mut out, KEYS, key_bytes);
+            keys.iter()
+                .for_each(|(key, seen)| put_span(&mut out, seen.cast_unsigned(), key, &[]));
+        }
+        if !deleted.is_empty() {
+            put_header(&mut out, DELETED, deleted.len());
+            out.extend_from_slice(&deleted);
+        }
+        if write_bytes > 0 {
+            put_header(&mut out, WRITES, write_bytes);
+            writes
+                .iter()
+                .for_each(|(key, put)| put_write(&mut out, key, *put));
+        }
         Ok(Self {
             command: out.into(),
             demand: totals.demand_of(write_bytes, !ranges.is_empty()),
@@ -352,10 +332,12 @@ mod tests {
             };
             let keys = &[(&long[..], 300)][..len % 2];
             let ranges = &[&range][..usize::from(len % 5 == 0)];
-            let writes = &[
-                (&b"a"[..], Some((&long[..], Life::Unlimited))),
-                (b"b", None),
-            ][..len % 7 % 3];
+            let life = [
+                Life::Unlimited,
+                Life::Lease(-(len as i64)),
+                Life::Until(len as u64),
+            ][len % 11 % 3];
+            let writes = &[(&b"a"[..], Some((&long[..len], life))), (b"b", None)][..len % 7 % 3];
             let mut lists = [Vec::new(), Vec::new(), Vec::new()];
             keys.iter()
                 .for_each(|(key, _)| put_span(&mut lists[0], 300, key, &[]));
@@ -363,7 +345,7 @@ mod tests {
             writes
                 .iter()
                 .for_each(|(key, put)| put_write(&mut lists[2], key, *put));
-            let ours = Proposal::commit((revision, keys.iter().copied()), ranges, writes, len);
+            let ours = Proposal::commit((revision, keys), ranges, writes);
             let [keys, deleted, writes] = lists.map(Bytes::from);
             let commit = Commit {
                 revision,

@@ -16,7 +16,7 @@ fn allocations(mut write: impl FnMut(u32)) -> u64 {
 
 #[test]
 fn small_write_makes_few_allocations() {
-    for (keep, limits) in [(Keep::None, [5, 5]), (Keep::Revisions(10_000), [7, 7])] {
+    for (keep, limits) in [(Keep::None, [5, 3]), (Keep::Revisions(10_000), [7, 7])] {
         let db = Db::options().history(keep).sync_every(Duration::MAX);
         let db = db.open_temporary().unwrap();
         let rows = db.map(Map::<u32>::new("rows")).unwrap();

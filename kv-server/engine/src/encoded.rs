@@ -18,7 +18,7 @@ const TOMBSTONE: u32 = u32::MAX;
 /// A batch in the memtable's encoding.
 #[derive(Debug)]
 pub struct Encoded {
-    pub(crate) bytes: Box<[u8]>,
+    pub(crate) bytes: Vec<u8>,
     pub(crate) rows: usize,
 }
 
@@ -57,18 +57,43 @@ impl Encoded {
             let text = format!("it has {len} bytes; the limit is {BATCH_BYTES_MAX}");
             return Err(EngineError::other("write a batch", text));
         }
-        let mut bytes = Vec::with_capacity(len);
-        for (key, value) in sorted {
-            bytes.extend_from_slice(&(key.len() as u16).to_le_bytes());
-            let value_len = value.map_or(TOMBSTONE, |value| value.len() as u32);
-            bytes.extend_from_slice(&value_len.to_le_bytes());
-            bytes.extend_from_slice(key);
-            bytes.extend_from_slice(value.unwrap_or_default());
+        let mut encoded = Self::with_capacity(rows, len - rows * HEADER_BYTES);
+        sorted.for_each(|(key, value)| encoded.push([key], value.map(|value| [value])));
+        Ok(encoded)
+    }
+
+    /// An empty batch with room for rows whose keys and values have so many bytes together.
+    #[inline]
+    #[must_use]
+    pub fn with_capacity(rows: usize, bytes: usize) -> Self {
+        let bytes = Vec::with_capacity(rows * HEADER_BYTES + bytes);
+        Self { bytes, rows: 0 }
+    }
+
+    /// Appends a row whose key and value are given in parts. The keys must ascend strictly.
+    ///
+    /// # Panics
+    /// If the key or the batch is too long.
+    #[inline(always)]
+    pub fn push<const N: usize>(&mut self, key: [&[u8]; N], value: Option<[&[u8]; N]>) {
+        let len = |parts: [&[u8]; N]| parts.iter().map(|part| part.len()).sum::<usize>();
+        let [k0, k1] = u16::try_from(len(key))
+            .expect("the key is not too long")
+            .to_le_bytes();
+        let [v0, v1, v2, v3] = value
+            .map_or(TOMBSTONE, |value| len(value) as u32)
+            .to_le_bytes();
+        self.bytes.extend_from_slice(&[k0, k1, v0, v1, v2, v3]);
+        for part in key {
+            self.bytes.extend_from_slice(part);
         }
-        Ok(Self {
-            bytes: bytes.into(),
-            rows,
-        })
+        if let Some(value) = value {
+            value
+                .iter()
+                .for_each(|part| self.bytes.extend_from_slice(part));
+        }
+        assert!(self.bytes.len() <= BATCH_BYTES_MAX);
+        self.rows += 1;
     }
 
     pub(crate) fn decode(&self) -> BTreeMap<Bytes, Change> {

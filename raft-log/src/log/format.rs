@@ -329,18 +329,31 @@ impl BodyEncoder {
     /// Adds one entry, and returns the length of its record without padding.
     #[inline]
     pub(crate) fn push_entry(&mut self, group: GroupId, entry: &Entry) -> u32 {
-        let block = self.compressed(&entry.payload);
-        let kind = block.as_ref().map_or(KIND_ENTRY, |_| KIND_ENTRY_LZ4);
-        self.record(group, kind, |out| {
-            out.extend_from_slice(&entry.index.0.to_le_bytes());
-            out.extend_from_slice(&entry.term.0.to_le_bytes());
-            out.extend_from_slice(&u64::from(entry.kind as u8).to_le_bytes());
-            match &block {
-                None => out.extend_from_slice(&entry.payload),
-                Some(block) => put_block(out, entry.payload.len(), block),
-            }
-        });
-        let stored = block.map_or(entry.payload.len(), |block| 8 + block.len());
+        self.push_payload(group, (entry.index, entry.term, entry.kind), &entry.payload)
+    }
+
+    /// The same for the parts of an entry.
+    pub(crate) fn push_payload(
+        &mut self,
+        group: GroupId,
+        (index, term, kind): (Index, Term, EntryKind),
+        payload: &[u8],
+    ) -> u32 {
+        let block = self.compressed(payload);
+        self.record(
+            group,
+            block.as_ref().map_or(KIND_ENTRY, |_| KIND_ENTRY_LZ4),
+            |out| {
+                out.extend_from_slice(&index.0.to_le_bytes());
+                out.extend_from_slice(&term.0.to_le_bytes());
+                out.extend_from_slice(&u64::from(kind as u8).to_le_bytes());
+                match &block {
+                    None => out.extend_from_slice(payload),
+                    Some(block) => put_block(out, payload.len(), block),
+                }
+            },
+        );
+        let stored = block.map_or(payload.len(), |block| 8 + block.len());
         (RECORD_HEADER + ENTRY_HEADER + stored) as u32
     }
 

@@ -95,9 +95,9 @@ impl Group {
     }
 
     /// Whether an entry follows the last one.
-    pub(super) fn is_next(&self, entry: &Entry) -> bool {
-        let term = self.runs.back().map_or(self.base.term, |run| run.1);
-        entry.index == self.last().next() && entry.index < Index::MAX && entry.term >= term
+    pub(super) fn is_next(&self, index: Index, term: Term) -> bool {
+        let last_term = self.runs.back().map_or(self.base.term, |run| run.1);
+        index == self.last().next() && index < Index::MAX && term >= last_term
     }
 
     /// The runs of terms from an index on; the first begins there.
@@ -446,10 +446,22 @@ impl Groups {
     }
 
     /// Adds the entry behind the last one of its group.
-    pub(super) fn push(&mut self, id: GroupId, entry: Entry, position: Position) {
+    fn push(&mut self, id: GroupId, entry: Entry, position: Position) {
+        self.place(id, (entry.index, entry.term), position, Some(entry));
+    }
+
+    /// The same, without caching an entry that is written already.
+    #[inline(always)]
+    pub(super) fn place(
+        &mut self,
+        id: GroupId,
+        (index, term): (Index, Term),
+        position: Position,
+        cached: Option<Entry>,
+    ) {
         let group = self.map.get_mut(&id).expect("checked");
-        if group.runs.back().is_none_or(|run| run.1 != entry.term) {
-            group.runs.push_back((entry.index, entry.term));
+        if group.runs.back().is_none_or(|run| run.1 != term) {
+            group.runs.push_back((index, term));
         }
         let segment = position.segment();
         if self.footer.0 != segment {
@@ -458,14 +470,21 @@ impl Groups {
         if group.counted.0 != segment {
             self.footer.1 += GROUP_HEADER;
         }
-        if group.counted != (segment, entry.term) {
+        if group.counted != (segment, term) {
             self.footer.1 += RUN;
-            group.counted = (segment, entry.term);
+            group.counted = (segment, term);
         }
         self.footer.1 += PLACE;
         self.live.entry(segment).or_default().add(position);
         group.entries.push_back(position);
-        let place = (id, entry.index);
+        let Some(entry) = cached else {
+            // The cache must reach the group's end without a gap.
+            while let Some(entry) = group.cache.pop_back() {
+                self.cached -= entry.cost();
+            }
+            return;
+        };
+        let place = (id, index);
         self.cached += entry.cost();
         group.cache.push_back(entry);
         match self.cache_order.back_mut() {

@@ -68,12 +68,13 @@ pub(crate) fn append(log: &Log, group: GroupId, len: usize) -> Entry {
         kind: EntryKind::Normal,
         payload,
     };
-    let ticket = match (len % 2 == 1).then(|| log.try_append(group, entry.clone())) {
-        Some(Ok((ticket, _))) => ticket,
-        _ => log
-            .enqueue_deferrable(batch(group, Record::Entries(vec![entry.clone()])))
-            .unwrap(),
-    };
+    let ticket =
+        match (len % 2 == 1).then(|| log.try_append(group, (index, entry.term), &entry.payload)) {
+            Some(Some((ticket, _))) => ticket,
+            _ => log
+                .enqueue_deferrable(batch(group, Record::Entries(vec![entry.clone()])))
+                .unwrap(),
+        };
     log.wait(ticket).unwrap();
     entry
 }
@@ -249,16 +250,16 @@ fn write_during_a_sync_completes_and_gets_a_sync_of_its_own() {
 fn failed_sync_is_final() {
     let fs = SimFs::new(1);
     let log = create(fs.shared());
-    let entry = Entry {
-        index: Index(2),
-        ..append(&log, GROUP, 9)
-    };
+    let entry = append(&log, GROUP, 9);
     fs.fail_next(Fault::Sync);
     for _ in 0..2 {
         assert_eq!(log.sync().unwrap_err().kind(), ErrorKind::Io);
     }
     log.check_syncs().unwrap_err();
-    log.try_append(GROUP, entry).unwrap_err();
+    assert_eq!(
+        log.try_append(GROUP, (Index(2), entry.term), &entry.payload),
+        None
+    );
     log.write(WriteBatch::new()).unwrap_err();
     log.close().unwrap_err();
 }
@@ -267,4 +268,20 @@ fn failed_sync_is_final() {
 fn ignored_failure_of_a_deferred_sync_is_found() {
     let check = || std::panic::catch_unwind(failed_sync_is_final);
     with_bug(Bug::GoOnAfterFailedSync, check).unwrap_err();
+}
+
+#[test]
+fn entries_are_readable_whichever_of_them_bypassed_the_cache() {
+    for pattern in 0..64 {
+        let log = create(SimFs::new(1).shared());
+        let written = Vec::from_iter((0..6).map(|at| append(&log, GROUP, 8 + (pattern >> at) % 2)));
+        for (at, first) in written.iter().enumerate() {
+            assert_eq!(
+                log.entries(GROUP, first.index..Index(7), usize::MAX)
+                    .unwrap(),
+                written[at..],
+                "pattern {pattern:b}"
+            );
+        }
+    }
 }

@@ -282,7 +282,9 @@ impl Exclusive {
             .map(|(payload, _)| {
                 let (keyspace, (sender, is_applied)) = (self.db.keyspace_parts(), reply::channel());
                 let reply = move |output| sender.send(matches!(output, Ok(Ok(_))));
-                keyspace.replica().propose(payload, Box::new(reply));
+                keyspace
+                    .replica()
+                    .propose(payload.into_owned(), Box::new(reply));
                 is_applied
             });
         let must_settle = is_applied.is_none();

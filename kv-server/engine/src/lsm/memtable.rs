@@ -454,7 +454,7 @@ impl Active {
             self.chunk.extend_from_slice(&batch.bytes);
             self.chunk.split().freeze()
         } else {
-            batch.bytes.into()
+            batch.bytes.into_boxed_slice().into()
         };
         let at = memtable.rows.batches.push(bytes);
         assert_eq!(at, memtable.batches as usize, "one thread adds batches");

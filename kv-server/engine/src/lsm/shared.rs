@@ -281,7 +281,10 @@ impl Shared {
     fn with_mark<T>(&self, mark: Option<Mark>, show: impl FnOnce() -> T) -> T {
         let _marks = mark.map(|mark| {
             let mut marks = lock(&self.marks);
-            marks.insert(mark.group, mark);
+            match marks.get_mut(&mark.group) {
+                Some(former) => *former = mark,
+                None => _ = marks.insert(mark.group, mark),
+            }
             marks
         });
         show()

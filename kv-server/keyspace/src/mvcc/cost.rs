@@ -21,7 +21,7 @@ use flotilla_proto::etcdserverpb::request_op::Request;
 use flotilla_proto::etcdserverpb::{PutRequest, TxnRequest};
 
 /// For a key that the command names, or whose permission is checked. The command's size limits the former already.
-const LIGHT_COST: usize = KEY_COST / 8;
+pub(crate) const LIGHT_COST: usize = KEY_COST / 8;
 const TOMBSTONE_COST: usize = KEY_COST / 64;
 
 pub(super) struct Cost<'a> {

@@ -10,7 +10,7 @@ pub(crate) mod check;
 pub(crate) mod compact;
 pub(crate) mod compare;
 mod copies;
-mod cost;
+pub(crate) mod cost;
 pub(crate) mod entries;
 mod footprint;
 pub(crate) mod history;
@@ -40,7 +40,7 @@ pub use crate::state::claims::{SpaceClaim, SpaceClaims};
 pub use crate::state::full_disk::gives_space;
 pub use crate::state::full_disk::passes_full_disk;
 pub use crate::state::kinds::describe_entry;
-pub use crate::state::linear::LinearMachine;
+pub use crate::state::linear::{BlindCommit, LinearMachine};
 pub use crate::state::log_entry::change_roles;
 pub use crate::state::log_entry::{FORGETS, call, set_forgets, stamp};
 #[cfg(feature = "full")]

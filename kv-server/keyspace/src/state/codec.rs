@@ -288,6 +288,12 @@ impl Keys {
         self.with_key(LIVE, key, read)
     }
 
+    /// What precedes the user's key in the key of a live row.
+    #[inline]
+    pub(crate) fn live_prefix(self) -> [u8; PREFIX] {
+        self.prefix(LIVE, self.generation)
+    }
+
     /// Calls `read` with [`Keys::with_rest`]. It allocates only for a long key.
     #[inline]
     pub(crate) fn with_key<T>(self, table: u8, key: &[u8], read: impl FnOnce(&[u8]) -> T) -> T {

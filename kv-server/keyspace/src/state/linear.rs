@@ -1,8 +1,9 @@
 //! The state machine of a linear keyspace: the only writer.
 //!
 //! Raft logs a command and then applies it, through [`StateMachine`]. A lone database computes it first, and logs it only if it succeeds: see
-//! `compute.rs`. Both run the same [`Writer`].
+//! `compute.rs`. Both run the same [`Writer`], except for the simplest commits of a lone database: see `blind.rs`.
 
+mod blind;
 mod compute;
 mod large;
 mod maps;
@@ -18,6 +19,7 @@ use flotilla_machine::{InlineTasks, Tasks};
 use flotilla_machine::{Origin, Outcomes};
 use raft_log::{Entry, Index};
 
+pub use self::blind::BlindCommit;
 use self::compute::Computed;
 use self::large::Large;
 use self::maps::Inlining;
@@ -434,6 +436,16 @@ impl LinearMachine {
         Ok(cost)
     }
 
+    /// Follows deletions of this cost that keep no history. If the disk is short of space, the engine frees theirs at once.
+    fn reclaim_after_deletions(&self, cost: usize) {
+        if self.engine.out_of_space() {
+            // As at the end of a compaction.
+            let _ = self.engine.request_reclaim();
+        } else if cost >= MEASURED_DELETION_COST {
+            reclaim_if_short(self.engine.as_ref(), true);
+        }
+    }
+
     /// Tells everybody of a batch that is visible.
     fn commit(
         &mut self,
@@ -466,11 +478,8 @@ impl LinearMachine {
         let first = self.meta.revision + 1;
         self.meta = meta;
         let (store, engine) = (&self.audience.store, &self.engine);
-        if shrinks && engine.out_of_space() {
-            // As at the end of a compaction.
-            let _ = engine.request_reclaim();
-        } else if dropped >= MEASURED_DELETION_COST {
-            reclaim_if_short(engine.as_ref(), true);
+        if shrinks {
+            self.reclaim_after_deletions(dropped);
         }
         let (index, counting) = (self.meta.index, store.counting());
         match has_parts || forgot.is_some() {

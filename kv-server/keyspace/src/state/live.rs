@@ -12,12 +12,13 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::codec::{self, Latest, VERSION_BYTES, damaged};
+use crate::mvcc::check::KEY_BYTES_MAX;
 use flotilla_engine::EngineError;
 
 /// A longer value is stored apart, unless it belongs to a map. This is part of the format: compaction removes longer versions one by one.
 pub(crate) const INLINE_BYTES_MAX: usize = 1 << 10;
 const APART: u8 = 128;
-const HEADER_BYTES_MAX: usize = 1 + 5 * 10;
+pub(crate) const HEADER_BYTES_MAX: usize = 1 + 5 * 10;
 
 /// The newest version of a live key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,6 +46,13 @@ pub const MAP_ROOT: &str = ".m/";
 #[inline]
 pub(crate) fn is_map_row(key: &[u8]) -> bool {
     (key.strip_prefix(MAP_ROOT.as_bytes())).is_some_and(|rest| rest.contains(&b'/'))
+}
+
+/// Whether a write may replace or delete a key without reading it. Only a deletion can have a longer key, whose tombstone the engine
+/// could not store.
+#[inline]
+pub(crate) fn may_be_map_row(key: &[u8]) -> bool {
+    is_map_row(key) && key.len() <= KEY_BYTES_MAX
 }
 
 /// Whether a key has the form of a map's descriptor.
@@ -148,9 +156,24 @@ pub(crate) fn encode(room: &mut BytesMut, latest: Latest, inline: Option<(u32, &
 
 /// Appends that record.
 pub(crate) fn put(room: &mut BytesMut, latest: Latest, inline: Option<(u32, &[u8])>) {
-    let apart = (latest.bytes.saturating_sub(VERSION_BYTES as u32), &[][..]);
-    let (last, value) = inline.unwrap_or(apart);
-    let mut header = [0; HEADER_BYTES_MAX];
+    let (mut header, value) = (
+        [0; HEADER_BYTES_MAX],
+        inline.map_or(&[][..], |(_, value)| value),
+    );
+    let header = put_header(&mut header, latest, inline.map(|(sub, _)| sub));
+    room.reserve(header.len() + value.len());
+    room.put_slice(header);
+    room.put_slice(value);
+}
+
+/// The part of that record which precedes the value. `sub` is the place of an inline value in its revision.
+#[inline(always)]
+pub(crate) fn put_header(
+    header: &mut [u8; HEADER_BYTES_MAX],
+    latest: Latest,
+    sub: Option<u32>,
+) -> &[u8] {
+    let last = sub.unwrap_or(latest.bytes.saturating_sub(VERSION_BYTES as u32));
     let mut rest = &mut header[1..];
     let age = latest.modified.wrapping_sub(latest.created);
     for number in [
@@ -163,10 +186,8 @@ pub(crate) fn put(room: &mut BytesMut, latest: Latest, inline: Option<(u32, &[u8
         put_varint(&mut rest, number.cast_unsigned());
     }
     let len = HEADER_BYTES_MAX - rest.len();
-    header[0] = (len - 1) as u8 | if inline.is_some() { 0 } else { APART };
-    room.reserve(len + value.len());
-    room.put_slice(&header[..len]);
-    room.put_slice(value);
+    header[0] = (len - 1) as u8 | if sub.is_some() { 0 } else { APART };
+    &header[..len]
 }
 
 impl Live {

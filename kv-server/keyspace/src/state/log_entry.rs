@@ -253,27 +253,47 @@ fn plain_put(payload: &Bytes, command: &[u8]) -> Option<Op> {
     })
 }
 
-/// The same for the other one: a commit that writes keys, and has read only single keys, if any.
+/// The other one: a [`Commit`] that writes keys, and has read only single keys, if any.
+pub(super) struct PlainCommit<'a> {
+    pub(super) revision: i64,
+    pub(super) reads_all: bool,
+    pub(super) keys: &'a [u8],
+    pub(super) writes: &'a [u8],
+}
+
+impl<'a> PlainCommit<'a> {
+    #[inline(always)]
+    pub(super) fn of(command: &'a [u8]) -> Option<Self> {
+        let mut rest = command.strip_prefix(&COMMIT)?;
+        if decode_varint(&mut rest).ok()? != rest.len() as u64 {
+            return None;
+        }
+        let mut revision = 0;
+        if let Some(number) = rest.strip_prefix(&[1 << 3]) {
+            rest = number;
+            revision = decode_varint(&mut rest).ok()?.cast_signed();
+        }
+        let after_flag = rest.strip_prefix(&[2 << 3, 1]);
+        let (reads_all, rest) = (after_flag.is_some(), after_flag.unwrap_or(rest));
+        let (keys, rest) = split_field(rest, 3).unwrap_or((&[], rest));
+        let (writes, rest) = split_field(rest, 6)?;
+        rest.is_empty().then_some(Self {
+            revision,
+            reads_all,
+            keys,
+            writes,
+        })
+    }
+}
+
+/// The same with lists that share the memory of `payload`.
 #[inline(always)]
 fn plain_commit(payload: &Bytes, command: &[u8]) -> Option<Commit> {
-    let mut rest = command.strip_prefix(&COMMIT)?;
-    if decode_varint(&mut rest).ok()? != rest.len() as u64 {
-        return None;
-    }
-    let mut revision = 0;
-    if let Some(number) = rest.strip_prefix(&[1 << 3]) {
-        rest = number;
-        revision = decode_varint(&mut rest).ok()?.cast_signed();
-    }
-    let after_flag = rest.strip_prefix(&[2 << 3, 1]);
-    let (reads_all, rest) = (after_flag.is_some(), after_flag.unwrap_or(rest));
-    let (keys, rest) = split_field(rest, 3).unwrap_or((&[], rest));
-    let (writes, rest) = split_field(rest, 6)?;
-    rest.is_empty().then(|| Commit {
-        revision,
-        reads_all,
-        keys: payload.slice_ref(keys),
-        writes: payload.slice_ref(writes),
+    PlainCommit::of(command).map(|plain| Commit {
+        revision: plain.revision,
+        reads_all: plain.reads_all,
+        keys: payload.slice_ref(plain.keys),
+        writes: payload.slice_ref(plain.writes),
         ..Commit::default()
     })
 }

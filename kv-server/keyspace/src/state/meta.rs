@@ -5,7 +5,7 @@ use flotilla_machine::Membership;
 use raft_log::{GroupId, Index, Term};
 
 use super::codec::{FORMAT, Fields, damaged, put_membership};
-use super::expiry::Expiry;
+use super::expiry::{Expiry, deleted_at};
 use flotilla_engine::{EngineError, Mark};
 use flotilla_proto::command::KeyspaceKind;
 
@@ -131,6 +131,20 @@ impl Meta {
         self.bytes = self.bytes.map(|all| all.saturating_sub(bytes as u64));
     }
 
+    /// Ends a revision that keeps no history.
+    #[inline]
+    pub(crate) fn forget(&mut self) {
+        self.compact = self.revision;
+        if self.past != Past::Gone {
+            self.past = Past::Dropping;
+            return;
+        }
+        self.compact_finished = self.revision;
+        if let Some(expiry) = &mut self.expiry {
+            expiry.floor = deleted_at(self.revision);
+        }
+    }
+
     /// What the engine is given of it.
     pub(crate) fn mark(&self, group: GroupId) -> Mark {
         Mark {
@@ -151,9 +165,6 @@ impl Meta {
         }
         rest.put_u64_le(self.creation);
         rest.put_u32_le(self.generation);
-        let mut out = Vec::with_capacity(128);
-        out.put_slice(&head);
-        put_membership(&mut out, self.membership.as_ref());
         let past = match self.past {
             Past::Kept => 0,
             Past::Dropping => DROPPING,
@@ -161,6 +172,15 @@ impl Meta {
         };
         let flags = past | if self.has_inline_maps { INLINE_MAPS } else { 0 };
         let has_more = self.consul.is_some() || self.expiry.is_some() || flags != 0;
+        // `Bytes` needs a second allocation unless the buffer is full, as it is for a lone database.
+        let usual = head.len() + 1 + 8 + EXPIRY_BYTES + 1;
+        let mut out = Vec::with_capacity(if self.membership.is_some() {
+            128
+        } else {
+            usual
+        });
+        out.put_slice(&head);
+        put_membership(&mut out, self.membership.as_ref());
         if let Some(bytes) = self.bytes.or(has_more.then_some(NOT_COUNTED)) {
             out.put_u64_le(bytes);
         }

@@ -55,6 +55,7 @@ impl Counted {
 }
 
 impl Counters {
+    #[inline]
     pub(crate) fn add_all(&self, counted: &Counted) {
         for (line, count) in self.0.iter().zip(counted.0).filter(|(_, count)| *count > 0) {
             line.0.fetch_add(count, Ordering::Relaxed);

@@ -10,8 +10,10 @@
 //! ```
 
 use bytes::{BufMut, Bytes};
+use flotilla_engine::EngineError;
+use prost::encoding::encoded_len_varint;
 
-use super::live::{put_varint, varint};
+use super::live::{is_descriptor, put_varint, varint};
 use crate::mvcc::check::KEY_BYTES_MAX;
 use flotilla_proto::command::command::{Op, TxnOp};
 use flotilla_proto::command::{Begin, Commit, Piece};
@@ -79,15 +81,32 @@ fn take_key<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
     bytes.split_off(..len)
 }
 
-/// Appends a write.
+fn key_len(key: &[u8]) -> usize {
+    encoded_len_varint(key.len() as u64) + key.len()
+}
+
+/// The bytes that [`put_write`] appends.
 #[inline]
+#[must_use]
+pub fn write_len(key: &[u8], put: Put<&[u8]>) -> usize {
+    let (value, life) = put.unwrap_or((&[], Life::Unlimited));
+    let number = match life {
+        Life::Unlimited => 0,
+        Life::Lease(id) => encoded_len_varint(id.cast_unsigned()),
+        Life::Until(ms) => encoded_len_varint(ms),
+    };
+    key_len(key) + encoded_len_varint((value.len() as u64) << 2) + number + value.len()
+}
+
+/// Appends a write.
+#[inline(always)]
 pub fn put_write(out: &mut Vec<u8>, key: &[u8], put: Put<&[u8]>) {
-    out.reserve(key.len() + put.map_or(0, |put| put.0.len()) + 4);
+    out.reserve(write_len(key, put));
     put_key(out, key);
     put_change(out, put);
 }
 
-#[inline]
+#[inline(always)]
 pub(crate) fn take_write<'a>(bytes: &mut &'a [u8]) -> Option<(&'a [u8], Put<&'a [u8]>)> {
     Some((take_key(bytes)?, take_change(bytes)?))
 }
@@ -155,6 +174,13 @@ pub(crate) fn take_span<'a>(bytes: &mut &'a [u8]) -> Option<(u64, &'a [u8], &'a 
     Some((varint(bytes)?, take_key(bytes)?, take_key(bytes)?))
 }
 
+/// The bytes that [`put_span`] appends.
+#[inline]
+#[must_use]
+pub fn span_len(number: u64, from: &[u8], to: &[u8]) -> usize {
+    encoded_len_varint(number) + key_len(from) + key_len(to)
+}
+
 /// Appends a span. An empty `to` means that it has no end.
 #[inline]
 pub fn put_span(out: &mut Vec<u8>, number: u64, from: &[u8], to: &[u8]) {
@@ -168,6 +194,25 @@ pub fn put_span(out: &mut Vec<u8>, number: u64, from: &[u8], to: &[u8]) {
 pub(crate) fn spans(list: &Bytes) -> impl Iterator<Item = Span> {
     let mut rest = &list[..];
     std::iter::from_fn(move || (!rest.is_empty()).then(|| Span::take(list, &mut rest))?)
+}
+
+/// Whether each key in the list [`Commit::keys`] still has its mod revision, which is 0 for an absent one. With `has_same_maps`, the
+/// descriptors that existed need no lookup.
+#[inline]
+pub(crate) fn keys_hold(
+    mut list: &[u8],
+    has_same_maps: bool,
+    changed_at: impl Fn(&[u8]) -> Result<i64, EngineError>,
+) -> Result<bool, EngineError> {
+    while let Some((seen, key, _)) = take_span(&mut list) {
+        if has_same_maps && seen != 0 && is_descriptor(key) {
+            continue;
+        }
+        if changed_at(key)?.cast_unsigned() != seen {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 /// Whether a piece lies in one of the intervals of [`Commit::undone`].
@@ -189,24 +234,32 @@ pub(crate) struct Summary {
 impl Summary {
     /// Validates the lists. `None` if one is malformed, or if the writes have invalid or unsorted keys.
     pub(crate) fn of(op: &TxnOp) -> Option<Self> {
-        let mut summary = Self::default();
-        let mut rest = match op {
-            TxnOp::Piece(piece) => &piece.writes[..],
-            TxnOp::Commit(commit) => {
-                for list in [&commit.keys, &commit.ranges, &commit.deleted] {
-                    let mut rest = &list[..];
-                    while !rest.is_empty() {
-                        let (_, from, to) = take_span(&mut rest)?;
-                        if is_empty_span(from, Some(to).filter(|to| !to.is_empty())) {
-                            return None;
-                        }
-                        summary.items += 1;
-                    }
-                }
-                Some(&commit.writes[..]).filter(|own| own.is_empty() || commit.pieces == 0)?
+        match op {
+            TxnOp::Piece(piece) => Self::of_lists(&[], &piece.writes),
+            TxnOp::Commit(commit) if commit.pieces > 0 && !commit.writes.is_empty() => None,
+            TxnOp::Commit(commit) => Self::of_lists(
+                &[&commit.keys, &commit.ranges, &commit.deleted],
+                &commit.writes,
+            ),
+            TxnOp::Begin(_) | TxnOp::Discard(_) | TxnOp::Rests(_) | TxnOp::Expire(_) => {
+                Some(Self::default())
             }
-            TxnOp::Begin(_) | TxnOp::Discard(_) | TxnOp::Rests(_) | TxnOp::Expire(_) => &[],
-        };
+        }
+    }
+
+    /// The same for lists of spans, and one of writes.
+    #[inline(always)]
+    pub(crate) fn of_lists(spans: &[&[u8]], mut rest: &[u8]) -> Option<Self> {
+        let mut summary = Self::default();
+        for mut list in spans.iter().copied() {
+            while !list.is_empty() {
+                let (_, from, to) = take_span(&mut list)?;
+                if is_empty_span(from, Some(to).filter(|to| !to.is_empty())) {
+                    return None;
+                }
+                summary.items += 1;
+            }
+        }
         let mut last = &[][..];
         while !rest.is_empty() {
             let (key, put) = take_write(&mut rest)?;

@@ -13,17 +13,20 @@
 //!
 //! A caller that finds the lock free does all this for its own command. One that finds it taken joins the queue, and the next holder commits the
 //! whole queue with one sync. With deferred syncs there is nothing to share, so callers simply wait for the lock.
+//!
+//! [`Local::commit_blind`] has the steps in their shortest form, and [`Local::commit_from`] has them for any commands.
 
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::MutexGuard;
 use std::task::Poll;
+use std::time::Duration;
 
 use bytes::Bytes;
 use flotilla_keyspace::mvcc::{CommandOutput, passes_full_disk};
 use flotilla_machine::wait::block_on;
 use flotilla_machine::{HostError, TICK_MS, reply};
-use raft_log::{Entry, ErrorKind, GroupId, Record, Ticket, WriteBatch};
+use raft_log::{Entry, EntryKind, ErrorKind, GroupId, Record, Ticket, WriteBatch};
 
 use super::queue::{Command, Outcome};
 use super::{Failure, Local, State, locked};
@@ -53,7 +56,7 @@ pub(super) struct Blocked {
 
 impl Local {
     /// Runs a command, on this thread if the commit lock is free, and waits for its outcome.
-    pub fn commit(&self, group: GroupId, payload: Bytes) -> Outcome {
+    pub fn commit(&self, group: GroupId, payload: &Bytes) -> Outcome {
         let state = if self.defers_syncs {
             Some(locked(&self.state))
         } else {
@@ -65,20 +68,24 @@ impl Local {
                 && !state.gather.expects_more_than(self.queue.arrivals() + 1)
         };
         let Some(state) = state.filter(is_alone) else {
-            return self.commit_in_queue(group, payload);
+            return self.commit_in_queue(group, payload.clone());
         };
         let (mut outcome, mut late) = (Err(HostError::Stopped), None);
         self.turn(state, |state| {
             self.maintain_if_due(state)?;
             outcome = Err(HostError::OutcomeUnknown);
-            let own = state.commands.len();
-            state.commands.push(Command::new(group, payload, None));
             if !self.defers_syncs {
                 self.queue.note_arrival();
             }
-            self.commit_from(state, own)?;
-            outcome =
-                (state.commands.pop().and_then(|own| own.outcome)).expect("it has an outcome");
+            if !self.commit_blind(state, (group, payload), &mut outcome)? {
+                let own = state.commands.len();
+                state
+                    .commands
+                    .push(Command::new(group, payload.clone(), None));
+                self.commit_from(state, own)?;
+                outcome =
+                    (state.commands.pop().and_then(|own| own.outcome)).expect("it has an outcome");
+            }
             if matches!(outcome, Err(HostError::OutcomeUnknown)) {
                 late = state.blocked.as_mut().map(Blocked::wait_for_only_command);
             }
@@ -87,6 +94,58 @@ impl Local {
         late.map_or(outcome, |late| {
             block_on(late).unwrap_or(Err(HostError::OutcomeUnknown))
         })
+    }
+
+    /// The four steps for the usual write of a map. It returns false for any other command, and if one could be refused.
+    #[inline]
+    fn commit_blind(
+        &self,
+        state: &mut State,
+        (id, payload): (GroupId, &Bytes),
+        outcome: &mut Outcome,
+    ) -> Result<bool, Failure> {
+        let has_space = state.blocked.is_none() && !self.dir.engine.out_of_space();
+        let Some(group) = state.groups.get_mut(&id).filter(|_| has_space) else {
+            return Ok(false);
+        };
+        let is_ready = group.is_ready(self, state.tick)?;
+        let Some(commit) = is_ready
+            .then(|| group.machine.compute_blind(payload))
+            .flatten()
+        else {
+            return Ok(false);
+        };
+        let (index, term, began) = (commit.index, group.published.term, self.begin_batch());
+        let appended = match self.dir.log.try_append(id, (index, term), payload) {
+            Some(appended) => appended,
+            None if self.dir.log.shortage().is_some() => return Ok(false),
+            None => {
+                let (kind, payload) = (EntryKind::Normal, payload.clone());
+                self.append(
+                    &[id],
+                    &[1],
+                    &mut vec![Entry {
+                        index,
+                        term,
+                        kind,
+                        payload,
+                    }],
+                )?
+            }
+        };
+        let output = Ok(commit.result());
+        if self.await_write(appended)? {
+            group.machine.publish_blind(term, commit)?;
+            state.due = state.due.min(state.log.appended(payload.len(), state.tick));
+            *outcome = Ok(output);
+        } else {
+            state.block(
+                appended.0,
+                vec![(Command::new(id, payload.clone(), None), output)],
+            );
+        }
+        self.end_batch(state, began);
+        Ok(true)
     }
 
     /// Waits for the batch that is being committed, if there is one.
@@ -151,7 +210,7 @@ impl Local {
 
     /// Gives each of the turn's commands from this one on its outcome, or moves it to the blocked batch.
     fn commit_from(&self, state: &mut State, mut first: usize) -> Result<(), Failure> {
-        let began = (!self.defers_syncs).then(|| (self.queue.arrivals(), self.elapsed()));
+        let began = self.begin_batch();
         let mut limit = usize::MAX;
         while first < state.commands.len() {
             let end = first.saturating_add(limit).min(state.commands.len());
@@ -165,6 +224,19 @@ impl Local {
             let rest = state.commands[first..].iter();
             first += rest.take_while(|it| it.outcome.is_some()).count();
         }
+        self.end_batch(state, began);
+        Ok(())
+    }
+
+    /// The arrivals and the time before a sync.
+    #[inline]
+    fn begin_batch(&self) -> Option<(u64, Duration)> {
+        (!self.defers_syncs).then(|| (self.queue.arrivals(), self.elapsed()))
+    }
+
+    /// Learns how many callers the next sync should wait for.
+    #[inline]
+    fn end_batch(&self, state: &mut State, began: Option<(u64, Duration)>) {
         if let Some((arrivals, began)) = began {
             let now = self.elapsed();
             state
@@ -172,7 +244,6 @@ impl Local {
                 .synced(arrivals, self.queue.arrivals(), now.saturating_sub(began));
             state.gather.responded(now);
         }
-        Ok(())
     }
 
     /// Refuses the commands that cannot be logged now, and lists the keyspaces of the others.
@@ -262,14 +333,9 @@ impl Local {
         } = &mut state.buffers;
         let bytes = entries.iter().map(|entry| entry.payload.len()).sum();
         if !entries.is_empty() {
-            let (ticket, is_complete) = self.append(groups, ends, entries)?;
-            match if is_complete {
-                Ok(())
-            } else {
-                self.dir.log.wait(ticket)
-            } {
-                Err(error) if error.kind() == ErrorKind::Full => return self.block(state, ticket),
-                written => written?,
+            let appended = self.append(groups, ends, entries)?;
+            if !self.await_write(appended)? {
+                return self.block(state, appended.0);
             }
             state.due = state.due.min(state.log.appended(bytes, state.tick));
         }
@@ -291,11 +357,12 @@ impl Local {
         ends: &[usize],
         entries: &mut Vec<Entry>,
     ) -> Result<(Ticket, bool), Failure> {
-        if let ([group], 1) = (groups, entries.len()) {
-            match self.dir.log.try_append(*group, entries.remove(0)) {
-                Ok(appended) => return Ok(appended),
-                Err(entry) => entries.push(entry),
-            }
+        if let ([group], [entry]) = (groups, &entries[..])
+            && let Some(appended) =
+                (self.dir.log).try_append(*group, (entry.index, entry.term), &entry.payload)
+        {
+            entries.clear();
+            return Ok(appended);
         }
         let (mut batch, mut entries, mut start) = (WriteBatch::new(), entries.drain(..), 0);
         for (group, end) in groups.iter().zip(ends) {
@@ -310,7 +377,17 @@ impl Local {
         Ok((self.dir.log.enqueue_deferrable(batch)?, false))
     }
 
-    /// Leaves a batch to the log, which waits for space. The commit lock stays free, so that maintenance can make some.
+    /// Waits for the result of [`Self::append`]. False if the log has no space for the batch yet.
+    #[inline]
+    fn await_write(&self, (ticket, is_complete): (Ticket, bool)) -> Result<bool, Failure> {
+        match (!is_complete).then(|| self.dir.log.wait(ticket)) {
+            Some(Err(error)) if error.kind() == ErrorKind::Full => Ok(false),
+            Some(Err(error)) => Err(error.into()),
+            _ => Ok(true),
+        }
+    }
+
+    /// Discards the computed batch, and blocks its commands.
     #[cold]
     fn block(&self, state: &mut State, ticket: Ticket) -> Result<(), Failure> {
         let mut commands = Vec::new();
@@ -327,12 +404,7 @@ impl Local {
             let payloads: Vec<_> = own.map(|(it, _)| it.payload.clone()).collect();
             (state.groups.get_mut(id).expect("it has computed").machine).discard(&payloads)?;
         }
-        state.blocked = Some(Blocked {
-            ticket,
-            since: state.tick,
-            commands,
-        });
-        state.due = state.due.min(state.tick + 1);
+        state.block(ticket, commands);
         Ok(())
     }
 
@@ -358,6 +430,19 @@ impl Local {
         }
         state.blocked.take_if(|_| is_written);
         Ok(())
+    }
+}
+
+impl State {
+    /// Leaves a batch to the log, which waits for space. The commit lock stays free, so that maintenance can make some.
+    #[cold]
+    fn block(&mut self, ticket: Ticket, commands: Vec<(Command, CommandOutput)>) {
+        self.blocked = Some(Blocked {
+            ticket,
+            since: self.tick,
+            commands,
+        });
+        self.due = self.due.min(self.tick + 1);
     }
 }
 

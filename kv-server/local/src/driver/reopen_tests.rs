@@ -54,7 +54,7 @@ fn put(local: &Local, bytes: usize) -> Outcome<i64> {
     };
     local.commit(
         DATA_GROUP,
-        Command::from(Op::Put(put)).encode_to_vec().into(),
+        &Command::from(Op::Put(put)).encode_to_vec().into(),
     )??;
     Ok(revision(local))
 }

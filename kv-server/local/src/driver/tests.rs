@@ -5,7 +5,8 @@ use std::sync::mpsc::channel;
 
 use bytes::Bytes;
 use flotilla_engine::memory::MemoryEngine;
-use flotilla_keyspace::mvcc::CommandOutput;
+use flotilla_keyspace::mvcc::{CommandOutput, Retention, set_forgets};
+use flotilla_keyspace::txn::{Commit, Life, TxnOp, put_write};
 use flotilla_keyspace::{Error, Replica};
 use flotilla_machine::HostError;
 use flotilla_proto::command::{Command, LeaseGrant, command::Op};
@@ -18,6 +19,7 @@ use raft_log::vfs::sim::{CrashKind, Fault};
 use super::{Local, LocalReplica, locked};
 use crate::config::{Config, DATA_GROUP, Observers};
 use crate::error::NodeError;
+use crate::files::history::HistoryConfig;
 
 const OTHER: GroupId = GroupId(2);
 
@@ -26,6 +28,10 @@ fn open(fs: &SimFs, engine: &MemoryEngine) -> Result<Arc<Local>, NodeError> {
     let config = Config {
         simulated,
         alone: true,
+        history: Some(HistoryConfig {
+            retention: None,
+            of_new: Retention::Bytes(0),
+        }),
         ..Config::new("/data")
     };
     Local::open(&config, Box::new(|_| ()), &Observers::default())
@@ -33,7 +39,7 @@ fn open(fs: &SimFs, engine: &MemoryEngine) -> Result<Arc<Local>, NodeError> {
 
 fn other(local: &Local) -> Option<LocalReplica> {
     local
-        .commit(DATA_GROUP, local.registration("other"))
+        .commit(DATA_GROUP, &local.registration("other"))
         .ok()?
         .ok()?;
     let registered = local.default_keyspace().keyspace().store.keyspaces();
@@ -52,6 +58,29 @@ fn put(key: impl ToString, bytes: usize, lease: i64) -> Bytes {
         lease,
         ..PutRequest::default()
     }))
+}
+
+fn row_key(key: usize) -> String {
+    format!(".m/rows/{key}")
+}
+
+/// The commit of a map's row, which is blind if it comes alone.
+fn row(key: usize, bytes: usize) -> Bytes {
+    let mut writes = Vec::new();
+    put_write(
+        &mut writes,
+        row_key(key).as_bytes(),
+        Some((&vec![7; bytes], Life::Unlimited)),
+    );
+    let writes = writes.into();
+    set_forgets(
+        &TxnOp::Commit(Commit {
+            writes,
+            ..Commit::default()
+        })
+        .to_bytes(),
+        true,
+    )
 }
 
 fn has(local: &Local, group: GroupId, key: impl ToString) -> bool {
@@ -92,16 +121,17 @@ fn run(fs: &SimFs, engine: &MemoryEngine) -> usize {
         return 0;
     };
     let mut acknowledged = 0;
-    for count in [1, 3, 1, 5, 1]
+    for count in [1, 1, 1, 3, 1, 4, 1]
         .into_iter()
         .filter(|_| other(&local).is_some())
     {
         let commands =
-            (acknowledged..acknowledged + count).map(|key| (group_of(key), put(key, 3_000, 0)));
-        if !together(&local, commands.collect())
-            .iter()
-            .all(|it| matches!(it, Ok(Ok(_))))
-        {
+            (acknowledged..acknowledged + count).map(|key| (group_of(key), row(key, 3_000)));
+        let outcomes = match count {
+            1 => Vec::from_iter(commands.map(|(group, command)| local.commit(group, &command))),
+            _ => together(&local, commands.collect()),
+        };
+        if !outcomes.iter().all(|it| matches!(it, Ok(Ok(_)))) {
             break;
         }
         acknowledged += count;
@@ -117,14 +147,16 @@ fn check_after_crash(fs: &SimFs, engine: &MemoryEngine, acknowledged: usize, cas
         Err(_) => MemoryEngine::new(),
     };
     let local = open(fs, &engine).unwrap_or_else(|error| panic!("case {case}: {error}"));
-    let found: Vec<_> = (0..12).map(|key| has(&local, group_of(key), key)).collect();
+    let found: Vec<_> = (0..13)
+        .map(|key| has(&local, group_of(key), row_key(key)))
+        .collect();
     let count = found.iter().take_while(|found| **found).count();
     assert!(
         count >= acknowledged && !found[count..].contains(&true),
         "case {case}: {acknowledged} acknowledged, {found:?}"
     );
     local
-        .commit(DATA_GROUP, put("after", 1, 0))
+        .commit(DATA_GROUP, &put("after", 1, 0))
         .unwrap()
         .unwrap();
     local.close().unwrap();
@@ -140,7 +172,7 @@ fn crash_at_any_file_call_keeps_the_first_writes_and_all_acknowledged_ones() {
             fs.crash(kind);
             check_after_crash(&fs, &engine, acknowledged, calls);
             if !is_cut {
-                assert_eq!(acknowledged, 11);
+                assert_eq!(acknowledged, 12);
                 break;
             }
         }
@@ -181,12 +213,12 @@ fn command_that_fails_or_changes_nothing_is_not_logged() {
     let before = position();
     assert_eq!(
         local
-            .commit(DATA_GROUP, put("a", 1, 9))
+            .commit(DATA_GROUP, &put("a", 1, 9))
             .unwrap()
             .unwrap_err(),
         Error::LeaseNotFound
     );
-    local.commit(DATA_GROUP, absent.clone()).unwrap().unwrap();
+    local.commit(DATA_GROUP, &absent).unwrap().unwrap();
     assert_eq!(position(), before);
 
     let grant = encode(Op::LeaseGrant(LeaseGrant { id: 9, ttl: 1_000 }));
@@ -224,7 +256,7 @@ fn batch_that_waits_for_space_is_invisible_until_the_log_has_it() {
     local.work();
     assert!(outcome.try_recv().is_err() && !has(&local, DATA_GROUP, "long"));
     assert_eq!(
-        local.commit(DATA_GROUP, put("short", 1, 0)).unwrap_err(),
+        local.commit(DATA_GROUP, &put("short", 1, 0)).unwrap_err(),
         HostError::NoSpace
     );
     assert!(local.release().is_err() && local.await_commit().is_err());
@@ -235,10 +267,44 @@ fn batch_that_waits_for_space_is_invisible_until_the_log_has_it() {
     outcome.try_recv().unwrap().unwrap().unwrap();
     assert!(has(&local, DATA_GROUP, "long"));
     local
-        .commit(DATA_GROUP, put("short", 1, 0))
+        .commit(DATA_GROUP, &put("short", 1, 0))
         .unwrap()
         .unwrap();
     local.close().unwrap();
+}
+
+#[test]
+fn caller_whose_own_command_waits_for_space_gets_its_outcome_once_the_log_has_it() {
+    for (command, key) in [
+        (row(1, 100_000), row_key(1)),
+        (put("long", 100_000, 0), "long".to_owned()),
+    ] {
+        let (fs, engine) = (SimFs::new(1), MemoryEngine::new());
+        let local = open(&fs, &engine).unwrap();
+        local.worker.stop();
+        local.commit(DATA_GROUP, &row(0, 1)).unwrap().unwrap();
+        fs.set_capacity(Some(0));
+        std::thread::scope(|threads| {
+            let caller = threads.spawn(|| local.commit(DATA_GROUP, &command));
+            while local.await_commit().is_ok() {
+                assert!(!caller.is_finished());
+                std::thread::yield_now();
+            }
+            assert_eq!(
+                local.commit(DATA_GROUP, &row(2, 1)).unwrap_err(),
+                HostError::NoSpace
+            );
+            assert!(!has(&local, DATA_GROUP, &key));
+            fs.set_capacity(None);
+            local.dir.log.drive().unwrap();
+            local.work();
+            caller.join().unwrap().unwrap().unwrap();
+        });
+        local.commit(DATA_GROUP, &row(2, 1)).unwrap().unwrap();
+        assert!(has(&local, DATA_GROUP, &key));
+        assert_eq!(local.default_keyspace().keyspace().store.revision(), 4);
+        local.close().unwrap();
+    }
 }
 
 #[test]
@@ -254,7 +320,7 @@ fn commands_during_a_hand_over_reach_the_successor_in_their_order() {
     }));
     let forgetting = flotilla_keyspace::mvcc::set_forgets(&put(2, 1, 0), true);
     assert_eq!(
-        local.commit(DATA_GROUP, forgetting).unwrap_err(),
+        local.commit(DATA_GROUP, &forgetting).unwrap_err(),
         HostError::Timeout
     );
     assert!(forwarded.try_iter().eq((0..3).map(|key| put(key, 1, 0))));
@@ -267,7 +333,7 @@ fn commands_of_the_database_pass_a_full_queue() {
     local.worker.stop();
     let replica = local.default_keyspace();
     (0..17).for_each(|key| replica.propose(put(key, 1 << 20, 0), Box::new(drop)));
-    let refused = local.commit(DATA_GROUP, put("late", 1, 0));
+    let refused = local.commit(DATA_GROUP, &put("late", 1, 0));
     assert_eq!(refused.unwrap_err(), HostError::Busy);
     let own = replica.own();
     ["a", "b"]

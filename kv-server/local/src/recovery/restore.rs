@@ -376,7 +376,7 @@ mod tests {
             ..PutRequest::default()
         });
         let command = Command::from(op).encode_to_vec();
-        assert!(node.commit(DATA_GROUP, command.into()).is_ok());
+        assert!(node.commit(DATA_GROUP, &command.into()).is_ok());
         let backup = node.default_keyspace().keyspace().store.backup().unwrap();
         let source = BackupSource {
             cluster: node.dir().identity.cluster,

@@ -3,13 +3,16 @@
 
 use flotilla_proto::command::command::TxnOp;
 use flotilla_proto::command::{Begin, Commit, Expire, Piece};
+use flotilla_proto::etcdserverpb::{AlarmType, alarm_request::AlarmAction};
 use raft_log::SnapshotRef;
 use raft_log::vfs::sim::{CrashKind, SimFs};
 
 use super::expiry::merge;
 use super::large::TINY;
+use super::maintenance::set;
 use super::rows::{canonical_rows, content, engine_with, install_in, stored};
 use super::*;
+use crate::mvcc::check::KEY_BYTES_MAX;
 use crate::state::live::is_map_row;
 use crate::state::log_entry::Proposed;
 use crate::state::rig::small_engine;
@@ -56,6 +59,25 @@ fn on_disk(fs: &SimFs) -> Rig {
 fn commit_some(rig: &mut Rig, commands: &[Bytes]) -> (Vec<Entry>, Vec<CommandOutput>) {
     let (machine, mut entries, mut outputs) =
         (rig.machine.linear().unwrap(), Vec::new(), Vec::new());
+    if let Some(commit) = machine.compute_blind(&commands[0]) {
+        let (index, term, kind, payload) = (
+            commit.index,
+            Term(1),
+            EntryKind::Normal,
+            commands[0].clone(),
+        );
+        outputs.push(Ok(commit.result()));
+        machine.publish_blind(term, commit).unwrap();
+        return (
+            vec![Entry {
+                index,
+                term,
+                kind,
+                payload,
+            }],
+            outputs,
+        );
+    }
     if machine
         .compute(Term(1), commands, &mut entries, &mut outputs)
         .is_err()
@@ -102,8 +124,11 @@ fn random_value(rng: &mut StdRng) -> String {
 }
 
 fn random_writes(rng: &mut StdRng, has_lives: bool) -> Bytes {
-    let mut list = Vec::new();
-    for key in KEYS {
+    let (mut list, only_rows) = (Vec::new(), rng.random_bool(0.5));
+    for key in KEYS
+        .into_iter()
+        .filter(|key| !only_rows || is_map_row(key.as_bytes()))
+    {
         let (value, life) = match rng.random_range(0..if has_lives { 12 } else { 10 }) {
             0..2 => (Some(random_value(rng)), Life::Unlimited),
             2 => (None, Life::Unlimited),
@@ -328,6 +353,137 @@ fn random_logs_hash_and_back_up_alike_when_applied_blindly_and_when_reading() {
     let all = 0..flotilla_effort::pick(4, 40, 400);
     let chosen = flotilla_effort::number("FLOTILLA_SEED").map_or(all, |seed| seed..seed + 1);
     assert!(chosen.filter(|seed| check(*seed)).count() > 0);
+}
+
+/// Two members get the same commands, but only one is offered them as blind commits.
+#[test]
+fn blind_commits_have_the_outcomes_rows_and_marks_of_the_writer() {
+    let mut taken = 0;
+    for seed in 0..flotilla_effort::pick(20, 100, 1_000) {
+        let rng = &mut StdRng::seed_from_u64(seed);
+        let [mut short, mut general] = [(); 2].map(|()| lone(copy(&Rig::new(), seed % 2 == 0)));
+        for _ in 0..40 {
+            let (is_watched, compacts) = (rng.random_bool(0.03), rng.random_bool(0.3));
+            for rig in [&mut short, &mut general] {
+                rig.heard.1.store(is_watched, Ordering::Relaxed);
+                if compacts {
+                    rig.tick_until_compacted();
+                }
+            }
+            let (store, mut keys) = (&general.store, Vec::new());
+            let revision = (store.revision() - rng.random_range(0..3)).max(1);
+            for key in KEYS.into_iter().filter(|_| rng.random_bool(0.2)) {
+                let changed = store
+                    .get(key.as_bytes())
+                    .unwrap()
+                    .map_or(0, |kv| kv.mod_revision);
+                put_span(
+                    &mut keys,
+                    if changed <= revision {
+                        changed.cast_unsigned()
+                    } else {
+                        1
+                    },
+                    key.as_bytes(),
+                    b"",
+                );
+            }
+            let (has_lives, reads_all) = (rng.random_bool(0.02), rng.random_bool(0.2));
+            let (keys, writes) = (keys.into(), random_writes(rng, has_lives));
+            let commands = match rng.random_bool(0.9) {
+                true => vec![
+                    TxnOp::Commit(Commit {
+                        revision,
+                        reads_all,
+                        keys,
+                        writes,
+                        ..Commit::default()
+                    })
+                    .to_bytes(),
+                ],
+                false => random_commands(rng, store),
+            };
+            for command in commands {
+                let command = set_forgets(&command, true);
+                taken += usize::from(
+                    short
+                        .machine
+                        .linear()
+                        .unwrap()
+                        .compute_blind(&command)
+                        .is_some(),
+                );
+                let expected = commit_some(&mut general, &[set_forgets(&command, false)]);
+                assert_eq!(commit_some(&mut short, &[command]), expected, "seed {seed}");
+            }
+            assert!(stored(&short) == stored(&general), "seed {seed}");
+            let shown = |rig: &Rig| {
+                (
+                    rig.store.tally(),
+                    rig.store.revision(),
+                    rig.store.compact_revision(),
+                    rig.store.counted_bytes(),
+                )
+            };
+            assert_eq!(shown(&short), shown(&general), "seed {seed}");
+        }
+    }
+    assert!(taken > 50, "{taken}");
+}
+
+#[test]
+fn commit_that_a_replay_would_refuse_is_not_blind() {
+    let mut rig = lone(Arc::default());
+    commit_one(&mut rig, commit(&[(".m/a/1", Some("first"))])).unwrap();
+    let long = format!(".m/a/{}", "k".repeat(KEY_BYTES_MAX));
+    let is_blind = |rig: &mut Rig, keys: [&str; 2]| {
+        let command = set_forgets(&commit(&keys.map(|key| (key, Some("")))), true);
+        rig.machine
+            .linear()
+            .unwrap()
+            .compute_blind(&command)
+            .is_some()
+    };
+    for keys in [
+        [".m/a/2", ".m/a/1"],
+        [".m/a/1", ".m/a/1"],
+        [".m/a/1", &long],
+    ] {
+        assert!(!is_blind(&mut rig, keys));
+    }
+    let (corrupt, begin) = (
+        set(AlarmAction::Activate, AlarmType::Corrupt, 1, false),
+        TxnOp::Begin(Begin {
+            nonce: 7,
+            member: 1,
+        }),
+    );
+    let cleared = set(AlarmAction::Deactivate, AlarmType::Corrupt, 1, false);
+    for (start, end) in [
+        (encode(corrupt), encode(cleared)),
+        (begin.to_bytes(), TxnOp::Discard(7).to_bytes()),
+    ] {
+        assert!(is_blind(&mut rig, [".m/a/1", ".m/a/2"]));
+        commit_one(&mut rig, start).unwrap();
+        assert!(!is_blind(&mut rig, [".m/a/1", ".m/a/2"]));
+        commit_one(&mut rig, end).unwrap();
+    }
+}
+
+#[test]
+fn first_commit_of_a_run_frees_a_draft_that_the_last_one_has_left() {
+    let mut rig = lone(Arc::default());
+    let row = set_forgets(&commit(&[(".m/a/1", Some("value"))]), true);
+    commit_one(&mut rig, row.clone()).unwrap();
+    let ((tree, mark), keys) = (stored(&rig), rig.store.open().unwrap().keys);
+    let (mut tree, left) = (
+        (*tree).clone(),
+        crate::state::draft::DraftKeys(keys, Index(1)).of(b"key"),
+    );
+    tree.insert(left.clone(), bytes("garbage"));
+    let mut rig = lone(engine_with(tree, mark));
+    commit_one(&mut rig, row).unwrap();
+    assert!(!stored(&rig).0.contains_key(&left));
 }
 
 #[test]

@@ -19,7 +19,7 @@ use flotilla_proto::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmResponse, AlarmType, LeaseRevokeRequest,
 };
 
-fn set(action: AlarmAction, alarm: AlarmType, member_id: u64, automatic: bool) -> Op {
+pub(super) fn set(action: AlarmAction, alarm: AlarmType, member_id: u64, automatic: bool) -> Op {
     Op::SetAlarm(SetAlarm {
         request: Some(AlarmRequest {
             action: action.into(),

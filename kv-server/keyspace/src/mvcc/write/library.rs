@@ -12,12 +12,12 @@ use crate::mvcc::check::KEY_BYTES_MAX;
 use crate::mvcc::read::{Fail, Read, behind, continue_if, header, live_bounds};
 use crate::state::draft::{self, DRAFT_PREFIX, DraftKeys, Lock};
 use crate::state::flat_txn::FlatTxn;
-use crate::state::live::{self, Live, is_map_row};
+use crate::state::live::{self, Live, may_be_map_row};
 use crate::state::lookups::Stored;
 use crate::state::tables::deadlines::{self, id_of_deadline};
 use crate::state::tally::Seen;
 use crate::state::txn_entry::{
-    Life, PART_WRITES, Span, Summary, deletion, is_undone, put_write, spans, take_span, take_write,
+    Life, PART_WRITES, Span, Summary, deletion, is_undone, keys_hold, put_write, spans, take_write,
     writes,
 };
 use crate::state::types::CommandResult;
@@ -260,15 +260,9 @@ impl Writer<'_> {
         }
         // Only a lone database logs commits that forget, and only those whose conditions held.
         let has_same_maps = self.forgets && self.store.descriptors_changed() <= commit.revision;
-        let mut keys = &commit.keys[..];
-        while let Some((seen, key, _)) = take_span(&mut keys) {
-            if has_same_maps && seen != 0 && live::is_descriptor(key) {
-                continue;
-            }
-            let changed = view.latest(key)?.map_or(0, |latest| latest.modified);
-            if changed.cast_unsigned() != seen {
-                return Ok(false);
-            }
+        let changed_at = |key: &[u8]| Ok(view.latest(key)?.map_or(0, |latest| latest.modified));
+        if !keys_hold(&commit.keys, has_same_maps, changed_at)? {
+            return Ok(false);
         }
         for read in spans(&commit.ranges) {
             let (from, to) = live_bounds(view.keys, &read.from, read.to.as_deref());
@@ -343,9 +337,7 @@ impl Writer<'_> {
     fn write_part(&mut self, (list, count): Part<'_>, is_first: bool) -> Result<(), Fail> {
         self.expect_changes(count);
         let may_be_blind = self.may_write_blindly();
-        // Only a deletion can have a longer key, whose tombstone the engine could not store.
-        let may_be_row = |key: &[u8]| is_map_row(key) && key.len() <= KEY_BYTES_MAX;
-        let is_blind = |key: &[u8]| may_be_blind && may_be_row(key);
+        let is_blind = |key: &[u8]| may_be_blind && may_be_map_row(key);
         let (mut rest, mut lookups) = (&list[..], self.batch.lookups());
         for left in (1..=count).rev() {
             let mut ahead = writes(rest).map(|(key, _)| Some(key).filter(|key| !is_blind(key)));
@@ -362,7 +354,7 @@ impl Writer<'_> {
             let Some((value, life)) = put else {
                 self.counters.add(Seen::Delete, 1);
                 // A member that writes blindly cannot tell whether the row exists.
-                if former.is_some() || (self.forgets && may_be_row(key)) {
+                if former.is_some() || (self.forgets && may_be_map_row(key)) {
                     self.delete(key, former.as_ref())?;
                 }
                 continue;

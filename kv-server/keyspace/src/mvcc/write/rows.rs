@@ -20,7 +20,7 @@ use super::Writer;
 use crate::mvcc::cache::counts::Note;
 use crate::mvcc::read::with_value;
 use crate::state::codec::{self, LIVE, Latest, PREFIX, Past, REVISION, VERSION_BYTES};
-use crate::state::expiry::{deleted_at, put_deletion};
+use crate::state::expiry::put_deletion;
 use crate::state::live::{self, Live, is_inline, is_map_row};
 use crate::state::retention::history_bytes;
 use crate::state::revisions::part_key;
@@ -57,9 +57,7 @@ impl Writer<'_> {
     pub(super) fn may_write_blindly(&self) -> bool {
         self.forgets
             && !self.batch.counts_bytes
-            && self.batch.meta.has_inline_maps
-            && self.tables.leases.is_empty()
-            && self.tables.deadlines.first.is_none()
+            && self.tables.map_rows_stand_alone(&self.batch.meta)
     }
 
     /// Reserves the memory for the events of a revision.
@@ -244,7 +242,7 @@ impl Writer<'_> {
         if self.changes == 0 {
             return;
         }
-        let (revision, is_recorded) = (self.next(), self.is_recorded());
+        let revision = self.next();
         if self.parted > 0 && !self.events.is_empty() {
             self.record_part();
         } else if !self.events.is_empty() {
@@ -258,16 +256,9 @@ impl Writer<'_> {
             meta.past = Past::Kept;
             return;
         }
-        (meta.compact, self.compacted) = (revision, Some(revision));
+        meta.forget();
+        self.compacted = Some(revision);
         self.forgot.get_or_insert(0);
-        if is_recorded {
-            meta.past = Past::Dropping;
-        } else {
-            meta.compact_finished = revision;
-            if let Some(expiry) = &mut meta.expiry {
-                expiry.floor = deleted_at(revision);
-            }
-        }
     }
 
     /// Writes the record of the complete revisions.

@@ -117,6 +117,12 @@ impl Tables {
         Ok(())
     }
 
+    /// Whether no row of a map has a long value, a lease or a deadline in another row.
+    #[inline]
+    pub(crate) fn map_rows_stand_alone(&self, meta: &Meta) -> bool {
+        meta.has_inline_maps && self.leases.is_empty() && self.deadlines.first.is_none()
+    }
+
     /// Adds the rows that a batch has once to it.
     pub(crate) fn flush(&mut self, rows: &mut Rows) {
         self.all().into_iter().for_each(|table| table.flush(rows));

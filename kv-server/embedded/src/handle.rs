@@ -113,6 +113,10 @@ impl Handle {
         Descriptor { layout, types }
     }
 
+    pub(crate) fn is_complete(&self) -> bool {
+        !self.is_incomplete.load(Relaxed)
+    }
+
     /// Whether a put has to write the descriptor of the existing map first.
     #[inline]
     pub(crate) fn can_complete(&self, db: &Db) -> bool {

@@ -57,6 +57,7 @@ pub(crate) struct Keyspace {
     pub(crate) streak: Mutex<Streak>,
     pub(crate) turns: crate::turns::Turns,
     pub(crate) holder: Arc<crate::holder::Holder>,
+    pub(crate) known_maps: crate::known::KnownMaps,
     /// The keys whose deadline passed while the database was closed are deleted.
     pub(crate) has_expired: AtomicBool,
 }
@@ -78,6 +79,7 @@ impl Keyspace {
             streak: Mutex::default(),
             turns: Default::default(),
             holder: Arc::default(),
+            known_maps: Default::default(),
             has_expired: AtomicBool::new(false),
             store,
             hub,

@@ -86,6 +86,7 @@ mod hosted;
 mod json;
 mod keys;
 mod keyspaces;
+mod known;
 mod lease;
 mod load;
 mod map;

@@ -25,6 +25,7 @@ pub use self::iter::{Iter, KeyIter, MapRange};
 use self::raw::{Raw, Source};
 pub use self::rows::{Rows, RowsMut};
 use crate::handle::{Descriptor, ROOT, descriptor_key, name_of, rows_of};
+use crate::known::Declared;
 use crate::{Change, Db, KeyRange, Keys, Result, Snapshot, Txn, prefix};
 
 /// Declares a named table with keys of the type `K` and values of the type `V`; both are bytes by default. Its rows are in the order of
@@ -147,20 +148,12 @@ impl<'a, K: Ordered, V: Codec> Map<'a, K, V> {
     }
 
     fn types(self) -> (String, String) {
-        let schema = if self.schema.is_empty() {
-            ""
-        } else {
-            " schema="
-        };
-        let types = [
-            "key=",
-            &K::name(),
-            " value=",
-            &V::name(),
-            schema,
-            self.schema,
-        ]
-        .concat();
+        Self::describe(self.schema)
+    }
+
+    fn describe(schema: &str) -> (String, String) {
+        let label = if schema.is_empty() { "" } else { " schema=" };
+        let types = ["key=", &K::name(), " value=", &V::name(), label, schema].concat();
         (types, V::layout())
     }
 }
@@ -344,7 +337,17 @@ impl Txn {
     /// # Errors
     /// As for [`Db::map`].
     pub fn map<K: Ordered, V: Codec>(&self, map: Map<'_, K, V>) -> Result<RowsMut<'_, K, V>> {
-        map.open(Source::Txn(self)).map(RowsMut)
+        let (Map { name, schema, .. }, types) = (map, Map::<K, V>::describe);
+        Raw::open_in(
+            self,
+            Declared {
+                name,
+                schema,
+                types,
+            },
+        )
+        .map(Rows::new)
+        .map(RowsMut)
     }
 
     /// As [`Db::maps`], with the changes of this transaction.

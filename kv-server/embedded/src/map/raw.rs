@@ -11,6 +11,7 @@ use flotilla_keyspace::txn::Put;
 use crate::db::revision;
 use crate::handle::{Handle, commit, rows_of};
 use crate::keys::{Keys, prefix};
+use crate::known::{Declared, Known};
 use crate::proposal::Write;
 use crate::{Db, Entries, Entry, Error, ErrorKind, Result, Snapshot, Txn, TxnEntries};
 
@@ -164,6 +165,50 @@ impl<'t> Raw<'t> {
         self.exists().map(|_| self)
     }
 
+    /// Opens a [`Map`](super::Map) in a transaction.
+    pub(super) fn open_in(txn: &'t Txn, map: Declared<'_>) -> Result<Self> {
+        let (source, keyspace, revision) =
+            (Source::Txn(txn), txn.db().keyspace_parts(), txn.revision());
+        let epoch = source.epoch();
+        if let Some(Known {
+            handle,
+            rows,
+            changed,
+            ..
+        }) = (keyspace.known_maps).get(map, revision, keyspace.store.descriptors_changed())
+            && txn.state()?.assume(&handle.key, changed)?
+        {
+            return Ok(Self {
+                source,
+                handle,
+                rows,
+                checked: epoch.into(),
+            });
+        }
+        let raw = Self::new(source, map.name, (map.types)(map.schema), "/");
+        let stored = txn.stored_entry(&raw.handle.key)?;
+        raw.note_check(epoch, raw.handle.is_stored_as(stored.as_ref())?)?;
+        // The transaction's own write has no revision yet.
+        if let Some(Entry {
+            changed: changed @ 1..,
+            lease: 0,
+            ..
+        }) = stored.filter(|_| raw.handle.is_complete())
+        {
+            let (handle, rows) = (Arc::clone(&raw.handle), raw.rows.clone());
+            (keyspace.known_maps).insert(
+                map,
+                Known {
+                    handle,
+                    rows,
+                    changed,
+                    read_at: revision,
+                },
+            );
+        }
+        Ok(raw)
+    }
+
     /// The same map in another source.
     pub(super) fn on<'s>(&self, source: Source<'s>) -> Raw<'s> {
         Raw {
@@ -196,6 +241,10 @@ impl<'t> Raw<'t> {
             Source::Db(db) => (db.store().revision(), self.handle.accept(read()?)?),
             source => (source.epoch(), self.handle.is_stored_as(read()?.as_ref())?),
         };
+        self.note_check(epoch, exists)
+    }
+
+    fn note_check(&self, epoch: i64, exists: bool) -> Result<bool> {
         (self.checked).store(if exists { epoch } else { NEVER }, Relaxed);
         if !exists {
             self.check_has_no_rows()?;

@@ -399,6 +399,11 @@ impl Txn {
         &self.db
     }
 
+    /// That of its snapshot.
+    pub(crate) fn revision(&self) -> i64 {
+        self.snapshot.revision()
+    }
+
     /// Changes whenever a descriptor that it has written may be gone.
     pub(crate) fn rollbacks(&self) -> i64 {
         self.rollbacks.load(Relaxed)

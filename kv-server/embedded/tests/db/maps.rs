@@ -470,3 +470,39 @@ fn delete_under_spares_first_parts_that_extend_its_own() {
         assert!(left.iter().eq(others), "{deleted:?}: {left:?}");
     }
 }
+
+#[test]
+fn transaction_opens_a_map_as_its_own_state_has_it_whatever_earlier_ones_have_opened() {
+    const TEXTS: Map<'_, u32, String> = Map::new("rows");
+    const NUMBERS: Map<'_, u32, u32> = Map::new("rows");
+    let db = Db::in_memory().unwrap();
+    let read = |txn: &flotilla::Txn| txn.map(TEXTS)?.get(1);
+    let before_creation = db.begin().unwrap();
+    db.map(TEXTS).unwrap().put(1, "one").unwrap();
+    let (mut before_drop, mut own) = (db.begin().unwrap(), db.begin().unwrap());
+    for _ in 0..2 {
+        assert_eq!(read(&before_drop).unwrap().unwrap(), "one");
+    }
+    assert_eq!(kind(before_drop.map(NUMBERS)), ErrorKind::Invalid);
+    assert_eq!(kind(before_drop.map(TEXTS.schema("2"))), ErrorKind::Invalid);
+
+    // Each has to create the map.
+    assert!(own.drop_map("rows").unwrap());
+    for txn in [&before_creation, &own] {
+        txn.map(TEXTS).unwrap().put(2, "two").unwrap();
+        assert_eq!(txn.maps().unwrap().len(), 1);
+    }
+
+    let blind = db.begin().unwrap();
+    blind.map(TEXTS).unwrap().put(3, "three").unwrap();
+    db.drop_map("rows").unwrap();
+    db.map(NUMBERS).unwrap().put(1, 1).unwrap();
+    assert_eq!(kind(blind.commit()), ErrorKind::Conflict);
+    for _ in 0..2 {
+        assert_eq!(kind(db.update(|txn| read(txn))), ErrorKind::Invalid);
+        assert_eq!(db.update(|txn| txn.map(NUMBERS)?.get(1)).unwrap(), Some(1));
+        assert_eq!(kind(before_drop.map(NUMBERS)), ErrorKind::Invalid);
+        assert_eq!(read(&before_drop).unwrap().unwrap(), "one");
+    }
+    assert!(before_drop.drop_map("rows").unwrap());
+}

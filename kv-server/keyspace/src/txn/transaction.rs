@@ -152,6 +152,18 @@ impl Transaction {
         self.view.snapshot.unless_overdue(found)
     }
 
+    /// Depends on a key whose mod revision in the snapshot the caller knows, without reading it. False if the transaction has changed it.
+    ///
+    /// # Errors
+    /// The engine's.
+    pub fn assume(&mut self, key: &[u8], changed: i64) -> Result<bool, Error> {
+        let is_stored = self.view.own(key)?.is_none();
+        if is_stored {
+            self.track(|reads| reads.insert_key(key, changed));
+        }
+        Ok(is_stored)
+    }
+
     /// Records a read. After too many it stops tracking, so that the commit requires that no key has changed.
     pub(super) fn track(&mut self, read: impl FnOnce(&mut Reads)) {
         self.reads.take_if(|reads| {

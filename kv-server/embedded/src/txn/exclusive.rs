@@ -6,8 +6,9 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use flotilla_keyspace::mvcc::{CommandResult, Demand};
-use flotilla_keyspace::txn::{Begin, Claim, Guard, Transaction, TxnOp, WriteLock};
+use flotilla_keyspace::txn::{Begin, Claim, Guard, Patience, Transaction, TxnOp, WriteLock};
 use flotilla_keyspace::{Error as Refusal, reply};
+use flotilla_machine::HostError;
 use flotilla_proto::command::{LeaseCheckpoint, command::Op};
 
 use crate::db::committed;
@@ -25,6 +26,10 @@ pub(super) const BUFFER_BYTES: usize = 4 << 20;
 const NESTED_WAIT: Duration = Duration::from_secs(60);
 /// The next transaction in the queue keeps its core busy for this long. Waking it would take a third of a sync.
 const SPIN: Duration = Duration::from_micros(200);
+/// The next transaction lets running threads take the lock first for this long.
+const PATIENCE: Duration = Duration::from_millis(1);
+/// It looks at the lock this often meanwhile. Each look slows the holder.
+const LOOK_INTERVAL: Duration = Duration::from_micros(3);
 /// After it has held the lock for this long, a member of a cluster leaves it free for two round trips, and for a tick of the lessor.
 const STREAK: Duration = Duration::from_millis(100);
 const STREAK_PAUSE_MIN: Duration = Duration::from_millis(12);
@@ -42,11 +47,39 @@ pub(super) fn now() -> Instant {
     Instant::now()
 }
 
-/// After a wake-up without a result, polls the future for a while before it lets the thread sleep.
-fn spinning<F: Future>(future: F) -> impl Future<Output = F::Output> + Unpin {
-    let (mut future, mut is_woken) = (Box::pin(future), false);
+/// Lets short transactions pass. Returns false if the one that holds the lock is long.
+fn let_others_pass(mut patience: Patience<'_>) -> bool {
+    let began = now();
+    let (mut looked, mut taken) = (began, began);
+    while looked < began + PATIENCE {
+        let next = looked + LOOK_INTERVAL;
+        while looked < next {
+            std::thread::yield_now();
+            looked = now();
+        }
+        match patience.was_taken() {
+            Some(true) => taken = looked,
+            Some(false) if looked > taken + SPIN => return false,
+            Some(false) => {}
+            None => break,
+        }
+    }
+    true
+}
+
+/// Waits for the lock. When its turn is next, it polls for a while before it lets the thread sleep.
+fn spinning(
+    lock: &Arc<WriteLock>,
+    claim: Claim,
+) -> impl Future<Output = std::result::Result<Guard, HostError>> + Unpin {
+    let (mut future, mut is_woken, mut may_be_patient) =
+        (Box::pin(lock.lock(claim)), false, claim == Claim::Exclusive);
     std::future::poll_fn(move |context| {
-        let until = std::mem::replace(&mut is_woken, true).then(|| now() + SPIN);
+        let mut spins = std::mem::replace(&mut is_woken, true);
+        if may_be_patient && let Some(patience) = lock.be_patient() {
+            (spins, may_be_patient) = (let_others_pass(patience), false);
+        }
+        let until = spins.then(|| now() + SPIN);
         loop {
             match future.as_mut().poll(context) {
                 Poll::Pending if until.is_some_and(|until| now() < until) => {
@@ -139,7 +172,7 @@ impl Db {
         self.shared().check_writable()?;
         let holds_another = self.prevent_deadlock()?;
         let holder = &self.keyspace_parts().holder;
-        let mut waiting = spinning(self.store().write_lock().lock(claim));
+        let mut waiting = spinning(self.store().write_lock(), claim);
         let (mut wait, mut waited) = (holder.start_wait(Waits::Thread), Duration::ZERO);
         while !holds_another || waited < NESTED_WAIT {
             if let Some(guard) = block_within(&mut waiting, TICK) {

@@ -63,6 +63,34 @@ fn update_and_transact_lose_no_count_and_never_give_up() {
     contend(&[Db::temporary().unwrap()], 100);
 }
 
+#[test]
+fn thread_that_updates_without_a_pause_starves_no_other_writer() {
+    let db = Db::options()
+        .sync_every(Duration::MAX)
+        .open_in_memory()
+        .unwrap();
+    let is_done = AtomicBool::new(false);
+    thread::scope(|threads| {
+        threads.spawn(|| {
+            while !is_done.load(Relaxed) {
+                db.update(count).unwrap();
+            }
+        });
+        for round in 0..50_u8 {
+            let mut batch = Batch::new();
+            batch.put("round", [round]);
+            let submitted = (round % 2 == 0).then(|| db.submit(batch));
+            let seen = db.update(|txn| count(txn).and_then(|()| txn.get("round")));
+            let is_ordered = seen.is_ok_and(|seen| seen.is_some_and(|seen| seen[0] == round & !1));
+            is_done.store(!is_ordered || round == 49, Relaxed);
+            assert!(
+                is_ordered && submitted.is_none_or(|write| write.wait().is_ok()),
+                "round {round}"
+            );
+        }
+    });
+}
+
 #[cfg(feature = "cluster")]
 #[test]
 fn members_of_a_cluster_take_turns_and_share_large_transactions() {

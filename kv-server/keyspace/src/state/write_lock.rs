@@ -1,6 +1,9 @@
 //! A member's side of a keyspace's write lock. Ordinary writes share it until they have their outcome, and an exclusive transaction has
 //! it alone. Waiters get it in the order of their arrival.
 //!
+//! Passing the lock to another thread costs more than a short transaction. So the first waiter may show [`Patience`] for a while, during
+//! which running threads take the lock past the queue.
+//!
 //! It also counts as taken while the replicated [`Lock`] exists, which is how a transaction stops the writes of other members.
 //!
 //! The lock only provides progress. Every commit carries a condition, so a write that bypasses the lock causes a conflict and no loss.
@@ -17,6 +20,9 @@ use super::draft::Lock;
 /// The limits of the queue are those of a group's inbox.
 const WAITERS_MAX: usize = 16_384;
 const WAITING_BYTES_MAX: usize = 16 << 20;
+
+/// The most transactions that pass one waiter, whose thread the system may have suspended.
+const PASSES_MAX: usize = 512;
 
 /// Gets the lock on any thread, and must not block. The errors are `Busy` for a full queue, `Timeout` and `Stopped`.
 pub type Waiter = Box<dyn FnOnce(Result<Guard, HostError>) + Send>;
@@ -45,6 +51,8 @@ struct State {
     waiting_bytes: usize,
     /// A thread is calling a waiter, whose write must be proposed before any later one.
     is_granting: bool,
+    /// While there is [`Patience`], how many more transactions may pass the queue.
+    passes: usize,
     /// A write was refused since the last time that none was in flight.
     must_drain: bool,
     is_closed: bool,
@@ -99,7 +107,30 @@ impl WriteLock {
     #[inline]
     pub fn try_lock(self: &Arc<Self>, claim: Claim) -> Option<Guard> {
         let mut state = self.state();
-        (state.is_idle() && state.admits(claim)).then(|| self.take(&mut state, claim))
+        let is_next = state.is_idle() || (state.passes > 0 && claim == Claim::Exclusive);
+        (is_next && state.admits(claim)).then(|| {
+            state.passes = state.passes.saturating_sub(1);
+            self.take(&mut state, claim)
+        })
+    }
+
+    /// `None` unless this thread is the first in the queue, and only exclusive transactions wait. Other writes must keep their order.
+    pub fn be_patient(self: &Arc<Self>) -> Option<Patience<'_>> {
+        let mut state = self.state();
+        let first = state.waiters.front()?.2.as_ref()?;
+        if first.id() != std::thread::current().id()
+            || state
+                .waiters
+                .iter()
+                .any(|(claim, ..)| *claim != Claim::Exclusive)
+        {
+            return None;
+        }
+        state.passes = PASSES_MAX;
+        Some(Patience {
+            lock: self,
+            passes: PASSES_MAX,
+        })
     }
 
     /// Calls `waiter` with the lock, perhaps before it returns.
@@ -131,6 +162,9 @@ impl WriteLock {
         }
         let at = at.unwrap_or(state.waiters.len());
         state.waiters.insert(at, (claim, waiter, thread));
+        if claim != Claim::Exclusive {
+            state.passes = 0;
+        }
         self.grant(state);
     }
 
@@ -149,6 +183,7 @@ impl WriteLock {
     /// Passes the lock to the waiters that can have it now.
     fn grant<'a>(self: &'a Arc<Self>, mut state: MutexGuard<'a, State>) {
         while !state.is_granting
+            && state.passes == 0
             && (state.waiters.front()).is_some_and(|(claim, ..)| state.admits(*claim))
             && let Some((claim, waiter, _)) = state.waiters.pop_front()
         {
@@ -157,7 +192,7 @@ impl WriteLock {
             }
             let guard = self.take(&mut state, claim);
             state.is_granting = true;
-            let next = state.waiters.front_mut().and_then(|next| next.2.take());
+            let next = state.waiters.front().and_then(|next| next.2.clone());
             drop(state);
             waiter(Ok(guard));
             next.iter().for_each(Thread::unpark);
@@ -177,7 +212,7 @@ impl WriteLock {
     /// Fails those that wait now.
     pub fn refuse_waiters(&self, error: &HostError) {
         let mut state = self.state();
-        state.waiting_bytes = 0;
+        (state.waiting_bytes, state.passes) = (0, 0);
         let waiters = std::mem::take(&mut state.waiters);
         drop(state);
         for (_, waiter, _) in waiters {
@@ -214,6 +249,31 @@ impl WriteLock {
         let mut state = self.state();
         state.is_expiry_waiting = false;
         self.grant(state);
+    }
+}
+
+/// While it exists, a release leaves the lock free for the next exclusive transaction that tries it. Its owner must stay awake, and drop it
+/// after a bounded time. It ends early when any other write has to wait.
+#[derive(Debug)]
+pub struct Patience<'a> {
+    lock: &'a Arc<WriteLock>,
+    passes: usize,
+}
+
+impl Patience<'_> {
+    /// Whether a transaction has begun since the last call. `None` if the lock was left unused, or the patience has ended.
+    pub fn was_taken(&mut self) -> Option<bool> {
+        let state = self.lock.state();
+        let was_taken = std::mem::replace(&mut self.passes, state.passes) != state.passes;
+        (state.passes > 0 && (was_taken || state.is_exclusive)).then_some(was_taken)
+    }
+}
+
+impl Drop for Patience<'_> {
+    fn drop(&mut self) {
+        let mut state = self.lock.state();
+        state.passes = 0;
+        self.lock.grant(state);
     }
 }
 
@@ -286,6 +346,50 @@ mod tests {
         assert!(lock.allow_expiry());
         assert_eq!(release(&granted), ["next"]);
         assert!(lock.try_lock(Claim::Exclusive).unwrap().take_expiries());
+    }
+
+    #[test]
+    fn only_transactions_pass_a_patient_waiter_and_only_while_no_other_write_waits() {
+        let (lock, granted) = (Arc::<WriteLock>::default(), Granted::default());
+        for is_interrupted in [false, true] {
+            let held = lock.try_lock(Claim::Exclusive).unwrap();
+            assert!(lock.be_patient().is_none());
+            let waiting = lock.lock(Claim::Exclusive);
+            std::thread::scope(|threads| {
+                drop(threads.spawn(|| assert!(lock.be_patient().is_none())))
+            });
+            let mut patience = lock.be_patient().unwrap();
+            assert_eq!(patience.was_taken(), Some(false));
+            drop(held);
+            assert!(lock.try_lock(Claim::Shared(0)).is_none());
+            drop(lock.try_lock(Claim::Exclusive).unwrap());
+            assert_eq!(
+                [patience.was_taken(), patience.was_taken()],
+                [Some(true), None]
+            );
+            if is_interrupted {
+                let held = lock.try_lock(Claim::Exclusive).unwrap();
+                ask(&lock, &granted, "write", Claim::Shared(1));
+                assert!(patience.was_taken().is_none() && lock.be_patient().is_none());
+                drop(held);
+                assert!(lock.try_lock(Claim::Exclusive).is_none());
+            }
+            drop(patience);
+            assert!(lock.try_lock(Claim::Exclusive).is_none() && release(&granted).is_empty());
+            drop(flotilla_machine::wait::block_on(waiting).unwrap());
+            assert_eq!(release(&granted).len(), usize::from(is_interrupted));
+        }
+    }
+
+    #[test]
+    fn patience_of_a_suspended_thread_ends_by_itself() {
+        let lock = Arc::<WriteLock>::default();
+        let held = lock.try_lock(Claim::Exclusive).unwrap();
+        let (_waiting, _patience) = (lock.lock(Claim::Exclusive), lock.be_patient().unwrap());
+        drop(held);
+        let passing = (0..2 * PASSES_MAX).map_while(|_| lock.try_lock(Claim::Exclusive));
+        assert_eq!(passing.count(), PASSES_MAX);
+        assert!(lock.state().waiters.is_empty());
     }
 
     #[test]

@@ -24,7 +24,7 @@ pub use crate::state::log_entry::COMMIT;
 pub use crate::state::log_entry::changes_keys;
 pub use crate::state::tables::deadlines::deadline_of_id;
 pub use crate::state::txn_entry::{Life, Put, Span, put_span, put_write, span_len, write_len};
-pub use crate::state::write_lock::{Claim, Guard, Waiter, WriteLock};
+pub use crate::state::write_lock::{Claim, Guard, Patience, Waiter, WriteLock};
 pub use cursor::{Cursor, lock};
 pub use flotilla_proto::command::command::TxnOp;
 pub use flotilla_proto::command::{Begin, Commit, Expire, Piece, Rest, Rests};

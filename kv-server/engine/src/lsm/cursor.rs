@@ -23,6 +23,9 @@ const DEAD_COST_CHARGED: u64 = 1024;
 /// Among more sources, a binary search finds the place of one faster.
 const LINEAR_SOURCES_MAX: usize = if cfg!(test) { 3 } else { 6 };
 
+/// The sources that wait for their turn hold at most so many bytes of long values together. Others read theirs a second time.
+const WAITING_BYTES_MAX: usize = 4 << 20;
+
 /// The rows of a list of this length are unlikely to be in the processor's cache. A scan loads several at once, and loses so much to each.
 const COLD_LIST_ROWS: usize = if cfg!(test) { 64 } else { 8_192 };
 const PREFETCHED_ROWS: usize = 16;
@@ -134,6 +137,8 @@ pub(super) struct Cursor {
     /// The tombstones and hidden rows that it has passed.
     pub(super) dead_rows: u64,
     dead_cost: u64,
+    /// A source may have unloaded its page.
+    has_long_values: bool,
 }
 
 impl Cursor {
@@ -211,6 +216,7 @@ impl Cursor {
             is_leading: true,
             dead_rows: 0,
             dead_cost: 0,
+            has_long_values: false,
         };
         (0..cursor.order.len()).rev().for_each(|at| cursor.sort(at));
         cursor
@@ -262,12 +268,54 @@ impl Cursor {
 
     #[inline]
     fn advance(&mut self, at: usize) -> Result<(), EngineError> {
-        if self.sources[self.order[at]].advance(&self.scope)? {
+        let source = &mut self.sources[self.order[at]];
+        let has_row = source.advance(&self.scope)?;
+        let is_long = matches!(&source.origin, Origin::Run(run) if run.long_value_bytes() > 0);
+        if has_row {
             self.sort(at);
         } else {
             self.order.remove(at);
         }
+        if is_long {
+            self.unload_waiting();
+        }
         Ok(())
+    }
+
+    /// Frees the long values that are needed last, or never. Otherwise a merge of many runs would hold one of each.
+    #[cold]
+    fn unload_waiting(&mut self) {
+        self.has_long_values = true;
+        let (mut is_kept, mut bytes) = (vec![false; self.sources.len()], 0);
+        for (at, &source) in self.order.iter().enumerate() {
+            if let (1.., Origin::Run(run)) = (at, &self.sources[source].origin) {
+                bytes += run.long_value_bytes();
+            }
+            is_kept[source] = bytes <= WAITING_BYTES_MAX;
+        }
+        for (source, is_kept) in self.sources.iter_mut().zip(is_kept) {
+            if let (Origin::Run(run), false) = (&mut source.origin, is_kept) {
+                run.unload();
+            }
+        }
+    }
+
+    /// Precedes a look at the value of a source.
+    #[inline]
+    fn load(&mut self, source: usize) -> Result<(), EngineError> {
+        match &mut self.sources[source].origin {
+            Origin::Run(run) if self.has_long_values => run.reload(&self.scope),
+            _ => Ok(()),
+        }
+    }
+
+    #[cfg(test)]
+    pub(super) fn long_value_bytes(&self) -> usize {
+        let bytes = |source: &Source| match &source.origin {
+            Origin::Run(run) => run.long_value_bytes(),
+            Origin::List { .. } => 0,
+        };
+        self.sources.iter().map(bytes).sum()
     }
 
     /// Starts to read the extent before which a source is parked. Its first extent is charged for the newer runs that the scan has read.
@@ -299,7 +347,7 @@ impl Cursor {
         self.dead_rows += 1;
         self.dead_cost += DEAD_ROW_COST;
         if let Origin::Run(run) = &dead.origin {
-            self.dead_cost += run.value().map_or(0, |value| value.len() as u64);
+            self.dead_cost += run.value_len() as u64;
         }
         if self.scope.is_background() || self.dead_cost < DEAD_COST_CHARGED {
             return;
@@ -340,7 +388,7 @@ impl Cursor {
                         self.advance(1)?;
                     }
                 }
-                _ => return Ok(Some(first)),
+                _ => return self.load(first).map(|()| Some(first)),
             }
         }
         Ok(None)

@@ -13,6 +13,8 @@ use crate::EngineError;
 
 /// The most that one call reads ahead. A scan of history has a window for each of many runs.
 const READ_AHEAD_BYTES_MAX: u64 = 96 << 10;
+/// Only a page with one long value needs a larger buffer.
+const USUAL_BUFFER_BYTES: usize = 256 << 10;
 /// A buffer for keys starts with this size, so that it seldom grows.
 const TYPICAL_KEY_BYTES: usize = 64;
 
@@ -135,6 +137,9 @@ impl Window {
         scope: &Scope,
     ) -> Result<Range<usize>, EngineError> {
         let block = section.pages[at];
+        if self.is_large() && block.len as usize <= PAGE_BYTES_MAX {
+            *self = Self::default();
+        }
         if block.offset < self.range.start || block.end() > self.range.end {
             let mut range = block.offset..block.end();
             let limit = u64::from(block.len) + self.ahead;
@@ -161,6 +166,11 @@ impl Window {
             (self.range.end - self.range.start) as usize,
         )
     }
+
+    #[inline]
+    fn is_large(&self) -> bool {
+        self.buffer.bytes().len() > USUAL_BUFFER_BYTES
+    }
 }
 
 /// A cursor is *parked* before each extent: it has read nothing of it, and its key is only a bound. So a scan that ends before an extent
@@ -175,7 +185,8 @@ pub(super) struct RunCursor {
     rows: Range<usize>,
     /// None while parked.
     section: Option<Arc<Section>>,
-    /// The current page: cached, or at `place` in the window.
+    /// The current page: its number in the section, and its bytes. They are cached, or at `place` in the window, or unloaded.
+    page: usize,
     cached: Option<Arc<[u8]>>,
     place: Range<usize>,
     window: Window,
@@ -211,6 +222,7 @@ impl RunCursor {
             pages: 0..0,
             rows: 0..0,
             section: None,
+            page: 0,
             cached: None,
             place: 0..0,
             window: Window::default(),
@@ -245,6 +257,37 @@ impl RunCursor {
     #[inline]
     pub(super) fn value(&self) -> Option<&[u8]> {
         Some(&self.page()[self.value.clone()?])
+    }
+
+    /// The length of the value, also if its page is unloaded.
+    pub(super) fn value_len(&self) -> usize {
+        self.value.as_ref().map_or(0, Range::len)
+    }
+
+    /// The memory that [`Self::unload`] would free.
+    #[inline]
+    pub(super) fn long_value_bytes(&self) -> usize {
+        if self.window.is_large() {
+            self.window.buffer.bytes().len()
+        } else {
+            0
+        }
+    }
+
+    /// Frees a buffer that has a long value, or has had one. It keeps the key, and needs [`Self::reload`] before it shows the value.
+    pub(super) fn unload(&mut self) {
+        if self.window.is_large() && (self.rows.is_empty() || self.cached.is_some()) {
+            (self.window, self.place) = (Window::default(), 0..0);
+        }
+    }
+
+    /// Reads the current page again if it was unloaded.
+    pub(super) fn reload(&mut self, scope: &Scope) -> Result<(), EngineError> {
+        if let (Some(section), None, true) = (&self.section, &self.cached, self.place.is_empty()) {
+            let table = &self.run.extents[self.extent].table;
+            self.place = self.window.page(table, section, self.page, scope)?;
+        }
+        Ok(())
     }
 
     /// Moves to the next row or extent, and updates `key`. False at the end.
@@ -374,6 +417,7 @@ impl RunCursor {
                 return Ok(self.park(scope, key));
             };
             let section = self.section.as_ref().expect("set above");
+            self.page = at;
             self.cached = match scope.is_background() {
                 true => None,
                 false => section.slots.load().read(at).cloned(),

@@ -57,6 +57,7 @@ impl Cursor {
             && compare(&self.sources[first].key, target).is_eq()
         {
             if !self.sources[first].is_parked() {
+                self.load(first)?;
                 return Ok(self.sources[first].value());
             }
             self.unpark(0)?;

@@ -472,18 +472,23 @@ fn commit_that_a_replay_would_refuse_is_not_blind() {
 
 #[test]
 fn first_commit_of_a_run_frees_a_draft_that_the_last_one_has_left() {
-    let mut rig = lone(Arc::default());
-    let row = set_forgets(&commit(&[(".m/a/1", Some("value"))]), true);
-    commit_one(&mut rig, row.clone()).unwrap();
-    let ((tree, mark), keys) = (stored(&rig), rig.store.open().unwrap().keys);
-    let (mut tree, left) = (
-        (*tree).clone(),
-        crate::state::draft::DraftKeys(keys, Index(1)).of(b"key"),
+    let engine: Arc<dyn Engine> = Arc::new(flotilla_engine::memory::MemoryEngine::new());
+    let open = || blind(Arc::default(), Arc::clone(&engine));
+    let (mut rig, row) = (
+        open(),
+        set_forgets(&commit(&[(".m/a/1", Some("value"))]), true),
     );
-    tree.insert(left.clone(), bytes("garbage"));
-    let mut rig = lone(engine_with(tree, mark));
-    commit_one(&mut rig, row).unwrap();
-    assert!(!stored(&rig).0.contains_key(&left));
+    commit_one(&mut rig, row.clone()).unwrap();
+    let left = crate::state::draft::DraftKeys(rig.store.open().unwrap().keys, Index(1)).of(b"key");
+    let changes = [(left.clone(), Change::Put(bytes("garbage")))].into();
+    engine
+        .write(EngineBatch {
+            changes,
+            mark: None,
+        })
+        .unwrap();
+    commit_one(&mut open(), row).unwrap();
+    assert_eq!(engine.get(&left).unwrap(), None);
 }
 
 #[test]

@@ -472,7 +472,7 @@ fn commit_that_a_replay_would_refuse_is_not_blind() {
 
 #[test]
 fn first_commit_of_a_run_frees_a_draft_that_the_last_one_has_left() {
-    let engine: Arc<dyn Engine> = Arc::new(flotilla_engine::memory::MemoryEngine::new());
+    let engine: Arc<dyn Engine> = small_engine(&SimFs::new(1));
     let open = || blind(Arc::default(), Arc::clone(&engine));
     let (mut rig, row) = (
         open(),

@@ -288,7 +288,7 @@ impl Keys {
         self.with_key(LIVE, key, read)
     }
 
-    /// What precedes the user's key in the key of a live row.
+    /// The prefix of the user's key in the key of a live row.
     #[inline]
     pub(crate) fn live_prefix(self) -> [u8; PREFIX] {
         self.prefix(LIVE, self.generation)

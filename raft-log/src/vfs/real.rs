@@ -14,12 +14,10 @@
 )]
 
 use std::collections::BTreeMap;
-use std::ffi::OsStr;
 use std::fmt;
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -222,18 +220,7 @@ impl RealFs {
     /// The directory from which a path is resolved, and the rest of the path.
     fn resolve<'a>(&'a self, path: &'a Path) -> (BorrowedFd<'a>, &'a Path) {
         let below = self.subdirectories.get().into_iter().flatten();
-        let all = below.chain(&self.pinned);
-        // Nearly all paths were joined to one of these names, and bytes compare much faster than components.
-        for (name, dir) in all.clone() {
-            match (path.as_os_str().as_bytes()).strip_prefix(name.as_os_str().as_bytes()) {
-                Some([]) => return (dir.as_fd(), Path::new(".")),
-                Some([b'/', rest @ ..]) if rest.first().is_some_and(|first| *first != b'/') => {
-                    return (dir.as_fd(), Path::new(OsStr::from_bytes(rest)));
-                }
-                _ => {}
-            }
-        }
-        for (name, dir) in all {
+        for (name, dir) in below.chain(&self.pinned) {
             match path.strip_prefix(name) {
                 Ok(rest) if rest.as_os_str().is_empty() => return (dir.as_fd(), Path::new(".")),
                 Ok(rest) => return (dir.as_fd(), rest),

@@ -303,10 +303,13 @@ impl Cursor {
     /// Precedes a look at the value of a source.
     #[inline]
     fn load(&mut self, source: usize) -> Result<(), EngineError> {
-        match &mut self.sources[source].origin {
-            Origin::Run(run) if self.has_long_values => run.reload(&self.scope),
-            _ => Ok(()),
+        if self.has_long_values
+            && let Origin::Run(run) = &mut self.sources[source].origin
+            && run.reload(&self.scope)?
+        {
+            self.unload_waiting();
         }
+        Ok(())
     }
 
     #[cfg(test)]

@@ -264,28 +264,47 @@ impl RunCursor {
         self.value.as_ref().map_or(0, Range::len)
     }
 
-    /// The memory that [`Self::unload`] would free.
+    /// The memory that [`Self::unload`] would free. A cached page counts, since the cache may have evicted it.
     #[inline]
     pub(super) fn long_value_bytes(&self) -> usize {
-        if self.window.is_large() {
-            self.window.buffer.bytes().len()
-        } else {
-            0
-        }
+        let long = |bytes: &[u8]| bytes.len() * usize::from(bytes.len() > USUAL_BUFFER_BYTES);
+        long(self.window.buffer.bytes()) + self.cached.as_deref().map_or(0, long)
     }
 
-    /// Frees a buffer that has a long value, or has had one. It keeps the key, and needs [`Self::reload`] before it shows the value.
+    /// Frees a page with a long value, and a buffer that has had one. It keeps the key, and needs [`Self::reload`] before it shows the value.
     pub(super) fn unload(&mut self) {
-        if self.window.is_large() && (self.rows.is_empty() || self.cached.is_some()) {
+        let is_last_row = self.rows.is_empty();
+        if self.window.is_large() && (is_last_row || self.cached.is_some()) {
             (self.window, self.place) = (Window::default(), 0..0);
         }
+        if is_last_row && self.long_value_bytes() > 0 {
+            (self.cached, self.place) = (None, 0..0);
+        }
     }
 
-    /// Reads the current page again if it was unloaded.
-    pub(super) fn reload(&mut self, scope: &Scope) -> Result<(), EngineError> {
-        if let (Some(section), None, true) = (&self.section, &self.cached, self.place.is_empty()) {
+    /// Gets the current page again if it was unloaded, and returns whether it was.
+    pub(super) fn reload(&mut self, scope: &Scope) -> Result<bool, EngineError> {
+        let is_unloaded = !self.is_parked() && self.cached.is_none() && self.place.is_empty();
+        if is_unloaded {
+            self.load_page(scope)?;
+        }
+        Ok(is_unloaded)
+    }
+
+    /// Gets the current page from the cache, or else from its table.
+    #[inline]
+    fn load_page(&mut self, scope: &Scope) -> Result<(), EngineError> {
+        let section = self.section.as_ref().expect("the cursor is not parked");
+        self.cached = match scope.is_background() {
+            true => None,
+            false => section.slots.load().read(self.page).cloned(),
+        };
+        if self.cached.is_none() {
             let table = &self.run.extents[self.extent].table;
             self.place = self.window.page(table, section, self.page, scope)?;
+            if !scope.is_background() {
+                (table.files.cache).offer_page(section, self.page, self.page(), false);
+            }
         }
         Ok(())
     }
@@ -395,8 +414,7 @@ impl RunCursor {
     #[inline(never)]
     fn turn_page(&mut self, scope: &Scope, key: &mut Vec<u8>) -> Result<bool, EngineError> {
         loop {
-            let extent = &self.run.extents[self.extent];
-            let (table, (from, to)) = (&extent.table, scope.clip(extent));
+            let table = &self.run.extents[self.extent].table;
             let is_first = self.is_parked();
             let at = if is_first {
                 self.has_read = true;
@@ -416,26 +434,13 @@ impl RunCursor {
             } else {
                 return Ok(self.park(scope, key));
             };
-            let section = self.section.as_ref().expect("set above");
             self.page = at;
-            self.cached = match scope.is_background() {
-                true => None,
-                false => section.slots.load().read(at).cloned(),
-            };
-            if let Some(page) = &self.cached {
-                // A scan that has left its first page is likely to read all of this one.
-                if !is_first {
-                    prefetch(&page[..page.len().min(PAGE_BYTES_MAX)]);
-                }
-            } else {
-                self.place = self.window.page(table, section, at, scope)?;
-                if !scope.is_background() {
-                    table
-                        .files
-                        .cache
-                        .offer_page(section, at, self.page(), false);
-                }
+            self.load_page(scope)?;
+            // A scan that has left its first page is likely to read all of this one.
+            if let (Some(page), false) = (&self.cached, is_first) {
+                prefetch(&page[..page.len().min(PAGE_BYTES_MAX)]);
             }
+            let (from, to) = scope.clip(&self.run.extents[self.extent]);
             let page = Page::prefetched(self.page());
             // Only the first page has rows before the bound at which the cursor was parked.
             let start = is_first.then(|| page.rows_below(key));

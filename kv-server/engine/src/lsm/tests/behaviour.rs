@@ -1,5 +1,7 @@
 //! What the engine promises beyond the conformance suite, and what its design costs. Costs are counted, never timed.
 
+mod long_values;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufRead, BufReader, Write};
 use std::ops::Bound::{Excluded, Included, Unbounded};
@@ -886,52 +888,4 @@ fn merge_of_large_deleted_values_frees_space_as_it_goes() {
         sizes.len() >= 10 && engine.disk_bytes() < 1_000,
         "{sizes:?}"
     );
-}
-
-#[test]
-fn cursor_over_many_runs_holds_few_long_values_at_a_time() {
-    const LONG: usize = 1_500 << 10;
-    let ((_fs, engine), mut rng, mut model) =
-        (fresh(LsmOptions::default()), Rng::new(1), BTreeMap::new());
-    for round in 0..10_u8 {
-        let mut changes = Vec::new();
-        for n in 0..5 {
-            let value = Bytes::from(vec![round; if rng.chance(3, 4) { LONG } else { 20 }]);
-            match rng.below(8) {
-                0 => (
-                    changes.push((key(n), Change::Delete)),
-                    model.remove(&key(n)),
-                ),
-                1..4 => continue,
-                _ => (
-                    changes.push((key(n), Change::Put(value.clone()))),
-                    model.insert(key(n), value),
-                ),
-            };
-        }
-        write(&engine, changes.into_iter());
-        engine.persist().unwrap();
-    }
-    assert!(runs(&engine).len() >= 8);
-    let view = engine.shared.view.load_full();
-    for is_backward in [false, true] {
-        let (mut cursor, mut found) = (
-            view.cursor(&key(0), Some(&key(9)), is_backward),
-            BTreeMap::new(),
-        );
-        while let Some((key, value)) = cursor.next_row().unwrap() {
-            found.extend(
-                value.map(|value| (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value))),
-            );
-            assert!(cursor.long_value_bytes() < 4 * LONG);
-        }
-        assert!(found == model);
-    }
-    let mut cursor = view.cursor(&key(0), Some(&key(9)), false);
-    for key in (0..5).map(key) {
-        cursor.seek(&key).unwrap();
-        assert!(cursor.value_of(&key).unwrap() == model.get(&key).map(|value| &value[..]));
-    }
-    reclaim(&engine);
-    assert!(all(&engine) == model);
 }

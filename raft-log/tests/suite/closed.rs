@@ -2,13 +2,12 @@
 #![expect(clippy::unwrap_used, reason = "a failed expectation is a failed test")]
 
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
 use raft_log::log::check::{Verdict, check};
 use raft_log::log::{inspect, segment_path};
 use raft_log::vfs::sim::{CrashKind, Fault};
-use raft_log::vfs::{OpenMode, RealFs, SimFs, Vfs};
+use raft_log::vfs::{OpenMode, SimFs, Vfs};
 use raft_log::{
     Entry, EntryKind, ErrorKind, GroupId, HardState, Index, IoMode, Log, LogError, LogOptions,
     NodeId, Record, StoreId, Term, WriteBatch,
@@ -324,6 +323,9 @@ fn votes_after_a_resume_go_to_the_older_block() {
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the test plays another program")]
 fn real_log_resumes_in_a_short_segment_until_its_files_are_copied() {
+    use raft_log::vfs::RealFs;
+    use std::sync::Arc;
+
     let dir = tempfile::tempdir().unwrap();
     let mut options = LogOptions::new(dir.path().join("log"), StoreId(1));
     options.segment_bytes_min = 512 << 10;

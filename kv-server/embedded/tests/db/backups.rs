@@ -44,6 +44,7 @@ fn file_holds_every_kind_of_keyspace() {
     }
 }
 
+#[cfg(unix)]
 #[test]
 fn file_and_archive_of_several_keyspaces_are_saved_and_restored_under_a_memory_limit() {
     const NAME: &str = "backups::file_and_archive_of_several_keyspaces_are_saved_and_restored_under_a_memory_limit";

@@ -11,6 +11,8 @@ fn open_makes_few_syncs() {
     db.close().unwrap();
     let syncs = Db::open(&dir).unwrap().stats().unwrap().syncs;
     // A hand-over rewrites the files that a node's start rewrites, holds an election, and prepares a segment.
-    let most = std::env::var_os("FLOTILLA_TEST_HOSTED").map_or(0, |_| 30);
+    // Windows cannot tell a directory from its copy, so each open recovers there.
+    let lone = if cfg!(windows) { 20 } else { 0 };
+    let most = std::env::var_os("FLOTILLA_TEST_HOSTED").map_or(lone, |_| 30);
     assert!(syncs <= most, "{syncs}");
 }

@@ -63,6 +63,7 @@ struct Names {
     changed: BTreeMap<PathBuf, Name>,
     /// Files of the disk that are open, so that all handles of one file see its changes. They close with their last handle.
     open: BTreeMap<PathBuf, Weak<RwLock<Content>>>,
+    was_locked: bool,
 }
 
 #[derive(Debug)]
@@ -289,35 +290,35 @@ impl Vfs for Overlay {
     #[expect(clippy::disallowed_methods, reason = "`Vfs` has no shared lock")]
     fn lock(&self, path: &Path) -> io::Result<Box<dyn VfsLock>> {
         let file = match self.disk().and_then(|_| File::open(path)) {
-            Err(error) if error.kind() == ErrorKind::NotFound => {
-                return Ok(Box::new(SharedLock(None)));
-            }
-            file => file?,
+            Err(error) if error.kind() == ErrorKind::NotFound => None,
+            file => Some(file?),
         };
-        match os::try_lock(&file, true) {
-            Ok(()) => Ok(Box::new(SharedLock(Some((
-                file,
-                self.disk()?.clone(),
-                path.with_file_name(""),
-            ))))),
-            Err(TryLockError::WouldBlock) => Err(ErrorKind::WouldBlock.into()),
-            Err(TryLockError::Error(error)) => Err(error),
+        match file.as_ref().map(|file| os::try_lock(file, true)) {
+            Some(Err(TryLockError::WouldBlock)) => return Err(ErrorKind::WouldBlock.into()),
+            Some(Err(TryLockError::Error(error))) => return Err(error),
+            Some(Ok(())) | None => {}
         }
+        let is_first = !std::mem::replace(&mut self.names().was_locked, true);
+        let disk = self.disk.clone().filter(|_| is_first);
+        let read = disk.map(|disk| (disk, path.with_file_name("")));
+        Ok(Box::new(SharedLock { file, read }))
     }
 }
 
-/// With the file system that reads the locked directory.
 #[derive(Debug)]
-struct SharedLock(Option<(File, RealFs, PathBuf)>);
+struct SharedLock {
+    file: Option<File>,
+    /// The files to close with the lock. Only the first lock, that of the data directory, has them: the log may lock its own directory
+    /// twice, and changed files still read from their first handles then.
+    read: Option<(RealFs, PathBuf)>,
+}
 
 impl VfsLock for SharedLock {}
 
 impl Drop for SharedLock {
     fn drop(&mut self) {
-        if let Some((file, disk, dir)) = &self.0 {
-            disk.release(dir);
-            os::unlock(file);
-        }
+        self.read.iter().for_each(|(disk, dir)| disk.release(dir));
+        self.file.iter().for_each(os::unlock);
     }
 }
 

@@ -13,7 +13,7 @@ PEERS = ["redb", "fjall", "RocksDB"]
 # A row belongs to the first kind whose pattern it matches. The headline's mean leaves out the last kind.
 KINDS = {
     "mostly reads": r"^YCSB [BCDE]|^get ",
-    "iterators": r"^iterator",
+    "iterators": r"^iterator|^cursor",
     "one contended counter": r"^one counter",
     "durable writes, many threads": r"threads, durable",
     "durable batches": r"1,000",

@@ -49,6 +49,12 @@ impl Entry {
         let since = |ms| Duration::from_millis(most.min(ms));
         deadline_of_id(self.lease).map(|ms| SystemTime::UNIX_EPOCH + since(ms))
     }
+
+    /// Moves the key and the value to a place, and lends them from there.
+    pub(crate) fn lend_from(self, place: &mut Option<(Bytes, Bytes)>) -> (&[u8], &[u8]) {
+        let (key, value) = place.insert((self.key, self.value));
+        (key, value)
+    }
 }
 
 impl From<KeyValue> for Entry {

@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use flotilla_keyspace::mvcc::{Entries as StoreEntries, StoreSnapshot};
+use flotilla_keyspace::mvcc::{Copies, Entries as StoreEntries, StoreSnapshot};
 
 use crate::entry::Entry;
 use crate::keys::{KeyRange, Keys};
@@ -101,6 +101,7 @@ impl Snapshot {
         let keys = keys.keys().with_maps_if(self.is_raw);
         Entries {
             refused: None,
+            lent: None,
             skips_maps: keys.skips_maps(),
             found: (!keys.is_empty()).then(|| self.view.range(&keys.from, keys.to.as_deref())),
             hold: Some(Arc::clone(&self.hold)),
@@ -153,6 +154,8 @@ impl Snapshot {
 pub struct Entries {
     refused: Option<Error>,
     found: Option<StoreEntries>,
+    /// What it has lent last, unless that is in a buffer of `found`.
+    lent: Option<(Bytes, Bytes)>,
     skips_maps: bool,
     /// The last to go.
     hold: Option<Arc<Hold>>,
@@ -168,6 +171,7 @@ impl Entries {
     pub(crate) fn failed(error: Error) -> Self {
         Self {
             refused: Some(error),
+            lent: None,
             found: None,
             skips_maps: false,
             hold: None,
@@ -176,19 +180,54 @@ impl Entries {
 
     /// From now on it may return empty values.
     pub(crate) fn skip_values(&mut self) {
+        self.lent = None;
         self.found = self.found.take().map(|found| found.with_values(false));
+    }
+
+    /// Lends the next key and its value until the following call. That is faster than [`Iterator::next`], and may be mixed with it.
+    ///
+    /// # Errors
+    /// As for [`Db::get`].
+    #[doc(alias = "cursor")]
+    #[inline]
+    pub fn next_bytes(&mut self) -> Result<Option<(&[u8], &[u8])>> {
+        self.lend(false)
+    }
+
+    /// As [`Entries::next_bytes`], from the other end.
+    #[inline]
+    pub fn next_back_bytes(&mut self) -> Result<Option<(&[u8], &[u8])>> {
+        self.lend(true)
+    }
+
+    /// The keys that one end has read ahead, and the test of whether a key needs no look at the maps.
+    #[inline(always)]
+    fn copies(&mut self, is_back: bool) -> Option<(&mut Copies, impl Fn(&[u8]) -> bool)> {
+        let (is_open, skips_maps) = (self.hold.as_ref()?.shared.is_open(), self.skips_maps);
+        let copies = self.found.as_mut().filter(|_| is_open)?.copies(is_back)?;
+        Some((copies, move |key: &[u8]| !(skips_maps && is_reserved(key))))
+    }
+
+    #[inline(always)]
+    pub(crate) fn lend(&mut self, is_back: bool) -> Result<Option<(&[u8], &[u8])>> {
+        // Lending from the first borrow would extend that to the rest of the function.
+        if let Some(value) = (self.copies(is_back))
+            .and_then(|(copies, is_plain)| copies.advance(|key, _| is_plain(key)))
+        {
+            let copies = self.found.as_mut().and_then(|found| found.copies(is_back));
+            return Ok(Some(copies.expect("it has just moved").lend(value)));
+        }
+        self.lent = None;
+        let next = self.step(is_back).transpose()?;
+        Ok(next.map(|entry| entry.lend_from(&mut self.lent)))
     }
 
     #[inline(always)]
     pub(crate) fn step(&mut self, is_back: bool) -> Option<Result<Entry>> {
-        if let (Some(found), Some(hold)) = (&mut self.found, &self.hold)
-            && hold.shared.is_open()
-            && let Some(kv) = found.next_copied(is_back)
+        if let Some((copies, is_plain)) = self.copies(is_back)
+            && let Some(kv) = copies.next_copied(is_plain)
         {
-            return match self.skips_maps && is_reserved(&kv.key) {
-                true => self.pass_maps(kv.into(), is_back).transpose(),
-                false => Some(Ok(kv.into())),
-            };
+            return Some(Ok(kv.into()));
         }
         match self.read(is_back) {
             Some(Ok(entry)) if self.skips_maps && is_reserved(&entry.key) => {

@@ -69,11 +69,12 @@ impl Subject {
         }
     }
 
-    fn iterate(&self, random: u64, rows: usize, is_back: bool) -> Result<(), Failure> {
+    fn iterate(&self, random: u64, rows: usize, is_back: bool, lends: bool) -> Result<(), Failure> {
         let (key, mut tally) = (self.key(random % self.keys), Tally::up_to(rows));
-        match is_back {
-            true => self.store.range_back(&key, &mut tally)?,
-            false => self.store.range(&key, &mut tally)?,
+        match (lends, is_back) {
+            (true, _) => self.store.lend(&key, is_back, &mut tally)?,
+            (false, true) => self.store.range_back(&key, &mut tally)?,
+            (false, false) => self.store.range(&key, &mut tally)?,
         }
         (tally.count > 0)
             .then_some(())
@@ -136,10 +137,14 @@ const GROUPS: [Group; 6] = [
         ("one counter by `transact`, 8 threads", 8, BOTH, |it, _| it.store.modify(&[it.key(0)], false)),
     ] },
     Group { shape: Shape::Short, share: 320, has_tables: false, rows: &[
-        ("iterator over 10 rows", 1, READS, |it, random| it.iterate(random, 10, false)),
-        ("iterator over 100 rows", 1, READS, |it, random| it.iterate(random, 100, false)),
-        ("iterator over 10 rows, backwards", 1, READS, |it, random| it.iterate(random, 10, true)),
-        ("iterator over 100 rows, backwards", 1, READS, |it, random| it.iterate(random, 100, true)),
+        ("iterator over 10 rows", 1, READS, |it, random| it.iterate(random, 10, false, false)),
+        ("iterator over 100 rows", 1, READS, |it, random| it.iterate(random, 100, false, false)),
+        ("iterator over 10 rows, backwards", 1, READS, |it, random| it.iterate(random, 10, true, false)),
+        ("iterator over 100 rows, backwards", 1, READS, |it, random| it.iterate(random, 100, true, false)),
+        ("cursor over 10 rows", 1, READS, |it, random| it.iterate(random, 10, false, true)),
+        ("cursor over 100 rows", 1, READS, |it, random| it.iterate(random, 100, false, true)),
+        ("cursor over 10 rows, backwards", 1, READS, |it, random| it.iterate(random, 10, true, true)),
+        ("cursor over 100 rows, backwards", 1, READS, |it, random| it.iterate(random, 100, true, true)),
         ("overwrite", 1, BOTH, |it, random| it.overwrite(random % it.keys, random)),
         ("insert", 1, BOTH, |it, _| it.insert()),
         ("insert, 16 threads", 16, BOTH, |it, _| it.insert()),

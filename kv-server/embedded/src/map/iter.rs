@@ -199,6 +199,27 @@ impl<K: Codec, V: Codec> Iter<K, V> {
         })
     }
 
+    /// Lends the encoded key and value of the next row until the following call, without decoding them. It may be mixed with
+    /// [`Iterator::next`].
+    ///
+    /// ```
+    /// let notes = flotilla::Db::in_memory()?.map(flotilla::Map::<String, String>::new("notes"))?;
+    /// notes.put("Anna", "sails")?;
+    /// assert_eq!(notes.iter().next_bytes()?, Some((&b"Anna"[..], &b"sails"[..])));
+    /// # Ok::<(), flotilla::Error>(())
+    /// ```
+    #[doc(alias = "cursor")]
+    #[inline]
+    pub fn next_bytes(&mut self) -> Result<Option<(&[u8], &[u8])>> {
+        Ok((self.walker.lend(false)?).map(|(key, value)| (&key[self.prefix.len()..], value)))
+    }
+
+    /// The same from the other end.
+    #[inline]
+    pub fn next_back_bytes(&mut self) -> Result<Option<(&[u8], &[u8])>> {
+        Ok((self.walker.lend(true)?).map(|(key, value)| (&key[self.prefix.len()..], value)))
+    }
+
     #[inline(always)]
     fn step(&mut self, is_back: bool) -> Option<Result<(K::Item, V::Item)>> {
         let entry = self.walker.step(is_back)?;

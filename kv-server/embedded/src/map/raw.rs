@@ -91,11 +91,19 @@ pub(super) enum Walker {
 impl Walker {
     #[inline(always)]
     pub(super) fn step(&mut self, is_back: bool) -> Option<Result<Entry>> {
-        match (self, is_back) {
-            (Self::Plain(entries, _), _) => entries.step(is_back),
-            (Self::Txn(entries), false) => entries.next(),
-            (Self::Txn(entries), true) => entries.next_back(),
-            (Self::Over(error), _) => error.take().map(Err),
+        match self {
+            Self::Plain(entries, _) => entries.step(is_back),
+            Self::Txn(entries) => entries.step(is_back),
+            Self::Over(error) => error.take().map(Err),
+        }
+    }
+
+    #[inline(always)]
+    pub(super) fn lend(&mut self, is_back: bool) -> Result<Option<(&[u8], &[u8])>> {
+        match self {
+            Self::Plain(entries, _) => entries.lend(is_back),
+            Self::Txn(entries) => entries.lend(is_back),
+            Self::Over(error) => error.take().map_or(Ok(None), Err),
         }
     }
 
@@ -324,8 +332,8 @@ impl<'t> Raw<'t> {
         if let Walker::Plain(_, snapshot) = &walker {
             return snapshot.scan(keys.with_maps(), |key, value| see(&key[start..], value));
         }
-        while let Some(entry) = walker.step(false).transpose()?
-            && see(&entry.key[start..], &entry.value).is_continue()
+        while let Some((key, value)) = walker.lend(false)?
+            && see(&key[start..], value).is_continue()
         {}
         Ok(())
     }

@@ -111,6 +111,7 @@ impl Txn {
         let (state, settled) = self.settled();
         TxnEntries {
             refused: settled.err(),
+            lent: None,
             skips_maps: keys.skips_maps(),
             cursor: Some(Cursor::new(&self.state, &state, keys.into_span())),
             holder: self.held.as_ref().map(|held| Arc::clone(&held.0)),
@@ -577,6 +578,7 @@ pub struct TxnEntries {
     refused: Option<Error>,
     /// `None` after an error.
     cursor: Option<Cursor>,
+    lent: Option<(Bytes, Bytes)>,
     skips_maps: bool,
     holder: Option<Arc<Holder>>,
     /// The last to go.
@@ -590,6 +592,21 @@ impl fmt::Debug for TxnEntries {
 }
 
 impl TxnEntries {
+    /// As [`Entries::next_bytes`](crate::Entries::next_bytes).
+    pub fn next_bytes(&mut self) -> Result<Option<(&[u8], &[u8])>> {
+        self.lend(false)
+    }
+
+    /// The same from the other end.
+    pub fn next_back_bytes(&mut self) -> Result<Option<(&[u8], &[u8])>> {
+        self.lend(true)
+    }
+
+    pub(crate) fn lend(&mut self, is_back: bool) -> Result<Option<(&[u8], &[u8])>> {
+        let next = self.step(is_back).transpose()?;
+        Ok(next.map(|entry| entry.lend_from(&mut self.lent)))
+    }
+
     /// Starts again with another range of the same state.
     pub(crate) fn restart(&mut self, keys: Keys) {
         self.cursor = (self.cursor.take()).map(|cursor| cursor.over(keys.into_span()));
@@ -600,7 +617,8 @@ impl TxnEntries {
         self.cursor.iter_mut().for_each(Cursor::skip_values);
     }
 
-    fn step(&mut self, is_back: bool) -> Option<Result<Entry>> {
+    pub(crate) fn step(&mut self, is_back: bool) -> Option<Result<Entry>> {
+        self.lent = None;
         let cursor = self.cursor.as_mut()?;
         self.holder.iter().for_each(|holder| holder.note_progress());
         let mut next = || {

@@ -130,6 +130,10 @@ fn check_reads(db: &Db) {
             };
             rows.scan_bytes(.., see).unwrap();
             assert_eq!(scanned, b"bd");
+            let mut cursor = rows.iter();
+            for wanted in [Some(&b"b"[..]), Some(b"d"), None] {
+                assert_eq!(cursor.next_bytes().unwrap().map(|row| row.0), wanted);
+            }
         )*};
     }
     check!(db, snapshot, txn);

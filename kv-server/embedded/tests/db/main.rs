@@ -13,6 +13,7 @@ mod catalog;
 mod clusters;
 mod costs;
 mod crashes;
+mod cursors;
 mod damage;
 mod deferred;
 // Windows refuses to move or remove an open directory.

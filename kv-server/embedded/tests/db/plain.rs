@@ -63,11 +63,14 @@ fn reads_return_exactly_the_plain_keys_from_either_end() {
                 assert_eq!(keys($source.range(range.clone())), wanted);
                 let (mut found, mut left) = ($source.range(range.clone()), VecDeque::from(wanted));
                 for _ in 0..=left.len() {
-                    let (found, wanted) = match rng.below(2) {
-                        0 => (found.next(), left.pop_front()),
-                        _ => (found.next_back(), left.pop_back()),
+                    let lent = |row: Option<(&[u8], &[u8])>| row.map(|row| Bytes::copy_from_slice(row.0));
+                    let (found, wanted) = match rng.below(4) {
+                        0 => (found.next().map(|entry| entry.unwrap().key), left.pop_front()),
+                        1 => (lent(found.next_bytes().unwrap()), left.pop_front()),
+                        2 => (lent(found.next_back_bytes().unwrap()), left.pop_back()),
+                        _ => (found.next_back().map(|entry| entry.unwrap().key), left.pop_back()),
                     };
-                    assert_eq!(keys(found.into_iter()), wanted.as_slice(), "{range:?}");
+                    assert_eq!(found, wanted.map(Bytes::from), "{range:?}");
                 }
             }
         )*};

@@ -420,13 +420,13 @@ impl Entries {
         }
     }
 
-    /// The next key at one end, if that needs neither a read nor a look at the other end. Otherwise use [`Iterator::next`].
+    /// The keys that one end has read ahead, if they need no look at the other end or at a deadline. Otherwise use [`Iterator::next`].
     #[inline(always)]
-    pub fn next_copied(&mut self, is_backward: bool) -> Option<KeyValue> {
+    pub fn copies(&mut self, is_backward: bool) -> Option<&mut Copies> {
         let is_slow = self.is_over | self.snapshot.may_hide;
         match (&mut self.ends, is_backward, is_slow) {
             ([Some(End::Newest(own)), None], false, false)
-            | ([None, Some(End::Newest(own))], true, false) => own.next_copied(),
+            | ([None, Some(End::Newest(own))], true, false) => Some(own),
             _ => None,
         }
     }

@@ -65,6 +65,7 @@ pub use crate::state::types::{
 pub use cache::range_cache::RangeCache;
 pub(crate) use check::may_put;
 pub use check::{KEY_BYTES_MAX, check_delete, check_put, check_range, check_txn};
+pub use copies::Copies;
 pub use entries::{Entries, StoreSnapshot};
 pub use footprint::Footprint;
 pub use history::{Excerpt, History};

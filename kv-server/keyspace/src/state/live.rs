@@ -120,14 +120,6 @@ pub(crate) fn numbers(record: &[u8]) -> Result<(Latest, Option<u32>), EngineErro
     try_numbers(record).ok_or_else(malformed)
 }
 
-/// The metadata in a record, and its value unless that is apart.
-#[inline(always)]
-pub(crate) fn lend(record: &[u8]) -> Result<(Latest, Option<&[u8]>), EngineError> {
-    let (latest, sub) = numbers(record)?;
-    let start = || record.len() - (latest.bytes as usize - VERSION_BYTES);
-    Ok((latest, sub.map(|_| &record[start()..])))
-}
-
 #[inline(always)]
 fn try_numbers(record: &[u8]) -> Option<(Latest, Option<u32>)> {
     let (mut numbers, value) = split(record)?;

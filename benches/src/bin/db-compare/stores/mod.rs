@@ -81,6 +81,14 @@ pub(crate) trait Store: Send + Sync {
         Err("the adapter cannot read backwards".into())
     }
 
+    /// Like [`Store::range`] and [`Store::range_back`], with rows that Flotilla's iterator lends.
+    fn lend(&self, start: &[u8], is_back: bool, tally: &mut Tally) -> Result<(), Failure> {
+        match is_back {
+            true => self.range_back(start, tally),
+            false => self.range(start, tally),
+        }
+    }
+
     /// Reads existing keys and writes each with [`modified`], in one transaction. `is_hot` says that threads contend for the keys.
     ///
     /// By default a mutex is the transaction, as in fjall's single-writer mode.

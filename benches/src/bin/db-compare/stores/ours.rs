@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use benches::compare::Failure;
-use flotilla::{Batch, Db, Keep, Map, RowsMut, Txn};
+use flotilla::{Batch, Db, Keep, Map, Rows, RowsMut, Txn};
 
 use super::{Change, Mode, OURS, Store, Tally, digest, modified};
 
@@ -23,7 +23,26 @@ pub(super) fn open(name: &str, dir: &Path, memory: u64, mode: Mode) -> Result<Db
     Ok(options.open(dir)?)
 }
 
+/// The method [`Store::lend`], given the type and the value that have `range`.
+macro_rules! lend {
+    ($type:ty, |$store:ident| $rows:expr) => {
+        fn lend(&self, start: &[u8], is_back: bool, tally: &mut Tally) -> Result<(), Failure> {
+            let $store = self;
+            if is_back {
+                let mut rows = <$type>::range($rows, ..=start);
+                while (rows.next_back_bytes()?).is_some_and(|(key, value)| tally.add(key, value)) {}
+            } else {
+                let mut rows = <$type>::range($rows, start..);
+                while (rows.next_bytes()?).is_some_and(|(key, value)| tally.add(key, value)) {}
+            }
+            Ok(())
+        }
+    };
+}
+
 impl Store for Db {
+    lend!(Db, |db| db);
+
     fn write(&self, changes: &[Change]) -> Result<(), Failure> {
         let mut batch = Batch::new();
         for (key, value) in changes {
@@ -105,6 +124,8 @@ impl Mapped {
 }
 
 impl Store for Mapped {
+    lend!(Rows<'_>, |map| &map.rows);
+
     fn write(&self, changes: &[Change]) -> Result<(), Failure> {
         let mut batch = Batch::new();
         for (key, value) in changes {

@@ -25,7 +25,7 @@
 //!   index never counts for the second.
 //! - The core never reads the log. It knows the terms of all entries as runs and keeps the newest entries in memory;
 //!   what a slow member needs beyond that is asked for by [`Effects::fetch`].
-//! - Where leases are on, a read may wait for the clock to be read again ([`Core::waits_for_clock`]).
+//! - Where leases are on, a read may wait for the clock to be read again (`Core::waits_for_clock`).
 //! - Buffers of entries that the caller has no more use for go back to [`Effects::recycle`]: then a leader's proposals
 //!   allocate nothing.
 //! - A read is confirmed by a round of heartbeats whose number is private to the leader, or at once by a sole voter; it

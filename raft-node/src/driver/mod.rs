@@ -247,7 +247,7 @@ impl<S: StateMachine> Group<S> {
         self.step(Input::Transfer { to });
     }
 
-    /// As [`Core::hasten_election`].
+    /// As `Core::hasten_election`.
     pub fn hasten_election(&mut self) {
         self.core.hasten_election(&mut self.effects);
         self.absorb();
@@ -258,7 +258,7 @@ impl<S: StateMachine> Group<S> {
         self.core.defer_elections()
     }
 
-    /// As [`Core::change_in_progress`].
+    /// As `Core::change_in_progress`.
     #[must_use]
     pub fn change_in_progress(&self) -> bool {
         self.core.change_in_progress()
@@ -297,7 +297,7 @@ impl<S: StateMachine> Group<S> {
         self.core.allow_sleep(allowed)
     }
 
-    /// As [`Core::sleep_without`].
+    /// As `Core::sleep_without`.
     pub fn sleep_without(&mut self, absent: Vec<NodeId>) {
         self.core.sleep_without(absent);
     }

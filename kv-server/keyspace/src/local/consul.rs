@@ -41,7 +41,7 @@ impl LocalKeyspace {
         self.read(move |store| store.look(operations)).await
     }
 
-    /// All of it as last applied here, to be kept by clients. [`RestoreOperation`]s put it in force again.
+    /// All of it as last applied here, to be kept by clients. `RestoreOperation`s put it in force again.
     ///
     /// # Errors
     /// An internal error when the engine fails.

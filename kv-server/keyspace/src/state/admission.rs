@@ -437,7 +437,7 @@ impl Store {
         Ok(claim)
     }
 
-    /// Checks that there is room to commit a draft, which no member could refuse once it is logged. If it has puts, [`Self::admit`] checks
+    /// Checks that there is room to commit a draft, which no member could refuse once it is logged. If it has puts, `Self::admit` checks
     /// this member's disk.
     ///
     /// # Errors

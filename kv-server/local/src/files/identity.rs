@@ -3,7 +3,7 @@
 //! Unless the directory was closed cleanly, a start writes it again after verifying it, because what was merely readable may not be on disk.
 //!
 //! Its first line has the format of the whole directory. It is raised before the directory holds anything that an older version would
-//! misread: see [`raise_format`].
+//! misread: see `raise_format`.
 
 use std::fmt;
 use std::io;

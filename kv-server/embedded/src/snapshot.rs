@@ -120,9 +120,13 @@ impl Snapshot {
         self.hold.shared.check()?;
         let mut keys = keys.keys().with_maps_if(self.is_raw);
         while !keys.is_empty() {
-            let (skips_maps, mut map) = (keys.skips_maps(), Ok(None));
+            // The test of each key would cost a tenth of a scan.
+            if !keys.skips_maps() {
+                return Ok(self.view.scan(&keys.from, keys.to.as_deref(), see)?);
+            }
+            let mut map = Ok(None);
             (self.view).scan(&keys.from, keys.to.as_deref(), |key, value| {
-                if skips_maps && is_reserved(key) {
+                if is_reserved(key) {
                     map = map_around(key, |key| self.view.get(key));
                     if !matches!(map, Ok(None)) {
                         return ControlFlow::Break(());

@@ -158,7 +158,7 @@ impl Snapshot {
 pub struct Entries {
     refused: Option<Error>,
     found: Option<StoreEntries>,
-    /// What it has lent last, unless that is in a buffer of `found`.
+    /// The key and value of the last loan, unless a buffer of `found` has them.
     lent: Option<(Bytes, Bytes)>,
     skips_maps: bool,
     /// The last to go.
